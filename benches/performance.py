@@ -2,7 +2,7 @@
 """Measures what docs/performance.md says, on real processes on this machine.
 
     cargo build --release
-    benches/performance.py doors   --rounds 3      # puts and gets by each door, a Redis beside them
+    benches/performance.py apis --rounds 3         # puts and gets through each API, a Redis beside them
     benches/performance.py late                    # latency at half of the most that is done
     benches/performance.py nodes                   # CPU per operation with 1, 3 and 5 nodes
     benches/performance.py steady                  # 1, 3 and 5 nodes of which the same is asked: each node, or all together
@@ -20,229 +20,30 @@ binary is measured. Data is in a temporary directory and goes with it.
 """
 
 import argparse
-import atexit
-import json
 import os
 import resource
 import shutil
 import socket
 import statistics
 import subprocess
-import sys
 import tempfile
 import time
+from argparse import Namespace
+from collections.abc import Callable, Iterator
+from typing import Any
 
-ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-
-
-def say(text):
-    print(text, file=sys.stderr, flush=True)
-
-
-def free_ports(count):
-    sockets = [socket.socket() for _ in range(count)]
-    for each in sockets:
-        each.bind(("127.0.0.1", 0))
-    ports = [each.getsockname()[1] for each in sockets]
-    for each in sockets:
-        each.close()
-    return ports
+from servers import ROOT, Cluster, Redis, Row, figures, free_ports, median, on_disk, resident, say, spread, table, text
 
 
-def resident(pid):
-    with open(f"/proc/{pid}/status") as status:
-        return next(int(line.split()[1]) for line in status if line.startswith("VmRSS")) * 1024
-
-
-def on_disk(folder):
-    """Blocks, since files may have holes."""
-    files = (os.path.join(at, name) for at, _, names in os.walk(folder) for name in names)
-    return sum(os.stat(file).st_blocks * 512 for file in files)
-
-
-class Servers:
-    """Processes that end with this program."""
-
-    def __init__(self):
-        self.dir = tempfile.mkdtemp(prefix="stator-performance-")
-        self.processes = []
-        self.commands = []
-        # Also where a cluster does not form.
-        atexit.register(self.stop)
-
-    def start(self, name, command):
-        self.commands.append((name, command))
-        self.processes.append(self.process(name, command))
-
-    def process(self, name, command):
-        log = open(os.path.join(self.dir, name + ".log"), "ab")
-        return subprocess.Popen(command, cwd=self.dir, stdout=log, stderr=log, env=self.env())
-
-    def env(self):
-        return dict(os.environ)
-
-    def pids(self):
-        return [process.pid for process in self.processes]
-
-    def kill_and_start(self, place):
-        self.processes[place].kill()
-        self.processes[place].wait()
-        self.processes[place] = self.process(*self.commands[place])
-
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
-        self.stop()
-
-    def stop(self):
-        for process in self.processes:
-            process.kill()
-        for process in self.processes:
-            process.wait()
-        shutil.rmtree(self.dir, ignore_errors=True)
-
-
-class Cluster(Servers):
-    """Nodes of Stator that have formed a cluster."""
-
-    def __init__(self, stator, nodes, *more):
-        super().__init__()
-        self.stator = stator
-        self.secret = subprocess.check_output([stator, "secret"], text=True).strip()
-        ports = free_ports(3 * nodes)
-        self.peers, self.https, self.resps = (ports[i::3] for i in range(3))
-        for i in range(nodes):
-            way_in = ["--init"] if i == 0 else ["--join", f"127.0.0.1:{self.peers[0]}"]
-            where = [f"127.0.0.1:{port}" for port in (self.peers[i], self.https[i], self.resps[i])]
-            self.start(f"n{i}", [stator, "serve", "--name", f"n{i}", "--data", f"d{i}", *way_in,
-                                 "--peer", where[0], "--http", where[1], "--resp", where[2],
-                                 "--shards", "1", *more])
-            if i == 0:
-                self.until_ready(1)
-        if nodes > 1:
-            self.commit(nodes)
-        self.until_ready(nodes)
-        if self.cli("verify", "--timeout", "60s").returncode != 0:
-            raise SystemExit("the cluster does not come to rest")
-
-    def env(self):
-        return {**super().env(), "STATOR_SECRET": self.secret}
-
-    def endpoints(self):
-        return ",".join(f"http://127.0.0.1:{port}" for port in self.https)
-
-    def commit(self, nodes):
-        until = time.time() + 60
-        while time.time() < until:
-            status = self.cli("cluster", "plan", "--json")
-            if status.returncode == 0 and len(json.loads(status.stdout)["changes"]) == nodes - 1:
-                version = str(json.loads(status.stdout)["version"])
-                if self.cli("cluster", "commit", "--version", version).returncode == 0:
-                    return
-            time.sleep(0.2)
-        raise SystemExit("the cluster did not form: " + status.stdout[:300] + status.stderr)
-
-    def cli(self, *args):
-        return subprocess.run([self.stator, *args, "--endpoint", self.endpoints().split(",")[0]],
-                              env=self.env(), capture_output=True, text=True)
-
-    def until_ready(self, nodes):
-        for port in self.https[:nodes]:
-            url = f"http://127.0.0.1:{port}/readyz"
-            until = time.time() + 60
-            while subprocess.run(["curl", "-sf", url], stdout=subprocess.DEVNULL).returncode != 0:
-                if time.time() > until:
-                    raise SystemExit(f"{url} does not answer well")
-                time.sleep(0.1)
-
-    def bench(self, *args, protocol="resp", timeout=3600):
-        client = subprocess.check_output([self.stator, "secret", "--client"], env=self.env(), text=True)
-        env = {**self.env(), "STATOR_CLIENT_KEY": client.strip()}
-        doors = ["--resp", ",".join(f"127.0.0.1:{port}" for port in self.resps)] if protocol == "resp" else []
-        return run_bench(self.stator, [
-            "--protocol", protocol, "--endpoint", self.endpoints(), *doors, "--pid", ",".join(map(str, self.pids())), *args], env, timeout)
-
-
-class Redis(Servers):
-    """Redis servers: one that writes, and others that follow it, all of them syncing each write."""
-
-    def __init__(self, stator, servers, *more):
-        super().__init__()
-        self.stator = stator
-        self.ports = free_ports(servers)
-        for i, port in enumerate(self.ports):
-            os.mkdir(os.path.join(self.dir, f"d{i}"))
-            follow = ["--replicaof", "127.0.0.1", str(self.ports[0])] if i else []
-            self.start(f"r{i}", ["redis-server", "--port", str(port), "--dir", f"{self.dir}/d{i}", "--save", "",
-                                 "--appendonly", "yes", "--appendfsync", "always", *follow, *more])
-        time.sleep(3)
-
-    def bench(self, *args, port=None):
-        return run_bench(self.stator, [
-            "--target", "redis", "--resp", f"127.0.0.1:{port or self.ports[0]}",
-            "--pid", ",".join(map(str, self.pids())), *args], self.env(), 3600)
-
-
-def run_bench(stator, args, env, timeout):
-    done = subprocess.run([stator, "bench", "--json", *args], env=env, capture_output=True, text=True, timeout=timeout)
-    if done.returncode != 0:
-        raise SystemExit(f"stator bench {' '.join(args)}: {done.stdout}{done.stderr}")
-    found = json.loads(done.stdout)
-    if found["errors"]:
-        say(f"  errors: {found['errors']}")
-    return found
-
-
-def figures(found):
-    kind = next(name for name in ("put", "get") if found[name]["operations"])
-    return {
-        "cpu": found["server_cpu_us_per_operation"],
-        "rate": found["operations_per_second"],
-        "p50": found[kind]["p50_us"] / 1e3,
-        "p99": found[kind]["p99_us"] / 1e3,
-        "p99.9": found[kind]["p999_us"] / 1e3,
-        "max": found[kind]["max_us"] / 1e3,
-        "written": found["servers"].get("written_bytes_per_operation"),
-        "syncs": found["servers"].get("syncs_per_operation"),
-    }
-
-
-def table(rows):
-    names = list(rows[0])
-    print("| " + " | ".join(names) + " |")
-    print("|" + " --- |" * len(names))
-    for row in rows:
-        print("| " + " | ".join(text(row[name]) for name in names) + " |")
-    sys.stdout.flush()
-
-
-def text(value):
-    if value is None:
-        return "–"
-    if isinstance(value, float):
-        return f"{value:,.1f}" if abs(value) < 1000 else f"{value:,.0f}"
-    return f"{value:,}" if isinstance(value, int) else str(value)
-
-
-def median(all_figures):
-    values = lambda name: [each[name] for each in all_figures if each[name] is not None]
-    return {name: statistics.median(values(name)) if values(name) else None for name in all_figures[0]}
-
-
-def spread(all_figures):
-    return ", ".join(text(each) for each in sorted(run["cpu"] for run in all_figures))
-
-
-def doors(options):
+def apis(options: Namespace) -> None:
     time_each = ["--duration", f"{options.seconds}s", "--warm-up", "2s"]
-    work = {}
+    work: dict[Any, Any] = {}
 
-    def note(name, found):
+    def note(name: str, found: Row) -> None:
         work.setdefault(name, []).append(figures(found))
         say(f"  {name}: {work[name][-1]}")
 
-    def by_each_protocol(stator, which):
+    def by_each_protocol(stator: str, which: str) -> None:
         with Cluster(stator, 3) as cluster:
             for protocol in ("resp", "native", "http"):
                 cluster.bench("--mix", "load", "--key-prefix", "k", protocol=protocol)
@@ -281,7 +82,7 @@ def doors(options):
     table(rows)
 
 
-def late(options):
+def late(options: Namespace) -> None:
     rows = []
     with Cluster(options.stator, 3) as cluster:
         for mix in ("put", "get", "a"):
@@ -304,10 +105,11 @@ def late(options):
     table(list(beside_others(options, next(int(row["most per second"] / 2) for row in rows))))
 
 
-def beside_others(options, rate):
+def beside_others(options: Namespace, rate: int) -> Iterator[Row]:
     """Puts at one rate: Stator, another build of it, and Redis with two replicas."""
     load = ["--mix", "put", "--rate", str(rate), "--conns", "256", "--duration", f"{2 * options.seconds}s",
             "--warm-up", "2s"]
+    others: list[tuple[str, Callable[[], Cluster | Redis], list[str]]]
     others = [("Stator", lambda: Cluster(options.stator, 3), [])]
     if options.beside:
         others.append(("the other build", lambda: Cluster(options.beside, 3), []))
@@ -320,10 +122,10 @@ def beside_others(options, rate):
             yield row
 
 
-def nodes(options):
+def nodes(options: Namespace) -> None:
     """With 64 connections in all, and with as many for each node as three nodes have of 64. Each round goes through
     all sizes, so that what the machine does meanwhile meets all of them."""
-    work = {}
+    work: dict[Any, Any] = {}
     for number in range(options.rounds):
         say(f"round {number + 1} of {options.rounds}")
         for count in (1, 3, 5):
@@ -353,7 +155,7 @@ def nodes(options):
     table([by_replica(mix, replicas, work) for mix, replicas in (("put", 3), ("get", 2))])
 
 
-def by_replica(mix, replicas, work):
+def by_replica(mix: str, replicas: int, work: dict[Any, Any]) -> Row:
     """What each replica that a request needs costs, and how far the sizes are from the middle of them. A put writes
     three and a get asks two, or as many as there are."""
     each = {count: median(work[count, conns][mix])["cpu"] / min(count, replicas)
@@ -363,9 +165,9 @@ def by_replica(mix, replicas, work):
             "from the middle": f"{100 * (max(each.values()) / middle - 1):.0f} %"}
 
 
-def steady(options):
+def steady(options: Namespace) -> None:
     """Requests that come at a rate: 3 and 5 nodes of which as much is asked together, and as much of each."""
-    work = {}
+    work: dict[Any, Any] = {}
     for number in range(options.rounds):
         say(f"round {number + 1} of {options.rounds}")
         for count, rates in ((1, {"put": (2000,), "get": (8000,)}),
@@ -386,9 +188,9 @@ def steady(options):
     table(rows)
 
 
-def everywhere(options):
+def everywhere(options: Namespace) -> None:
     """Gets where each node is a replica of everything: the same work, whatever the number of nodes."""
-    work = {}
+    work: dict[Any, Any] = {}
     for number in range(options.rounds):
         say(f"round {number + 1} of {options.rounds}")
         for count in (2, 3, 4, 5):
@@ -413,7 +215,7 @@ def everywhere(options):
     table(rows)
 
 
-def small_objects(cluster, count, options):
+def small_objects(cluster: Cluster, count: int, options: Namespace) -> Row:
     """A row of what puts and gets of so many objects of 100 bytes cost."""
     began = time.time()
     load = cluster.bench("--mix", "load", "--keys", str(count), "--value-size", "100", "--key-prefix", "k",
@@ -435,7 +237,7 @@ def small_objects(cluster, count, options):
     return row
 
 
-def objects(options):
+def objects(options: Namespace) -> None:
     rows, count = [], 10_000
     with Cluster(options.stator, 3) as cluster:
         while count <= options.most:
@@ -448,14 +250,14 @@ def objects(options):
     table(rows)
 
 
-def beyond(options):
+def beyond(options: Namespace) -> None:
     """What objects would take in a cache (some 220 bytes each) is four times what caches may take."""
     count = 4_000_000
     with Cluster(options.stator, 3, "--cache-bytes", str(count * 220 // 4)) as cluster:
         table([small_objects(cluster, count, options)])
 
 
-def memory(options):
+def memory(options: Namespace) -> None:
     rows = []
     for partitions in (256, 4096):
         with Cluster(options.stator, 1, "--partitions", str(partitions)) as cluster:
@@ -479,7 +281,7 @@ def memory(options):
     table(rows)
 
 
-def skew(options):
+def skew(options: Namespace) -> None:
     rows = []
     time_each = ["--duration", f"{options.seconds}s", "--warm-up", "2s"]
     with Cluster(options.stator, 3) as cluster:
@@ -491,7 +293,7 @@ def skew(options):
             ("16 KiB values", ["--value-size", "16384", "--keys", "10000"]),
             ("1 MiB values, 8 connections", ["--value-size", "1048576", "--keys", "200", "--conns", "8"]),
         ):
-            row = {"load": name}
+            row: Row = {"load": name}
             for mix in ("put", "get"):
                 found = figures(cluster.bench("--mix", mix, *args, *time_each))
                 row |= {f"{mix} µs": found["cpu"], f"{mix} per second": found["rate"], f"{mix} p50 ms": found["p50"],
@@ -501,11 +303,11 @@ def skew(options):
     table(rows)
 
 
-def security(options):
+def security(options: Namespace) -> None:
     """The same requests in the clear, over TLS, and over TLS by a user with a password, by turns."""
     names = ("plain", "TLS", "TLS and users")
     user = {"STATOR_USER": "bench", "STATOR_PASSWORD": "milk-and-honey"}
-    work = {}
+    work: dict[Any, Any] = {}
     with tempfile.TemporaryDirectory(prefix="stator-performance-") as there:
         subprocess.run([options.stator, "cert", "127.0.0.1", "--dir", there], check=True, stdout=subprocess.DEVNULL)
         cert, key, ca = (os.path.join(there, name) for name in ("127.0.0.1.pem", "127.0.0.1-key.pem", "ca.pem"))
@@ -514,7 +316,7 @@ def security(options):
             file.write(user["STATOR_PASSWORD"])
         tls, each = ["--tls", "--cacert", ca], ["--duration", f"{options.seconds}s", "--warm-up", "1s"]
 
-        def measure(system, bench, name):
+        def measure(system: str, bench: Callable[..., Row], name: str) -> None:
             os.environ |= user if name == names[2] else {}
             for mix in ("put", "get"):
                 found = bench("--mix", mix, *each, *(tls if name != names[0] else []))
@@ -543,17 +345,19 @@ def security(options):
            for mix in ("put", "get") for system in ("Stator", "Redis")])
 
 
-def limits(options):
+def limits(options: Namespace) -> None:
     rows = []
     with tempfile.TemporaryDirectory(prefix="stator-performance-") as there:
         file = os.open(os.path.join(there, "journal"), os.O_WRONLY | os.O_CREAT)
         for size in (4096, 32 * 1024):
             page = os.urandom(size)
             for _ in range(200):
-                os.write(file, page), os.fdatasync(file)
+                os.write(file, page)
+                os.fdatasync(file)
             began, cpu = time.perf_counter(), resource.getrusage(resource.RUSAGE_SELF)
             for _ in range(2000):
-                os.write(file, page), os.fdatasync(file)
+                os.write(file, page)
+                os.fdatasync(file)
             took, used = time.perf_counter() - began, resource.getrusage(resource.RUSAGE_SELF)
             spent = used.ru_utime + used.ru_stime - cpu.ru_utime - cpu.ru_stime
             rows.append({"limit": f"append of {size // 1024} KiB and fdatasync", "µs of CPU": spent / 2000 * 1e6,
@@ -568,12 +372,12 @@ def limits(options):
     table(rows)
 
 
-def main():
-    scenarios = {each.__name__: each for each in (doors, late, nodes, steady, everywhere, objects, beyond, memory, skew, security, limits)}
+def main() -> None:
+    scenarios = {each.__name__: each for each in (apis, late, nodes, steady, everywhere, objects, beyond, memory, skew, security, limits)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("scenario", choices=scenarios)
     parser.add_argument("--stator", default=os.path.join(ROOT, "target/release/stator"))
-    parser.add_argument("--beside", metavar="STATOR", help="another build, measured by turns: doors, late")
+    parser.add_argument("--beside", metavar="STATOR", help="another build, measured by turns: apis, late")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=8)
     parser.add_argument("--most", type=int, default=1_000_000)

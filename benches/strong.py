@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from performance import ROOT, Cluster, Servers, free_ports, say, table
+from servers import ROOT, Cluster, Servers, cpu_seconds, free_ports, say, table
 
 KEYS = 1000
 VALUE = b"v" * 100
@@ -99,16 +99,6 @@ def client(make: Callable[[int], dict[str, Operation]], port: int, work: str, se
         operation()
         times.append(time.perf_counter() - begun)
     results.put(times)
-
-
-def cpu_seconds(pids: list[int]) -> float:
-    """The processor time that these processes have used."""
-    ticks = 0
-    for pid in pids:
-        with open(f"/proc/{pid}/stat") as stat:
-            fields = stat.read().rsplit(")", 1)[1].split()
-        ticks += int(fields[11]) + int(fields[12])
-    return ticks / os.sysconf("SC_CLK_TCK")
 
 
 def measure(servers: Servers, make: Callable[[int], dict[str, Operation]], ports: list[int],

@@ -12,6 +12,7 @@ stack, so that each is counted once.
 
 import sys
 from collections import Counter
+from collections.abc import Iterable, Iterator
 
 STAGES = [
     ("sync: fdatasync", ["fdatasync", "Store>::sync"]),
@@ -33,15 +34,15 @@ STAGES = [
 ]
 
 
-def stage(frames):
+def stage(frames: list[str]) -> str:
     for name, marks in STAGES:
         if any(mark in frame for frame in frames for mark in marks):
             return name
     return "anything else"
 
 
-def stacks(lines):
-    frames = []
+def stacks(lines: Iterable[str]) -> Iterator[list[str]]:
+    frames: list[str] = []
     for line in lines:
         if line.strip() == "":
             if frames:
@@ -53,7 +54,7 @@ def stacks(lines):
         yield frames
 
 
-def main():
+def main() -> None:
     per_operation = float(sys.argv[1]) if len(sys.argv) > 1 else None
     counts = Counter(stage(frames) for frames in stacks(sys.stdin))
     total = sum(counts.values())
