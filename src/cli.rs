@@ -24,7 +24,7 @@ pub(crate) use backup::{BackupArgs, BackupCommand, KeyArgs, RestoreArgs};
 pub(crate) use bench::{BenchArgs, Distribution, Mix, Part, Protocol, Target, ValueSize};
 pub(crate) use bucket::BucketCommand;
 pub(crate) use cluster::{ClusterCommand, StatusArgs};
-pub(crate) use object::{DeleteArgs, DuArgs, GetArgs, KeysArgs, LocateArgs, PutArgs};
+pub(crate) use object::{DeleteArgs, DuArgs, GetArgs, KeysArgs, LocateArgs, PutArgs, WatchArgs};
 pub(crate) use serve::ServeArgs;
 pub(crate) use strong::{AddArgs, LockArgs};
 pub(crate) use tools::{
@@ -87,6 +87,12 @@ pub(crate) enum Command {
     Locate(LocateArgs),
     /// List a bucket's keys (a scan, in token order)
     Keys(KeysArgs),
+    /// Show a bucket's objects, and then its changes as they happen
+    ///
+    /// Each line has the newest state of a key. Changes that follow each other closely may appear as one, and
+    /// after failures some appear twice. If a node fails, the command continues on another. Long and binary
+    /// values are shown only with --json.
+    Watch(WatchArgs),
     /// Show how much is stored in each bucket, or below each prefix of a bucket's keys
     ///
     /// Each object counts once, and not once for each replica. The figures of buckets are kept up to date

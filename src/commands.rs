@@ -25,6 +25,7 @@ mod secret;
 mod serve;
 mod user;
 mod verify;
+mod watch;
 
 use crate::cli::{Cli, ClusterCommand, Command};
 use crate::config::misspelt_variables;
@@ -59,6 +60,7 @@ async fn carry_out(command: Command) -> Ended {
         Command::Lock(args) => lock::run(args).await,
         Command::Locate(args) => locate::run(args).await,
         Command::Keys(args) => keys::run(args).await,
+        Command::Watch(args) => watch::run(args).await,
         Command::Du(args) => du::run(args).await,
         Command::Import(args) => import::run(args).await,
         Command::Export(args) => export::run(args).await,

@@ -58,6 +58,7 @@ pub(crate) const KNOWN: &[Known] = &[
     Known { name: "max_hint_bytes", default: "8589934592" },
     Known { name: "cache_bytes", default: "" },
     Known { name: "scrub_interval", default: "3600" },
+    Known { name: "change_retention", default: "86400" },
     Known { name: "background_bytes_per_second", default: "134217728" },
     Known { name: "disk_reserve", default: "" },
     Known { name: "slow_request_ms", default: "500" },

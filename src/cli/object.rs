@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::num::ParseIntError;
 use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -235,6 +236,29 @@ pub(crate) struct KeysArgs {
     /// The keys to list: live, tombstone (deleted or expired), conflict, separated by commas
     #[arg(long, value_name = "STATES")]
     pub(crate) include: Option<String>,
+    #[command(flatten)]
+    pub(crate) connection: Connection,
+}
+
+/// `stator watch`.
+#[derive(Args, Debug)]
+pub(crate) struct WatchArgs {
+    /// The bucket
+    pub(crate) bucket: OsString,
+    /// Only keys that begin like this
+    pub(crate) prefix: Option<OsString>,
+    /// The same as PREFIX
+    #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix", hide = true)]
+    pub(crate) prefix_flag: Option<OsString>,
+    /// `now` to leave out the objects that exist, or a position that --json has shown
+    #[arg(long, value_name = "POSITION")]
+    pub(crate) since: Option<String>,
+    /// Keep the position in this file, and continue from it if it exists, whatever --since says
+    #[arg(long, value_name = "FILE")]
+    pub(crate) position_file: Option<PathBuf>,
+    /// End once all changes so far are shown
+    #[arg(long)]
+    pub(crate) once: bool,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }

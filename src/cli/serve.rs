@@ -113,6 +113,10 @@ pub(crate) struct ServeArgs {
     /// How often to read and verify every stored object, such as 12h; the default unit is seconds
     #[arg(long, value_name = "TIME")]
     pub(crate) scrub_interval: Option<String>,
+    /// How long a reader of the change feed may be away and still continue, such as 72h; the default
+    /// unit is seconds
+    #[arg(long, value_name = "TIME")]
+    pub(crate) change_retention: Option<String>,
     /// How much the node may read and send in the background while requests are fast, to deliver
     /// hints, compare and refill replicas, and verify objects
     #[arg(long, value_name = "SIZE")]

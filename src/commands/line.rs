@@ -35,7 +35,7 @@ pub(super) struct Line {
 }
 
 #[derive(Serialize)]
-struct WrittenLine<'a> {
+pub(super) struct WrittenLine<'a> {
     bucket: String,
     key: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -66,19 +66,26 @@ struct WrittenValue<'a> {
 
 /// The line for an object, with its end. `has_ttl` says whether values of its bucket expire by default.
 pub(super) fn write(name: ObjectName<'_>, object: &StoredObject, has_ttl: bool) -> Vec<u8> {
+    let mut text = serde_json::to_vec(&document(name, object, has_ttl)).expect("texts are JSON");
+    text.push(b'\n');
+    text
+}
+
+pub(super) fn document<'a>(
+    name: ObjectName<'_>,
+    object: &'a StoredObject,
+    has_ttl: bool,
+) -> WrittenLine<'a> {
     let mut values: Vec<_> = object.values.iter().map(|value| written(value, has_ttl)).collect();
     let is_strong = name.bucket.starts_with(b"strong.");
     let tag = object.etag.as_deref().filter(|_| is_strong);
-    let line = WrittenLine {
+    WrittenLine {
         bucket: show(name.bucket),
         key: show(name.key),
         version: tag.and_then(|tag| tag.trim_matches('"').parse().ok()),
         value: if values.len() == 1 { values.pop() } else { None },
         siblings: values,
-    };
-    let mut text = serde_json::to_vec(&line).expect("texts are JSON");
-    text.push(b'\n');
-    text
+    }
 }
 
 fn written(value: &StoredValue, has_ttl: bool) -> WrittenValue<'_> {

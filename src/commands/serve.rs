@@ -300,6 +300,7 @@ fn node_config(settings: &Settings, secret: &SecretSource) -> NodeConfig {
         },
         cache_bytes,
         scrub_interval: settings.scrub_interval,
+        change_retention: settings.change_retention,
         background: settings.background,
         disk_reserve: settings.disk_reserve,
         slow_after: settings.slow_after,

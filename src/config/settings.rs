@@ -92,6 +92,7 @@ pub(crate) struct Settings {
     /// For the whole node, including its engine.
     pub(crate) cache_bytes: u64,
     pub(crate) scrub_interval: Duration,
+    pub(crate) change_retention: Duration,
     /// For the whole node.
     pub(crate) background: BytesPerSecond,
     pub(crate) disk_reserve: DiskReserve,
@@ -187,15 +188,8 @@ impl Settings {
                 }
                 human::bytes(text)
             })?,
-            scrub_interval: checked(
-                layers,
-                "scrub_interval",
-                "write seconds, or a time such as 30m or 12h; at least 1 s",
-                |text| {
-                    human::duration(text, Duration::from_secs)
-                        .filter(|&interval| interval >= Duration::from_secs(1))
-                },
-            )?,
+            scrub_interval: long_time(layers, "scrub_interval")?,
+            change_retention: long_time(layers, "change_retention")?,
             background: checked(
                 layers,
                 "background_bytes_per_second",
@@ -500,6 +494,12 @@ pub(crate) fn print(layers: &Layers, secret: &SecretSource) -> String {
     };
     lines.push(format!("{:<40} # {}", format!("# secret: {state}"), secret.source));
     lines.join("\n") + "\n"
+}
+
+fn long_time(layers: &Layers, name: &'static str) -> Result<Duration, Failure> {
+    checked(layers, name, "write seconds, or a time such as 30m or 12h; at least 1 s", |text| {
+        human::duration(text, Duration::from_secs).filter(|&time| time >= Duration::from_secs(1))
+    })
 }
 
 #[cfg(test)]

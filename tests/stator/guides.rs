@@ -87,10 +87,7 @@ fn the_book_has_every_page() {
 fn every_stator_command_in_the_documents_is_one_that_the_binary_takes() {
     let mut wrong = vec![];
     let mut asked = 0;
-    let mut pages = pages();
-    // Its map of the rooms begins with the name of the binary.
-    pages.remove(Path::new("ARCHITECTURE.md"));
-    for (path, page) in pages {
+    for (path, page) in pages() {
         for words in page.commands() {
             asked += 1;
             // Behind `--` it would be a value.

@@ -5,18 +5,14 @@
 
 use std::collections::VecDeque;
 
-use bytes::{Buf, Bytes, BytesMut};
-use http::{HeaderMap, StatusCode};
-use http_body_util::BodyExt;
-use hyper::body::Incoming;
-use percent_encoding::percent_decode_str;
+use bytes::Bytes;
 use serde::Deserialize;
 
 use crate::error::ClientError;
+use crate::lines::{Lines, key_bytes, last_problem};
 use crate::outcome::Effect;
 use crate::path::{Query, listing_path};
-use crate::problem::Problem;
-use crate::transport::{Call, Client};
+use crate::transport::Client;
 
 /// Keys per page.
 const PAGE: u32 = 1000;
@@ -66,8 +62,7 @@ pub struct KeyStream {
 
 #[derive(Debug)]
 struct Page {
-    body: Incoming,
-    unread: BytesMut,
+    lines: Lines,
     asked: u64,
     seen: u64,
 }
@@ -92,17 +87,12 @@ impl Client {
         })?;
         match read {
             Line::Key { key, state, cursor } => {
-                // The keys `.` and `..` arrive as `?key=…`; in all other keys a question mark is
-                // escaped.
-                let encoded = key.strip_prefix("?key=").unwrap_or(&key);
-                Ok(KeyEntry { key: percent_decode_str(encoded).collect(), state, cursor })
+                Ok(KeyEntry { key: key_bytes(&key), state, cursor })
             }
             Line::Problem { status, detail } => {
-                let status = status.and_then(|status| StatusCode::from_u16(status).ok());
-                let status = status.unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
-                let mut problem = Problem::read(status, &HeaderMap::new(), line, Effect::Read);
+                let mut problem = last_problem(status, line);
                 problem.detail = format!("the listing was cut short: {detail}");
-                Err(ClientError::Problem(Box::new(problem)))
+                Err(Box::new(problem).into())
             }
         }
     }
@@ -153,47 +143,20 @@ impl KeyStream {
             .with("after", self.query.after.clone())
             .with("include", self.query.include.clone())
             .after(&listing_path(&self.bucket));
-        let (head, body) = self.client.send(Call::get(path)).await?.into_parts();
-        self.client.check_node(head.status, &head.headers, Effect::Read)?;
-        if head.status.is_success() {
-            self.page = Some(Page { body, unread: BytesMut::new(), asked, seen: 0 });
-            return Ok(());
-        }
-        let text = body
-            .collect()
-            .await
-            .map_err(|error| self.client.broken(&error, Effect::Read))?
-            .to_bytes();
-        let problem = Problem::read(head.status, &head.headers, &text, Effect::Read);
-        Err(ClientError::Problem(Box::new(problem)))
+        let lines = Lines::open(self.client.clone(), path, LINE_MAX).await?;
+        self.page = Some(Page { lines, asked, seen: 0 });
+        Ok(())
     }
 
     /// Reads one piece of the page; false at its end.
     async fn read(&mut self) -> Result<bool, ClientError> {
         let Some(page) = &mut self.page else { return Ok(false) };
-        let Some(frame) = page.body.frame().await else {
-            if page.unread.is_empty() {
-                return Ok(false);
-            }
-            return Err(self.client.not_understood("the last line is incomplete", Effect::Read));
-        };
-        let frame = frame.map_err(|error| self.client.broken(&error, Effect::Read))?;
-        let Ok(data) = frame.into_data() else { return Ok(true) };
-        page.unread.extend_from_slice(&data);
-        while let Some(end) = page.unread.iter().position(|&byte| byte == b'\n') {
-            let line = page.unread.split_to(end);
-            page.unread.advance(1);
-            if line.is_empty() {
-                continue;
-            }
+        let has_more = page.lines.receive().await?;
+        while let Some(line) = page.lines.take() {
             self.ready.push_back(self.client.key_entry(&line)?);
             page.seen += 1;
         }
-        if page.unread.len() > LINE_MAX {
-            let detail = "a line of the listing is longer than any key can be";
-            return Err(self.client.not_understood(detail, Effect::Read));
-        }
-        Ok(true)
+        Ok(has_more)
     }
 }
 

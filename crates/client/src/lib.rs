@@ -20,6 +20,7 @@
 
 mod backup;
 mod bucket;
+mod changes;
 mod cluster;
 mod credentials;
 mod endpoint;
@@ -30,6 +31,7 @@ mod fake;
 mod history;
 pub mod human;
 mod keys;
+mod lines;
 mod locate;
 mod native;
 mod node;
@@ -39,6 +41,7 @@ mod path;
 mod problem;
 mod replica;
 mod ring;
+mod route;
 mod session;
 mod staleness;
 mod stored;
@@ -51,6 +54,7 @@ mod whole;
 
 pub use backup::BackupSettings;
 pub use bucket::{BucketDocument, BucketList, BucketSettings};
+pub use changes::{ChangeEvent, ChangeStream, ChangesQuery, Since};
 pub use cluster::{
     ClusterDocument, Committed, EnduresDocument, Health, HealthState, LossesDocument,
     MemberDocument, PlanChange, PlanDocument, PlanMember, PlanMove, StageRequest,

@@ -1,7 +1,6 @@
 //! Strong buckets: a majority of a key's owners agrees on each change, so a write can depend on what is there.
 
 mod lock;
-mod route;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,12 +11,12 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use uuid::Uuid;
 
 pub use self::lock::{Lease, Lock};
-use self::route::Route;
 use crate::error::ClientError;
 use crate::object::{Fetched, NewObject, ObjectName, RequestOptions, put_headers};
 use crate::outcome::{Effect, Outcome};
 use crate::path::{Query, direct_path};
 use crate::ring::RingClient;
+use crate::route::Route;
 use crate::transport::{Call, Client, SERVER_TIMEOUT, problem, upload_time};
 use crate::whole::StoredValue;
 

@@ -74,7 +74,7 @@ struct Line {
 }
 
 #[derive(Deserialize)]
-struct Version {
+pub(crate) struct Version {
     value: Option<String>,
     content_type: Option<String>,
     written_at: Option<String>,
@@ -121,7 +121,10 @@ impl Client {
     }
 
     /// One version; none if it is a deletion.
-    fn stored_value(&self, version: Version) -> Result<Option<StoredValue>, ClientError> {
+    pub(crate) fn stored_value(
+        &self,
+        version: Version,
+    ) -> Result<Option<StoredValue>, ClientError> {
         let broken = |detail: String| self.not_understood(&detail, Effect::Read);
         let Some(text) = version.value else { return Ok(None) };
         let value = STANDARD.decode(text).map_err(|error| broken(format!("a value: {error}")))?;

@@ -59,6 +59,9 @@ pub mod repair;
 // A backup reads the owners as another replica would.
 pub mod backup;
 
+// A reader of the change feed follows the change logs of all nodes.
+pub mod feed;
+
 // 5: one shard of a node, which runs all of the above.
 pub mod shard;
 

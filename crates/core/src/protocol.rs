@@ -1,6 +1,7 @@
 //! Messages between nodes, requests of clients, effects for the shell, and the traits of a store: all of it
 //! plain data.
 
+pub mod changes;
 pub mod collect;
 pub mod copy;
 pub mod effect;

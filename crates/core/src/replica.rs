@@ -10,6 +10,7 @@ mod actors;
 mod buckets;
 mod buffer;
 mod cache;
+mod changes;
 mod collecting;
 mod commits;
 mod copying;
@@ -30,6 +31,7 @@ mod write;
 
 pub(crate) use actors::Actors;
 pub(crate) use buffer::Buffer;
+pub use changes::{ChangeLogs, LogSettings, change_log_rows};
 pub use collecting::{Agreement, Candidates};
 pub use commits::{CommitQueue, Waiter};
 pub use copying::CopiedPage;
@@ -53,6 +55,7 @@ use crate::random::Random;
 use crate::token::Partition;
 
 use cache::ObjectCache;
+use changes::Cause;
 use quarantine::Quarantine;
 use scrub::Scrub;
 use trees::{Before, Counts, Trees};
@@ -75,6 +78,7 @@ pub struct Replica {
     /// The collection rounds of the shard's partitions (rule 13, collection).
     pub rounds: Rounds,
     unsynced_strong: strong::Unsynced,
+    pub changes: ChangeLogs,
 }
 
 /// An object can't be read here, because its stored bytes are damaged or the engine failed. It is not
@@ -104,6 +108,7 @@ impl Replica {
             quarantine: Quarantine::default(),
             rounds: Rounds::default(),
             unsynced_strong: strong::Unsynced::default(),
+            changes: ChangeLogs::default(),
         }
     }
 
@@ -112,19 +117,21 @@ impl Replica {
         self.actors.of(&partition)
     }
 
-    /// Writes the new state of an object, or deletes the object if `after` is `None`. The tree and the
-    /// cache change in the same step.
+    /// Writes the new state of an object, or deletes the object if `after` is `None`. The tree, the
+    /// cache and the change log change in the same step.
     fn write_state(
         &mut self,
         at: StoreKey,
         key: &ObjectKey,
         before: &Before,
         after: Option<(&EncodedState, &ObjectState)>,
+        cause: Cause,
         out: &mut Effects,
     ) -> Ticket {
         let mut batch = Batch::new();
         let digest = after.map(|(encoded, _)| encoded.digest());
-        if let Some((partition, leaf)) = self.trees.place_of(key) {
+        let place = self.trees.place_of(key);
+        if let Some((partition, leaf)) = place {
             self.unsave_tree(partition, &mut batch);
             let counted = Counts::before(key, before);
             let counts =
@@ -147,7 +154,10 @@ impl Replica {
             batch.delete(Keyspace::Objects, at.as_bytes().clone());
             self.cache.remove(&at);
         }
+        let partition = place.map(|(partition, _)| partition);
+        let entry = self.changes.append((key, partition), after, cause, &mut batch);
         let ticket = self.commits.write(batch, out);
+        self.changes.written(ticket, entry);
         let after = after.map(|(encoded, _)| encoded.clone());
         self.buffer.insert(at.as_bytes().clone(), (key.clone(), after), ticket);
         ticket
@@ -158,6 +168,7 @@ impl Replica {
     pub fn synced(&mut self, ticket: Ticket) -> Vec<Waiter> {
         self.buffer.release(ticket);
         self.unsynced_strong.release(ticket);
+        self.changes.synced(ticket);
         self.commits.synced(ticket)
     }
 

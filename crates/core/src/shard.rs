@@ -4,8 +4,8 @@
 //! passes [`Shard::step`] one event at a time, with the current time, and carries out the effects that it
 //! returns. A step never blocks, reads a clock or touches a socket.
 
-mod answers;
 mod background;
+mod changes;
 mod collect;
 mod copying;
 mod handoff;
@@ -16,6 +16,7 @@ mod status;
 mod strong;
 mod tasks;
 pub mod transfer;
+mod unsent;
 
 pub use background::SCRUB_AT_MOST;
 
@@ -23,7 +24,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::answers::WaitingAnswers;
+use self::unsent::WaitingAnswers;
+use crate::coordinator::changes::page_reply;
 use crate::coordinator::forwarded::{Admission, ForwardedPuts, REMEMBER_FORWARDED};
 use crate::coordinator::postponed::{Postponed, PostponedRequest};
 use crate::coordinator::start::{start_client, start_put};
@@ -36,16 +38,17 @@ use crate::object::{Content, ObjectKey};
 use crate::peers::budget::Budget;
 use crate::peers::delivery::Deliveries;
 use crate::peers::{DelaySampler, Peers};
+use crate::protocol::changes::CHANGE_RETENTION;
 use crate::protocol::collect::COLLECT_EVERY;
 use crate::protocol::effect::{DiskRoom, Effect, Effects, Input, Ticket, Timer};
 use crate::protocol::message::{RequestId, RequestIds, ShardMessage};
-use crate::protocol::request::{ClientRequest, Precedence, PutRequest, RequestError};
+use crate::protocol::request::{ClientRequest, Operation, Precedence, PutRequest, RequestError};
 use crate::protocol::status::{BackgroundCounts, InspectId};
 use crate::protocol::store::ReadStore;
 use crate::random::Random;
 use crate::repair::exchange::{Schedule, shard_of};
 use crate::replica::readable::Readable;
-use crate::replica::{Replica, Waiter};
+use crate::replica::{ChangeLogs, LogSettings, Replica, Waiter};
 use crate::ring::view::View;
 use crate::ring::{Ring, RingVersion};
 use crate::shard::tasks::{MOST_TASKS, Task};
@@ -76,6 +79,8 @@ pub struct ShardConfig {
     pub scrub_at_most: u64,
     /// How often a partition is searched for data to collect (rule 13, collection).
     pub collect_every: Duration,
+    /// How long change logs keep their entries (rule 23, the change feed).
+    pub change_retention: Duration,
     /// The most that background work may ever use (rule 20, background budget).
     pub background: BytesPerSecond,
     /// How many client and forwarded requests may be in progress. Further requests are refused.
@@ -97,6 +102,7 @@ impl ShardConfig {
             scrub_interval: Duration::from_hours(1),
             scrub_at_most: SCRUB_AT_MOST,
             collect_every: COLLECT_EVERY,
+            change_retention: CHANGE_RETENTION,
             background: BytesPerSecond::DEFAULT_CEILING,
             max_requests: 1_000,
         }
@@ -173,8 +179,11 @@ enum Phase {
 impl Shard {
     /// A shard that has just started. It draws new actor ids (rule 1).
     pub fn new(config: ShardConfig, random: Random, view: Arc<View>) -> Self {
+        let ShardConfig { shard, shards, boot, change_retention: retention, .. } = config;
+        let mut replica = Replica::new(random.child("actor ids"), config.cache_bytes);
+        replica.changes = ChangeLogs::new(LogSettings { shard, shards, boot, retention });
         let mut shard = Self {
-            replica: Replica::new(random.child("actor ids"), config.cache_bytes),
+            replica,
             peers: Peers::default(),
             sampler: DelaySampler::default(),
             requests: BTreeMap::new(),
@@ -213,6 +222,7 @@ impl Shard {
     /// Handles one event and returns effects. The store is read during the step; writes are effects.
     pub fn step(&mut self, now: Now, input: Input, store: &dyn ReadStore, out: &mut Effects) {
         let env = &mut Env { now, store, out };
+        self.replica.changes.now = now;
         match input {
             Input::Client(request) => self.on_client(request, env),
             Input::Peer { from, message } => {
@@ -349,6 +359,12 @@ impl Shard {
 
     fn begin_client(&mut self, info: RequestInfo, request: ClientRequest, env: &mut Env<'_>) {
         let client = request.id;
+        if let Operation::Changes(order) = &request.operation
+            && order.node == self.config.me
+        {
+            let reply = page_reply(self.serve_changes(order, env));
+            return env.out.push(Effect::Reply { request: client, reply });
+        }
         if let Some(order) = self.as_strong(env.now, &request.operation) {
             match order.and_then(|order| self.ring().map(|_| order)) {
                 Ok((form, order)) => {
@@ -595,6 +611,7 @@ const fn asks(message: &ShardMessage) -> Option<RequestId> {
         | ShardMessage::Read { request, .. }
         | ShardMessage::ForwardPut { request, .. }
         | ShardMessage::List { request, .. }
+        | ShardMessage::Changes { request, .. }
         | ShardMessage::AskStrong { request, .. }
         | ShardMessage::ForwardStrong { request, .. }
         | ShardMessage::Exchange { request, .. }
@@ -603,6 +620,7 @@ const fn asks(message: &ShardMessage) -> Option<RequestId> {
         | ShardMessage::ReadAnswered { .. }
         | ShardMessage::PutAnswered { .. }
         | ShardMessage::Listed { .. }
+        | ShardMessage::ChangesAnswered { .. }
         | ShardMessage::StrongAnswered { .. }
         | ShardMessage::StrongReplied { .. }
         | ShardMessage::ExchangeAnswered { .. }

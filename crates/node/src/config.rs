@@ -74,6 +74,8 @@ pub struct NodeConfig {
     pub cache_bytes: u64,
     /// How often every stored object is read in full to verify it.
     pub scrub_interval: Duration,
+    /// How long a reader of the change feed may be away.
+    pub change_retention: Duration,
     /// The most that the node, all shards together, may read and send for background work.
     pub background: BytesPerSecond,
     /// With less free space than this on its file system, the node refuses new values.

@@ -107,6 +107,8 @@ impl NodeHandle {
     ) -> impl Future<Output = ClientReply> + Send + '_ {
         let began = self.shared.me.clock.instant();
         let asked = OperationKind::of(&operation);
+        // Readers of the change feed ask all the time, also nodes that are down. That says nothing about requests.
+        let is_poll = matches!(operation, Operation::Changes(_));
         let counted = top::Request::of(&operation);
         // Outside the future, which stays small that way.
         let handed_on = self.hand_on(operation, timeout_after);
@@ -119,7 +121,9 @@ impl NodeHandle {
                 Ok((reply, stages)) => (reply, Some(stages)),
                 Err(error) => (Err(error), None),
             };
-            self.finished(asked, counted.as_ref(), began, &reply, stages);
+            if !is_poll {
+                self.finished(asked, counted.as_ref(), began, &reply, stages);
+            }
             reply
         }
     }
@@ -422,6 +426,7 @@ impl NodeHandle {
             Operation::Put(order) => ring.partition_of(order.key.token()),
             Operation::Strong(order) => ring.partition_of(order.key.token()),
             Operation::List(order) => order.partition,
+            Operation::Changes(order) => order.partition(),
         };
         Ok(of_partition(partition, shared.me.shards))
     }

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use stator_core::protocol::store::{Batch, KeyRange, Keyspace, Store, StoreError};
-use stator_core::replica::{StoreKey, readable, snapshot_rows};
+use stator_core::replica::{StoreKey, change_log_rows, readable, snapshot_rows};
 use stator_core::token::{Partition, PartitionCount, Token};
 use stator_store::{DiskSettings, acquit, copy_range, is_readable, open_on_disk};
 
@@ -189,18 +189,19 @@ fn look_through_hints(
     look_through_hints(store, (above, last), halvings - 1, found)
 }
 
-/// The node's own records by their first byte. Saved Merkle trees can be rebuilt; if any other record is
-/// unreadable, all are considered lost.
+/// The node's own records by their first byte. Saved Merkle trees and change logs may be lost; if any
+/// other record is unreadable, all are considered lost.
 fn readable_records(store: &dyn Store) -> Result<Records, StoreError> {
     if is_readable(store, Keyspace::Meta, &everything())? {
         return Ok(Records::All);
     }
     let mut readable = Vec::new();
+    let dispensable = [snapshot_rows(), change_log_rows()];
     for first in 0..=u8::MAX {
         let range = KeyRange { from: vec![first].into(), to: vec![first].into() };
         if is_readable(store, Keyspace::Meta, &range)? {
             readable.push(range);
-        } else if !snapshot_rows().from.starts_with(&range.from) {
+        } else if !dispensable.iter().any(|rows| rows.from.starts_with(&range.from)) {
             return Ok(Records::Lost);
         }
     }
@@ -219,6 +220,8 @@ fn copy_over(store: &dyn Store, copy: &dyn Store, found: &Findings) -> Result<()
     for range in records {
         copy_range(store, copy, Keyspace::Meta, range)?;
     }
+    // A reader notices a missing change log, but not a missing entry.
+    copy.drop_range(Keyspace::Meta, &change_log_rows())?;
     for range in &found.hints {
         copy_range(store, copy, Keyspace::Hints, range)?;
     }

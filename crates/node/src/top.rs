@@ -105,7 +105,7 @@ impl Request {
             Operation::Get { key, .. } => (key, None),
             Operation::Delete { key, .. } => (key, Some(0)),
             Operation::Put(order) => (&order.key, Some(size(&order.value))),
-            Operation::List(_) => return None,
+            Operation::List(_) | Operation::Changes(_) => return None,
             Operation::Strong(StrongRequest { key, work, .. }) => match work {
                 Work::Read | Work::Repair => (key, None),
                 Work::Write(write) => (key, Some(write.change.bytes())),

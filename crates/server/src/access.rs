@@ -32,7 +32,7 @@ use stator_wire::secret::{ClientKey, Secret};
 
 pub use self::audit::Audit;
 pub(crate) use self::caller::{Caller, Needs, On};
-pub(crate) use self::guarded::Guarded;
+pub(crate) use self::guarded::{Guarded, WATCH};
 use self::pace::Pace;
 use self::pass::Signer;
 pub(crate) use self::pass::{Pass, SESSION, Shown};

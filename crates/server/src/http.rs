@@ -8,6 +8,7 @@
 //! kv          get, put and delete of one object; siblings; headers
 //! batch       many gets, puts and deletes in one request
 //! listing     a bucket's keys
+//! changes     the change feed
 //! openapi     the description of all routes
 //! stored      how much there is, in each bucket and below each prefix
 //! bucket, users, backup, locate, replica, cluster, staleness, node, history, top, metrics, health   the other routes
@@ -22,6 +23,7 @@ mod backup;
 mod batch;
 mod body;
 mod bucket;
+mod changes;
 mod cluster;
 mod connection;
 mod console;

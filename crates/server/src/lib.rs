@@ -1,7 +1,7 @@
 //! The APIs of a node: HTTP, the Redis protocol, and the native protocol.
 //!
 //! The APIs don't know each other. What several of them need has modules of its own: `listener`,
-//! `access`, `tls`, `memory`, `scan`, `locate`, `context`, `clock`, `largest`.
+//! `access`, `tls`, `memory`, `scan`, `feed`, `locate`, `context`, `clock`, `largest`.
 //!
 //! An API parses requests, enforces limits and refuses what it must; it decides nothing about data.
 //! An accepted request becomes an [`stator_core::protocol::request::Operation`] or an
@@ -17,6 +17,7 @@ pub mod backend;
 mod clock;
 mod context;
 mod endurance;
+mod feed;
 pub mod http;
 mod largest;
 mod listener;

@@ -12,6 +12,7 @@
 //! call, failure   what a command needs from the node, and the one table of error prefixes
 //! turns       who changes a strong key next
 //! scripts     the scripts of clients, and how many run at a time
+//! notifications, subscriptions   what has happened to keys, and which connections hear of it
 //! reply       encodes replies in RESP2 and RESP3
 //! commands    the commands themselves
 //! ```
@@ -28,12 +29,15 @@ mod commands;
 mod connection;
 mod failure;
 mod front;
+mod glob;
+mod notifications;
 mod queue;
 mod reads;
 mod reply;
 mod request;
 mod rights;
 mod scripts;
+mod subscriptions;
 mod table;
 mod turns;
 mod window;

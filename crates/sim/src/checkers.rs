@@ -67,6 +67,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     report("bounds", bounds::check_run(history));
     report("convergence", convergence::check(history));
     report("availability", availability::check(history));
+    report("feed", history.feed.clone());
     report("strong", history.strong.check());
     found
 }

@@ -84,6 +84,8 @@ pub enum Event {
     StrongPatience(u64),
     /// The next step of a backup is due.
     BackUp,
+    /// The next step of a consumer of the change feed is due.
+    Consume(usize),
     /// A node checks its connection to a peer.
     CheckLink(Direction),
     /// A node's failure detector judges a peer.
@@ -167,6 +169,7 @@ impl fmt::Display for Line<'_> {
             Event::Saved(at, id) => write!(f, "n{}.{} has saved {}", at.node + 1, at.boot, id.0),
             Event::Tick(at, _) => write!(f, "n{}.{} is woken", at.node + 1, at.boot),
             Event::Operate(act) => write!(f, "an operator: {act:?}"),
+            Event::Consume(consumer) => write!(f, "consumer {consumer} goes on"),
             Event::BackUp => write!(f, "a backup goes on"),
         }
     }
@@ -225,6 +228,7 @@ fn show_operation(operation: &Operation, f: &mut fmt::Formatter<'_>) -> fmt::Res
     match operation {
         Operation::Get { key, quorum } => write!(f, "get {} {}", Short(key), Quorum(quorum)),
         Operation::Delete { key, quorum } => write!(f, "delete {} {}", Short(key), Quorum(quorum)),
+        Operation::Changes(order) => write!(f, "changes of {} after {:?}", order.node, order.after),
         Operation::List(order) => write!(f, "list {:?}", order.partition),
         Operation::Strong(order) => write!(f, "{} {:?}", Short(&order.key), order.work),
         Operation::Put(order) => {
@@ -341,6 +345,7 @@ fn show_reply(reply: &ClientReply, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             write!(f, "{} versions, digest {}", got.state.siblings().len(), got.digest)
         }
         Ok(Done::Written(reply)) => write!(f, "{:?}", reply.answered),
+        Ok(Done::Changes(page)) => write!(f, "{} changes", page.entries.len()),
         Ok(Done::Listed(page)) => write!(f, "{} keys", page.entries.len()),
         Ok(Done::Strong(done)) => show_strong(&done.reply, f),
         Err(error) => write!(f, "{error}"),

@@ -218,6 +218,8 @@ pub struct History {
     pub strong: StrongHistory,
     /// Forbidden things that nodes were seen to do.
     pub amiss: Vec<String>,
+    /// How the copies that consumers of the change feed have built differ from their buckets.
+    pub feed: Vec<String>,
     /// What prevented convergence at the end.
     pub unconverged: Vec<String>,
     /// How long after everything had healed all replicas agreed; none if they never did.

@@ -24,6 +24,8 @@ use crate::members::Member;
 use crate::pace::Pace;
 use crate::payload::CallId;
 
+/// Short enough that runs trim change logs, and that some consumers are away for too long.
+pub const CHANGE_RETENTION: Duration = Duration::from_secs(90);
 /// The wall clock at the beginning of a run, in milliseconds since the epoch.
 const WALL_START: u64 = 1_790_000_000_000;
 
@@ -158,6 +160,7 @@ impl Node {
                 scrub_interval: pace.look_every,
                 scrub_at_most: pace.scrub_at_most,
                 collect_every: pace.collect_every,
+                change_retention: CHANGE_RETENTION,
                 background: BytesPerSecond::DEFAULT_CEILING,
                 max_requests: limits.requests,
             };
@@ -229,6 +232,7 @@ impl Node {
             | ShardMessage::AskStrong { key, .. } => layout.shard_of(self.place, key),
             ShardMessage::ForwardStrong { order, .. } => layout.shard_of(self.place, &order.key),
             ShardMessage::ForwardPut { order, .. } => layout.shard_of(self.place, &order.key),
+            ShardMessage::Changes { order, .. } => order.shard,
             ShardMessage::List { order, .. } => self.shard_of(layout, order.partition),
             ShardMessage::Exchange { partition, .. } | ShardMessage::Collect { partition, .. } => {
                 self.shard_of(layout, *partition)
@@ -237,6 +241,7 @@ impl Node {
             | ShardMessage::ReadAnswered { request, .. }
             | ShardMessage::PutAnswered { request, .. }
             | ShardMessage::Listed { request, .. }
+            | ShardMessage::ChangesAnswered { request, .. }
             | ShardMessage::StrongAnswered { request, .. }
             | ShardMessage::StrongReplied { request, .. }
             | ShardMessage::ExchangeAnswered { request, .. }
@@ -245,7 +250,7 @@ impl Node {
         shard % layout.shards[self.place]
     }
 
-    fn shard_of(&self, layout: &Layout, partition: Partition) -> u8 {
+    pub fn shard_of(&self, layout: &Layout, partition: Partition) -> u8 {
         (partition.get() % u32::from(layout.shards[self.place])) as u8
     }
 }
@@ -281,6 +286,7 @@ pub fn message_request(message: &ShardMessage) -> (u64, bool) {
         | ShardMessage::Read { request, .. }
         | ShardMessage::ForwardPut { request, .. }
         | ShardMessage::List { request, .. }
+        | ShardMessage::Changes { request, .. }
         | ShardMessage::AskStrong { request, .. }
         | ShardMessage::ForwardStrong { request, .. }
         | ShardMessage::Exchange { request, .. }
@@ -289,6 +295,7 @@ pub fn message_request(message: &ShardMessage) -> (u64, bool) {
         | ShardMessage::ReadAnswered { request, .. }
         | ShardMessage::PutAnswered { request, .. }
         | ShardMessage::Listed { request, .. }
+        | ShardMessage::ChangesAnswered { request, .. }
         | ShardMessage::StrongAnswered { request, .. }
         | ShardMessage::StrongReplied { request, .. }
         | ShardMessage::ExchangeAnswered { request, .. }

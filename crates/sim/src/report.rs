@@ -120,6 +120,9 @@ fn ring_changes(deeds: &Deeds) -> BTreeMap<&'static str, u64> {
         ("left", deeds.left),
         ("users_changed", deeds.users_changed),
         ("backups", deeds.backups),
+        ("changes_consumed", deeds.changes_consumed),
+        ("consumers_killed", deeds.consumers_killed),
+        ("positions_expired", deeds.positions_expired),
     ])
 }
 

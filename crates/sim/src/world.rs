@@ -7,6 +7,7 @@
 
 mod backups;
 mod calls;
+mod consumers;
 mod destroy;
 mod judge;
 mod labels;
@@ -30,6 +31,7 @@ pub use operators::Deeds;
 
 use backups::Backups;
 use clap::ValueEnum;
+use consumers::Consumers;
 use losses::Loss;
 use rounds::Rounds;
 use stator_core::hints::HintLimits;
@@ -73,6 +75,8 @@ pub enum Life {
     Users,
     /// Backups as well: as swarm with odd seeds, as elastic with even ones
     Backups,
+    /// Consumers of the change feed as well: as elastic, and as swarm with every fourth seed
+    Feed,
 }
 
 impl Life {
@@ -81,7 +85,7 @@ impl Life {
         match self {
             Self::Elastic | Self::Users => !kind.damages(),
             Self::Swarm | Self::Service | Self::TwoLosses => !kind.comes_with_operators(),
-            Self::Strong | Self::Backups => true,
+            Self::Strong | Self::Backups | Self::Feed => true,
         }
     }
 }
@@ -168,6 +172,7 @@ pub struct World {
     strong: StrongClients,
     users: Option<Users>,
     backups: Option<Backups>,
+    consumers: Consumers,
 }
 
 /// The results of a run.
@@ -199,6 +204,7 @@ pub fn run(scope: Scope) -> Aftermath {
     }
     world.heal();
     world.converge(end);
+    world.judge_consumers();
     world.note_unrest();
     world.read_all();
     let last = world.read_all_strong();
@@ -224,17 +230,20 @@ impl World {
     fn new(scope: Scope) -> Self {
         let draw = Draw::of_seed(scope.seed);
         let clients = draw.child("strong clients");
-        let (strong, life) = match scope.life {
-            Life::Strong if scope.seed.is_multiple_of(2) => {
-                (StrongClients::drawn(clients), Life::Elastic)
-            }
-            Life::Strong => (StrongClients::drawn(clients), Life::Swarm),
-            Life::Users => (StrongClients::none(clients), Life::Elastic),
-            Life::Backups if scope.seed.is_multiple_of(2) => {
-                (StrongClients::none(clients), Life::Elastic)
-            }
-            Life::Backups => (StrongClients::none(clients), Life::Swarm),
-            life => (StrongClients::none(clients), life),
+        let has_consumers = scope.life == Life::Feed;
+        let has_strong_keys =
+            scope.life == Life::Strong || has_consumers && scope.seed.is_multiple_of(5);
+        let strong = if has_strong_keys {
+            StrongClients::drawn(clients)
+        } else {
+            StrongClients::none(clients)
+        };
+        // These lives add clients to another one.
+        let life = match scope.life {
+            Life::Strong | Life::Backups if scope.seed % 2 == 1 => Life::Swarm,
+            Life::Feed if scope.seed % 4 == 3 => Life::Swarm,
+            Life::Strong | Life::Backups | Life::Users | Life::Feed => Life::Elastic,
+            life => life,
         };
         let users = (scope.life == Life::Users).then(|| Users::new(draw.child("users")));
         let backups = (scope.life == Life::Backups).then(|| Backups::new(draw.child("backups")));
@@ -243,67 +252,44 @@ impl World {
         let drawn = *size.pick(&[3, 4, 5, 5, 5, 7]);
         let count = scope.nodes.unwrap_or(drawn).max(1);
         let layout = match scope.life {
-            Life::Swarm | Life::Strong | Life::Users | Life::Backups | Life::TwoLosses => {
-                Layout::drawn(count, &mut draw.child("layout"))
-            }
             Life::Elastic => Layout::drawn(count, &mut draw.child("layout"))
                 .with_spares(SPARES, &mut draw.child("spares")),
             Life::Service => Layout::of_a_service(count, &mut draw.child("layout")),
+            _ => Layout::drawn(count, &mut draw.child("layout")),
         };
+        let watched = layout.keys.iter().take(3).chain(strong.keys().first());
+        let watched: Vec<_> = watched.filter(|_| has_consumers).collect();
+        let consumers = Consumers::of(&watched, &draw);
         let pace = scope.pace.unwrap_or_else(|| match scope.life {
-            Life::Swarm
-            | Life::Strong
-            | Life::Users
-            | Life::Backups
-            | Life::TwoLosses
-            | Life::Elastic => Pace::drawn(&mut draw.child("pace")),
             Life::Service => Pace::USUAL,
+            _ => Pace::drawn(&mut draw.child("pace")),
         });
         let victims = match scope.life {
             Life::TwoLosses => two_of(count, &mut draw.child("victims")),
-            Life::Swarm
-            | Life::Strong
-            | Life::Users
-            | Life::Backups
-            | Life::Elastic
-            | Life::Service => BTreeSet::new(),
+            _ => BTreeSet::new(),
         };
         let mut load = draw.child("load");
-        let (faults, clients) = match scope.life {
-            Life::Swarm
-            | Life::Strong
-            | Life::Users
-            | Life::Backups
-            | Life::TwoLosses
-            | Life::Elastic => {
-                let count = load.between(4, 12) as usize;
-                let think = Duration::from_millis(load.between(100, 800));
-                let draw_of = |number| draw.child(&format!("client {number}"));
-                let drawn = Faults::drawn(&mut draw.child("faults"));
-                let drawn = if scope.life == Life::Elastic { drawn.and_changes() } else { drawn };
-                let faults = if victims.is_empty() { drawn } else { drawn.and_losses() };
-                if let Some(pressure) = pace.pressure {
-                    let client = |number| Client::deleting(number, think, draw_of(number));
-                    (faults.and_in_rounds(&pressure), (0..count).map(client).collect())
-                } else {
-                    let client = |number| Client::new(number, think, draw_of(number));
-                    (faults, (0..count).map(client).collect())
-                }
-            }
-            Life::Service => {
-                let client =
-                    |number| Client::shopper(number, draw.child(&format!("client {number}")));
-                (Faults::of_a_service(), (0..SHOPPERS).map(client).collect())
+        let (faults, clients) = if scope.life == Life::Service {
+            let client = |number| Client::shopper(number, draw.child(&format!("client {number}")));
+            (Faults::of_a_service(), (0..SHOPPERS).map(client).collect())
+        } else {
+            let count = load.between(4, 12) as usize;
+            let think = Duration::from_millis(load.between(100, 800));
+            let draw_of = |number| draw.child(&format!("client {number}"));
+            let drawn = Faults::drawn(&mut draw.child("faults"));
+            let drawn = if scope.life == Life::Elastic { drawn.and_changes() } else { drawn };
+            let faults = if victims.is_empty() { drawn } else { drawn.and_losses() };
+            if let Some(pressure) = pace.pressure {
+                let client = |number| Client::deleting(number, think, draw_of(number));
+                (faults.and_in_rounds(&pressure), (0..count).map(client).collect())
+            } else {
+                let client = |number| Client::new(number, think, draw_of(number));
+                (faults, (0..count).map(client).collect())
             }
         };
         let rings = match scope.life {
             Life::Elastic => BTreeMap::from([(layout.ring.version, Arc::clone(&layout.ring))]),
-            Life::Swarm
-            | Life::Strong
-            | Life::Users
-            | Life::Backups
-            | Life::TwoLosses
-            | Life::Service => BTreeMap::new(),
+            _ => BTreeMap::new(),
         };
         let node = |place: usize| {
             let mut node = Node::new(place, draw.child(&format!("node {place}")));
@@ -332,19 +318,15 @@ impl World {
             strong,
             users,
             backups,
+            consumers,
             layout,
             life: scope.life,
             tracer: Tracer::new(scope.keep),
             healing: false,
             last: false,
             limits: match scope.life {
-                Life::Swarm
-                | Life::Strong
-                | Life::Users
-                | Life::Backups
-                | Life::TwoLosses
-                | Life::Elastic => limits(&mut load, &mut draw.child("limits")),
                 Life::Service => Limits { requests: 1_000, hints: HintLimits::default() },
+                _ => limits(&mut load, &mut draw.child("limits")),
             },
             requests: BTreeMap::new(),
             frames: 0,
@@ -376,6 +358,7 @@ impl World {
         self.begin_strong();
         self.begin_users();
         self.begin_backups();
+        self.begin_consumers();
         let strikes: Vec<_> = self.faults.strikes().keys().copied().collect();
         for kind in strikes {
             self.strike_later(kind);
@@ -437,6 +420,7 @@ impl World {
             Event::Saved(at, id) => self.saved(at, id),
             Event::Tick(at, due) => self.tick(at, due),
             Event::Operate(act) => self.act(act),
+            Event::Consume(consumer) => self.consume(consumer),
             Event::BackUp => self.back_up(),
         }
     }

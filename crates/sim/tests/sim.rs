@@ -84,6 +84,19 @@ fn nobody_who_was_locked_out_gets_in_again() {
     assert!(changed > 40, "{changed} users were changed");
 }
 
+/// Rule 23: consumers of the change feed are killed all the while.
+#[test]
+fn copies_from_the_change_feed_equal_their_buckets() {
+    let sweep = Sweep { seeds: 0..4, minutes: 1, nodes: None, life: Life::Feed };
+    let (mut changes, mut kills) = (0, 0);
+    sweep.run(|report| {
+        assert_eq!(report.violations, [], "seed {}", report.seed);
+        changes += report.ring_changes["changes_consumed"];
+        kills += report.ring_changes["consumers_killed"];
+    });
+    assert!(changes > 100 && kills > 10, "{changes} changes, {kills} kills");
+}
+
 #[test]
 fn json_comes_as_one_line_per_run_and_the_totals_last() {
     let (clean, printed) = simulate(&["sweep", "--seeds", "3..6", "--minutes", "1", "--json"]);

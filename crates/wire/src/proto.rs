@@ -18,6 +18,7 @@ mod access;
 mod bucket;
 mod call;
 mod call_answer;
+mod changes;
 pub(crate) mod client_hello;
 mod code;
 mod collect;

@@ -77,6 +77,7 @@ pub(super) fn http() -> Vec<Asked> {
         route("GET", "/v1/buckets", plain),
         route("GET", "/v1/buckets/{bucket}", plain),
         route("PUT", "/v1/buckets/{bucket}", ("", "{\"ttl\": null}")),
+        route("GET", "/v1/changes/{bucket}", ("?since=now&follow=false", "")),
         route("GET", "/v1/stored", plain),
         route("GET", "/v1/stored/{bucket}", plain),
     ];
@@ -155,6 +156,10 @@ const COMMANDS: &[(&str, &[&str])] = &[
     ),
     ("DEL KEY", &["UNLINK KEY", "GETDEL KEY"]),
     ("SCAN 0", &["KEYS none", "DBSIZE", "SSCAN KEY 0", "HSCAN KEY 0", "ZSCAN KEY 0"]),
+    (
+        "SUBSCRIBE __keyevent@0__:set",
+        &["PSUBSCRIBE __keyspace@0__:*", "UNSUBSCRIBE", "PUNSUBSCRIBE"],
+    ),
     ("FLUSHDB NEVER", &["FLUSHALL NEVER"]),
     (
         "STATOR.GET carts KEY",

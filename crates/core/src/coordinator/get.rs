@@ -170,7 +170,7 @@ impl Get {
         turn.advance_round(&self.key, self.at_least);
         match turn.readable_state(&self.key) {
             Ok((state, round)) => {
-                self.label(round);
+                self.note_round(round);
                 self.hear(turn.view.me, (round, ReadAnswer::State(state)));
             }
             Err(CantTell) => self.tally.failed(turn.view.me),
@@ -178,7 +178,7 @@ impl Get {
     }
 
     /// Notes the round at which an answer was read.
-    fn label(&mut self, round: CollectRound) {
+    fn note_round(&mut self, round: CollectRound) {
         self.round = Some(self.round.map_or(round, |before| before.min(round)));
     }
 
@@ -225,7 +225,7 @@ impl Get {
         if let ReadAnswer::Behind(required) = answer {
             return self.on_behind(from, required, ring, turn);
         }
-        self.label(round);
+        self.note_round(round);
         let kind = match &answer {
             ReadAnswer::State(_) => ReadKind::State,
             _ => ReadKind::Digest,

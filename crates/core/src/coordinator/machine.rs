@@ -12,6 +12,7 @@ use crate::time::Deadline;
 
 use super::Progress;
 use super::RequestInfo;
+use super::changes::FetchChanges;
 use super::forward::{Forward, ForwardProgress};
 use super::get::{Get, GetProgress};
 use super::list::{List, ListProgress};
@@ -31,6 +32,8 @@ pub enum Machine {
     Forward(Forward),
     /// One page of a listing.
     List(List, ClientRequestId),
+    /// One page of another node's change log.
+    Changes(FetchChanges),
 }
 
 /// What a read is for.
@@ -111,6 +114,7 @@ impl Machine {
                     ForwardProgress::Finished | ForwardProgress::MintHere => Step::Finished,
                 }
             }
+            Self::Changes(fetch) => fetch.on(event, turn).into(),
             Self::List(list, client) => {
                 let progress = list.on(event, ring, turn);
                 end_list(list, progress, *client, turn)

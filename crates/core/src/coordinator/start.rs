@@ -13,6 +13,7 @@ use super::Machine;
 use super::PutOrigin;
 use super::RequestInfo;
 use super::Step;
+use super::changes::FetchChanges;
 use super::forward::Forward;
 use super::get::Get;
 use super::list::List;
@@ -43,8 +44,12 @@ pub fn start_client(
             let step = end_get(&get, progress, &origin, turn);
             Ok((Machine::Get(get, origin), step))
         }
-        // The shard begins them itself.
+        // Not reached: `Shard::begin_client` starts strong requests.
         Operation::Strong(_) => Err(RequestError::NotMember),
+        Operation::Changes(order) => {
+            let fetch = FetchChanges::start((info, client), order, turn)?;
+            Ok((Machine::Changes(fetch), Step::Waiting))
+        }
         Operation::List(order) => {
             let (list, progress) = List::start(info, order, ring, turn)?;
             let step = end_list(&list, progress, client, turn);

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use crate::identity::NodeId;
 use crate::merkle::{BranchSet, LeafIndex, TreeSum};
 use crate::object::{Ballot, DecodeError, ObjectDigest, ObjectKey, ObjectState, StrongState};
+use crate::protocol::changes::{ChangesPage, ChangesRequest};
 use crate::protocol::collect::{CollectAnswer, CollectAsk, CollectRound};
 use crate::protocol::request::{
     ListPage, ListRequest, PutReply, PutRequest, RequestError, StrongReply, StrongRequest,
@@ -324,6 +325,14 @@ pub enum ShardMessage {
         request: RequestId,
         /// One page; none if the replica can't tell.
         page: Option<ListPage>,
+    },
+    /// Read your change log. Answered by [`Self::ChangesAnswered`].
+    Changes { request: RequestId, order: ChangesRequest },
+    /// A page of a change log.
+    ChangesAnswered {
+        request: RequestId,
+        /// None if the shard can't keep or read the log now.
+        page: Option<ChangesPage>,
     },
     /// One step of an exchange. Answered by [`Self::ExchangeAnswered`].
     Exchange {

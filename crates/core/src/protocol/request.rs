@@ -11,6 +11,7 @@ use crate::object::context::{ContextError, SealedContext};
 use crate::object::{
     BucketName, NewValue, ObjectDigest, ObjectKey, ObjectState, StrongState, Versions,
 };
+use crate::protocol::changes::{ChangesPage, ChangesRequest};
 use crate::quorum::{ImpossibleQuorum, QuorumOptions};
 use crate::strong::{Refusal, Work};
 use crate::time::Deadline;
@@ -48,6 +49,8 @@ pub enum Operation {
     },
     /// List a bucket's keys in one partition, in token order.
     List(ListRequest),
+    /// Read a page of one shard's change log, on any node.
+    Changes(ChangesRequest),
     /// Read or change a strong key. Gets, puts and deletes of strong keys are allowed too.
     Strong(StrongRequest),
 }
@@ -139,6 +142,8 @@ pub enum Done {
     Written(PutReply),
     /// The answer to a listing.
     Listed(ListPage),
+    /// The answer to [`Operation::Changes`].
+    Changes(ChangesPage),
     /// The answer to [`Operation::Strong`].
     Strong(StrongDone),
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::rows::Row;
 use super::trees::Before;
-use super::{Replica, StoreKey, Unreadable};
+use super::{Cause, Replica, StoreKey, Unreadable};
 use crate::identity::ActorId;
 use crate::merkle::TreeSum;
 use crate::object::{Content, ObjectKey, ObjectState, StrongState};
@@ -195,14 +195,14 @@ impl Replica {
                 continue;
             }
             if is_dead(&state, wall) {
-                self.write_state(at, &key, &before, None, out);
+                self.write_state(at, &key, &before, None, Cause::Changed, out);
                 dropped.tombstones += 1;
                 continue;
             }
             let state = state.pruned(live);
             let pruned = EncodedState::of(&state);
             if pruned != encoded {
-                self.write_state(at, &key, &before, Some((&pruned, &state)), out);
+                self.write_state(at, &key, &before, Some((&pruned, &state)), Cause::Upkeep, out);
                 dropped.pruned += 1;
             }
         }

@@ -2,7 +2,7 @@
 
 use super::read::decoded;
 use super::trees::Before;
-use super::{Replica, StoreKey, Unreadable, Waiter};
+use super::{Cause, Replica, StoreKey, Unreadable, Waiter};
 use crate::object::{ObjectKey, ObjectState};
 use crate::protocol::effect::{Effect, Effects, Ticket};
 use crate::protocol::message::EncodedState;
@@ -54,7 +54,8 @@ impl Replica {
         };
         let siblings = state.siblings().len() as u32;
         out.push(Effect::Observe(Observation::Merged { key: key.clone(), siblings }));
-        Ok(Some(self.write_state(at, key, &before, Some((&encoded, &state)), out)))
+        let cause = if matches!(before, Before::Nothing) { Cause::Copied } else { Cause::Changed };
+        Ok(Some(self.write_state(at, key, &before, Some((&encoded, &state)), cause, out)))
     }
 }
 
@@ -72,14 +73,21 @@ impl Replica {
         let before =
             self.whole_before_write(&at, key, store, out).map_err(MergeError::Unreadable)?;
         let Before::State(ours) = &before else {
-            return Ok(Some(self.write_state(at, key, &before, Some((theirs, their_state)), out)));
+            return Ok(Some(self.write_state(
+                at,
+                key,
+                &before,
+                Some((theirs, their_state)),
+                Cause::Copied,
+                out,
+            )));
         };
         let newest = ours.merge(theirs).map_err(|_| MergeError::Undecodable)?;
         if newest == *ours {
             return Ok(self.buffer.ticket(at.as_bytes()));
         }
         let state = newest.decode().map_err(|_| MergeError::Undecodable)?;
-        Ok(Some(self.write_state(at, key, &before, Some((&newest, &state)), out)))
+        Ok(Some(self.write_state(at, key, &before, Some((&newest, &state)), Cause::Changed, out)))
     }
 }
 

@@ -12,7 +12,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::rows::Damaged;
 use super::trees::Before;
-use super::{Durability, MergeError, Replica, StoreKey, Unreadable, Waiter, decode_record};
+use super::{Cause, Durability, MergeError, Replica, StoreKey, Unreadable, Waiter, decode_record};
 use crate::merkle::LeafIndex;
 use crate::object::ObjectKey;
 use crate::object::codec::{Reader, put_bytes, put_name};
@@ -294,7 +294,7 @@ impl Replica {
         let before =
             self.whole_before_write(at, key, store, out).map_err(MergeError::Unreadable)?;
         if matches!(before, Before::Unknown) {
-            self.write_state(at.clone(), key, &before, None, out);
+            self.write_state(at.clone(), key, &before, None, Cause::Changed, out);
         }
         Ok(())
     }

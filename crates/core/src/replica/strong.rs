@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::{Replica, StoreKey, Unreadable};
+use super::{Cause, Replica, StoreKey, Unreadable};
 use crate::object::{ObjectKey, StrongState};
 use crate::protocol::effect::{Effects, Ticket};
 use crate::protocol::message::EncodedState;
@@ -75,7 +75,9 @@ impl Replica {
         let before = self.before_write(&at, key, store, out)?;
         let encoded = EncodedState::from_bytes(state.encode());
         let after = Some((&encoded, &state.as_object()));
-        let ticket = self.write_state(at.clone(), key, &before, after, out);
+        let is_same = held.newest.version == state.version && held.newest.content == state.content;
+        let cause = if is_same { Cause::Upkeep } else { Cause::Changed };
+        let ticket = self.write_state(at.clone(), key, &before, after, cause, out);
         let first = Pending { durable: held.durable, newer: VecDeque::new() };
         let pending = self.unsynced_strong.keys.entry(at.clone()).or_insert(first);
         pending.newer.push_back((ticket, state.clone()));

@@ -1,7 +1,7 @@
 //! A client's write: the checks before it is minted, its effect on a state, and minting at a replica (rules 2, 4
 //! and 7). Hints are minted with the same checks and effect.
 
-use super::{Replica, StoreKey, Unreadable, Waiter};
+use super::{Cause, Replica, StoreKey, Unreadable, Waiter};
 use crate::object::context::Context;
 use crate::object::{ConflictRule, NewValue, ObjectKey, ObjectState, Sibling, Versions};
 use crate::protocol::effect::{Effect, Effects};
@@ -141,7 +141,8 @@ impl Replica {
         let siblings = state.siblings().len() as u32;
         out.push(Effect::Observe(Observation::Minted { key: key.clone(), dot, siblings }));
         let encoded = EncodedState::of(&state);
-        let ticket = self.write_state(at, key, &before, Some((&encoded, &state)), out);
+        let ticket =
+            self.write_state(at, key, &before, Some((&encoded, &state)), Cause::Changed, out);
         self.commits.wait(ticket, waiter);
         Ok(Minted { dot, encoded, context, versions: state.count_shown(wall).several() })
     }

@@ -37,6 +37,7 @@ impl Shard {
         if self.phase == Phase::Starting {
             self.phase = Phase::Running;
         }
+        self.replica.changes.load(true, env.store, (&mut self.replica.commits, env.out));
         if self.view.ring.is_some() {
             self.begin_ticks(env);
         }
@@ -74,6 +75,7 @@ impl Shard {
             // Requests that wait for a newer ring may continue.
             self.tell_requests(&Event::ViewChanged, env);
             self.strong_owners_changed(env);
+            self.cover_partitions(env);
         }
         self.obstacles_changed(env);
     }
@@ -130,6 +132,7 @@ impl Shard {
     fn begin_ticks(&mut self, env: &mut Env<'_>) {
         self.recover(env);
         self.load_trees(env.store);
+        self.cover_partitions(env);
         env.out.push(Effect::SetTimer { at: env.now.instant.after(EVERY), timer: Timer::Tick });
     }
 
@@ -143,14 +146,16 @@ impl Shard {
         let sending = self.deliver_hints(env);
         let scrubbing = self.scrub(env);
         let dropping = !self.is_moving && self.drop_handed_over(env);
+        self.cover_partitions(env);
+        let trimming = self.replica.changes.trim(env.store, (&mut self.replica.commits, env.out));
         self.tell_tasks(&Event::Room, env);
         self.begin_tasks(env);
         if self.view.transition.as_ref().is_some_and(|moves| !moves.is_over()) {
             // The receiver may have had no room for an earlier report.
             self.report_progress(env.out);
         }
-        let again =
-            if scrubbing || sending || dropping || !self.hints_counted { SOON } else { EVERY };
+        let has_more = scrubbing || sending || dropping || trimming || !self.hints_counted;
+        let again = if has_more { SOON } else { EVERY };
         env.out.push(Effect::SetTimer { at: env.now.instant.after(again), timer: Timer::Tick });
     }
 

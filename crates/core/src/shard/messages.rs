@@ -64,6 +64,11 @@ impl Shard {
                     message: ShardMessage::Listed { request, page },
                 });
             }
+            ShardMessage::Changes { request, order } => {
+                let page = self.serve_changes(&order, env);
+                let message = ShardMessage::ChangesAnswered { request, page };
+                env.out.push(Effect::Send { to: from, message });
+            }
             ShardMessage::ForwardPut { request, ring, order, remaining } => {
                 self.notice_ring(from, ring, env.out);
                 let deadline = Deadline::after(env.now.instant, remaining);
@@ -118,6 +123,7 @@ impl Shard {
             ShardMessage::Replicated { request, .. }
             | ShardMessage::ReadAnswered { request, .. }
             | ShardMessage::PutAnswered { request, .. }
+            | ShardMessage::ChangesAnswered { request, .. }
             | ShardMessage::Listed { request, .. } => {
                 self.tell(request, Event::Answered(from, message), env);
             }

@@ -24,6 +24,7 @@ pub(super) fn home(message: &ShardMessage, ring: Option<&Ring>, shards: u8) -> H
         | ShardMessage::AskStrong { key, .. } => of_key(key, ring, shards),
         ShardMessage::ForwardStrong { order, .. } => of_key(&order.key, ring, shards),
         ShardMessage::ForwardPut { order, .. } => of_key(&order.key, ring, shards),
+        ShardMessage::Changes { order, .. } => Home::Shard(of_partition(order.partition(), shards)),
         ShardMessage::List { order, .. } => Home::Shard(of_partition(order.partition, shards)),
         ShardMessage::Exchange { partition, .. } | ShardMessage::Collect { partition, .. } => {
             Home::Shard(of_partition(*partition, shards))
@@ -32,6 +33,7 @@ pub(super) fn home(message: &ShardMessage, ring: Option<&Ring>, shards: u8) -> H
         | ShardMessage::ReadAnswered { request, .. }
         | ShardMessage::PutAnswered { request, .. }
         | ShardMessage::Listed { request, .. }
+        | ShardMessage::ChangesAnswered { request, .. }
         | ShardMessage::StrongAnswered { request, .. }
         | ShardMessage::StrongReplied { request, .. }
         | ShardMessage::ExchangeAnswered { request, .. }

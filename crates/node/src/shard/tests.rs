@@ -38,6 +38,7 @@ fn config(me: &Me) -> NodeConfig {
         hint_limits: HintLimits::default(),
         cache_bytes: 0,
         scrub_interval: Duration::from_hours(1),
+        change_retention: Duration::from_hours(1),
         background: BytesPerSecond::DEFAULT_CEILING,
         disk_reserve: DiskReserve::Default,
         slow_after: None,

@@ -49,6 +49,7 @@ impl Setup {
             hint_limits: node.hint_limits,
             cache_bytes: node.cache_bytes / u64::from(parts.me.shards),
             scrub_interval: node.scrub_interval,
+            change_retention: node.change_retention,
             scrub_at_most: SCRUB_AT_MOST,
             collect_every: COLLECT_EVERY,
             background: node.background.of_one_shard(parts.me.shards),

@@ -56,7 +56,7 @@ impl OperationKind {
             Operation::Get { .. } => Self::Get,
             Operation::Put(_) => Self::Put,
             Operation::Delete { .. } => Self::Delete,
-            Operation::List(_) => Self::List,
+            Operation::List(_) | Operation::Changes(_) => Self::List,
             Operation::Strong(order) => match order.work {
                 Work::Read | Work::Repair => Self::Get,
                 Work::Write(_) => Self::Put,

@@ -149,7 +149,7 @@ impl Audit {
             return;
         }
         let (what, key) = match operation {
-            Operation::Get { .. } | Operation::List(_) => return,
+            Operation::Get { .. } | Operation::List(_) | Operation::Changes(_) => return,
             Operation::Put(put) => ("put", &put.key),
             Operation::Delete { key, .. } => ("delete", key),
             Operation::Strong(order) => match &order.work {

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use bytes::Bytes;
 use stator_core::access::{Access, Denied, Limits, Right};
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminDone, AdminError, AdminReply, AdminRequest};
 use stator_core::object::context::{ContextError, SealedContext};
-use stator_core::object::{BucketName, Content, ObjectKey};
+use stator_core::object::{BucketName, Content, Key, ObjectKey};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::copy::{Copied, CopyRequest};
 use stator_core::protocol::request::{ClientReply, Done, Operation, StrongRequest};
@@ -32,6 +33,9 @@ pub(crate) struct Guarded {
     from: Option<IpAddr>,
 }
 
+/// The rights that following the changes of a key requires.
+pub(crate) const WATCH: &[Right] = &[Right::Read, Right::List];
+
 /// The rights that an operation requires on its key.
 fn rights(operation: &Operation) -> &'static [Right] {
     match operation {
@@ -40,6 +44,7 @@ fn rights(operation: &Operation) -> &'static [Right] {
         Operation::Put(_) => &[Right::Write],
         Operation::Delete { .. } => &[Right::Delete],
         Operation::List(_) => &[Right::List],
+        Operation::Changes(_) => WATCH,
         Operation::Strong(StrongRequest { work, context, .. }) => match work {
             Work::Write(write) => {
                 // Whether a condition holds says something about the value.
@@ -64,7 +69,7 @@ fn object(operation: &Operation) -> Option<&ObjectKey> {
         Operation::Get { key, .. } | Operation::Delete { key, .. } => Some(key),
         Operation::Put(put) => Some(&put.key),
         Operation::Strong(order) => Some(&order.key),
-        Operation::List(_) => None,
+        Operation::List(_) | Operation::Changes(_) => None,
     }
 }
 
@@ -157,7 +162,27 @@ impl Guarded {
         })
     }
 
+    /// As [`Self::may_all`], for what the client has not asked for by name: a refusal is not audited.
+    pub(crate) fn allows(&self, rights: &[Right], on: On<'_>) -> bool {
+        let caller = self.caller.load();
+        self.enforced()
+            .is_none_or(|access| rights.iter().all(|&right| caller.may(&access, right, on).is_ok()))
+    }
+
+    /// Whether the client may follow the changes of all keys with this prefix.
+    pub(crate) fn may_watch(&self, bucket: &BucketName, prefix: &Bytes) -> Result<(), Denied> {
+        match Key::new(prefix.clone()) {
+            // A right on a key is a right on all keys that begin with it.
+            Ok(prefix) => self.may_all(WATCH, On::Key(&ObjectKey::new(bucket.clone(), prefix))),
+            Err(_) => self.may_all(WATCH, On::All(bucket)),
+        }
+    }
+
     fn may_carry_out(&self, operation: &Operation) -> Result<(), Denied> {
+        if let Operation::Changes(order) = operation {
+            // Limits count the gets of changed keys, not the waiting for them.
+            return self.may_watch(&order.bucket, &order.prefix);
+        }
         let view = self.node.view();
         let access = &view.access;
         if access.is_enforced() {
@@ -250,9 +275,7 @@ impl Guarded {
 
     /// Whether the client may list all keys of a bucket, and so may learn how many there are.
     pub(crate) fn lists_all(&self, bucket: &BucketName) -> bool {
-        let caller = self.caller.load();
-        self.enforced()
-            .is_none_or(|access| caller.may(&access, Right::List, On::All(bucket)).is_ok())
+        self.allows(&[Right::List], On::All(bucket))
     }
 
     /// Whether the client has any right in a bucket.

@@ -55,7 +55,7 @@ pub(super) use overview::home;
 pub(super) async fn answer(front: Shared, request: Request) -> Answer {
     let place = place(&request);
     if let Some(asset) = asset::named(&place) {
-        only_reads(&request)?;
+        Problem::unless_read(request.method())?;
         return Ok(asset.answer(request.headers()));
     }
     match place.as_str() {
@@ -64,7 +64,7 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
         _ => {}
     }
     if let Some(of) = place.strip_prefix("events/") {
-        only_reads(&request)?;
+        Problem::unless_read(request.method())?;
         // A page that keeps itself up to date must never cause quorum reads.
         let asked = asked(&request).without("edit");
         let page = Page::read(of, &asked)?;
@@ -130,11 +130,4 @@ async fn sent(front: &Front, request: Request) -> Result<(Form, Part), Problem> 
 
 fn is_read(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD)
-}
-
-fn only_reads(request: &Request) -> Result<(), Problem> {
-    if is_read(request.method()) {
-        return Ok(());
-    }
-    Err(Problem::method_not_allowed(request.method(), "GET, HEAD"))
 }

@@ -4,8 +4,8 @@
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
+use http::HeaderValue;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
-use http::{HeaderValue, Method};
 use stator_node::Readiness;
 
 use crate::http::front::Shared;
@@ -13,24 +13,17 @@ use crate::http::problem::{Answer, Problem, kind};
 
 /// A node that answers is alive.
 pub(super) async fn livez(_front: Shared, request: Request) -> Answer {
-    only_reads(&request)?;
+    Problem::unless_read(request.method())?;
     Ok(text("alive\n"))
 }
 
 /// A node is ready when it can carry out a put and a get with default settings. Later failures don't
 /// change that.
 pub(super) async fn readyz(front: Shared, request: Request) -> Answer {
-    only_reads(&request)?;
+    Problem::unless_read(request.method())?;
     match front.backend.readiness() {
         Readiness::Ready => Ok(text("ready\n")),
         Readiness::NotReady(missing) => Err(Problem::new(kind::NOT_READY, missing)),
-    }
-}
-
-fn only_reads(request: &Request) -> Result<(), Problem> {
-    match *request.method() {
-        Method::GET | Method::HEAD => Ok(()),
-        _ => Err(Problem::method_not_allowed(request.method(), "GET, HEAD")),
     }
 }
 

@@ -54,6 +54,18 @@ impl<'a> Target<'a> {
     pub(super) fn behind(self, row: &str) -> &'a [u8] {
         self.path.strip_prefix(row.as_bytes()).unwrap_or_default()
     }
+
+    /// The bucket that is all the rest of the path, for routes that take a prefix of keys in the query.
+    pub(super) fn bucket_behind(self, row: &str) -> Result<BucketName, Problem> {
+        let raw = self.behind(row);
+        if raw.contains(&b'/') {
+            let detail = format!(
+                "a bucket name ends at the first slash: use {row}BUCKET?prefix=PREFIX, and write a slash in the name as %2F"
+            );
+            return Err(Problem::new(kind::NO_SUCH_PATH, detail));
+        }
+        bucket(raw)
+    }
 }
 
 /// Characters that need no escape within a segment of a path.

@@ -97,6 +97,14 @@ impl Problem {
             .with_header(ALLOW, HeaderValue::from_static(allowed))
     }
 
+    /// Refuses all methods but those of a path that can only be read.
+    pub(super) fn unless_read(method: &Method) -> Result<(), Self> {
+        match *method {
+            Method::GET | Method::HEAD => Ok(()),
+            _ => Err(Self::method_not_allowed(method, "GET, HEAD")),
+        }
+    }
+
     /// The error for a node that answered a different request: a bug, and never the client's fault.
     pub(super) fn mismatched(intent: Intent) -> Self {
         let detail = "the node answered a different request: this is a bug, please report it";

@@ -19,8 +19,8 @@ use crate::http::guard::{self, Right};
 use crate::http::problem::{Answer, Intent, Problem, kind};
 use crate::http::sign_in::Peer;
 use crate::http::{
-    backup, batch, body, bucket, cluster, console, health, kv, locate, metrics, node, openapi,
-    replica, sign_in, staleness, stored, top, users,
+    backup, batch, body, bucket, changes, cluster, console, health, kv, locate, metrics, node,
+    openapi, replica, sign_in, staleness, stored, top, users,
 };
 use crate::memory::{Charged, Memory};
 
@@ -43,6 +43,7 @@ fn routes() -> Vec<(&'static [&'static str], Rule, Handler)> {
         (&["/v1/batch"], USE, away(batch::answer)),
         (&["/v1/buckets"], USE, away(bucket::list::answer)),
         (&["/v1/buckets/", "/v1/buckets/{*bucket}"], BUCKETS, away(bucket::answer)),
+        (&["/v1/changes/", "/v1/changes/{*bucket}"], USE, here(changes::answer)),
         (&["/v1/stored"], USE, away(stored::buckets)),
         (&["/v1/stored/", "/v1/stored/{*bucket}"], USE, away(stored::level)),
         (&["/v1/locate/", "/v1/locate/{*name}"], USE, away(locate::answer)),
@@ -161,7 +162,7 @@ async fn no_such_path(_front: Shared, request: Request) -> Answer {
     let shown: String = path.chars().take(100).collect();
     let detail = format!(
         "there is nothing at {shown}: objects are at /v1/kv/BUCKET/KEY, and there are \
-         /v1/kv/BUCKET, /v1/buckets, /v1/buckets/BUCKET, /v1/stored, /v1/stored/BUCKET, /v1/members, /v1/users, /v1/locate/BUCKET/KEY, /v1/cluster \
+         /v1/kv/BUCKET, /v1/changes/BUCKET, /v1/buckets, /v1/buckets/BUCKET, /v1/stored, /v1/stored/BUCKET, /v1/members, /v1/users, /v1/locate/BUCKET/KEY, /v1/cluster \
          (stage, plan, commit, discard), /v1/batch, /v1/node, /metrics, /livez and /readyz; GET \
          /openapi.json describes them. The console for browsers is at /console"
     );

@@ -13,7 +13,7 @@ pub(super) mod survey;
 use std::collections::BTreeSet;
 
 use axum::extract::Request;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use stator_client::{
     BucketPartDocument, StoredBucketDocument, StoredBucketsDocument, StoredDocument,
     StoredLevelDocument, StoredPartDocument, StoredPrefixDocument,
@@ -41,7 +41,7 @@ pub(super) const fn document(stored: Stored) -> StoredDocument {
 
 /// `GET /v1/stored`.
 pub(super) async fn buckets(front: Shared, request: Request) -> Answer {
-    only_reads(&request)?;
+    Problem::unless_read(request.method())?;
     QueryParams::parse(Target::of(&request).query, &[])?;
     Ok(json::response(StatusCode::OK, &told(&front).await?))
 }
@@ -67,15 +67,9 @@ pub(super) async fn told(front: &Front) -> Result<StoredBucketsDocument, Problem
 
 /// `GET /v1/stored/{bucket}`.
 pub(super) async fn level(front: Shared, request: Request) -> Answer {
-    only_reads(&request)?;
+    Problem::unless_read(request.method())?;
     let target = Target::of(&request);
-    let raw = target.behind("/v1/stored/");
-    if raw.contains(&b'/') {
-        let detail = "a bucket name ends at the first slash: use /v1/stored/BUCKET?prefix=PREFIX, and write a slash \
-                      in the name as %2F";
-        return Err(Problem::new(kind::NO_SUCH_PATH, detail));
-    }
-    let bucket = path::bucket(raw)?;
+    let bucket = target.bucket_behind("/v1/stored/")?;
     let params = QueryParams::parse(target.query, LEVEL_PARAMS)?;
     let asked = Asked {
         prefix: path::bytes_in(target.query, PREFIX)?.unwrap_or_default(),
@@ -111,7 +105,7 @@ fn level_document(bucket: &BucketName, level: &Level, reading: &Reading) -> Stor
 
 /// `GET /v1/node/stored`.
 pub(super) async fn part(front: Shared, request: Request) -> Answer {
-    only_reads(&request)?;
+    Problem::unless_read(request.method())?;
     let params = QueryParams::parse(Target::of(&request).query, PART_PARAMS)?;
     let ids = params.get("without").unwrap_or_default().split(',').filter(|id| !id.is_empty());
     let without: Result<BTreeSet<NodeId>, _> = ids.map(str::parse).collect();
@@ -133,11 +127,4 @@ pub(super) async fn part(front: Shared, request: Request) -> Answer {
         others_empty: part.others_empty,
     };
     Ok(json::response(StatusCode::OK, &document))
-}
-
-fn only_reads(request: &Request) -> Result<(), Problem> {
-    if matches!(*request.method(), Method::GET | Method::HEAD) {
-        return Ok(());
-    }
-    Err(Problem::method_not_allowed(request.method(), "GET, HEAD"))
 }

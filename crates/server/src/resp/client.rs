@@ -8,6 +8,7 @@ use super::batch::UnderWay;
 use super::call::Call;
 use super::queue::{Queued, Transaction};
 use super::reply::Protocol;
+use super::subscriptions::Subscriptions;
 use crate::access::Guarded;
 
 pub(super) type Next = Box<dyn FnOnce(Call) -> UnderWay + Send>;
@@ -39,6 +40,7 @@ pub(super) struct Client {
     /// [`Reply::Later`]: super::reply::Reply::Later
     pub(super) next: Option<Next>,
     pub(super) watched: Option<Watched>,
+    pub(super) subscriptions: Subscriptions,
     /// Whether the connection ends after the reply to this command.
     pub(super) leaves: bool,
 }
@@ -55,7 +57,13 @@ impl Client {
             due: Vec::new(),
             next: None,
             watched: None,
+            subscriptions: Subscriptions::default(),
             leaves: false,
         }
+    }
+
+    /// Whether it has subscribed in RESP2, where messages look like replies.
+    pub(super) fn only_listens(&self) -> bool {
+        self.protocol == Protocol::Resp2 && self.subscriptions.count() > 0
     }
 }

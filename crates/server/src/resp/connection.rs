@@ -187,7 +187,11 @@ impl Connection {
                 }
                 let is_between = !self.parser.is_under_way() && self.read.is_empty();
                 let waits = if is_between { Waits::ForACommand } else { Waits::ForTheRest };
-                if self.stream.read(&mut self.read, waits).await? == 0 {
+                if is_between && self.client.subscriptions.count() > 0 {
+                    if self.listen().await? == Goes::Away {
+                        return Ok(());
+                    }
+                } else if self.stream.read(&mut self.read, waits).await? == 0 {
                     return Ok(());
                 }
                 self.has_answered = false;
@@ -195,6 +199,21 @@ impl Connection {
                 // Clients that send many commands before they read the first reply are served, too.
                 self.exchange(&mut Bytes::new()).await?;
             }
+        }
+    }
+
+    /// Waits for a subscriber's next command or messages.
+    async fn listen(&mut self) -> io::Result<Goes> {
+        let messages = tokio::select! {
+            biased;
+            read = self.stream.read(&mut self.read, Waits::AsSubscriber) => {
+                return Ok(if read? == 0 { Goes::Away } else { Goes::On });
+            }
+            messages = self.client.subscriptions.next(&self.client.node) => messages,
+        };
+        match messages {
+            Ok(messages) => self.answer(Ok(messages)).await.map(|()| Goes::On),
+            Err(failure) => self.leave(failure).await.map(|()| Goes::Away),
         }
     }
 
@@ -243,7 +262,10 @@ impl Connection {
     async fn take(&mut self, request: Request) -> io::Result<()> {
         self.front.count_command();
         let Request { arguments } = request;
-        let command = match Command::of(&arguments) {
+        let command = Command::of(&arguments).and_then(|command| {
+            commands::subscribe::check_context(&self.client, command.name).map(|()| command)
+        });
+        let command = match command {
             Ok(command) => command,
             Err(failure) => {
                 self.client.transaction.refuse();
@@ -289,6 +311,7 @@ impl Connection {
                     return self.answer(Err(failure)).await;
                 }
                 let answer = answer(&self.front, &mut self.client, &arguments);
+                self.client.subscriptions.begun().await;
                 self.answer(answer).await
             }
             Answerer::Nobody(needs) => {

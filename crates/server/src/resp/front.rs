@@ -8,6 +8,7 @@ use tokio::sync::Semaphore;
 
 use super::RespConfig;
 use super::call::FIRST_STRONG;
+use super::notifications::Notifier;
 use super::reads::Reads;
 use super::request::RequestLimits;
 use super::scripts::Scripts;
@@ -36,6 +37,7 @@ pub(super) struct Front {
     pub(super) reads: Reads,
     pub(super) scripts: Scripts,
     pub(super) turns: Turns,
+    pub(super) notifier: Notifier,
     pub(super) opened: Instant,
     /// As the ring says, once there is one.
     strong_databases: OnceLock<bool>,
@@ -52,6 +54,7 @@ impl Front {
         limits: ConnectionLimits,
     ) -> Shared {
         Arc::new(Self {
+            notifier: Notifier::new(Arc::clone(&backend), config.request_timeout),
             backend,
             limits,
             memory: Memory::of(config.max_memory_bytes),

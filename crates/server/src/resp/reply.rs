@@ -67,6 +67,10 @@ pub(super) enum Reply {
     /// Nothing yet: an operation at the node follows, and its reply is that of the command.
     Later,
     Array(Vec<Reply>),
+    /// What a subscriber gets; an array in RESP2.
+    Push(Vec<Reply>),
+    /// Any number of replies, one after the other.
+    Several(Vec<Reply>),
     /// The beginning of an array. The next replies are its elements.
     ArrayOf(usize),
     /// Pairs; in RESP2 an array in which keys and values alternate.
@@ -111,8 +115,12 @@ impl Reply {
                 Protocol::Resp3 => b"_\r\n",
             }),
             Self::Later => {}
-            Self::Array(replies) => {
-                line(out, '*', replies.len());
+            Self::Array(replies) | Self::Push(replies) | Self::Several(replies) => {
+                match (self, protocol) {
+                    (Self::Several(_), _) => {}
+                    (Self::Push(_), Protocol::Resp3) => line(out, '>', replies.len()),
+                    _ => line(out, '*', replies.len()),
+                }
                 for reply in replies {
                     reply.write(protocol, out);
                 }

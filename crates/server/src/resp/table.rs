@@ -7,7 +7,8 @@ use super::batch::{Access, Touched, UnderWay};
 use super::call::{Call, FIRST_STRONG};
 use super::client::Client;
 use super::commands::{
-    about, connection, expiry, flush, keys, objects, read, scan, script, strong, transaction, write,
+    about, connection, expiry, flush, keys, objects, read, scan, script, strong, subscribe,
+    transaction, write,
 };
 use super::failure::{Answer, Failure};
 use super::front::Front;
@@ -503,6 +504,10 @@ pub(super) static COMMANDS: &[Command] = &[
     strong("INCRBYFLOAT", Exactly(3), strong::alone, "Adds to a decimal fraction"),
     strong("DECR", Exactly(2), strong::decr, "Subtracts 1 from a number"),
     strong("DECRBY", Exactly(3), strong::decrby, "Subtracts from a number"),
+    connection("SUBSCRIBE", AtLeast(2), subscribe::subscribe, "Listens for what happens to keys"),
+    connection("PSUBSCRIBE", AtLeast(2), subscribe::subscribe, "Listens to channels by patterns"),
+    connection("UNSUBSCRIBE", AtLeast(1), subscribe::unsubscribe, "Stops listening to channels"),
+    connection("PUNSUBSCRIBE", AtLeast(1), subscribe::unsubscribe, "Stops listening by patterns"),
     nobody("MSETNX", SEVERAL),
     nobody("RENAME", SEVERAL),
     nobody("RENAMENX", SEVERAL),

@@ -14,6 +14,7 @@ use stator_core::object::{
     BucketName, ConflictRule, Content, Key, Metadata, ObjectDigest, ObjectKey, ObjectState,
     Sibling, Value,
 };
+use stator_core::protocol::changes::ChangesPage;
 use stator_core::protocol::request::{
     Answered, ClientReply, Done, GetReply, ListPage, Operation, PutReply, RequestError,
 };
@@ -251,6 +252,7 @@ pub(crate) fn acknowledged(operation: &Operation) -> Done {
             digest: ObjectDigest::new([0; 16]),
             answered: Answered { durable: 0, ..answered },
         }),
+        Operation::Changes(_) => Done::Changes(ChangesPage::default()),
         Operation::List(_) => Done::Listed(ListPage::default()),
         _ => Done::Written(PutReply { context: sealed(), answered, versions: None }),
     }

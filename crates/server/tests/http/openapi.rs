@@ -190,6 +190,8 @@ async fn a_real_node_answers_as_described() {
         ask("PUT /v1/buckets/c", BUCKET, r#"{"n":2,"r":"one","ttl":9}"#, 200),
         ask("PUT /v1/buckets/c", BUCKET, r#"{"n":3}"#, 409),
         ask("PUT /v1/buckets/c", BUCKET, r#"{"m":3}"#, 400),
+        ask("GET /v1/changes/b?follow=false", "/v1/changes/{bucket}", "", 200),
+        ask("GET /v1/changes/b?since=1", "/v1/changes/{bucket}", "", 400),
         ask("GET /v1/stored", "/v1/stored", "", 200),
         ask("GET /v1/stored?x", "/v1/stored", "", 400),
         ask("GET /v1/stored/b?prefix=%FF&delimiter=", "/v1/stored/{bucket}", "", 200),

@@ -225,7 +225,9 @@ impl World {
                 self.clients[client].wrote(key, Held { context: reply.context, seen });
                 self.conclude(call, Fate::Done);
             }
-            Ok(Done::Listed(_) | Done::Strong(..)) => self.conclude(call, Fate::Done),
+            Ok(Done::Listed(_) | Done::Changes(_) | Done::Strong(..)) => {
+                self.conclude(call, Fate::Done);
+            }
             Err(error) => self.conclude(call, Fate::of(&error)),
         }
     }

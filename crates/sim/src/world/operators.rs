@@ -40,6 +40,10 @@ pub struct Deeds {
     pub users_changed: u64,
     /// Backups that were completed.
     pub backups: u64,
+    /// Changes that consumers of the feed have got, how often they were killed, and how often they had to begin again.
+    pub changes_consumed: u64,
+    pub consumers_killed: u64,
+    pub positions_expired: u64,
 }
 
 impl World {

@@ -68,6 +68,10 @@ impl StrongClients {
         }
     }
 
+    pub(super) fn keys(&self) -> &[ObjectKey] {
+        &self.keys
+    }
+
     pub(super) const fn are_there(&self) -> bool {
         self.count > 0
     }

@@ -9,9 +9,9 @@ use stator_core::protocol::effect::{Effect, Effects, Input, Timer};
 use stator_core::protocol::message::{ExchangeAnswer, ExchangeAsk, Purpose, ShardMessage};
 use stator_core::protocol::observe::Observation;
 
-use super::World;
 use super::rounds::{has_agreed, is_of_a_round};
 use super::strong::FIRST;
+use super::{World, consumers};
 use crate::disk::Writer;
 use crate::draw::Chance;
 use crate::event::{Event, Process, show_message};
@@ -117,6 +117,9 @@ impl World {
     fn carry_out(&mut self, at: Process, shard: u8, call: Option<CallId>, effect: Effect) {
         match effect {
             Effect::Send { to, message } => self.send(at, shard, call, to, message),
+            Effect::Reply { request, reply } if request.0 >= consumers::FIRST => {
+                self.consumer_reply(request.0, reply);
+            }
             Effect::Reply { request, reply } if request.0 >= FIRST => {
                 self.strong_reply(request.0, reply);
             }
@@ -349,6 +352,8 @@ fn is_a_check(message: &ShardMessage) -> bool {
         message,
         ShardMessage::Collect { .. }
             | ShardMessage::Collected { .. }
+            | ShardMessage::Changes { .. }
+            | ShardMessage::ChangesAnswered { .. }
             | ShardMessage::Exchange { ask: ExchangeAsk::Root(_), .. }
             | ShardMessage::ExchangeAnswered {
                 answer: ExchangeAnswer::Same | ExchangeAnswer::NotReady,

@@ -9,6 +9,7 @@ use stator_core::identity::NodeId;
 use stator_core::protocol::message::{Purpose, ReadAnswer, ReplicateRefusal, ShardMessage};
 use stator_core::ring::transfer::Epoch;
 
+use super::changes::{Changes, ChangesAnswered};
 use super::code::{Code, from_refusal};
 use super::collect::{Collect, Collected};
 use super::exchange::{Exchange, ExchangeAnswered};
@@ -20,7 +21,10 @@ use strong::{AskStrong, ForwardStrong, StrongAnswered, StrongReplied};
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ShardFrame {
-    #[prost(oneof = "ShardKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16")]
+    #[prost(
+        oneof = "ShardKind",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
+    )]
     pub(super) kind: Option<ShardKind>,
 }
 
@@ -58,6 +62,10 @@ pub(super) enum ShardKind {
     ForwardStrong(ForwardStrong),
     #[prost(message, tag = "16")]
     StrongReplied(StrongReplied),
+    #[prost(message, tag = "17")]
+    Changes(Changes),
+    #[prost(message, tag = "18")]
+    ChangesAnswered(ChangesAnswered),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -305,6 +313,10 @@ impl From<&ShardMessage> for ShardKind {
                 request: request.to_bits(),
                 page: page.as_ref().map(ListPageMessage::from),
             }),
+            ShardMessage::Changes { request, order } => Self::Changes(Changes::of(*request, order)),
+            ShardMessage::ChangesAnswered { request, page } => {
+                Self::ChangesAnswered(ChangesAnswered::of(*request, page.as_ref()))
+            }
             ShardMessage::Exchange { request, ring, partition, round, ask } => {
                 let place = (*ring, *partition, *round);
                 Self::Exchange(Exchange::of(*request, place, ask))

@@ -412,6 +412,7 @@ impl Rig {
                 let a = put.answered;
                 (format!("acked={} durable={}", by_role(a), a.durable), Some(put.context))
             }
+            Ok(Done::Changes(page)) => (format!("{page:?}"), None),
             Ok(Done::Listed(page)) => {
                 let keys: Vec<String> = page
                     .entries
@@ -581,6 +582,7 @@ fn brief(message: &ShardMessage) -> String {
             Ok(_) => "the put is acknowledged".to_owned(),
             Err(error) => format!("the put is {:?}", error.outcome()),
         },
+        ShardMessage::Changes { .. } | ShardMessage::ChangesAnswered { .. } => "changes".to_owned(),
         ShardMessage::List { .. } => "list".to_owned(),
         ShardMessage::Exchange { ask, .. } => format!("compare {}", brief_ask(ask)),
         ShardMessage::ExchangeAnswered { answer, has, .. } => {

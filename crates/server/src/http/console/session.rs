@@ -28,7 +28,7 @@ pub(super) const SIGN_OUT: &str = "sign-out";
 /// `GET` and `POST /console/sign-in`.
 pub(super) async fn sign_in(front: &Front, request: Request) -> Answer {
     if *request.method() != Method::POST {
-        super::only_reads(&request)?;
+        Problem::unless_read(request.method())?;
         let next = Form::read(Target::of(&request).query).get("next").map(str::to_owned);
         return Ok(page(front, next.as_deref(), None));
     }

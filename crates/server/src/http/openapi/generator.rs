@@ -37,6 +37,7 @@ pub(in crate::http) fn described() -> Described {
         buckets::buckets(),
         stored::buckets(),
         stored::level(),
+        stored::changes(),
         objects::locate(),
         users::users(),
         users::user(),
@@ -95,13 +96,16 @@ const ABOUT: &str = "A leaderless, always-writable, replicated key-value store. 
 
 /// The types of all requests and answers.
 fn components() -> ComponentsBuilder {
-    use crate::http::{backup, batch, bucket, cluster, kv, listing, node, problem, staleness, top};
+    use crate::http::{
+        backup, batch, bucket, changes, cluster, kv, listing, node, problem, staleness, top,
+    };
     let mut parts = Parts::default();
     parts.add::<backup::Document>();
     parts.add::<batch::operation::Written<'static>>();
     parts.add::<batch::outcome::Line>();
     parts.add::<bucket::list::Document>();
     parts.add::<bucket::properties::Document>();
+    parts.add::<changes::Line>();
     parts.add::<cluster::Committed>();
     parts.add::<cluster::Staged>();
     parts.add::<cluster::members::Document>();

@@ -25,6 +25,7 @@ pub(crate) const CONDITION_INVALID: Kind =
     kind(400, "condition-invalid", "The condition is invalid");
 pub(crate) const CONTEXT_INVALID: Kind = kind(400, "context-invalid", "The context is invalid");
 pub(crate) const CURSOR_INVALID: Kind = kind(400, "cursor-invalid", "The cursor is invalid");
+pub(crate) const POSITION_INVALID: Kind = kind(400, "position-invalid", "The position is invalid");
 pub(crate) const HOST_INVALID: Kind = kind(400, "host-invalid", "Not exactly one Host header");
 pub(crate) const KEY_EMPTY: Kind = kind(400, "key-empty", "The key is empty");
 pub(crate) const METADATA_INVALID: Kind = kind(400, "metadata-invalid", "The metadata is invalid");
@@ -77,6 +78,7 @@ pub(crate) const DATA_LOSS: Kind = kind(409, "data-loss", "Data would be lost");
 pub(crate) const NOT_A_NUMBER: Kind = kind(409, "not-a-number", "The value can't be added to");
 pub(crate) const STALE_VERSION: Kind = kind(409, "stale-version", "Stale ring version");
 
+pub(crate) const POSITION_EXPIRED: Kind = kind(410, "position-expired", "The position is too old");
 pub(crate) const CONDITION_FAILED: Kind =
     kind(412, "condition-failed", "The condition does not hold");
 

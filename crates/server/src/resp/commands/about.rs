@@ -17,8 +17,8 @@ use super::super::front::Front;
 use super::super::reply::Reply;
 use super::super::table::{Answerer, COMMANDS, Command, find};
 use super::connection::DATABASES;
-use super::glob;
 use crate::clock;
+use crate::resp::glob;
 
 /// The version of Redis that the replies follow. Clients use it to decide which commands they send.
 pub(super) const REDIS_VERSION: &str = "7.2.0";
@@ -137,6 +137,13 @@ fn documented(command: &'static Command) -> (Reply, Reply) {
 
 /// `CONFIG GET pattern …`: returns the settings that clients ask for, with their values here.
 pub(crate) fn config(front: &Front, _client: &mut Client, arguments: &[Bytes]) -> Answer {
+    // Libraries turn notifications on before they subscribe. Here they are always on.
+    if let [_, set, name, _] = arguments
+        && set.eq_ignore_ascii_case(b"SET")
+        && name.eq_ignore_ascii_case(b"notify-keyspace-events")
+    {
+        return Ok(Reply::OK);
+    }
     let is_get = arguments.get(1).is_some_and(|word| word.eq_ignore_ascii_case(b"GET"));
     if !is_get {
         return other_subcommand("CONFIG", &["GET <pattern> [<pattern> ...]"], &arguments[1..]);
@@ -151,6 +158,7 @@ pub(crate) fn config(front: &Front, _client: &mut Client, arguments: &[Bytes]) -
         ("maxclients", front.limits.connections.to_string()),
         ("maxmemory", "0".to_owned()),
         ("maxmemory-policy", EVICTION.to_owned()),
+        ("notify-keyspace-events", "g$xKE".to_owned()),
         ("proto-max-bulk-len", front.config.max_object_bytes.to_string()),
         ("save", String::new()),
         ("timeout", front.limits.idle.as_secs().to_string()),

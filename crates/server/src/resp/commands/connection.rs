@@ -22,8 +22,12 @@ use crate::access::{Caller, Credentials, Needs};
 pub(crate) const DATABASES: u8 = 2 * FIRST_STRONG;
 
 /// `PING [message]`.
-pub(crate) fn ping(_front: &Front, _client: &mut Client, arguments: &[Bytes]) -> Answer {
+pub(crate) fn ping(_front: &Front, client: &mut Client, arguments: &[Bytes]) -> Answer {
     match arguments {
+        [_] | [_, _] if client.only_listens() => {
+            let message = Reply::Bulk(arguments.get(1).cloned().unwrap_or_default());
+            Ok(Reply::Array(vec![Reply::text("pong"), message]))
+        }
         [_] => Ok(Reply::Simple("PONG")),
         [_, message] => Ok(Reply::Bulk(message.clone())),
         _ => Err(Failure::wrong_number("ping")),

@@ -19,9 +19,9 @@ use super::super::call::{Call, database};
 use super::super::failure::Failure;
 use super::super::reply::Reply;
 use super::super::request::integer;
-use super::glob;
 use super::read::REPLY_BYTES;
 use crate::clock;
+use crate::resp::glob;
 use crate::scan::{Scan, Scanned};
 
 /// How many keys a `SCAN` examines by default, as in Redis.

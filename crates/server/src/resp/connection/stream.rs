@@ -40,6 +40,8 @@ pub(super) enum Waits {
     /// The next command, if there is one.
     ForACommand,
     ForTheRest,
+    /// The next command of a subscriber, which may be silent for ever.
+    AsSubscriber,
 }
 
 /// The result of waiting for both directions.
@@ -105,6 +107,7 @@ impl Stream {
         let patience = match waits {
             Waits::ForACommand => self.limits.idle,
             Waits::ForTheRest => self.limits.head,
+            Waits::AsSubscriber => Duration::MAX,
         };
         let Self { stream, closing, standing, moved, .. } = self;
         let read = tokio::select! {

@@ -62,6 +62,7 @@ fn config(data: &TempDir) -> NodeConfig {
         hint_limits: HintLimits::default(),
         cache_bytes: 32 << 20,
         scrub_interval: Duration::from_hours(1),
+        change_retention: Duration::from_hours(1),
         background: BytesPerSecond::DEFAULT_CEILING,
         disk_reserve: DiskReserve::Bytes(0),
         slow_after: None,

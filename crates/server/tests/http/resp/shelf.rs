@@ -57,7 +57,9 @@ impl Shelf {
             Operation::Put(order) => self.write(&order.key, order.value.clone()),
             Operation::Delete { key, .. } => self.write(key, Content::Tombstone),
             Operation::List(order) => Done::Listed(self.list(order)),
-            Operation::Strong(_) => panic!("strong keys are tested with real nodes"),
+            Operation::Strong(_) | Operation::Changes(_) => {
+                panic!("these are tested with real nodes")
+            }
         }
     }
 

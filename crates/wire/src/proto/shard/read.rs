@@ -84,6 +84,8 @@ impl TryFrom<ShardFrame> for ShardMessage {
                 request: RequestId::from_bits(message.request),
                 page: message.page.map(TryInto::try_into).transpose()?,
             },
+            ShardKind::Changes(message) => message.try_into()?,
+            ShardKind::ChangesAnswered(message) => message.try_into()?,
             ShardKind::Exchange(message) => message.try_into()?,
             ShardKind::ExchangeAnswered(message) => message.try_into()?,
             ShardKind::Collect(message) => message.try_into()?,

@@ -13,6 +13,9 @@ use stator_core::object::{
     BucketName, ConflictRule, Content, Key, Metadata, ObjectDigest, ObjectKey, ObjectState,
     Sibling, Value, Versions,
 };
+use stator_core::protocol::changes::{
+    ChangeEntry, ChangesPage, ChangesRequest, Fingerprint, Offset,
+};
 use stator_core::protocol::collect::{Candidate, CollectAnswer, CollectAsk, CollectRound};
 use stator_core::protocol::message::{
     AckMode, AckStage, Completeness, EncodedState, ExchangeAnswer, ExchangeAsk, LeafItem,
@@ -430,6 +433,37 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
         (request(), option::of(list_page()))
             .prop_map(|(request, page)| ShardMessage::Listed { request, page }),
         super::strong::message(),
+        changes_message(),
+    ]
+    .boxed()
+}
+
+fn changes_message() -> BoxedStrategy<ShardMessage> {
+    let request = || any::<u64>().prop_map(RequestId::from_bits);
+    let offset = || any::<(u64, u64)>().prop_map(|(boot, micros)| Offset { boot, micros });
+    let order = (any::<(u64, u8, bool)>(), object_key(), option::of(offset())).prop_map(
+        |((node, shard, may_resume), key, after)| {
+            let (bucket, prefix) = (key.bucket().clone(), key.key().as_bytes().clone());
+            ChangesRequest { node: NodeId::new(node), shard, bucket, prefix, after, may_resume }
+        },
+    );
+    let entry = (offset(), object_key(), any::<(u64, bool)>()).prop_map(
+        |(offset, key, (bits, is_current))| ChangeEntry {
+            offset,
+            key: key.key().clone(),
+            fingerprint: Fingerprint(bits),
+            is_current,
+        },
+    );
+    let page =
+        (1..=u8::MAX, vec(entry, 0..3), vec(partition(), 0..3), offset(), any::<(bool, bool)>())
+            .prop_map(|(shards, entries, partitions, reached, (has_more, may_lack_deletions))| {
+                ChangesPage { shards, entries, partitions, reached, has_more, may_lack_deletions }
+            });
+    prop_oneof![
+        (request(), order).prop_map(|(request, order)| ShardMessage::Changes { request, order }),
+        (request(), option::of(page))
+            .prop_map(|(request, page)| ShardMessage::ChangesAnswered { request, page }),
     ]
     .boxed()
 }

@@ -275,6 +275,16 @@ fn word_of(word: &str) -> (Schema, &'static str, Value) {
             "How keys begin that are meant: bytes, percent-encoded.",
             json!("2026/"),
         ),
+        "since" => (
+            plain(text()),
+            "A position to continue from, or `now`. Without it, the feed begins with all objects. The header `Last-Event-ID` overrides it.",
+            json!("now"),
+        ),
+        "follow" => (
+            plain(one_of(&["true", "false"])),
+            "Whether to wait for further changes once all are sent, as by default.",
+            json!("false"),
+        ),
         "delimiter" => (
             plain(text()),
             "What ends a level; empty for none. The default is a slash.",

@@ -1,9 +1,11 @@
-//! `/v1/stored` and `/v1/node/stored`.
+//! `/v1/stored`, `/v1/changes` and `/v1/node/stored`.
 
 use serde_json::{Value, json};
+use utoipa::openapi::ResponseBuilder;
 
 use super::Described;
 use super::parts::{self, ADMINISTRATION, PARAMS, READ, document, operation, with_words};
+use crate::http::changes;
 use crate::http::problem::{Kind, kind};
 use crate::http::stored::{LEVEL_PARAMS, PART_PARAMS};
 
@@ -55,6 +57,27 @@ pub(super) fn level() -> Described {
     let level = with_words(level.parameter(parts::bucket()), LEVEL_PARAMS)
         .response("200", document("The next level of prefixes, by name.", "StoredLevel", example));
     parts::reads("/v1/stored/{bucket}", "getStoredLevel", level, &[PARAMS, NAME, READ])
+}
+
+/// `GET /v1/changes/{bucket}`.
+pub(super) fn changes() -> Described {
+    let example = json!({ "event": "delete", "key": "alice" });
+    let events = ResponseBuilder::new()
+        .description(
+            "One line for each event, or server-sent events whose ids are positions. A feed that fails ends with a \
+             problem document whose `event` is `error`, and the connection is closed.",
+        )
+        .content("application/x-ndjson", parts::typed("ChangeEvent", example))
+        .content("text/event-stream", parts::bytes());
+    let feed = operation(
+        "objects",
+        "Follows the changes of a bucket.",
+        "Sends the newest state of every key that changes at least once. A client can continue from any position, on \
+         any node.",
+    );
+    let feed = with_words(feed.parameter(parts::bucket()), changes::PARAMS).response("200", events);
+    let own: &[Kind] = &[kind::POSITION_INVALID, kind::POSITION_EXPIRED, kind::NOT_READY];
+    parts::reads("/v1/changes/{bucket}", "getChanges", feed, &[own, PARAMS, NAME, READ])
 }
 
 /// `GET /v1/node/stored`.

@@ -48,6 +48,9 @@ fn bytes_of(answer: &ShardMessage) -> usize {
         | ShardMessage::StrongReplied { result: Ok(StrongReply::State(state)), .. } => {
             state.content.bytes()
         }
+        ShardMessage::ChangesAnswered { page: Some(page), .. } => {
+            page.entries.iter().map(|entry| entry.key.as_bytes().len()).sum()
+        }
         _ => 0,
     }
 }

@@ -1,4 +1,4 @@
-//! Which node a strong request goes to: the one that answered last.
+//! Which node a strong request or a change feed goes to: the one that answered last.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,7 +11,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The nodes that can be asked. Each can carry out any request.
 #[derive(Debug)]
-pub(super) struct Route {
+pub(crate) struct Route {
     /// Those that the program has named.
     named: Vec<Endpoint>,
     /// The next one to ask comes first.
@@ -19,19 +19,19 @@ pub(super) struct Route {
 }
 
 impl Route {
-    pub(super) fn new(named: &[Client]) -> Self {
+    pub(crate) fn new(named: &[Client]) -> Self {
         let endpoints = named.iter().map(|node| node.endpoint().clone()).collect();
         Self { named: endpoints, nodes: Mutex::new(named.to_vec()) }
     }
 
     /// The node to ask, and whether there are others.
-    pub(super) fn next(&self) -> (Client, bool) {
+    pub(crate) fn next(&self) -> (Client, bool) {
         let nodes = self.nodes();
         (nodes[0].clone(), nodes.len() > 1)
     }
 
     /// Asks others before this node, which has not answered.
-    pub(super) fn leave(&self, node: &Client) {
+    pub(crate) fn leave(&self, node: &Client) {
         let mut nodes = self.nodes();
         if nodes[0].endpoint() == node.endpoint() {
             nodes.rotate_left(1);
@@ -39,7 +39,7 @@ impl Route {
     }
 
     /// Learns the cluster's members, to ask them besides the nodes that the program has named.
-    pub(super) async fn learn(&self) {
+    pub(crate) async fn learn(&self) {
         let (node, _) = self.next();
         let Ok(Ok(members)) = tokio::time::timeout(PATIENCE, node.members()).await else { return };
         let members =

@@ -1,0 +1,110 @@
+//! What a reader of the change feed asks a shard about its change log (rule 23, the change feed).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::identity::NodeId;
+use crate::object::{BucketName, Content, Key, ObjectState, Sibling};
+use crate::token::Partition;
+
+/// How long a real node keeps the entries of a change log by default.
+pub const CHANGE_RETENTION: Duration = Duration::from_hours(24);
+
+/// A place in a change log. The shards of a node derive their offsets from one clock, so the lowest of them can stand
+/// for all, and a reader's position needs only one for each node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Offset {
+    /// The number of the node's start.
+    pub boot: u64,
+    /// About the time since that start.
+    pub micros: u64,
+}
+
+impl Offset {
+    pub const fn previous(self) -> Self {
+        Self { micros: self.micros.saturating_sub(1), ..self }
+    }
+
+    pub const fn next(self) -> Self {
+        Self { micros: self.micros.saturating_add(1), ..self }
+    }
+}
+
+/// Stands for the versions of an object. Unlike a digest, it stays the same when the version vector is pruned. Its
+/// lowest bit says whether there is a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fingerprint(pub u64);
+
+impl Fingerprint {
+    /// Of an object that has not even a tombstone.
+    pub const ABSENT: Self = Self(0);
+
+    pub fn of(state: &ObjectState) -> Self {
+        let dots = state.siblings().iter().fold(0, |so_far, Sibling { dot, .. }| {
+            xxh3_64_with_seed(&dot.counter.to_be_bytes(), so_far ^ dot.actor.get())
+        });
+        Self::with_version(state, dots)
+    }
+
+    /// For a strong key, whose dot also changes with writes that are refused.
+    pub fn with_version(state: &ObjectState, version: u64) -> Self {
+        let has_value = state.siblings().iter().any(|it| it.content != Content::Tombstone);
+        Self(version << 1 | u64::from(has_value))
+    }
+
+    pub const fn is_deleted(self) -> bool {
+        self.0 & 1 == 0
+    }
+
+    /// Whether this says nothing new to somebody who has the `known` state.
+    pub fn follows_from(self, known: Option<Self>) -> bool {
+        known.is_some_and(|known| self == known || self == Self::ABSENT && known.is_deleted())
+    }
+}
+
+/// A request for one page of a shard's change log. The first one for a bucket starts that log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChangesRequest {
+    pub node: NodeId,
+    pub shard: u8,
+    pub bucket: BucketName,
+    /// Keys that don't begin like this are left out.
+    pub prefix: Bytes,
+    /// How far the reader has read this log; none if it has not begun.
+    pub after: Option<Offset>,
+    /// Whether the reader may return later. Otherwise the log ends soon after its last request.
+    pub may_resume: bool,
+}
+
+impl ChangesRequest {
+    /// A partition that belongs to the requested shard, by which the request is routed.
+    pub const fn partition(&self) -> Partition {
+        Partition::new(self.shard as u32)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ChangesPage {
+    /// How many shards the node has.
+    pub shards: u8,
+    pub entries: Vec<ChangeEntry>,
+    /// Partitions in which any key may have changed.
+    pub partitions: Vec<Partition>,
+    /// Where the next page begins.
+    pub reached: Offset,
+    pub has_more: bool,
+    /// Whether the reader has missed a part of the log, and tombstones may have been collected in that time.
+    pub may_lack_deletions: bool,
+}
+
+/// A key that has changed on a replica's disk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChangeEntry {
+    pub offset: Offset,
+    pub key: Key,
+    pub fingerprint: Fingerprint,
+    /// Whether gets are sure to return this state soon, unless the log gets a later entry for the key.
+    pub is_current: bool,
+}

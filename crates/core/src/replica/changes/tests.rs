@@ -1,0 +1,167 @@
+use bytes::Bytes;
+
+use super::*;
+use crate::identity::NodeId;
+use crate::object::context::Context;
+use crate::protocol::changes::{ChangesPage, ChangesRequest};
+use crate::replica::Replica;
+use crate::replica::tests::{Disk, WAITER, mint, object, replica, write};
+use crate::time::WallTime;
+
+const WHOLE: Partition = Partition::new(0);
+const RETENTION: Duration = Duration::from_hours(1);
+
+/// A replica whose bucket `carts` has one reader.
+struct Rig {
+    replica: Replica,
+    disk: Disk,
+    out: Effects,
+    offset: Option<Offset>,
+}
+
+impl Rig {
+    fn new() -> Self {
+        let mut rig =
+            Self { replica: replica(1), disk: Disk::default(), out: Effects::new(), offset: None };
+        rig.start(1, 1);
+        rig.read();
+        rig
+    }
+
+    fn start(&mut self, boot: u8, shards: u8) {
+        self.replica = replica(boot);
+        let settings =
+            LogSettings { shard: 0, shards, boot: BootNumber(boot.into()), retention: RETENTION };
+        self.replica.changes = ChangeLogs::new(settings);
+        self.replica.changes.load(true, &self.disk, (&mut self.replica.commits, &mut self.out));
+        self.sync();
+    }
+
+    fn sync(&mut self) {
+        if let Some(ticket) = self.disk.carry_out(&mut self.out) {
+            self.replica.synced(ticket);
+        }
+    }
+
+    fn put(&mut self, bucket: &str, key: &str) {
+        mint(&mut self.replica, &mut self.disk, &object(bucket, key.as_bytes()), "x");
+    }
+
+    fn page(&mut self) -> ChangesPage {
+        let bucket = BucketName::new("carts".into()).expect("a name");
+        if !self.replica.changes.is_watched(&bucket) {
+            self.replica.changes.start(
+                &bucket,
+                BTreeSet::from([WHOLE]),
+                (&mut self.replica.commits, &mut self.out),
+            );
+        }
+        let (node, prefix, after) = (NodeId::new(1), Bytes::new(), self.offset);
+        let order = ChangesRequest { node, shard: 0, bucket, prefix, after, may_resume: true };
+        let page = self.replica.changes_page(&order, |_| true, &self.disk, &mut self.out);
+        self.sync();
+        page.expect("there is a log")
+    }
+
+    /// The keys of the next page, and `scan` for each partition.
+    fn read(&mut self) -> Vec<String> {
+        let page = self.page();
+        self.offset = Some(page.reached);
+        let keys = page.entries.iter().map(|entry| entry.key.to_string());
+        keys.chain(page.partitions.iter().map(|_| "scan".to_owned())).collect()
+    }
+
+    fn wait(&mut self, time: Duration) {
+        let Replica { changes, commits, .. } = &mut self.replica;
+        changes.now.wall = changes.now.wall.after(time);
+        changes.trim(&self.disk, (commits, &mut self.out));
+        self.sync();
+    }
+
+    fn rows(&self) -> usize {
+        self.disk.rows(Keyspace::Meta).keys().filter(|key| change_log_rows().contains(key)).count()
+    }
+}
+
+#[test]
+fn only_watched_buckets_are_logged_and_a_key_comes_once() {
+    let mut rig = Rig::new();
+    rig.put("other", "a");
+    assert_eq!(rig.rows(), 1, "only the head");
+    for key in ["a", "b", "a"] {
+        rig.put("carts", key);
+    }
+    assert_eq!(rig.read(), ["b", "a"]);
+    assert!(rig.read().is_empty());
+}
+
+#[test]
+fn a_reader_neither_sees_nor_passes_an_entry_before_its_sync() {
+    let mut rig = Rig::new();
+    let key = object("carts", b"a");
+    let put = write(&key, "x", Context::default(), 100);
+    rig.replica.mint(WallTime::default(), put, WAITER, &rig.disk, &mut rig.out).expect("minted");
+    let ticket = rig.disk.carry_out(&mut rig.out).expect("it is written");
+    assert!(rig.read().is_empty());
+    rig.replica.synced(ticket);
+    assert_eq!(rig.read(), ["a"]);
+}
+
+#[test]
+fn a_log_outlives_a_restart_but_not_another_number_of_shards() {
+    let mut rig = Rig::new();
+    rig.put("carts", "a");
+    rig.start(2, 1);
+    rig.put("carts", "b");
+    assert_eq!(rig.read(), ["a", "b"]);
+    rig.start(3, 2);
+    rig.put("carts", "c");
+    rig.start(4, 1);
+    assert!(rig.page().may_lack_deletions);
+    assert_eq!(rig.read(), ["scan"]);
+}
+
+#[test]
+fn old_entries_go_and_then_the_log_that_nobody_reads() {
+    let mut rig = Rig::new();
+    rig.put("carts", "a");
+    rig.wait(RETENTION);
+    assert_eq!(rig.page().entries.len(), 1);
+    rig.put("carts", "b");
+    rig.wait(Duration::from_secs(1));
+    assert_eq!((rig.rows(), rig.read()), (2, vec!["scan".to_owned()]));
+    rig.wait(2 * RETENTION);
+    rig.wait(Duration::ZERO);
+    rig.put("carts", "c");
+    assert_eq!(rig.rows(), 0);
+    assert!(rig.replica.changes.is_idle());
+}
+
+#[test]
+fn a_partition_that_is_being_filled_gets_one_entry_at_the_end() {
+    let mut rig = Rig::new();
+    let (none, all) = (BTreeSet::new(), BTreeSet::from([WHOLE]));
+    rig.replica.changes.cover((&none, &none), (&mut rig.replica.commits, &mut rig.out));
+    let key = object("carts", b"copied");
+    let copy = mint(&mut replica(9), &mut Disk::default(), &key, "x").encoded;
+    rig.replica.merge(&key, &copy, WAITER, &rig.disk, &mut rig.out).expect("merged");
+    rig.replica.changes.cover((&all, &all), (&mut rig.replica.commits, &mut rig.out));
+    rig.sync();
+    rig.put("carts", "later");
+    assert_eq!([rig.read(), rig.read()], [["scan"], ["later"]]);
+}
+
+#[test]
+fn a_log_without_a_reader_makes_room_for_a_new_one() {
+    let mut rig = Rig::new();
+    let start = |rig: &mut Rig, number: usize| {
+        let bucket = BucketName::new(number.to_string().into()).expect("a name");
+        let Replica { changes, commits, .. } = &mut rig.replica;
+        changes.start(&bucket, BTreeSet::new(), (commits, &mut rig.out));
+        changes.is_watched(&bucket)
+    };
+    assert!((1..MOST_LOGS).all(|number| start(&mut rig, number)) && !start(&mut rig, 0));
+    rig.replica.changes.now.wall = WallTime::default().after(2 * LEASE);
+    assert!(start(&mut rig, 0));
+    assert!(rig.read().is_empty(), "the log that lasts longest is kept");
+}

@@ -1,0 +1,87 @@
+//! Runs a reader of the change feed ([`stator_core::feed`]) against the node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use stator_core::access::Denied;
+use stator_core::feed::{Asked, FeedError, FeedEvent, Reader, Since, Watched};
+use stator_core::protocol::request::{ClientReply, RequestError};
+use stator_core::ring::Ring;
+use stator_core::time::{Instant, Now};
+
+use crate::backend::Backend;
+use crate::clock;
+
+pub(crate) struct Feed {
+    backend: Arc<dyn Backend>,
+    reader: Reader,
+    /// How long each operation may take.
+    timeout: Duration,
+    under_way: FuturesUnordered<BoxFuture<'static, (Asked, ClientReply)>>,
+    began: tokio::time::Instant,
+}
+
+impl Feed {
+    pub(crate) fn new(
+        backend: Arc<dyn Backend>,
+        (watched, since): (Watched, Since),
+        ring: &Ring,
+        timeout: Duration,
+    ) -> Self {
+        let now = Now { instant: Instant::default(), wall: clock::now() };
+        let reader = Reader::new(watched, since, ring, now);
+        let (under_way, began) = (FuturesUnordered::new(), tokio::time::Instant::now());
+        Self { backend, reader, timeout, under_way, began }
+    }
+
+    /// The next event, if there is one already.
+    pub(crate) fn ready(&mut self) -> Option<FeedEvent> {
+        self.reader.next_event()
+    }
+
+    /// Waits for the next event. Nothing new is read between two calls, so a slow client only falls behind.
+    pub(crate) async fn next(&mut self) -> Result<FeedEvent, FeedError> {
+        loop {
+            if let Some(event) = self.ready() {
+                return Ok(event);
+            }
+            self.step()?;
+            if let Some(event) = self.ready() {
+                return Ok(event);
+            }
+            let now = self.now();
+            let mut answer = tokio::select! {
+                Some(answer) = self.under_way.next() => Some(answer),
+                () = tokio::time::sleep(self.reader.wake_at(now).since(now)) => None,
+            };
+            while let Some((asked, reply)) = answer {
+                if let Err(RequestError::Denied(denied)) = &reply
+                    && !matches!(**denied, Denied::TooFast { .. })
+                {
+                    return Err(FeedError::Unreadable(denied.clone().into()));
+                }
+                self.reader.answered(self.now(), asked, reply);
+                answer = self.under_way.next().now_or_never().flatten();
+            }
+        }
+    }
+
+    fn step(&mut self) -> Result<(), FeedError> {
+        let view = self.backend.view();
+        // A node that has left does not learn of later members.
+        let ring = view.ring_as_member().ok_or(FeedError::Unreadable(RequestError::NotMember))?;
+        for (asked, operation) in self.reader.step(self.now(), ring)? {
+            let (backend, timeout) = (Arc::clone(&self.backend), self.timeout);
+            self.under_way
+                .push(Box::pin(async move { (asked, backend.request(operation, timeout).await) }));
+        }
+        Ok(())
+    }
+
+    fn now(&self) -> Instant {
+        Instant::default().after(self.began.elapsed())
+    }
+}

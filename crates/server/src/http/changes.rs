@@ -1,0 +1,243 @@
+//! `GET /v1/changes/{bucket}`: the change feed, as NDJSON or as server-sent events.
+//!
+//! A feed that can't continue ends with a problem document, and the connection is cut, as that of a listing is.
+
+use std::io;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use http::{HeaderName, HeaderValue};
+use serde::Serialize;
+use stator_core::feed::{FeedError, FeedEvent, InvalidPosition, Position, Since, Watched};
+use stator_core::identity::{ClusterId, NodeId};
+use stator_core::object::ObjectKey;
+use stator_core::protocol::request::{GetReply, RequestError};
+
+use crate::feed::Feed;
+use crate::http::front::Shared;
+use crate::http::kv::strong;
+use crate::http::kv::told::Version;
+use crate::http::path::{self, PREFIX, Target};
+use crate::http::problem::{Answer, Intent, Problem, kind};
+use crate::http::query::QueryParams;
+use crate::http::{accept, body, json};
+use crate::{clock, context};
+
+pub(super) const PARAMS: &[&str] = &[PREFIX, "since", "follow"];
+
+/// Lines that are ready are sent together, up to about this many bytes.
+const SENT_AT: usize = 64 * 1024;
+/// Keeps nginx from holding lines back.
+const BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
+
+/// One event of a feed.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename_all = "lowercase")]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = ChangeEvent))]
+pub(super) enum Line {
+    /// The key has these values.
+    Put {
+        /// The key as it is written after the bucket in a URL, and in a batch.
+        key: String,
+        /// Several if they are siblings.
+        values: Vec<Version>,
+        /// Goes with the next write of the object.
+        context: Option<String>,
+        /// The version of a strong key, as in `ETag`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        etag: Option<String>,
+    },
+    /// The key was deleted, or has expired.
+    Delete { key: String },
+    /// A client that has processed all earlier events can continue from here.
+    Position {
+        /// The value for `since=`.
+        position: String,
+        /// Whether all changes from before the request were sent, except those that only unreachable members have.
+        caught_up: bool,
+        /// The members whose changes can't be read now. They follow later.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        unreachable: Option<Vec<String>>,
+    },
+}
+
+pub(super) async fn answer(front: Shared, request: Request) -> Answer {
+    let mut changes = Changes::of(front, &request)?;
+    // The first event comes before the status, so that a position that is too old gets an ordinary error.
+    let first = changes.lines().await?;
+    let kind = if changes.is_sse { "text/event-stream" } else { "application/x-ndjson" };
+    let rest = stream::unfold(changes, async |mut changes| Some((changes.next().await?, changes)));
+    let mut response = Response::new(Body::from_stream(stream::iter([Ok(first)]).chain(rest)));
+    for (name, value) in [(CONTENT_TYPE, kind), (CACHE_CONTROL, "no-store"), (BUFFERING, "no")] {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    Ok(response)
+}
+
+struct Changes {
+    front: Shared,
+    feed: Feed,
+    cluster: ClusterId,
+    watched: Watched,
+    is_sse: bool,
+    follows: bool,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Running,
+    Complete,
+    Failed,
+}
+
+impl Changes {
+    fn of(front: Shared, request: &Request) -> Result<Self, Problem> {
+        Problem::unless_read(request.method())?;
+        let target = Target::of(request);
+        let bucket = target.bucket_behind("/v1/changes/")?;
+        let params = QueryParams::parse(target.query, PARAMS)?;
+        let prefix = path::bytes_in(target.query, PREFIX)?.unwrap_or_default();
+        front.client.may_watch(&bucket, &prefix).map_err(|denied| Problem::from(&denied))?;
+        let follows = params.get("follow").map_or(Ok(true), str::parse).map_err(|_| {
+            Problem::new(
+                kind::QUERY_INVALID,
+                "follow= is invalid: use true, or false to end once all changes are sent",
+            )
+        })?;
+        let view = front.backend.view();
+        let not_member = || Problem::of_request(RequestError::NotMember, Intent::Read);
+        let ring = view.ring_as_member().ok_or_else(not_member)?;
+        let (cluster, watched) = (ring.cluster, Watched { bucket, prefix, may_resume: true });
+        // A browser that reconnects repeats the URL, and adds the header.
+        let last_event = request.headers().get("last-event-id").and_then(|id| id.to_str().ok());
+        let since = match last_event.or(params.get("since")) {
+            None | Some("") => Since::Beginning,
+            Some("now") => Since::Now,
+            Some(text) => Since::Position(position(text, cluster, &watched)?),
+        };
+        let wanted = |kind, subkind| accept::wanted(request.headers(), kind, subkind);
+        let is_sse = wanted("text", "event-stream") > wanted("application", "x-ndjson");
+        let (backend, timeout) = (Arc::clone(&front.backend), front.config.request_timeout);
+        let feed = Feed::new(backend, (watched.clone(), since), ring, timeout);
+        Ok(Self { front, feed, cluster, watched, is_sse, follows, stage: Stage::Running })
+    }
+
+    async fn next(&mut self) -> Option<io::Result<Bytes>> {
+        match self.stage {
+            Stage::Complete => None,
+            Stage::Failed => {
+                // The line with the problem must leave before the connection is cut.
+                tokio::task::yield_now().await;
+                Some(Err(io::Error::other("the feed could not continue")))
+            }
+            Stage::Running => Some(Ok(self.lines().await.unwrap_or_else(|problem| {
+                self.stage = Stage::Failed;
+                let mut line = Vec::new();
+                self.write(&Failed::Error(problem.document(Intent::Read)), &mut line);
+                line.into()
+            }))),
+        }
+    }
+
+    /// Waits for the next events.
+    async fn lines(&mut self) -> Result<Bytes, Problem> {
+        let mut next = tokio::select! {
+            biased;
+            () = self.front.console.closed() => {
+                let detail = "the node is stopping: continue from your last position on another node";
+                return Err(Problem::new(kind::NOT_READY, detail));
+            }
+            event = self.feed.next() => Some(event.map_err(problem)?),
+        };
+        let mut lines = Vec::new();
+        while let Some(event) = next.take() {
+            let line = self.line(event);
+            if let Line::Position { position, caught_up, .. } = &line {
+                if self.is_sse {
+                    lines.extend_from_slice(format!("id: {position}\n").as_bytes());
+                }
+                if *caught_up && !self.follows {
+                    self.stage = Stage::Complete;
+                }
+            }
+            self.write(&line, &mut lines);
+            if lines.len() < SENT_AT && self.stage == Stage::Running {
+                next = self.feed.ready();
+            }
+        }
+        let part = self.front.memory.make_room_for_answer(lines.len()).await;
+        Ok(part.ok_or_else(body::no_memory)?.until_gone(lines.into()))
+    }
+
+    fn line(&self, event: FeedEvent) -> Line {
+        match event {
+            FeedEvent::Changed(key, reply) => changed(&key, &reply),
+            FeedEvent::Position { position, is_caught_up, unreachable } => {
+                let view = self.front.backend.view();
+                let name =
+                    |node: &NodeId| Some(view.ring.as_ref()?.members.get(node)?.name.clone());
+                let names: Vec<String> = unreachable.iter().filter_map(name).collect();
+                Line::Position {
+                    position: URL_SAFE_NO_PAD.encode(position.encode(self.cluster, &self.watched)),
+                    caught_up: is_caught_up,
+                    unreachable: Some(names).filter(|names| !names.is_empty()),
+                }
+            }
+        }
+    }
+
+    fn write(&self, line: &impl Serialize, out: &mut Vec<u8>) {
+        let (before, after) = if self.is_sse { ("data: ", "\n\n") } else { ("", "\n") };
+        for part in [before.as_bytes(), &json::text(line), after.as_bytes()] {
+            out.extend_from_slice(part);
+        }
+    }
+}
+
+/// A problem document as an event.
+#[derive(Serialize)]
+#[serde(tag = "event", rename_all = "lowercase")]
+enum Failed {
+    Error(crate::http::problem::Document),
+}
+
+fn changed(name: &ObjectKey, reply: &GetReply) -> Line {
+    let (key, at) = (path::shown(name.key().as_bytes()), clock::now());
+    let shown = reply.state.shown(at);
+    let living = shown.siblings().iter().filter(|sibling| sibling.live(at).is_some());
+    let values: Vec<Version> = living.map(|sibling| Version::of(sibling, at)).collect();
+    if values.is_empty() {
+        return Line::Delete { key };
+    }
+    let etag = name.bucket().is_strong().then(|| strong::tag_of(&reply.digest));
+    let etag = etag.and_then(|tag| tag.to_str().ok().map(str::to_owned));
+    Line::Put { key, values, context: reply.context.as_ref().map(context::text), etag }
+}
+
+fn position(text: &str, cluster: ClusterId, watched: &Watched) -> Result<Position, Problem> {
+    let bytes = URL_SAFE_NO_PAD.decode(text.trim()).map_err(|_| InvalidPosition);
+    bytes.and_then(|bytes| Position::decode(&bytes, cluster, watched)).map_err(|error| {
+        let detail = format!(
+            "{error}. Without one, the feed begins with all objects, and with `now` after them"
+        );
+        Problem::new(kind::POSITION_INVALID, detail)
+    })
+}
+
+fn problem(error: FeedError) -> Problem {
+    match error {
+        FeedError::Expired => Problem::new(kind::POSITION_EXPIRED, error.to_string()),
+        FeedError::Unreadable(error @ (RequestError::Denied(_) | RequestError::NotMember)) => {
+            Problem::of_request(error, Intent::Read)
+        }
+        _ => Problem::new(kind::NOT_ENOUGH_REPLICAS, error.to_string()),
+    }
+}

@@ -1,0 +1,190 @@
+//! Keyspace notifications. While a database has subscribers on this node, one reader follows its changes for all of them.
+
+mod expiries;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use stator_core::feed::{FeedError, FeedEvent, Since, Watched};
+use stator_core::object::{BucketName, Content, ObjectKey, ObjectState};
+use stator_core::time::WallTime;
+use tokio::runtime::Handle;
+use tokio::sync::{broadcast, watch};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use self::expiries::Expiries;
+use crate::backend::Backend;
+use crate::clock;
+use crate::feed::Feed;
+
+/// The events that there are.
+pub(super) const EVENTS: [&str; 4] = ["set", "expire", "del", "expired"];
+/// How many notifications a subscriber may be behind, beside those in its socket.
+const BACKLOG: usize = 8192;
+const PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Debug)]
+pub(super) struct Notification {
+    pub(super) key: ObjectKey,
+    pub(super) event: &'static str,
+}
+
+pub(super) struct Notifier {
+    backend: Arc<dyn Backend>,
+    timeout: Duration,
+    runtime: Handle,
+    sender: broadcast::Sender<Notification>,
+    followers: Mutex<BTreeMap<BucketName, Weak<Follower>>>,
+}
+
+/// Follows a database until it is dropped.
+pub(super) struct Follower {
+    pub(super) bucket: BucketName,
+    stage: watch::Sender<Stage>,
+    _task: JoinSet<()>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    /// For the database to exist.
+    Waiting,
+    Starting,
+    Following,
+}
+
+impl Stage {
+    fn advance_to(&mut self, next: Self) -> bool {
+        let advances = *self < next;
+        *self = next.max(*self);
+        advances
+    }
+}
+
+/// What the task of a [`Follower`] works with.
+struct Database {
+    backend: Arc<dyn Backend>,
+    timeout: Duration,
+    bucket: BucketName,
+    sender: broadcast::Sender<Notification>,
+    expiries: Mutex<Expiries>,
+}
+
+impl Notifier {
+    /// Must be called on the API's own runtime.
+    pub(super) fn new(backend: Arc<dyn Backend>, timeout: Duration) -> Self {
+        let (runtime, sender) = (Handle::current(), broadcast::Sender::new(BACKLOG));
+        Self { backend, timeout, runtime, sender, followers: Mutex::default() }
+    }
+
+    /// The notifications of all databases that are followed.
+    pub(super) fn subscribe(&self) -> broadcast::Receiver<Notification> {
+        self.sender.subscribe()
+    }
+
+    /// A pattern may match all databases, of which most are never used. Unless a database `is_named`, it is followed
+    /// only once it exists.
+    pub(super) fn follow(&self, bucket: BucketName, is_named: bool) -> Arc<Follower> {
+        let mut followers = self.followers.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(follower) = followers.get(&bucket).and_then(Weak::upgrade) {
+            if is_named {
+                follower.stage.send_if_modified(|stage| stage.advance_to(Stage::Starting));
+            }
+            return follower;
+        }
+        let database = Database {
+            backend: Arc::clone(&self.backend),
+            timeout: self.timeout,
+            bucket: bucket.clone(),
+            sender: self.sender.clone(),
+            expiries: Mutex::new(Expiries::unknown_from(clock::now())),
+        };
+        let exists = self.backend.view().buckets.contains_key(&bucket);
+        let stage =
+            watch::Sender::new(if is_named || exists { Stage::Starting } else { Stage::Waiting });
+        let mut task = JoinSet::new();
+        task.spawn_on(database.run(stage.clone()), &self.runtime);
+        let follower = Arc::new(Follower { bucket: bucket.clone(), stage, _task: task });
+        followers.insert(bucket, Arc::downgrade(&follower));
+        follower
+    }
+}
+
+impl Follower {
+    /// Waits until all further changes will be noticed.
+    pub(super) async fn begun(&self) {
+        // This fails only without a sender.
+        let _ = self.stage.subscribe().wait_for(|stage| *stage != Stage::Starting).await;
+    }
+}
+
+impl Database {
+    async fn run(self, stage: watch::Sender<Stage>) {
+        let mut since = Since::Now;
+        while *stage.borrow() == Stage::Waiting
+            && !self.backend.view().buckets.contains_key(&self.bucket)
+        {
+            since = Since::Beginning;
+            sleep(PAUSE).await;
+        }
+        let learn = async {
+            let _ = stage.subscribe().wait_for(|stage| *stage == Stage::Following).await;
+            self.learn_expiries().await;
+        };
+        tokio::join!(self.follow(since, &stage), learn, self.expire());
+    }
+
+    async fn follow(&self, mut since: Since, stage: &watch::Sender<Stage>) {
+        let watched =
+            Watched { bucket: self.bucket.clone(), prefix: Bytes::new(), may_resume: false };
+        while let Some(ring) = self.backend.view().ring.clone() {
+            let asked = (watched.clone(), since.clone());
+            let mut feed = Feed::new(Arc::clone(&self.backend), asked, &ring, self.timeout);
+            let error = loop {
+                let event = feed.next().await;
+                stage.send_if_modified(|stage| stage.advance_to(Stage::Following));
+                match event {
+                    Ok(FeedEvent::Changed(key, reply)) => self.changed(&key, &reply.state),
+                    Ok(FeedEvent::Position { position, .. }) => since = Since::Position(position),
+                    Err(error) => break error,
+                }
+            };
+            if error == FeedError::Expired {
+                since = Since::Now;
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    fn changed(&self, key: &ObjectKey, state: &ObjectState) {
+        let (expiry, now) = (expiry(state), clock::now());
+        let was_due = self.expiries().set(key, expiry).is_some_and(|at| at <= now);
+        match newest(state) {
+            Some(Content::Value(_)) => self.notify(key, "set"),
+            // A strong key expires by being deleted.
+            Some(Content::Tombstone) if was_due => self.notify(key, "expired"),
+            Some(Content::Tombstone) => self.notify(key, "del"),
+            // Its tombstone was collected, long after its own event.
+            None => {}
+        }
+        if expiry.is_some() {
+            self.notify(key, "expire");
+        }
+    }
+
+    fn notify(&self, key: &ObjectKey, event: &'static str) {
+        // The last subscriber may just have left.
+        let _ = self.sender.send(Notification { key: key.clone(), event });
+    }
+}
+
+fn newest(state: &ObjectState) -> Option<&Content> {
+    state.siblings().iter().max_by_key(|it| (it.stamp, it.dot)).map(|it| &it.content)
+}
+
+fn expiry(state: &ObjectState) -> Option<WallTime> {
+    let Content::Value(value) = newest(state)? else { return None };
+    value.metadata.expires_at
+}

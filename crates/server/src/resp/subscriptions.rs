@@ -1,0 +1,153 @@
+//! The channels and patterns that a connection has subscribed to, and the messages that it gets for them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::broadcast::Receiver;
+
+use super::failure::Failure;
+use super::glob;
+use super::notifications::{EVENTS, Follower, Notification, Notifier};
+use super::reply::Reply;
+use crate::access::{Guarded, On, WATCH};
+
+/// How many bytes the subscriptions of one connection may take, and how many each takes beside its name.
+const MOST_BYTES: usize = 1 << 20;
+const BYTES_EACH: usize = 100;
+/// Each notification is compared with every pattern, and may make a message for each.
+const MOST_PATTERNS: usize = 128;
+/// About how many messages are sent at a time.
+const AT_ONCE: usize = 256;
+/// How much of a pattern is searched for the part that names a database.
+const HEAD: usize = 64;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Channel,
+    Pattern,
+}
+
+impl Kind {
+    /// Whether a subscription with this name may get notifications of a database.
+    pub(super) fn concerns(self, name: &[u8], database: u8) -> bool {
+        let keys = channel("keyspace", database, b"");
+        match self {
+            Self::Channel => {
+                name.starts_with(&keys) || name.starts_with(&channel("keyevent", database, b""))
+            }
+            Self::Pattern => {
+                let mut events =
+                    EVENTS.iter().map(|it| channel("keyevent", database, it.as_bytes()));
+                events.any(|event| glob::matches(name, &event))
+                    || (1..=name.len().min(HEAD)).any(|end| glob::matches(&name[..end], &keys))
+            }
+        }
+    }
+}
+
+fn channel(family: &str, database: u8, rest: &[u8]) -> Bytes {
+    [format!("__{family}@{database}__:").as_bytes(), rest].concat().into()
+}
+
+#[derive(Default)]
+pub(super) struct Subscriptions {
+    channels: BTreeSet<Bytes>,
+    patterns: BTreeSet<Bytes>,
+    bytes: usize,
+    /// By the number under which the client knows each database.
+    followers: BTreeMap<u8, Arc<Follower>>,
+    receiver: Option<Receiver<Notification>>,
+}
+
+impl Subscriptions {
+    pub(super) fn count(&self) -> usize {
+        self.channels.len() + self.patterns.len()
+    }
+
+    pub(super) fn names(&mut self, kind: Kind) -> &mut BTreeSet<Bytes> {
+        match kind {
+            Kind::Channel => &mut self.channels,
+            Kind::Pattern => &mut self.patterns,
+        }
+    }
+
+    pub(super) fn check_room_for(&self, kind: Kind, names: &[Bytes]) -> Result<(), Failure> {
+        if kind == Kind::Pattern && self.patterns.len() + names.len() > MOST_PATTERNS {
+            return Err(Failure::err(format!(
+                "a connection may subscribe to {MOST_PATTERNS} patterns: use wider ones"
+            )));
+        }
+        if self.bytes + names.iter().map(|name| BYTES_EACH + name.len()).sum::<usize>() > MOST_BYTES
+        {
+            return Err(Failure::err("this connection has too many subscriptions: use a pattern"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn listen(&mut self, notifier: &Notifier, followers: BTreeMap<u8, Arc<Follower>>) {
+        self.receiver.get_or_insert_with(|| notifier.subscribe());
+        self.followers.extend(followers);
+    }
+
+    pub(super) fn add(&mut self, kind: Kind, name: &[u8]) {
+        if self.names(kind).insert(Bytes::copy_from_slice(name)) {
+            self.bytes += BYTES_EACH + name.len();
+        }
+    }
+
+    pub(super) fn remove(&mut self, kind: Kind, name: &[u8]) {
+        if self.names(kind).remove(name) {
+            self.bytes -= BYTES_EACH + name.len();
+        }
+        if self.count() == 0 {
+            *self = Self::default();
+        }
+    }
+
+    /// Waits until all further changes will be noticed.
+    pub(super) async fn begun(&self) {
+        for follower in self.followers.values() {
+            follower.begun().await;
+        }
+    }
+
+    /// Waits for notifications, and returns the client's messages for them, which may be none.
+    pub(super) async fn next(&mut self, node: &Guarded) -> Result<Reply, Failure> {
+        let Some(receiver) = &mut self.receiver else { return std::future::pending().await };
+        let lagged = || {
+            Failure::err(
+                "this subscriber reads too slowly and has missed messages: subscribe again",
+            )
+        };
+        let mut notifications = vec![receiver.recv().await.map_err(|_| lagged())?];
+        for _ in 0..receiver.len().min(AT_ONCE / self.patterns.len().max(1)) {
+            notifications.push(receiver.try_recv().map_err(|_| lagged())?);
+        }
+        let mut messages = Vec::new();
+        for notification in notifications.iter().filter(|it| node.allows(WATCH, On::Key(&it.key))) {
+            self.write(notification, &mut messages);
+        }
+        Ok(Reply::Several(messages))
+    }
+
+    fn write(&self, Notification { key, event }: &Notification, messages: &mut Vec<Reply>) {
+        let (name, event) = (key.key().as_bytes(), &Bytes::from_static(event.as_bytes()));
+        let mut push = |kind, parts: &[&Bytes]| {
+            let parts = parts.iter().map(|&part| Reply::Bulk(part.clone()));
+            messages.push(Reply::Push([Reply::text(kind)].into_iter().chain(parts).collect()));
+        };
+        for (&database, _) in self.followers.iter().filter(|(_, it)| it.bucket == *key.bucket()) {
+            for (family, subject, message) in [("keyspace", name, event), ("keyevent", event, name)]
+            {
+                let channel = channel(family, database, subject);
+                if self.channels.contains(&channel) {
+                    push("message", &[&channel, message]);
+                }
+                for pattern in self.patterns.iter().filter(|it| glob::matches(it, &channel)) {
+                    push("pmessage", &[pattern, &channel, message]);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Consumers of the change feed. Each builds a copy of a bucket, is killed at any point, and continues on any node from
+//! a position that it has saved. Once everything has healed, the copy must equal the bucket (rule 23, the change feed).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use stator_core::feed::{Asked, FeedError, FeedEvent, Position, Reader, Since, Watched};
+use stator_core::object::{Content, ObjectKey, ObjectState};
+use stator_core::protocol::effect::Input;
+use stator_core::protocol::request::{ClientReply, ClientRequest, ClientRequestId, Operation};
+use stator_core::time::{Deadline, Instant};
+
+use super::World;
+use crate::draw::{Chance, Draw};
+use crate::event::{Event, Process, Short};
+use crate::node::{CHANGE_RETENTION, Stop};
+use crate::witness::durable_object;
+
+/// The ids of the consumers' requests begin here, above those of all other clients.
+pub(super) const FIRST: u64 = 1 << 63;
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long consumers may take to catch up once the replicas agree.
+const CATCHING_UP: Duration = Duration::from_mins(3);
+
+#[derive(Debug, Default)]
+pub(super) struct Consumers {
+    all: Vec<Consumer>,
+    requests: u64,
+}
+
+#[derive(Debug)]
+struct Consumer {
+    draw: Draw,
+    watched: Watched,
+    /// What outlives a kill.
+    copy: BTreeMap<ObjectKey, Vec<Content>>,
+    saved: Option<Bytes>,
+    /// How long it lives on average.
+    lifetime: Duration,
+    connection: Option<Connection>,
+}
+
+#[derive(Debug)]
+struct Connection {
+    to: Process,
+    reader: Reader,
+    killed_at: Instant,
+    open: BTreeMap<u64, Asked>,
+    is_caught_up: bool,
+}
+
+impl Consumers {
+    /// Consumers of the buckets of these keys. Some watch only a prefix of their key.
+    pub(super) fn of(keys: &[&ObjectKey], draw: &Draw) -> Self {
+        let consumer = |(number, key): (usize, &&ObjectKey)| {
+            let mut draw = draw.child(&format!("consumer {number}"));
+            let name = key.key().as_bytes();
+            let prefix = name.slice(..name.len().min(*draw.pick(&[0, 0, 0, 5])));
+            Consumer {
+                watched: Watched { bucket: key.bucket().clone(), prefix, may_resume: true },
+                copy: BTreeMap::new(),
+                saved: None,
+                lifetime: Duration::from_secs(*draw.pick(&[2, 10, 60])),
+                connection: None,
+                draw,
+            }
+        };
+        Self { all: keys.iter().enumerate().map(consumer).collect(), requests: 0 }
+    }
+}
+
+fn values(state: &ObjectState) -> Vec<Content> {
+    let contents = state.siblings().iter().map(|sibling| sibling.content.clone());
+    contents.filter(|content| *content != Content::Tombstone).collect()
+}
+
+impl World {
+    pub(super) fn begin_consumers(&mut self) {
+        for number in 0..self.consumers.all.len() {
+            let pause = self.consumers.all[number].draw.wait(Duration::from_secs(15));
+            self.after(pause, Event::Consume(number));
+        }
+    }
+
+    pub(super) fn consume(&mut self, number: usize) {
+        let Some(consumer) = self.consumers.all.get_mut(number) else { return };
+        let mut pause = consumer.draw.wait(Duration::from_millis(150));
+        match consumer.connection.as_ref().map(|it| (it.to, it.killed_at)) {
+            Some((_, killed_at)) if killed_at <= self.now && !self.healing => {
+                consumer.connection = None;
+                pause = consumer.draw.heavy(Duration::from_secs(1), 2 * CHANGE_RETENTION);
+                self.deeds.consumers_killed += 1;
+            }
+            Some((to, _)) if self.is_current(to) => self.step_consumer(number),
+            _ => self.connect_consumer(number),
+        }
+        self.after(pause, Event::Consume(number));
+    }
+
+    fn connect_consumer(&mut self, number: usize) {
+        let consumer = &mut self.consumers.all[number];
+        consumer.connection = None;
+        let node = consumer.draw.pick(&self.nodes);
+        if !node.is_up() || node.stop != Stop::NotAsked {
+            return;
+        }
+        let Some(ring) = node.view(&self.layout).ring_as_member().cloned() else { return };
+        let since = consumer.saved.as_ref().map_or(Since::Beginning, |saved| {
+            let position = Position::decode(saved, ring.cluster, &consumer.watched);
+            Since::Position(position.expect("a reader has encoded it"))
+        });
+        consumer.connection = Some(Connection {
+            to: node.process(),
+            reader: Reader::new(consumer.watched.clone(), since, &ring, node.now(self.now)),
+            killed_at: self.now.after(consumer.draw.wait(consumer.lifetime)),
+            open: BTreeMap::new(),
+            is_caught_up: false,
+        });
+    }
+
+    pub(super) fn consumer_reply(&mut self, request: u64, reply: ClientReply) {
+        for number in 0..self.consumers.all.len() {
+            let Some(connection) = &mut self.consumers.all[number].connection else { continue };
+            let Some(asked) = connection.open.remove(&request) else { continue };
+            let now = self.nodes[connection.to.node].now(self.now).instant;
+            connection.reader.answered(now, asked, reply);
+            return self.step_consumer(number);
+        }
+    }
+
+    fn step_consumer(&mut self, number: usize) {
+        let consumer = &mut self.consumers.all[number];
+        let Some(mut connection) = consumer.connection.take() else { return };
+        let node = &self.nodes[connection.to.node];
+        let Some(ring) = node.view(&self.layout).ring_as_member().cloned() else { return };
+        let now = node.now(self.now).instant;
+        let asks = match connection.reader.step(now, &ring) {
+            Ok(asks) => asks,
+            Err(FeedError::Expired) => {
+                (consumer.copy, consumer.saved) = (BTreeMap::new(), None);
+                return self.deeds.positions_expired += 1;
+            }
+            Err(_) => return,
+        };
+        while let Some(event) = connection.reader.next_event() {
+            if !self.healing && consumer.draw.happens(Chance::percent(1)) {
+                return self.deeds.consumers_killed += 1;
+            }
+            match event {
+                FeedEvent::Changed(key, reply) => {
+                    self.deeds.changes_consumed += 1;
+                    consumer.copy.insert(key, values(&reply.state));
+                }
+                FeedEvent::Position { position, is_caught_up, unreachable } => {
+                    connection.is_caught_up = is_caught_up && unreachable.is_empty();
+                    consumer.saved = Some(position.encode(ring.cluster, &consumer.watched));
+                }
+            }
+        }
+        for (asked, operation) in asks {
+            let partition = match &operation {
+                Operation::Get { key, .. } => ring.partition_of(key.token()),
+                Operation::List(order) => order.partition,
+                Operation::Changes(order) => order.partition(),
+                _ => unreachable!("a reader only reads"),
+            };
+            self.consumers.requests += 1;
+            let id = ClientRequestId(FIRST + self.consumers.requests);
+            connection.open.insert(id.0, asked);
+            let request = ClientRequest { id, operation, deadline: Deadline::after(now, TIMEOUT) };
+            let shard = node.shard_of(&self.layout, partition);
+            let delay = consumer.draw.duration(Duration::ZERO, Duration::from_millis(2));
+            let turn = Event::turn(connection.to, shard, Input::Client(request));
+            self.queue.push(self.now.after(delay), turn);
+        }
+        consumer.connection = Some(connection);
+    }
+
+    /// Lets each consumer continue once more until it has caught up, compares its copy with the disks, and ends it.
+    pub(super) fn judge_consumers(&mut self) {
+        self.consumers.all.iter_mut().for_each(|consumer| consumer.connection = None);
+        let is_behind = |it: &Consumer| !it.connection.as_ref().is_some_and(|it| it.is_caught_up);
+        let end = self.now.after(CATCHING_UP);
+        while self.now < end && self.consumers.all.iter().any(is_behind) {
+            self.run_until(self.now.after(Duration::from_secs(2)));
+        }
+        for consumer in std::mem::take(&mut self.consumers.all) {
+            let Watched { bucket, prefix, .. } = &consumer.watched;
+            if is_behind(&consumer) {
+                self.history.feed.push(format!("the consumer of {bucket} never catches up"));
+                continue;
+            }
+            for key in self.layout.keys.iter().chain(self.strong.keys()) {
+                let owner = &self.nodes[self.layout.place_of(self.owners_of(key)[0])];
+                let is_watched = key.bucket() == bucket && key.key().as_bytes().starts_with(prefix);
+                let stored = durable_object(&owner.disk, key).filter(|_| is_watched);
+                let stored = stored.as_ref().map(values).unwrap_or_default();
+                let copied = consumer.copy.get(key).cloned().unwrap_or_default();
+                if copied != stored {
+                    let (key, copied, stored) = (Short(key), copied.len(), stored.len());
+                    self.history.feed.push(format!(
+                        "the copy of {key} differs: it has {copied} values, and the bucket {stored}"
+                    ));
+                }
+            }
+        }
+    }
+}

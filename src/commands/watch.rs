@@ -1,0 +1,176 @@
+//! `stator watch`: prints the change feed of a bucket.
+
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+use stator_client::{
+    ChangeEvent, ChangesQuery, ClientError, ObjectName, Since, StoredObject, StoredValue,
+};
+
+use super::line::{self, WrittenLine};
+use crate::cli::WatchArgs;
+use crate::failure::{Ended, Exit, Failure};
+use crate::key_format::show;
+use crate::output;
+
+/// Of longer values, people see only the size.
+const LONGEST_SHOWN: usize = 200;
+
+/// A line of `--json`. Objects look as they do in an export.
+#[derive(Serialize)]
+#[serde(tag = "event", rename_all = "lowercase")]
+enum Line<'a> {
+    Put(WrittenLine<'a>),
+    Delete(WrittenLine<'a>),
+    Position { position: &'a str, caught_up: bool },
+}
+
+pub(super) async fn run(args: WatchArgs) -> Ended {
+    let file = args.position_file.as_deref();
+    let saved = file.map(load).transpose()?.flatten();
+    let since = match saved.as_deref().or(args.since.as_deref()) {
+        None => Since::Beginning,
+        Some("now") => Since::Now,
+        Some(position) => Since::Position(position.to_owned()),
+    };
+    let prefix = args.prefix.or(args.prefix_flag).unwrap_or_default();
+    let query =
+        ChangesQuery { prefix: Bytes::copy_from_slice(prefix.as_bytes()), since, once: args.once };
+    let bucket = args.bucket.as_bytes();
+    let mut changes = args.connection.client()?.changes(bucket, query);
+    let (mut has_begun, mut notices) = (false, Notices::default());
+    loop {
+        let event = match changes.next().await {
+            Ok(Some(event)) => event,
+            Ok(None) => return Ok(Exit::Done),
+            Err(error) if has_begun && !args.once && error.is_retryable() => {
+                notices.interrupted(&error);
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                continue;
+            }
+            Err(error) => {
+                return Err(failure(error, file.filter(|_| has_begun || saved.is_some())));
+            }
+        };
+        has_begun = true;
+        if args.connection.json { print_json(bucket, &event) } else { print(&event) }?;
+        if let ChangeEvent::Position { position, unreachable, .. } = event {
+            notices.continues_without(unreachable);
+            if let Some(file) = file {
+                save(file, &position).map_err(|error| file_failure("write", file, &error))?;
+            }
+        }
+    }
+}
+
+/// What standard error has last said about the cluster.
+#[derive(Default)]
+struct Notices {
+    is_interrupted: bool,
+    unreachable: Vec<String>,
+}
+
+impl Notices {
+    fn interrupted(&mut self, error: &ClientError) {
+        if !std::mem::replace(&mut self.is_interrupted, true) {
+            anstream::eprintln!(
+                "warning: the feed is interrupted, and will continue by itself: {error}"
+            );
+        }
+    }
+
+    fn continues_without(&mut self, unreachable: Vec<String>) {
+        let was_interrupted = std::mem::take(&mut self.is_interrupted);
+        if was_interrupted || unreachable != self.unreachable {
+            match &unreachable.join(", ")[..] {
+                "" => anstream::eprintln!("note: all members answer again"),
+                names => anstream::eprintln!(
+                    "note: no answer from {names}; changes that no other member has will follow later"
+                ),
+            }
+        }
+        self.unreachable = unreachable;
+    }
+}
+
+fn print(event: &ChangeEvent) -> Result<(), Failure> {
+    let shown = |StoredValue { value, .. }: &StoredValue| match std::str::from_utf8(value) {
+        Ok(text) if text.len() <= LONGEST_SHOWN && !text.trim_end().contains(char::is_control) => {
+            text.trim_end().to_owned()
+        }
+        _ => format!("({})", output::size(value.len() as u64)),
+    };
+    match event {
+        ChangeEvent::Put { key, object } => {
+            let values: Vec<String> = object.values.iter().map(shown).collect();
+            let count = if values.len() > 1 {
+                format!("({} siblings) ", values.len())
+            } else {
+                String::new()
+            };
+            output::line(&format!("put     {}  {count}{}", show(key), values.join(" | ")))
+        }
+        ChangeEvent::Delete { key } => output::line(&format!("delete  {}", show(key))),
+        ChangeEvent::Position { .. } => Ok(()),
+    }
+}
+
+fn print_json(bucket: &[u8], event: &ChangeEvent) -> Result<(), Failure> {
+    let nothing = StoredObject::default();
+    output::json(&match event {
+        ChangeEvent::Put { key, object } => {
+            Line::Put(line::document(ObjectName { bucket, key }, object, false))
+        }
+        ChangeEvent::Delete { key } => {
+            Line::Delete(line::document(ObjectName { bucket, key }, &nothing, false))
+        }
+        ChangeEvent::Position { position, caught_up, .. } => {
+            Line::Position { position, caught_up: *caught_up }
+        }
+    })
+}
+
+fn load(file: &Path) -> Result<Option<String>, Failure> {
+    match std::fs::read_to_string(file) {
+        Ok(text) => {
+            Ok(Some(text.trim_start_matches('\u{feff}').trim().to_owned())
+                .filter(|it| !it.is_empty()))
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(file_failure("read", file, &error)),
+    }
+}
+
+/// Replaces the file as a whole, so that a kill leaves one position or the other.
+fn save(file: &Path, position: &str) -> io::Result<()> {
+    let file = std::fs::canonicalize(file).or_else(|_| std::path::absolute(file))?;
+    if file.exists() && !file.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    let mut new = tempfile::NamedTempFile::new_in(file.parent().unwrap_or(&file))
+        .map_err(|error| error.kind())?;
+    writeln!(new, "{position}")?;
+    new.as_file().sync_data()?;
+    new.persist(file).map(drop).map_err(|error| error.error)
+}
+
+fn file_failure(verb: &str, file: &Path, error: &io::Error) -> Failure {
+    Failure::new(format!("can't {verb} the position in {}: {error}", file.display()))
+        .try_next("name a file in a folder that exists and that you may write to")
+}
+
+fn failure(error: ClientError, file: Option<&Path>) -> Failure {
+    let is_position =
+        matches!(&error, ClientError::Problem(it) if it.slug.starts_with("position-"));
+    match (Failure::from(error), file) {
+        (failure, Some(file)) if is_position => failure.try_next(format!(
+            "to begin again with all objects, delete {} or name another file",
+            file.display()
+        )),
+        (failure, _) => failure,
+    }
+}

@@ -1,0 +1,146 @@
+//! The change feed with real nodes: `stator watch`, the Rust client, server-sent events, and Redis subscribers.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::Value;
+use stator_client::{ChangeEvent, ChangesQuery, Since};
+
+use crate::harness::{Cluster, Node, Redis, Request, stderr, succeeds, until};
+
+/// What `stator watch` shows of `carts` from the position in a file: each key's last value, or `deleted`.
+fn news(node: &Node, file: &Path) -> BTreeMap<String, String> {
+    let file = file.to_str().expect("a plain path");
+    let lines = succeeds(&node.cli(&[
+        "watch",
+        "carts",
+        "eu/",
+        "--once",
+        "--json",
+        "--position-file",
+        file,
+    ]));
+    let lines = lines.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+    let change = |line: Value| {
+        Some((
+            line["key"].as_str()?.to_owned(),
+            line["text"].as_str().unwrap_or("deleted").to_owned(),
+        ))
+    };
+    lines.filter_map(change).collect()
+}
+
+fn put(node: &Node, key: &str, value: &str) {
+    let target = format!("/v1/kv/carts/{key}");
+    let read = node.send(&Request::get(&target));
+    let put = Request::put(target, value);
+    let put = if read.header("stator-context").is_some() { put.context(&read) } else { put };
+    assert_eq!(node.send(&put).status, 204);
+}
+
+#[test]
+fn a_copy_is_continued_on_any_node_after_deaths_and_a_change_of_the_ring() {
+    let (mut cluster, folder) = (Cluster::three(), tempfile::tempdir().expect("a folder"));
+    let file = folder.path().join("position");
+    for key in ["eu/kept", "eu/changed", "eu/deleted", "us/other"] {
+        put(&cluster.nodes[0], key, "1");
+    }
+    cluster.converge("60s").expect("replicas agree");
+    let mut copy = news(&cluster.nodes[0], &file);
+    assert_eq!(copy.keys().collect::<Vec<_>>(), ["eu/changed", "eu/deleted", "eu/kept"]);
+
+    put(&cluster.nodes[1], "eu/changed", "2");
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.nodes.iter_mut().for_each(|node| node.start(&[]));
+    cluster.wait_ready();
+    succeeds(&cluster.nodes[2].cli(&["delete", "carts", "eu/deleted"]));
+    copy.extend(news(&cluster.nodes[1], &file));
+
+    let seed = cluster.nodes[0].peer.clone();
+    cluster.add(1, &[]);
+    cluster.join(3, &seed);
+    Cluster::wait_settled(&cluster.nodes[0]);
+    put(&cluster.nodes[3], "eu/new", "3");
+    cluster.nodes[0].kill();
+    let expected =
+        [("eu/changed", "2"), ("eu/deleted", "deleted"), ("eu/kept", "1"), ("eu/new", "3")];
+    until("the copy equals the bucket", || {
+        copy.extend(news(&cluster.nodes[3], &file));
+        copy.iter().map(|(key, value)| (&**key, &**value)).eq(expected).then_some(())
+    });
+}
+
+#[tokio::test]
+async fn a_stream_continues_on_another_node_when_its_own_dies() {
+    let mut cluster = Cluster::three();
+    let query = ChangesQuery { since: Since::Now, ..ChangesQuery::default() };
+    let mut changes = cluster.nodes[0].api().changes(b"strong.counts", query);
+    assert!(matches!(changes.next().await, Ok(Some(ChangeEvent::Position { .. }))));
+    cluster.nodes[0].kill();
+    cluster.wait_down(1, "n1");
+    succeeds(&cluster.nodes[1].cli(&["add", "strong.counts", "visits", "7"]));
+    let first_put = async {
+        loop {
+            if let Ok(Some(ChangeEvent::Put { key, object })) = changes.next().await {
+                return (key, object.values[0].value.clone());
+            }
+        }
+    };
+    let got = tokio::time::timeout(Duration::from_mins(1), first_put).await;
+    assert_eq!(got, Ok(("visits".into(), "7".into())));
+}
+
+#[test]
+fn a_position_brings_only_news_and_is_refused_once_the_logs_are_gone() {
+    let (folder, mut node) = Node::alone(&[]);
+    let file = folder.path().join("position");
+    put(&node, "eu/old", "1");
+    assert_eq!(news(&node, &file).len(), 1);
+    node.kill();
+    node.start(&[]);
+    node.wait_ready();
+    put(&node, "eu/new", "2");
+
+    let position = std::fs::read_to_string(&file).expect("it was saved");
+    let events = |query: &str| {
+        let request = Request::get(format!("/v1/changes/carts?follow=false{query}"));
+        node.send(
+            &request.header("Accept", "text/event-stream").header("Last-Event-ID", position.trim()),
+        )
+    };
+    let text = String::from_utf8(events("&prefix=eu/").body).expect("text");
+    assert!(text.contains("data: {\"event\":\"put\",\"key\":\"eu/new\""), "{text}");
+    assert!(text.contains("\nid: ") && !text.contains("eu/old"), "{text}");
+    assert_eq!(events("&prefix=us/").status, 400);
+
+    node.kill();
+    node.lose_store();
+    node.start(&[]);
+    node.wait_ready();
+    let refused = node.cli(&["watch", "carts", "eu/", "--once", "--since", position.trim()]);
+    assert_eq!(refused.status.code(), Some(1));
+    assert!(stderr(&refused).contains("begin again without a position"), "{}", stderr(&refused));
+}
+
+#[test]
+fn subscribers_hear_what_happens_to_keys_on_other_nodes() {
+    let cluster = Cluster::three();
+    for database in [0, 16] {
+        let (mut writer, mut listener) =
+            (Redis::connect(&cluster.nodes[0].resp), Redis::connect(&cluster.nodes[1].resp));
+        writer.say(&format!("SELECT {database}"));
+        let pattern = format!("__keyevent@{database}__:*");
+        assert_eq!(listener.ask(&["PSUBSCRIBE", &pattern]), format!("[psubscribe, {pattern}, :1]"));
+        assert!(listener.say("GET a").starts_with("-ERR Can't execute 'get'"));
+        assert_eq!(listener.say("PING"), "[pong, ]");
+        for (command, event) in [("SET a 1", "set"), ("DEL a", "del"), ("SET a 2 EX 5", "expired")]
+        {
+            writer.say(command);
+            let expected = format!("[pmessage, {pattern}, __keyevent@{database}__:{event}, a]");
+            assert!((0..6).any(|_| listener.reply() == expected), "no {expected}");
+        }
+        assert_eq!(listener.say("PUNSUBSCRIBE"), format!("[punsubscribe, {pattern}, :0]"));
+        assert!(listener.say("SUBSCRIBE news").starts_with("-ERR only keyspace notifications"));
+    }
+}
