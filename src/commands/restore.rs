@@ -95,6 +95,7 @@ pub(super) async fn run(args: RestoreArgs) -> Ended {
     };
     let backup = target.backup(time).await?;
     let parts: Vec<Part> = args.only.iter().map(Part::of).collect();
+    check_buckets(&backup, &parts)?;
     let client = args.connection.administrator()?;
     client.ready().await?;
     let is_empty = prepare(&client, &backup, &parts).await?;
@@ -132,6 +133,21 @@ pub(super) async fn run(args: RestoreArgs) -> Ended {
         return Err(Failure::usage(what).try_next(format!("it has {}", buckets_of(&backup))));
     }
     ended
+}
+
+/// Refuses `carts eu/` before all of `carts` is restored: the second name was probably meant as a prefix.
+fn check_buckets(backup: &Backup, parts: &[Part]) -> Result<(), Failure> {
+    let name = |text: &String| {
+        let bucket: BucketSettings = serde_json::from_str(text).ok()?;
+        KeyFormat::Percent.read(bucket.get("bucket")?.as_str()?.as_ref()).ok()
+    };
+    let known: Vec<Bytes> = backup.buckets.iter().filter_map(name).collect();
+    let Some(part) = parts.iter().skip(1).find(|part| !known.contains(&part.bucket)) else {
+        return Ok(());
+    };
+    let what = format!("the backup has nothing of {part}, so nothing was restored");
+    Err(Failure::usage(what)
+        .try_next(format!("write a prefix as BUCKET/PREFIX; it has {}", buckets_of(backup))))
 }
 
 /// The names of the buckets that a backup has, in words.

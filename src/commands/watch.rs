@@ -41,6 +41,11 @@ pub(super) async fn run(args: WatchArgs) -> Ended {
     let query =
         ChangesQuery { prefix: Bytes::copy_from_slice(prefix.as_bytes()), since, once: args.once };
     let bucket = args.bucket.as_bytes();
+    if let Some((name, rest)) = show(bucket).split_once('/') {
+        anstream::eprintln!(
+            "note: the slash counts as a part of the bucket's name; for a prefix, run `stator watch {name} {rest}`"
+        );
+    }
     let mut changes = args.connection.client()?.changes(bucket, query);
     let (mut has_begun, mut notices) = (false, Notices::default());
     loop {

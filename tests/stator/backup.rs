@@ -103,6 +103,8 @@ fn a_cluster_comes_back_as_it_was_when_one_node_was_missing() {
 
     // What was written since is newer than any backup.
     replace(&other, &path(5), "newer");
+    let slip = other.cli(&["restore", &target, "carts", "cart/5", "--replace"]);
+    assert_eq!(slip.status.code(), Some(2), "a prefix follows its bucket after a slash");
     let again = other.cli(&["restore", &target, "carts/cart/5"]);
     assert!(succeeds(&again).contains("kept"), "{}", stdout(&again));
     assert_eq!(carts(&other)[&5], Some(b"newer".to_vec()));

@@ -134,8 +134,12 @@ fn subscribers_hear_what_happens_to_keys_on_other_nodes() {
         assert_eq!(listener.ask(&["PSUBSCRIBE", &pattern]), format!("[psubscribe, {pattern}, :1]"));
         assert!(listener.say("GET a").starts_with("-ERR Can't execute 'get'"));
         assert_eq!(listener.say("PING"), "[pong, ]");
-        for (command, event) in [("SET a 1", "set"), ("DEL a", "del"), ("SET a 2 EX 5", "expired")]
-        {
+        for (command, event) in [
+            ("SET a 1", "set"),
+            ("EXPIRE a 999", "expire"),
+            ("DEL a", "del"),
+            ("SET a 2 EX 5", "expired"),
+        ] {
             writer.say(command);
             let expected = format!("[pmessage, {pattern}, __keyevent@{database}__:{event}, a]");
             assert!((0..6).any(|_| listener.reply() == expected), "no {expected}");
@@ -143,4 +147,14 @@ fn subscribers_hear_what_happens_to_keys_on_other_nodes() {
         assert_eq!(listener.say("PUNSUBSCRIBE"), format!("[punsubscribe, {pattern}, :0]"));
         assert!(listener.say("SUBSCRIBE news").starts_with("-ERR only keyspace notifications"));
     }
+}
+
+#[test]
+fn a_subscriber_that_loses_its_rights_gets_an_error() {
+    let (_folder, node) = Node::alone(&[]);
+    let mut listener = Redis::connect(&node.resp);
+    assert!(listener.say("SUBSCRIBE __keyevent@0__:set").starts_with("[subscribe"));
+    succeeds(&node.cli(&["user", "add", "me", "--token", "--grant", "cluster"]));
+    let error = listener.reply();
+    assert!(error.starts_with("-NO"), "{error}");
 }

@@ -48,10 +48,16 @@ impl Fingerprint {
         Self::with_version(state, dots)
     }
 
-    /// For a strong key, whose dot also changes with writes that are refused.
+    /// For a strong key, whose dot also changes with writes that are refused. A new expiry leaves its version as it is.
     pub fn with_version(state: &ObjectState, version: u64) -> Self {
-        let has_value = state.siblings().iter().any(|it| it.content != Content::Tombstone);
-        Self(version << 1 | u64::from(has_value))
+        let expiry = state.siblings().iter().find_map(|sibling| match &sibling.content {
+            Content::Value(value) => Some(value.metadata.expires_at.unwrap_or_default()),
+            Content::Tombstone => None,
+        });
+        match expiry {
+            Some(at) => Self(xxh3_64_with_seed(&at.as_millis().to_be_bytes(), version) | 1),
+            None => Self(version << 1),
+        }
     }
 
     pub const fn is_deleted(self) -> bool {

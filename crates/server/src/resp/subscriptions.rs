@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::broadcast::Receiver;
+use tokio::time::timeout;
 
 use super::failure::Failure;
 use super::glob;
@@ -19,6 +21,8 @@ const BYTES_EACH: usize = 100;
 const MOST_PATTERNS: usize = 128;
 /// About how many messages are sent at a time.
 const AT_ONCE: usize = 256;
+/// How often a subscriber's rights are checked while nothing happens.
+const RIGHTS_EVERY: Duration = Duration::from_secs(1);
 /// How much of a pattern is searched for the part that names a database.
 const HEAD: usize = 64;
 
@@ -114,13 +118,20 @@ impl Subscriptions {
 
     /// Waits for notifications, and returns the client's messages for them, which may be none.
     pub(super) async fn next(&mut self, node: &Guarded) -> Result<Reply, Failure> {
+        // A client that has lost its rights must not take the silence for a quiet database.
+        for follower in self.followers.values() {
+            node.may_all(WATCH, On::Some(&follower.bucket))?;
+        }
         let Some(receiver) = &mut self.receiver else { return std::future::pending().await };
         let lagged = || {
             Failure::err(
                 "this subscriber reads too slowly and has missed messages: subscribe again",
             )
         };
-        let mut notifications = vec![receiver.recv().await.map_err(|_| lagged())?];
+        let Ok(first) = timeout(RIGHTS_EVERY, receiver.recv()).await else {
+            return Ok(Reply::Several(Vec::new()));
+        };
+        let mut notifications = vec![first.map_err(|_| lagged())?];
         for _ in 0..receiver.len().min(AT_ONCE / self.patterns.len().max(1)) {
             notifications.push(receiver.try_recv().map_err(|_| lagged())?);
         }
