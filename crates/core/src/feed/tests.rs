@@ -64,7 +64,7 @@ impl Cluster {
     fn page(&mut self, order: &ChangesRequest) -> ClientReply {
         let node = order.node.get();
         if self.down.contains(&node) {
-            return Err(RequestError::Overloaded);
+            return Err(RequestError::ReadTimeout { needed: 1, answered: 0 });
         }
         let log = self.logs.entry(node).or_default();
         let reached = Offset { boot: 1, micros: log.len() as u64 };

@@ -97,6 +97,8 @@ async fn the_methods_that_are_described_are_those_that_are_served() {
         let target =
             path.replace("{bucket}", "strong.b").replace("{key}", "k").replace("{name}", "ann");
         let target = target.replace("{partition}", "0");
+        // A feed would never end.
+        let target = target + if path.starts_with("/v1/changes/") { "?follow=false" } else { "" };
         for method in ["GET", "HEAD", "PUT", "POST", "DELETE", "PATCH", "OPTIONS", "TRACE"] {
             let answer = api.send(&format!("{method} {target}"), &[], b"").await;
             let described = item.get(method.to_lowercase()).is_some();

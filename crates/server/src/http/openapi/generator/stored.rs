@@ -1,7 +1,7 @@
 //! `/v1/stored`, `/v1/changes` and `/v1/node/stored`.
 
 use serde_json::{Value, json};
-use utoipa::openapi::ResponseBuilder;
+use utoipa::openapi::{ContentBuilder, ResponseBuilder, Schema};
 
 use super::Described;
 use super::parts::{self, ADMINISTRATION, PARAMS, READ, document, operation, with_words};
@@ -62,13 +62,17 @@ pub(super) fn level() -> Described {
 /// `GET /v1/changes/{bucket}`.
 pub(super) fn changes() -> Described {
     let example = json!({ "event": "delete", "key": "alice" });
+    let sent = ContentBuilder::new()
+        .schema(Some(Schema::Object(parts::text())))
+        .example(Some(format!("data: {example}\n\n").into()))
+        .build();
     let events = ResponseBuilder::new()
         .description(
             "One line for each event, or server-sent events whose ids are positions. A feed that fails ends with a \
              problem document whose `event` is `error`, and the connection is closed.",
         )
         .content("application/x-ndjson", parts::typed("ChangeEvent", example))
-        .content("text/event-stream", parts::bytes());
+        .content("text/event-stream", sent);
     let feed = operation(
         "objects",
         "Follows the changes of a bucket.",
