@@ -125,11 +125,13 @@ impl Look {
         all_reached && replicas.peek().is_some() && replicas.all(is_same) && all_settled()
     }
 
-    /// The names of nodes.
+    /// The names of nodes, sorted, since their ids are random.
     pub(super) fn named(&self, nodes: &BTreeSet<NodeId>) -> String {
         let name =
             |node: &NodeId| self.names.get(node).cloned().unwrap_or_else(|| node.to_string());
-        nodes.iter().map(name).collect::<Vec<_>>().join(", ")
+        let mut names: Vec<String> = nodes.iter().map(name).collect();
+        names.sort();
+        names.join(", ")
     }
 
     /// Asks a node; none if it does not answer. An error is one that asking again can't change.
