@@ -50,6 +50,12 @@ pub(crate) trait WriteFile: Send + Sync {
     /// Writes all bytes. Behind the end, the file grows.
     fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()>;
 
+    /// Makes the file so long and reserves its blocks without writing them: they read as zeros. Returns whether the
+    /// file system can do that.
+    fn allocate(&self, _length: u64) -> io::Result<bool> {
+        Ok(false)
+    }
+
     /// Makes the file's contents and length durable. After an error, what was written since the last sync
     /// may be lost, even if it can still be read and later syncs succeed.
     fn sync(&self) -> io::Result<()>;

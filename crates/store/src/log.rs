@@ -65,6 +65,8 @@ pub(crate) struct LogWriter {
     at: u64,
     /// The next frame's number.
     number: u64,
+    /// The number of the first frame that this writer has put into the segment.
+    first: u64,
     buffer: Vec<u8>,
 }
 
@@ -110,7 +112,14 @@ impl Log {
             None => (segments.take()?, 0),
         };
         let log = Arc::new(Self { id, segment_bytes, segments });
-        let writer = LogWriter { log: Arc::clone(&log), segment, at, number, buffer: Vec::new() };
+        let writer = LogWriter {
+            log: Arc::clone(&log),
+            segment,
+            at,
+            number,
+            first: number,
+            buffer: Vec::new(),
+        };
         Ok((log, writer, torn))
     }
 
@@ -189,7 +198,8 @@ impl LogWriter {
     pub(crate) fn reserve(&mut self, batches: &[Batch]) -> io::Result<()> {
         let length = format::frame_len(batches.iter().flat_map(Batch::ops)) as u64;
         if self.at > 0 && self.at + length > self.segment.bytes {
-            (self.segment, self.at) = (self.log.segments.take()?, 0);
+            self.log.segments.filled(self.number - self.first, self.at);
+            (self.segment, self.at, self.first) = (self.log.segments.take()?, 0, self.number);
         }
         if length > self.segment.bytes {
             self.log.segments.extend(&mut self.segment, length)?;

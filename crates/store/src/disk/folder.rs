@@ -83,6 +83,14 @@ impl WriteFile for File {
         self.write_all_at(bytes, at)
     }
 
+    #[cfg(target_os = "linux")]
+    fn allocate(&self, length: u64) -> io::Result<bool> {
+        match rustix::fs::fallocate(self, rustix::fs::FallocateFlags::empty(), 0, length) {
+            Err(rustix::io::Errno::OPNOTSUPP) => Ok(false),
+            done => Ok(done.map(|()| true)?),
+        }
+    }
+
     fn sync(&self) -> io::Result<()> {
         let began = Instant::now();
         let synced = self.sync_data();

@@ -1,5 +1,6 @@
 //! Entries in memory, which the log also has.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Range;
 use std::ops::Bound;
@@ -30,11 +31,34 @@ pub(crate) struct Memtable {
 
 #[derive(Default)]
 struct Contents {
-    entries: BTreeMap<Bytes, Entry>,
+    entries: BTreeMap<Key, Entry>,
     bytes: usize,
     objects: usize,
     logged: u64,
     ends: BTreeMap<u64, u64>,
+}
+
+/// A key with a copy of its first bytes, which decide most comparisons without a look at other memory. Its order is
+/// that of the bytes.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    first: u64,
+    bytes: Bytes,
+}
+
+impl Key {
+    fn of(bytes: Bytes) -> Self {
+        let mut first = [0; 8];
+        let length = bytes.len().min(first.len());
+        first[..length].copy_from_slice(&bytes[..length]);
+        Self { first: u64::from_be_bytes(first), bytes }
+    }
+}
+
+impl Borrow<[u8]> for Key {
+    fn borrow(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 impl Contents {
@@ -43,7 +67,7 @@ impl Contents {
         self.ends.insert(place.segment, place.end());
         self.bytes += size(&key, &entry);
         self.objects += usize::from(is_object(&key, &entry));
-        if let Some(old) = self.entries.insert(key.clone(), entry) {
+        if let Some(old) = self.entries.insert(Key::of(key.clone()), entry) {
             self.bytes -= size(&key, &old);
             self.objects -= usize::from(is_object(&key, &old));
         }
@@ -111,8 +135,9 @@ impl Memtable {
 
     fn chunk(&self, from: Bound<Bytes>) -> Vec<(Bytes, Entry)> {
         let contents = self.read();
-        let found: Range<'_, Bytes, Entry> = contents.entries.range((from, Bound::Unbounded));
-        found.take(CHUNK).map(|(key, entry)| (key.clone(), entry.clone())).collect()
+        let found: Range<'_, Key, Entry> =
+            contents.entries.range((from.map(Key::of), Bound::Unbounded));
+        found.take(CHUNK).map(|(key, entry)| (key.bytes.clone(), entry.clone())).collect()
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Contents> {

@@ -1,10 +1,11 @@
 //! The log's files. New ones are prepared ahead of need: filled with zeros and synced, so that a commit writes
-//! over blocks that exist already, and its sync changes nothing but data.
+//! over blocks that exist already, and its sync changes nothing but data. While commits are large, the zeros would cost
+//! more than that saves, so the blocks are only reserved.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::RangeBounds;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
 use crate::disk::{Disk, ReadFile, WriteFile};
@@ -20,6 +21,8 @@ const PARTS: u64 = 8;
 const SMALLEST: u64 = 16;
 /// Zeros are written and synced in steps, so that they hold up nobody else's sync.
 const STEP: usize = 256 * 1024;
+/// Frames of this size on average are large.
+const LARGE: u64 = 256 * 1024;
 
 /// A segment for new frames.
 pub(super) struct Segment {
@@ -37,6 +40,7 @@ pub(super) struct Segments {
     spares: Mutex<Spares>,
     /// How many bytes all files have.
     total: AtomicU64,
+    has_large_frames: AtomicBool,
     /// Held while a segment is prepared, which takes its time.
     preparing: Mutex<()>,
 }
@@ -58,7 +62,7 @@ impl Segments {
         let total = lengths.sum::<io::Result<u64>>()?.into();
         let spares = Mutex::new(Spares { ready: VecDeque::new(), next });
         let (readers, preparing) = (RwLock::new(readers), Mutex::new(()));
-        Ok(Self { disk, bytes, readers, spares, total, preparing })
+        Ok(Self { disk, bytes, readers, spares, total, has_large_frames: false.into(), preparing })
     }
 
     /// A segment to read; none if it was freed.
@@ -140,6 +144,11 @@ impl Segments {
         Ok(())
     }
 
+    /// Notes that a segment is full with so many frames and bytes.
+    pub(super) fn filled(&self, frames: u64, bytes: u64) {
+        self.has_large_frames.store(bytes >= frames * LARGE, Ordering::Relaxed);
+    }
+
     /// The next segment to write. Waits only if none is ready.
     pub(super) fn take(&self) -> io::Result<Segment> {
         loop {
@@ -185,10 +194,14 @@ impl Segments {
         Ok(())
     }
 
-    /// Creates a segment, filled with zeros.
+    /// Creates a segment that reads as zeros.
     fn create(&self, number: u64, bytes: u64) -> io::Result<Box<dyn WriteFile>> {
         let file = self.disk.create(&name(number))?;
-        fill(&*file, 0, bytes)?;
+        if self.has_large_frames.load(Ordering::Relaxed) && file.allocate(bytes)? {
+            file.sync()?;
+        } else {
+            fill(&*file, 0, bytes)?;
+        }
         self.disk.sync_names()?;
         Ok(file)
     }
