@@ -21,6 +21,10 @@ mod verify;
 
 use std::process::ExitCode;
 
+/// Shards allocate what the store writer frees, which the C library's allocator does slowly.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     match commands::run(cli::parse(std::env::args_os())) {
         Ok(exit) => exit.into(),

@@ -85,7 +85,7 @@ pub(crate) struct ServeArgs {
     /// SET NX and INCR work in database 0, too; this can't be changed later
     #[arg(long)]
     pub(crate) strong_databases: bool,
-    /// The number of threads that each serve a part of the keys; 0 for one per core
+    /// The number of threads that each serve a part of the keys; 0 for one less than there are cores
     #[arg(long, value_name = "S")]
     pub(crate) shards: Option<String>,
     /// Where the node stores objects: disk or memory (lost at exit)

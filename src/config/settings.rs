@@ -470,11 +470,11 @@ fn size(text: &str) -> Option<usize> {
     human::bytes(text)?.try_into().ok().filter(|&bytes| bytes > 0)
 }
 
-/// Parses a number of shards; 0 is one per core.
+/// Parses a number of shards; 0 is one for each core but one, which is left to the store's threads.
 fn shards(text: &str) -> Option<u8> {
     let cores = || std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     Some(match text.parse().ok()? {
-        0 => u8::try_from(cores()).unwrap_or(u8::MAX),
+        0 => u8::try_from(cores().max(2) - 1).unwrap_or(u8::MAX),
         asked => asked,
     })
 }
