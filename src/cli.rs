@@ -72,7 +72,7 @@ pub(crate) enum Command {
     Put(PutArgs),
     /// Delete an object
     Delete(DeleteArgs),
-    /// Add to a number in a strong bucket, and print the sum
+    /// Add to a counter, and print the sum
     Add(AddArgs),
     /// Run a command while no other holder of a lock does
     ///
@@ -112,7 +112,7 @@ pub(crate) enum Command {
     /// an export writes. A new bucket gets the defaults of the cluster.
     ///
     /// Keys of a running Redis, or of an RDB file, keep their expiry. The password may also be in
-    /// REDISCLI_AUTH. Stator has only strings: keys of other types are listed, or stored as JSON with
+    /// REDISCLI_AUTH. Strings are imported: keys of other types are listed, or stored as JSON with
     /// --as-json.
     Import(ImportArgs),
     /// Write the objects of a bucket, or of all buckets, as files or as JSON Lines

@@ -39,6 +39,10 @@ pub(crate) fn run(cli: Cli) -> Ended {
             anstream::eprintln!("warning: unknown variable {name} (did you mean {meant}?)");
         }
     }
+    if matches!(cli.command, Command::Backup(_)) {
+        // A node on this machine comes first. Threads inherit this, and without it the backup is only less polite.
+        let _ = rustix::process::nice(19);
+    }
     let runtime = tokio::runtime::Runtime::new()
         .map_err(|error| Failure::new(format!("can't start threads: {error}")))?;
     let ended = runtime.block_on(carry_out(cli.command));

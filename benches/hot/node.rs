@@ -125,7 +125,7 @@ fn put(key: ObjectKey, number: usize) -> Operation {
     Operation::Put(PutRequest {
         key,
         context: None,
-        value: Content::Value(Value { bytes: value(number), metadata: Metadata::default() }),
+        value: Content::Value(Value { bytes: value(number), metadata: Metadata::default() }).into(),
         quorum: QuorumOptions::default(),
         precedence: Precedence::Newest,
     })

@@ -8,7 +8,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use prost::Message;
 use stator_core::merkle::{LEAVES, LeafIndex, TreeSum};
-use stator_core::token::{Partition, PartitionCount};
+use stator_core::object::{NameError, ObjectKey};
+use stator_core::token::{Partition, PartitionCount, Token};
 
 /// When a backup began, in whole seconds. This is its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -244,8 +245,16 @@ impl Backup {
 
 /// Where an object is.
 pub(crate) fn place_of(partitions: PartitionCount, stored: &Stored) -> (Partition, LeafIndex) {
-    let token = stator_core::token::Token::of(&stored.bucket, &stored.key);
+    let token =
+        stored.name().map_or_else(|_| Token::of(&stored.bucket, &stored.key), |name| name.token());
     (partitions.partition_of(token), LeafIndex::of(partitions, token))
+}
+
+impl Stored {
+    /// The name of the object, or of the row of a member.
+    pub(crate) fn name(&self) -> Result<ObjectKey, NameError> {
+        ObjectKey::spelled(self.bucket.clone(), self.key.clone())
+    }
 }
 
 #[cfg(test)]

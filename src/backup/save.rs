@@ -10,7 +10,7 @@ use stator_client::Client;
 use stator_core::backup::{CopiedLeaf, Next, PartitionCopy};
 use stator_core::identity::NodeId;
 use stator_core::merkle::TreeSum;
-use stator_core::object::{Content, ObjectState, StrongState};
+use stator_core::object::{ObjectState, StrongState};
 use stator_core::protocol::copy::CopyAnswer;
 use stator_core::token::{Partition, PartitionCount};
 use tokio::sync::Mutex;
@@ -317,11 +317,11 @@ impl State {
                 kept.highest = kept.highest.max(highest);
             }
             let versions = ObjectState::decode(state.as_bytes()).unwrap_or_default();
-            let has_value = versions.siblings().iter().any(|one| one.content != Content::Tombstone);
-            entry.objects += u32::from(has_value);
+            entry.objects += u32::from(versions.has_values() && !key.is_member());
+            let (bucket, key) = key.spelling();
             self.open.objects.push(Stored {
-                bucket: key.bucket().as_bytes().clone(),
-                key: key.key().as_bytes().clone(),
+                bucket: bucket.clone(),
+                key: key.clone(),
                 state: state.as_bytes().clone(),
             });
         }

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use stator_client::Outcome;
+use stator_client::types::Counter;
 
 use crate::cli::AddArgs;
 use crate::failure::{Ended, Exit, Failure};
@@ -9,12 +10,24 @@ use crate::output;
 
 pub(super) async fn run(args: AddArgs) -> Ended {
     let (bucket, key) = args.object.name()?;
-    let added = args.connection.strong(bucket, args.timeout)?.add(key, args.number).await;
+    let is_strong = bucket.starts_with(b"strong.");
+    let added = if is_strong {
+        args.connection.strong(bucket, args.timeout)?.add(key, args.number).await
+    } else {
+        let mut object = args.connection.ring_client()?.typed(bucket, key);
+        if let Some(timeout) = args.timeout {
+            object = object.with_timeout(timeout);
+        }
+        Counter(object).add(args.number).await
+    };
     let sum = added.map_err(|error| {
         let is_in_doubt = error.outcome() == Outcome::Indeterminate;
         let failure = Failure::from(error);
         if !is_in_doubt {
             return failure;
+        }
+        if !is_strong {
+            return failure.try_next("read the number to see whether this was added");
         }
         // Another `stator add` would be another addition.
         failure.try_next(

@@ -240,13 +240,26 @@ async fn objects(
             leaves.contains(&(partition.get(), leaf.get()))
                 && (parts.is_empty() || parts.iter().any(|part| part.has(stored)))
         };
-        let wanted = pack.objects.into_iter().filter(is_wanted);
-        let mut stored = stream::iter(wanted)
+        // A head and its members are in one leaf, and so in one pack.
+        let (mut members, mut heads) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        for stored in pack.objects {
+            match stored.name() {
+                Ok(name) if name.is_member() => {
+                    let head = (name.bucket().as_bytes().clone(), name.key().as_bytes().clone());
+                    members.entry(head).or_default().push((name, stored.state));
+                }
+                _ => heads.push(stored),
+            }
+        }
+        let mut stored = stream::iter(heads.into_iter().filter(is_wanted))
             .map(|stored| {
+                let members = members
+                    .remove(&(stored.bucket.clone(), stored.key.clone()))
+                    .unwrap_or_default();
                 let restore = Arc::clone(restore);
                 async move {
                     let name = format!("{}/{}", show(&stored.bucket), show(&stored.key));
-                    let task = tokio::spawn(async move { restore.store(stored).await });
+                    let task = tokio::spawn(async move { restore.store(stored, members).await });
                     (name, task.await.unwrap_or_else(|error| Err(error.to_string().into())))
                 }
             })

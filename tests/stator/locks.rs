@@ -49,7 +49,7 @@ fn a_transaction_on_one_key_is_one_step() {
         for line in ["MULTI", "SELECT 0"] {
             one.say(line);
         }
-        assert!(one.say("INCR n").starts_with("-ERR INCR depends on the current value"));
+        assert!(one.say("APPEND n y").starts_with("-ERR APPEND depends on the current value"));
         assert!(one.say("EXEC").starts_with("-EXECABORT "));
         assert_eq!(other.say("GET n"), "7x", "it was not carried out in database 16 either");
 

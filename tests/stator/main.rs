@@ -38,5 +38,6 @@ mod strong;
 mod tls;
 #[cfg(feature = "otlp")]
 mod traces;
+mod types;
 mod upgrade;
 mod users;

@@ -38,7 +38,7 @@ fn natively(nodes: &[Node]) -> RingOptions {
 }
 
 /// A native client that begins with these nodes.
-fn client(nodes: &[Node]) -> RingClient {
+pub(crate) fn client(nodes: &[Node]) -> RingClient {
     RingClient::new(natively(nodes))
 }
 
@@ -50,6 +50,6 @@ fn value(text: &str) -> NewObject {
     NewObject { value: text.to_owned().into(), ..NewObject::default() }
 }
 
-fn runtime() -> tokio::runtime::Runtime {
+pub(crate) fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Runtime::new().expect("threads")
 }

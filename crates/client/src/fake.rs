@@ -174,6 +174,7 @@ pub(crate) fn obliging(ask: &Ask) -> Answer {
             context: SealedContext(Bytes::from_static(b"written")),
             answered: Answered { primaries: 2, durable: 2, wanted: 3, existing: 3, fallbacks: 0 },
             versions: None,
+            row: None,
         }),
     }
 }

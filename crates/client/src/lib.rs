@@ -4,7 +4,8 @@
 //! request straight to a replica of the key (the paper, 5: client-driven coordination). Without a
 //! client key, or if no node can be reached natively, it uses HTTP. Three types build on it: a
 //! [`Bucket`] has values of one type, whose siblings are merged by [`Merge`], a [`Session`] reads its
-//! own writes, and a [`StrongBucket`] has locks, counters and conditions. [`Client`] is the HTTP client of one node; it also covers what operators need.
+//! own writes, and a [`StrongBucket`] has locks, counters and conditions. [`types`] has
+//! counters, sets and maps that merge themselves. [`Client`] is the HTTP client of one node; it also covers what operators need.
 //!
 //! Buckets and keys are byte strings. Over HTTP they are percent-encoded byte for byte; dots, slashes
 //! and UTF-8 are not normalised.
@@ -49,6 +50,7 @@ mod strong;
 mod tls;
 mod transport;
 mod typed;
+pub mod types;
 mod user;
 mod whole;
 

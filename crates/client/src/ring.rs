@@ -187,7 +187,10 @@ impl RingClient {
             Ask::Delete { key: key.clone(), quorum }
         } else {
             let (key, precedence) = (key.clone(), Precedence::Newest);
-            Ask::Put { order: PutRequest { key, context: sealed, value, quorum, precedence }, ttl }
+            Ask::Put {
+                order: PutRequest { key, context: sealed, value: value.into(), quorum, precedence },
+                ttl,
+            }
         };
         match inner.write(&key, ask, options).await {
             Err(failed) if failed.nobody => {

@@ -3,29 +3,27 @@
 mod lock;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use uuid::Uuid;
 
 pub use self::lock::{Lease, Lock};
 use crate::error::ClientError;
 use crate::object::{Fetched, NewObject, ObjectName, RequestOptions, put_headers};
-use crate::outcome::{Effect, Outcome};
+use crate::outcome::Effect;
 use crate::path::{Query, direct_path};
 use crate::ring::RingClient;
-use crate::route::Route;
-use crate::transport::{Call, Client, SERVER_TIMEOUT, problem, upload_time};
+use crate::route::{Repeat, Route};
+use crate::transport::{Call, problem};
 use crate::whole::StoredValue;
 
 const FENCE: HeaderName = HeaderName::from_static("stator-fence");
 const ONCE: HeaderName = HeaderName::from_static("idempotency-key");
 /// How long a write is repeated if no other limit is set.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The pause before a write is repeated.
-const PAUSE: Duration = Duration::from_millis(25);
 
 /// A bucket whose name begins with `strong.`, for locks, counters, and values that must not be overwritten unseen.
 ///
@@ -235,52 +233,12 @@ impl StrongBucket {
     ) -> Result<Response<Bytes>, ClientError> {
         let id = Uuid::now_v7().to_string();
         headers.insert(ONCE, HeaderValue::try_from(id).expect("a UUID is a header's value"));
-        let until = Instant::now() + self.timeout;
-        let path = query.after(&direct_path(&self.name, key));
-        let mut doubt = None;
-        loop {
-            let left = until.saturating_duration_since(Instant::now());
-            let (endpoint, has_others) = self.route.next();
-            let call = Call {
-                headers: headers.clone(),
-                ..Call::write(method.clone(), path.clone(), body.clone())
-            };
-            let asked = ask(&endpoint, call.within(left.min(SERVER_TIMEOUT)));
-            // A node that stands still keeps its connections. Others may answer in time.
-            let patience = if has_others { self.timeout / 4 } else { Duration::MAX };
-            let patience = patience.saturating_add(upload_time(body.len()));
-            let answer = tokio::time::timeout(patience, asked).await;
-            let answer =
-                answer.unwrap_or_else(|_| Err(endpoint.timed_out(patience, Effect::Write)));
-            let error = match answer {
-                Ok(answer) => return Ok(answer),
-                Err(error) => error,
-            };
-            let is_in_doubt = error.outcome() == Outcome::Indeterminate;
-            if !is_in_doubt && !error.is_retryable() {
-                return Err(error);
-            }
-            if Instant::now() + PAUSE >= until {
-                // What one node may still carry out is not refused because another can't be reached.
-                return Err(if is_in_doubt { error } else { doubt.unwrap_or(error) });
-            }
-            if is_in_doubt {
-                doubt = Some(error);
-            }
-            self.route.leave(&endpoint);
-            tokio::time::sleep(PAUSE).await;
-        }
+        let call = Call {
+            headers,
+            ..Call::write(method, query.after(&direct_path(&self.name, key)), body)
+        };
+        self.route.send(call, Repeat::Always, self.timeout).await
     }
-}
-
-/// Sends a write, and returns a node's decision about it.
-async fn ask(client: &Client, call: Call) -> Result<Response<Bytes>, ClientError> {
-    let answer = client.whole(call).await?;
-    client.check_node(answer.status(), answer.headers(), Effect::Write)?;
-    if answer.status().is_success() || answer.status() == StatusCode::PRECONDITION_FAILED {
-        return Ok(answer);
-    }
-    Err(problem(&answer, Effect::Write))
 }
 
 fn decided(answer: Response<Bytes>) -> Result<Decided, ClientError> {

@@ -19,8 +19,9 @@ pub mod version;
 // 4.4: an object and its conflicting versions.
 pub mod object;
 
-// Beyond the paper: keys on which a majority agrees.
+// Beyond the paper: keys on which a majority agrees, and values that merge themselves.
 pub mod strong;
+pub mod types;
 
 // Settings of a bucket, and the tree by which replicas are compared (4.7).
 pub mod bucket;
@@ -55,6 +56,9 @@ pub mod coordinator;
 
 // 4.7: replicas are compared and healed, tombstones collected.
 pub mod repair;
+
+// A typed object is read and updated row by row.
+pub mod typed_object;
 
 // A backup reads the owners as another replica would.
 pub mod backup;

@@ -29,7 +29,7 @@ pub struct TreeSum(u128);
 impl TreeSum {
     /// What one object adds to the sum.
     pub fn of(key: &ObjectKey, digest: ObjectDigest) -> Self {
-        let (bucket, name) = (key.bucket().as_bytes(), key.key().as_bytes());
+        let (bucket, name) = key.spelling();
         let mut hasher = blake3::Hasher::new();
         hasher.update(&(bucket.len() as u64).to_be_bytes()).update(bucket);
         hasher.update(&(name.len() as u64).to_be_bytes()).update(name);

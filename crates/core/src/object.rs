@@ -3,21 +3,27 @@
 //! The state consists of siblings and of a version vector, which says which writes of the object have been
 //! seen. It is always sent and stored whole (rule 3, whole states).
 
+mod amount;
 pub(crate) mod codec;
 pub mod context;
 mod digest;
+pub(crate) mod entry;
 mod merge;
 mod name;
 mod prune;
 mod shown;
+mod sketch;
 mod state;
 mod strong;
 
+pub use amount::Amount;
 pub use codec::{DecodeError, FORMAT};
 pub use digest::ObjectDigest;
-pub use name::{BucketName, Key, NameError, ObjectKey};
+pub use entry::{Cell, Entry, Slot, Step, Writer};
+pub use name::{BucketName, Container, Key, NameError, ObjectKey};
 pub use shown::{Shown, Versions};
-pub use state::{ConflictRule, Content, Metadata, NewValue, ObjectState, Sibling, Value};
+pub use sketch::Sketch;
+pub use state::{ConflictRule, Content, Metadata, ObjectState, Sibling, Value};
 pub use strong::{Ballot, Remembered, STRONG_FORMAT, StrongState, WriteId};
 
 #[cfg(test)]

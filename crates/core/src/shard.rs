@@ -33,8 +33,8 @@ use crate::coordinator::{DeleteRequest, Machine, PutOrigin, RequestInfo, Step};
 use crate::hints::HintLimits;
 use crate::hints::Hints;
 use crate::identity::{BootNumber, NodeId};
+use crate::object::ObjectKey;
 use crate::object::context::Sealer;
-use crate::object::{Content, ObjectKey};
 use crate::peers::budget::Budget;
 use crate::peers::delivery::Deliveries;
 use crate::peers::{DelaySampler, Peers};
@@ -42,7 +42,9 @@ use crate::protocol::changes::CHANGE_RETENTION;
 use crate::protocol::collect::COLLECT_EVERY;
 use crate::protocol::effect::{DiskRoom, Effect, Effects, Input, Ticket, Timer};
 use crate::protocol::message::{RequestId, RequestIds, ShardMessage};
-use crate::protocol::request::{ClientRequest, Operation, Precedence, PutRequest, RequestError};
+use crate::protocol::request::{
+    ClientRequest, NewValue, Operation, Precedence, PutRequest, RequestError,
+};
 use crate::protocol::status::{BackgroundCounts, InspectId};
 use crate::protocol::store::ReadStore;
 use crate::random::Random;
@@ -56,6 +58,7 @@ use crate::shard::transfer::{Inbound, Outbound};
 use crate::time::{BytesPerSecond, Deadline, Now};
 use crate::token::Partition;
 use crate::turn::{Env, Event, TaskStep, Turn};
+use crate::types::{Change, Head};
 
 #[derive(Clone, Debug)]
 pub struct ShardConfig {
@@ -508,9 +511,14 @@ impl Shard {
             Step::Waiting => {
                 self.requests.insert(request, machine.into());
             }
-            Step::ReadForDelete(DeleteRequest { client, key, quorum, deadline }, context) => {
-                let (value, precedence) = (Content::Tombstone, Precedence::Newest);
-                let order = PutRequest { key, context, value, quorum, precedence };
+            Step::ReadForDelete(DeleteRequest { client, key, quorum, deadline }, found) => {
+                let (value, context) = if Head::of(&found.state).value.is_some() {
+                    (NewValue::Typed(Box::new(Change::delete(found.seen()))), None)
+                } else {
+                    (NewValue::Tombstone, found.context)
+                };
+                let order =
+                    PutRequest { key, context, value, quorum, precedence: Precedence::Newest };
                 let origin = (PutOrigin::Client(client), RingVersion(0));
                 self.admit_put(origin, order, deadline, env);
             }

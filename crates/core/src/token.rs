@@ -23,6 +23,18 @@ impl Token {
         Self(u128::from_be_bytes(md5.finalize().into()))
     }
 
+    /// The token of a member of the object with this token. It has the same upper half, so the members of an object
+    /// are one range in its partition.
+    pub fn beside(self, member: &[u8]) -> Self {
+        Self(self.members().0.0 | Self::of(b"", member).0 & u128::from(u64::MAX))
+    }
+
+    /// The first and the last token that a member of this object can have.
+    pub const fn members(self) -> (Self, Self) {
+        let lower = u64::MAX as u128;
+        (Self(self.0 & !lower), Self(self.0 | lower))
+    }
+
     pub const fn new(bits: u128) -> Self {
         Self(bits)
     }

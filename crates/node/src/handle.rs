@@ -12,11 +12,12 @@ use stator_core::membership::admin::{AdminError, AdminReply, AdminRequest};
 use stator_core::object::ObjectKey;
 use stator_core::object::context::{ContextError, SealedContext};
 use stator_core::protocol::collect::CollectRound;
-use stator_core::protocol::copy::{Copied, CopyRequest};
+use stator_core::protocol::copy::{Copied, CopyAnswer, CopyRequest};
 use stator_core::protocol::request::{ClientReply, Done, Operation, RequestError};
 use stator_core::protocol::status::{NodeStatus, OwnCopy};
 use stator_core::protocol::store::Store;
 use stator_core::protocol::stored::StoredPart;
+use stator_core::replica::read_ahead;
 use stator_core::ring::Ring;
 use stator_core::ring::view::View;
 use stator_core::time::{Deadline, Instant};
@@ -36,6 +37,8 @@ use crate::top::{self, Top, TopKeys};
 /// How long to wait past a request's deadline. The core answers by the deadline, so only a thread that
 /// hangs is later.
 const GRACE: Duration = Duration::from_secs(1);
+/// How long a page for a backup waits before it asks for the background budget again.
+const FOR_BUDGET: Duration = Duration::from_millis(2);
 
 const ANOTHER_SECRET: &str = "members are running with another cluster secret than this node: give all \
                               nodes the same one (STATOR_SECRET, STATOR_SECRET_FILE or secret_file)";
@@ -69,6 +72,8 @@ pub(crate) struct Shared {
     pub(crate) top: Top,
     /// Counts calls of [`NodeHandle::shard_runtime`], which takes the shards in turn.
     pub(crate) turns: AtomicUsize,
+    /// For each shard, held while it reads a page for a backup.
+    pub(crate) copying: Box<[tokio::sync::Mutex<()>]>,
 }
 
 /// All counters of a node, by the thread that counts.
@@ -310,9 +315,24 @@ impl NodeHandle {
     pub async fn copy(&self, asked: CopyRequest) -> Option<Copied> {
         let ShardIndex(shard) = of_partition(asked.partition, self.shared.me.shards);
         let mailbox = self.shared.shards.mailboxes().get(usize::from(shard))?;
-        let (reply, answer) = oneshot::channel();
-        mailbox.events.try_send(ShardEvent::Copy(Box::new(asked), reply)).ok()?;
-        timeout(GRACE, answer).await.ok()?.ok()
+        let until = tokio::time::Instant::now() + GRACE;
+        if let (Some(ring), Some(store)) = (self.view().ring.clone(), self.shared.store.upgrade()) {
+            let asked = asked.clone();
+            tokio::task::spawn_blocking(move || read_ahead(ring.partitions, &asked, &store))
+                .await
+                .ok()?;
+        }
+        // Pages that reached the shard together would hold up its requests together.
+        let _alone = self.shared.copying.get(usize::from(shard))?.lock().await;
+        loop {
+            let (reply, answer) = oneshot::channel();
+            mailbox.events.try_send(ShardEvent::Copy(Box::new(asked.clone()), reply)).ok()?;
+            let copied = timeout(GRACE, answer).await.ok()?.ok()?;
+            if copied.answer != CopyAnswer::Busy || tokio::time::Instant::now() >= until {
+                return Some(copied);
+            }
+            tokio::time::sleep(FOR_BUDGET).await;
+        }
     }
 
     /// Raises the collection rounds of all partitions, so that strong keys get versions above this one. Returns whether

@@ -1,7 +1,7 @@
 //! The APIs of a node: HTTP, the Redis protocol, and the native protocol.
 //!
 //! The APIs don't know each other. What several of them need has modules of its own: `listener`,
-//! `access`, `tls`, `memory`, `scan`, `feed`, `locate`, `context`, `clock`, `largest`.
+//! `access`, `tls`, `memory`, `scan`, `feed`, `typed`, `locate`, `context`, `clock`, `largest`.
 //!
 //! An API parses requests, enforces limits and refuses what it must; it decides nothing about data.
 //! An accepted request becomes an [`stator_core::protocol::request::Operation`] or an
@@ -28,6 +28,7 @@ pub mod resp;
 mod scan;
 mod socket;
 pub mod tls;
+mod typed;
 
 pub use access::{AccessControl, Audit};
 pub use backend::{Backend, Reply};

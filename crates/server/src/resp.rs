@@ -19,7 +19,7 @@
 //!
 //! Database `i` is the bucket `redis.i`, which is last-write-wins from its creation (rule 7). An
 //! acknowledged write is on disk on W nodes, as through every API. Commands that need more than that
-//! (`NX`, `INCR`, scripts) work in strong databases, from 16 on. In the others they are refused with an
+//! (`NX`, scripts) work in strong databases, from 16 on. In the others they are refused with an
 //! error that says so, never answered wrongly.
 
 mod batch;

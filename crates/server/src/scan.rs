@@ -86,11 +86,16 @@ impl Scan {
             after: self.after.take(),
             limit,
             quorum: self.scanned.quorum,
+            members: None,
         };
         let done = backend.request(Operation::List(order), self.scanned.timeout).await;
-        let Done::Listed(page) = done.map_err(ScanError::Request)? else {
+        let Done::Listed(mut page) = done.map_err(ScanError::Request)? else {
             return Err(ScanError::Mismatched);
         };
+        for entry in &mut page.entries {
+            entry.outline =
+                crate::typed::outline(std::mem::take(&mut entry.outline), entry.is_emptied);
+        }
         match &page.next {
             Some(position) => self.after = Some(position.clone()),
             None => self.partition += 1,

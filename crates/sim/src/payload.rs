@@ -2,7 +2,8 @@
 //! metadata, so that invented, cut and mixed values are all recognized.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use stator_core::object::{Content, Metadata, NewValue, Value};
+use stator_core::object::{Content, Metadata, Value};
+use stator_core::protocol::request::NewValue;
 
 const LENGTH: &[u8] = b"length";
 
@@ -25,6 +26,7 @@ pub fn payload(call: CallId, len: usize) -> NewValue {
             expires_at: None,
         },
     })
+    .into()
 }
 
 /// The write behind a value, or what is wrong with the value.

@@ -126,6 +126,9 @@ impl Rescue {
 
     async fn put_unseen(&self, name: ObjectName<'_>, object: &Remnant) -> Result<Found, String> {
         let state = object.state.as_ref().map_err(Clone::clone)?;
+        if state.entries().iter().any(|entry| entry.cell.is_value()) {
+            return Err("a typed value can't be put back: compare it with the cluster's".to_owned());
+        }
         let mut found = Found::default();
         let live: Vec<(&Sibling, &Value)> = (state.siblings().iter())
             .filter_map(|sibling| Some((sibling, sibling.live(self.now)?)))

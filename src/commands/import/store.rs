@@ -76,6 +76,10 @@ impl Store {
         if there.values.len() == values.len() && values.iter().all(is_there) {
             return Ok(Stored::Skipped);
         }
+        // A typed value replaces all that is there, so it comes first.
+        values.sort_by_key(|value| {
+            value.content_type.as_deref() != Some(stator_client::types::json::MEDIA_TYPE)
+        });
         let bytes = values.iter().map(|value| value.value.len() as u64).sum();
         for value in values {
             // All with the same context: each replaces what was there before, and none another one.

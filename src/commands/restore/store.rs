@@ -3,11 +3,13 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use stator_client::types::{Document, Update, json};
 use stator_client::{
     Client, ClientError, Conditions, Context, Decided, Expiry, Fetched, ObjectName, RequestOptions,
     RingClient, StoredValue,
 };
-use stator_core::object::{self, ObjectState, StrongState};
+use stator_core::object::{self, ObjectKey, ObjectState, StrongState};
+use stator_core::types::{Head, member_value};
 
 use crate::backup::Stored;
 use crate::commands::files;
@@ -50,13 +52,23 @@ pub(super) struct Restore {
 }
 
 impl Restore {
-    pub(super) async fn store(&self, stored: Stored) -> Result<Restored, NotRestored> {
+    /// Stores an object, whose members have these rows if it is a set or a map.
+    pub(super) async fn store(
+        &self,
+        stored: Stored,
+        members: Vec<(ObjectKey, Bytes)>,
+    ) -> Result<Restored, NotRestored> {
         let name = ObjectName { bucket: &stored.bucket, key: &stored.key };
         if StrongState::is_encoded(&stored.state) {
             let state = StrongState::decode(&stored.state).map_err(|error| error.to_string())?;
             return self.store_strong(name, &state).await;
         }
         let state = ObjectState::decode(&stored.state).map_err(|error| error.to_string())?;
+        let head = Head::of(&state);
+        let mut parts = parts(&head, members)?.into_iter();
+        let first = parts.next().map(|first| json::to_value(&first, head.expires_at));
+        let state =
+            head.shown_as(&state, first.map_or(object::Content::Tombstone, object::Content::Value));
         let mut values = Vec::new();
         for sibling in state.siblings() {
             let object::Content::Value(value) = &sibling.content else { continue };
@@ -65,7 +77,9 @@ impl Restore {
         if values.is_empty() {
             return Ok(Restored::Deleted);
         }
-        let values: Vec<StoredValue> = values.into_iter().flatten().collect();
+        let mut values: Vec<StoredValue> = values.into_iter().flatten().collect();
+        // A typed value replaces all that is there, so it comes first.
+        values.sort_by_key(|value| value.content_type.as_deref() != Some(json::MEDIA_TYPE));
         let bytes = values.iter().map(|value| value.value.len() as u64).sum();
         if values.is_empty() {
             return Ok(Restored::Expired);
@@ -77,6 +91,9 @@ impl Restore {
             // Only the first replaces what was there: all others are its siblings.
             let context = context.take();
             files::retried(|| self.client.store(name, value.clone(), context.as_ref())).await?;
+        }
+        for part in parts {
+            self.strong.typed(name.bucket, name.key).update(&Update::with_members_of(part)).await?;
         }
         Ok(Restored::Stored(bytes))
     }
@@ -150,4 +167,26 @@ fn stored_value(value: &object::Value) -> Result<Option<StoredValue>, String> {
         // The bucket may have another default now.
         expiry: expiry.map_or(Expiry::Never, Expiry::At),
     }))
+}
+
+/// The typed value of an object, in parts that each fit into a request; none if it has no such value.
+fn parts(head: &Head, members: Vec<(ObjectKey, Bytes)>) -> Result<Vec<Document>, String> {
+    const PART_BYTES: usize = 64 << 10;
+    let Some(container) = head.value.as_ref().and_then(|value| value.kind().container()) else {
+        return Ok(head.value.iter().cloned().collect());
+    };
+    let (mut parts, mut bytes) = (Vec::<Document>::new(), PART_BYTES);
+    for (key, state) in members {
+        let state = ObjectState::decode(&state).map_err(|error| error.to_string())?;
+        let name = key.member().filter(|(of, _)| *of == container);
+        let Some(((_, name), value)) = name.zip(member_value(&state, head.floor)) else { continue };
+        let size = name.len() + value.bytes();
+        if bytes + size > PART_BYTES {
+            parts.push(Document::empty(container));
+            bytes = 0;
+        }
+        bytes += size;
+        parts.last_mut().into_iter().for_each(|part| part.insert(name.clone(), value.clone()));
+    }
+    Ok(parts)
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use stator_client::{
     ClientError, Context, Fetched, NewObject, ObjectName, Outcome, RequestOptions, Written,
 };
-use stator_core::object::Content;
 use stator_core::object::context::SealedContext;
+use stator_core::protocol::request::NewValue;
 use stator_core::quorum::{ReadQuorum, WriteQuorum};
 use stator_sim::client::{Action, Client, Held, Intent};
 use stator_sim::history::{Fate, Seen, WriteKind};
@@ -162,7 +162,7 @@ fn text(context: &SealedContext) -> Context {
 }
 
 fn object(call: CallId, len: usize) -> NewObject {
-    let Content::Value(value) = payload(call, len) else { return NewObject::default() };
+    let NewValue::Value(value) = payload(call, len) else { return NewObject::default() };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     NewObject {
         value: value.bytes,

@@ -100,7 +100,7 @@ fn calls(key: &str) -> Vec<Ask> {
     let order = PutRequest {
         key: key.clone(),
         context: None,
-        value: Content::Value(value),
+        value: Content::Value(value).into(),
         quorum,
         precedence: Precedence::Newest,
     };

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use stator_core::identity::NodeId;
-use stator_core::object::Content;
+use stator_core::protocol::request::NewValue;
 use stator_core::protocol::request::PutRequest;
 use stator_wire::cipher::Cipher;
 use stator_wire::client::{
@@ -228,7 +228,7 @@ impl Link {
 /// The size of the value that a call sends.
 fn value_size(ask: &Ask) -> usize {
     match ask {
-        Ask::Put { order: PutRequest { value: Content::Value(value), .. }, .. } => {
+        Ask::Put { order: PutRequest { value: NewValue::Value(value), .. }, .. } => {
             value.bytes.len()
         }
         _ => 0,

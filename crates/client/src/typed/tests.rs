@@ -67,7 +67,9 @@ fn written(fake: &FakeNode) -> Vec<(Cart, Option<Bytes>)> {
         _ => None,
     });
     let of = |order: stator_core::protocol::request::PutRequest| {
-        let Content::Value(value) = order.value else { panic!("a tombstone") };
+        let stator_core::protocol::request::NewValue::Value(value) = order.value else {
+            panic!("a tombstone")
+        };
         let cart = serde_json::from_slice(&value.bytes).expect("JSON");
         (cart, order.context.map(|context| context.0))
     };

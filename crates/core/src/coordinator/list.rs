@@ -9,6 +9,7 @@ use crate::protocol::effect::Timer;
 use crate::protocol::message::ShardMessage;
 use crate::protocol::request::{ListEntry, ListPage, ListPosition, ListRequest, RequestError};
 use crate::ring::Ring;
+use crate::ring::transfer::Epoch;
 use crate::time::Instant;
 
 use super::RequestInfo;
@@ -21,6 +22,7 @@ use crate::turn::{Event, Turn};
 pub struct List {
     info: RequestInfo,
     order: ListRequest,
+    epoch: Epoch,
     tally: Tally,
     pages: Vec<ListPage>,
     spare: Vec<NodeId>,
@@ -46,15 +48,15 @@ impl List {
         turn: &mut Turn<'_>,
     ) -> Result<(Self, ListProgress), RequestError> {
         let properties = turn.view.bucket(&order.bucket);
-        let reads = turn.view.placement(ring, order.partition, None).reads;
-        let primaries = reads.primaries(order.partition, properties.fixed.n);
+        let place = turn.view.placement(ring, order.partition, None);
+        let primaries = place.reads.primaries(order.partition, properties.fixed.n);
         let quorum = properties.read_quorum(primaries.len() as u8, &order.quorum)?;
         let needs = Needs::from(quorum);
         let by_turns = (primaries, TieBreak::from(order.partition));
         let ReadTargets { first, spare } =
             ReadTargets::choose(RequestKind::List, by_turns, &[], needs, turn)?;
         let (tally, pages, asked) = (Tally::new(needs), Vec::new(), Vec::new());
-        let mut list = Self { info, order, tally, pages, spare, asked };
+        let mut list = Self { info, order, epoch: place.epoch, tally, pages, spare, asked };
         for node in first {
             list.ask(node, ring, turn);
         }
@@ -74,8 +76,11 @@ impl List {
         if node != turn.view.me {
             let (request, order) = (self.info.id, self.order.clone());
             self.asked.push((node, turn.now.instant));
-            turn.send(node, ShardMessage::List { request, ring: ring.version, order });
+            turn.send(node, ShardMessage::List { request, epoch: self.epoch, order });
             return;
+        }
+        if let Some(members) = &self.order.members {
+            turn.replica.advance_round(self.order.partition, members.round, turn.out);
         }
         if !turn.readable.contains(self.order.partition) {
             return self.tally.failed(node);
@@ -166,6 +171,11 @@ impl List {
                 Verdict::Enough => {
                     learn(self.silent(), turn);
                     let pages = std::mem::take(&mut self.pages);
+                    // Rows from before and after a collection round must not be merged (rule 13).
+                    let latest = pages.iter().map(|page| page.round).max().unwrap_or_default();
+                    if pages.iter().any(|page| page.round < latest) {
+                        return ListProgress::Finished(Err(RequestError::LaterRound(latest)));
+                    }
                     return ListProgress::Finished(Ok(merge_pages(pages, self.order.limit)));
                 }
                 Verdict::Waiting => return ListProgress::Waiting,
@@ -204,6 +214,7 @@ fn learn(asked: impl Iterator<Item = (NodeId, Instant)>, turn: &mut Turn<'_>) {
 /// Merges pages that begin at the same position, up to the position that all of them have reached.
 fn merge_pages(pages: Vec<ListPage>, limit: u32) -> ListPage {
     let horizon: Option<ListPosition> = pages.iter().filter_map(|page| page.next.clone()).min();
+    let round = pages.first().map(|page| page.round).unwrap_or_default();
     let mut entries: BTreeMap<ListPosition, ListEntry> = BTreeMap::new();
     for entry in pages.into_iter().flat_map(|page| page.entries) {
         if horizon.as_ref().is_some_and(|horizon| entry.position > *horizon) {
@@ -216,6 +227,7 @@ fn merge_pages(pages: Vec<ListPage>, limit: u32) -> ListPage {
             Some(known) => {
                 known.outline = std::mem::take(&mut known.outline).merge(entry.outline);
                 known.bytes = known.bytes.max(entry.bytes);
+                known.is_emptied &= entry.is_emptied;
             }
         }
     }
@@ -226,7 +238,7 @@ fn merge_pages(pages: Vec<ListPage>, limit: u32) -> ListPage {
         entries.truncate(limit);
         next = entries.last().map(|entry| entry.position.clone());
     }
-    ListPage { entries, next }
+    ListPage { entries, next, round }
 }
 
 #[cfg(test)]

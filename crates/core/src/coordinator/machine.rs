@@ -2,10 +2,9 @@
 //! the request waits, has ended, or has read what a delete needs.
 
 use crate::object::ObjectKey;
-use crate::object::context::SealedContext;
 use crate::protocol::effect::Effect;
 use crate::protocol::message::RequestId;
-use crate::protocol::request::{ClientRequestId, Done, Operation, RequestError};
+use crate::protocol::request::{ClientRequestId, Done, GetReply, Operation, RequestError};
 use crate::quorum::QuorumOptions;
 use crate::ring::{Ring, RingVersion};
 use crate::time::Deadline;
@@ -69,8 +68,8 @@ pub enum Step {
     Repairing(ReadRepair),
     /// A temporary obstacle stopped the request before it wrote anything. The request starts again in a moment.
     Postponed(Box<Postponed>),
-    /// The read of a delete has succeeded. The context covers the versions that it found.
-    ReadForDelete(DeleteRequest, Option<SealedContext>),
+    /// The read of a delete has found these versions.
+    ReadForDelete(DeleteRequest, Box<GetReply>),
 }
 
 impl From<Progress> for Step {
@@ -157,7 +156,7 @@ pub(super) fn end_get(
     };
     let (request, reply) = match (origin, result) {
         (GetOrigin::Delete(order), Ok(found)) => {
-            return Step::ReadForDelete(order.clone(), found.context);
+            return Step::ReadForDelete(order.clone(), Box::new(found));
         }
         (GetOrigin::Delete(order), Err(error)) => (order.client, Err(error)),
         (GetOrigin::Client(client), Err(error)) => (*client, Err(error)),

@@ -13,6 +13,8 @@ mod plan;
 mod resend;
 mod write_sets;
 
+use bytes::Bytes;
+
 use crate::hints::HintWriter;
 use crate::identity::NodeId;
 use crate::object::context::{Context, SealedContext};
@@ -23,13 +25,14 @@ use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{
     AckMode, AckStage, EncodedState, Purpose, ReplicateRefusal, ShardMessage,
 };
-use crate::protocol::request::{PutReply, PutRequest, RequestError};
+use crate::protocol::request::{NewValue, PutReply, PutRequest, RequestError};
 use crate::quorum::{QuorumOptions, WriteQuorum};
 use crate::replica::{MintError, Minted, Replica, Waiter, Write};
 use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
 use crate::token::Partition;
 use crate::turn::{Event, Turn};
+use crate::types::Seen;
 use crate::version::Dot;
 
 use super::tally::Verdict;
@@ -59,6 +62,8 @@ pub struct Put {
     unsent: Unsent,
     context: SealedContext,
     versions: Option<Versions>,
+    /// The row that a typed change has made, for the reply.
+    row: Option<Bytes>,
     /// The bucket's N.
     wanted: u8,
 }
@@ -89,6 +94,8 @@ impl Put {
             unsent: Unsent::default(),
             context: turn.sealer.seal(&order.key, &minted.context),
             versions: minted.versions,
+            row: matches!(order.value, NewValue::Typed(_))
+                .then(|| minted.encoded.as_bytes().clone()),
             wanted: plan.wanted,
             key: order.key,
             state: minted.encoded,
@@ -301,7 +308,8 @@ impl Put {
             Verdict::Impossible => self.answer(Err(self.sets.doubt(self.wanted)), turn),
             Verdict::Enough => {
                 let (context, answered) = (self.context.clone(), self.sets.answered(self.wanted));
-                self.answer(Ok(PutReply { context, answered, versions: self.versions }), turn)
+                let (versions, row) = (self.versions, self.row.clone());
+                self.answer(Ok(PutReply { context, answered, versions, row }), turn)
             }
         }
     }
@@ -334,7 +342,11 @@ fn mint(
         None => Context::default(),
     };
     let properties = turn.view.bucket(order.key.bucket());
+    let (round, knows_round) =
+        (turn.replica.rounds.of(plan.partition), turn.replica.rounds.is_known(plan.partition));
+    let is_outdated = |seen: &Seen| !knows_round || seen.round < round.0;
     let write = Write {
+        is_seen_outdated: matches!(&order.value, NewValue::Typed(it) if it.seen.as_ref().is_some_and(is_outdated)),
         key: &order.key,
         partition: plan.partition,
         context,
@@ -352,11 +364,13 @@ fn mint(
             turn.hints.mint(owner, write, waiter, stamps, &mut writer)
         }
     };
-    minted.map_err(refusal)
+    minted.map_err(|error| refusal(error, round))
 }
 
-fn refusal(error: MintError) -> RequestError {
+fn refusal(error: MintError, round: CollectRound) -> RequestError {
     match error {
+        MintError::Type(error) => error.into(),
+        MintError::Outdated => RequestError::LaterRound(round),
         MintError::Unreadable(unreadable) => RequestError::Damaged(unreadable.0),
         MintError::TooManySiblings { siblings, max } => {
             RequestError::TooManySiblings { siblings, max }

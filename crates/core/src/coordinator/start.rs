@@ -1,7 +1,6 @@
 //! Starts requests: chooses the machine for each, and the node that mints a put.
 
 use crate::identity::NodeId;
-use crate::object::Content;
 use crate::protocol::effect::DiskRoom;
 use crate::protocol::request::{ClientRequest, Operation, PutRequest, RequestError};
 use crate::quorum::QuorumMode;
@@ -85,7 +84,7 @@ fn is_better_minted_elsewhere(order: &PutRequest, ring: &Ring, turn: &Turn<'_>) 
         |&node: &NodeId| node != me && turn.peers.healthy(turn.view, turn.now.instant, node);
     let any_other = primaries.iter().any(healthy);
     if primaries.contains(&me) {
-        let no_room = turn.disk != DiskRoom::Enough && order.value != Content::Tombstone;
+        let no_room = turn.disk != DiskRoom::Enough && order.value.needs_room();
         return no_room && any_other;
     }
     let mode = order.quorum.mode.or(properties.mutable.quorum.mode).unwrap_or_default();

@@ -90,6 +90,9 @@ impl Gets {
         let Some(mut pending) = self.keys.remove(key) else { return false };
         self.under_way -= 1;
         let found = reply.map(|reply| fingerprint(key, reply));
+        let is_of_member =
+            |(_, claim): &(Source, Claim)| claim.fingerprint == Some(Fingerprint::MEMBER);
+        let has_new_member = pending.read.iter().any(is_of_member);
         let is_found = |claim: &Claim| claim.fingerprint.is_some_and(|it| it.follows_from(found));
         let early = pending.waiting.extract_if(.., |(_, claim)| is_found(claim));
         for (source, claim) in pending.read.drain(..).chain(early) {
@@ -110,7 +113,7 @@ impl Gets {
         };
         let bytes: usize = reply.state.siblings().iter().map(|it| it.content.bytes()).sum();
         self.window = (self.window + 1).min(AT_ONCE - 1).min(BYTES_AT_ONCE / bytes.max(1));
-        let is_new = !found.follows_from(self.delivered(key));
+        let is_new = has_new_member || !found.follows_from(self.delivered(key));
         if self.delivered[0].len() == REMEMBERED {
             self.delivered[1] = take(&mut self.delivered[0]);
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::gets::Claim;
 use super::position::ScanPosition;
 use super::{Asked, Source, Watched};
-use crate::object::ObjectKey;
+use crate::object::{Cell, ObjectKey};
 use crate::protocol::changes::{Fingerprint, Offset};
 use crate::protocol::request::{ListEntry, ListPage, ListPosition, ListRequest, Operation};
 use crate::quorum::QuorumOptions;
@@ -79,6 +79,7 @@ impl Scan {
             bucket: watched.bucket.clone(),
             partition,
             after: Some(after).filter(|after| !after.0.is_empty()),
+            members: None,
             limit: PAGE,
             quorum: QuorumOptions::default(),
         };
@@ -94,7 +95,9 @@ impl Scan {
         self.page_end = page.next;
         self.page = page.entries.iter().map(|entry| entry.position.clone()).collect();
         let claim = |(micros, ListEntry { key, outline, .. })| {
-            let fingerprint = Fingerprint::of(&outline);
+            let has_members = outline.entries().iter().any(|it| matches!(it.cell, Cell::Head(_)));
+            let fingerprint =
+                if has_members { Fingerprint::MEMBER } else { Fingerprint::of(&outline) };
             let is_wanted = key.key().as_bytes().starts_with(&watched.prefix)
                 && outline.newest_stamp().wall() >= self.at.written_since
                 && !(self.at.skips_deleted && fingerprint.is_deleted());

@@ -95,9 +95,18 @@ impl Cluster {
                     Operation::Changes(order) => self.page(&order),
                     Operation::List(_) => {
                         let position = ListPosition(Bytes::new());
-                        let entries =
-                            vec![ListEntry { position, key: key(), outline: state(1), bytes: 0 }];
-                        Ok(Done::Listed(ListPage { entries, next: None }))
+                        let entries = vec![ListEntry {
+                            position,
+                            key: key(),
+                            outline: state(1),
+                            bytes: 0,
+                            is_emptied: false,
+                        }];
+                        Ok(Done::Listed(ListPage {
+                            entries,
+                            next: None,
+                            round: crate::protocol::collect::CollectRound(0),
+                        }))
                     }
                     _ if self.version == 0 => Err(RequestError::Expired),
                     _ => Ok(Done::Got(GetReply {
@@ -105,6 +114,7 @@ impl Cluster {
                         context: None,
                         digest: ObjectDigest::new([0; 16]),
                         answered: Answered::default(),
+                        round: crate::protocol::collect::CollectRound(0),
                     })),
                 };
                 reader.answered(now, asked, reply);

@@ -28,9 +28,9 @@ impl Hints {
         if held.is_none() && self.is_full(&EncodedState::of(&current)) {
             return Err(MintError::HintsFull);
         }
-        let dot = self.actors.mint(&at);
         let (key, partition) = (write.key.clone(), write.partition);
-        let (state, context) = write.apply(current, dot, writer.wall, stamps);
+        let (state, dot, context) =
+            write.apply(current, &mut || self.actors.mint(&at), writer.wall, stamps)?;
         let siblings = state.siblings().len() as u32;
         let minted = Observation::Minted { key: key.clone(), dot, siblings };
         writer.out.push(Effect::Observe(minted));

@@ -46,7 +46,7 @@ pub struct Hint {
 
 impl HintKey {
     pub fn of(owner: NodeId, key: &ObjectKey) -> Self {
-        let (bucket, name) = (key.bucket().as_bytes(), key.key().as_bytes());
+        let (bucket, name) = key.spelling();
         let mut hasher = blake3::Hasher::new();
         hasher.update(&(bucket.len() as u64).to_be_bytes()).update(bucket).update(name);
         let mut out = BytesMut::with_capacity(LEN);

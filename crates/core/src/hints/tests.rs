@@ -83,10 +83,11 @@ impl Fallback {
             key,
             partition: WHOLE,
             context,
-            value: Content::Value(value),
+            value: Content::Value(value).into(),
             precedence: Precedence::Newest,
             rule: ConflictRule::Siblings,
             max_siblings: 3,
+            is_seen_outdated: false,
         };
         let Self { hints, commits, disk, out, stamps, .. } = self;
         let mut writer = HintWriter { wall: WallTime::from_millis(5), commits, store: &*disk, out };

@@ -74,6 +74,8 @@ pub enum AdminRequest {
     ResetAccess,
     /// Adopts users and limits from a backup. What was taken from a user since stays taken.
     AdoptAccess(Box<Access>),
+    /// Allows typed objects if all members know them. From then on no node can join that does not.
+    UseTypes,
     /// Limits what all users of a bucket together may use.
     LimitBucket {
         bucket: BucketName,
@@ -116,6 +118,7 @@ pub enum AdminDone {
     UserChanged(Box<User>),
     /// The users, or the limits of a bucket, are as ordered.
     AccessChanged,
+    TypesUsed,
 }
 
 /// Why a request failed.
@@ -210,8 +213,11 @@ pub enum AdminError {
     )]
     TooOld { names: Vec<String> },
     /// These members may run such a version.
-    #[error("{} could not be asked whether all of them know users, so nothing was changed: start them, or remove them from the cluster", names.join(", "))]
+    #[error("{} could not be asked which version they run, so nothing was changed: start them, or remove them from the cluster", names.join(", "))]
     Unheard { names: Vec<String> },
+    /// These nodes could not read typed objects.
+    #[error("{} a version without counters, sets and maps: upgrade all nodes first", run(names))]
+    WithoutTypes { names: Vec<String> },
     /// Another commit is in progress on this node.
     #[error("another commit is in progress on this node: wait for it to finish")]
     Busy,

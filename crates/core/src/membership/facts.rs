@@ -115,6 +115,8 @@ pub struct Facts {
     pub staged: BTreeMap<(NodeId, StageSlot), StagedFact>,
     pub buckets: BTreeMap<BucketName, BucketFact>,
     pub access: Access,
+    /// Whether typed objects may exist, so that every member must know them (rule 24).
+    pub uses_types: bool,
 }
 
 impl Facts {
@@ -169,4 +171,5 @@ pub struct FactsDigest {
     pub buckets: u64,
     /// The same for users and limits.
     pub access: u64,
+    pub uses_types: bool,
 }

@@ -76,6 +76,7 @@ impl FactBase {
             changed |= self.bucket(bucket, fact);
         }
         changed |= self.facts.access.merge(&other.access);
+        changed |= other.uses_types && !std::mem::replace(&mut self.facts.uses_types, true);
         Ok(changed)
     }
 
@@ -161,13 +162,15 @@ impl FactBase {
             staged: self.staged_hash(),
             buckets: self.buckets_hash(),
             access: self.facts.access.digest(),
+            uses_types: self.facts.uses_types,
         }
     }
 
     /// A hash of what is known. It is equal for two nodes that know the same, and differs (except in one case
     /// of 2^64) if one node could send the other something new.
     pub fn fingerprint(&self) -> u64 {
-        let FactsDigest { ring, change, nodes, staged, buckets, access } = self.digest();
+        let FactsDigest { ring, change, nodes, staged, buckets, access, uses_types } =
+            self.digest();
         // Ring versions begin at 1, so 0 stands for none.
         let version = |ring: Option<RingVersion>| ring.unwrap_or_default().0;
         let numbers = [
@@ -186,6 +189,9 @@ impl FactBase {
         if access != 0 {
             hash.update(&access.to_be_bytes());
         }
+        if uses_types {
+            hash.update(&[1]);
+        }
         for (node, FactVersion { boot, sequence }) in nodes {
             for number in [node.get(), boot.0, sequence] {
                 hash.update(&number.to_be_bytes());
@@ -203,7 +209,8 @@ impl FactBase {
             Some(ring.version) > digest.ring || Some(ring.version) == digest.ring && lacks_previous
         };
         let ring = self.facts.ring.clone().filter(known);
-        let mut delta = Facts { ring, ..Facts::default() };
+        let uses_types = self.facts.uses_types && !digest.uses_types;
+        let mut delta = Facts { ring, uses_types, ..Facts::default() };
         if delta.ring.is_some() {
             delta.change.previous.clone_from(&self.facts.change.previous);
         }
@@ -244,6 +251,7 @@ impl FactBase {
             || digest.staged != self.staged_hash()
             || digest.buckets != self.buckets_hash()
             || digest.access != self.facts.access.digest()
+            || digest.uses_types && !self.facts.uses_types
     }
 
     /// The stamp identifies a staged fact, so its content need not be hashed.

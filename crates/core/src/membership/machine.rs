@@ -31,6 +31,7 @@ mod planning;
 mod recover;
 mod spread;
 mod status;
+mod versions;
 mod view;
 mod vote;
 

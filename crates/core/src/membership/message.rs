@@ -4,8 +4,8 @@ use crate::membership::facts::{Facts, FactsDigest};
 use crate::membership::register::RegisterMessage;
 use crate::ring::RingVersion;
 
-/// What this version supports, as its heartbeats say: 1 is users. The first release says 0.
-pub const SUPPORTS: u32 = 1;
+/// What this version supports, as its heartbeats say: 1 is users, 2 types. The first release says 0.
+pub const SUPPORTS: u32 = 2;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum MembershipMessage {

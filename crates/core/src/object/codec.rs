@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! state   = format (1 byte, 1) rule (1 byte) vector siblings
+//!         | format (1 byte, 3) rule (1 byte) vector siblings entries       if there are any entries
 //! vector  = count, count × (actor: 8 bytes, counter)
 //! sibling = actor: 8 bytes, counter, stamp: 8 bytes, kind (1 byte: 0 tombstone, 1 value), value?
 //! value   = expiry (0 = none, else ms + 1), content type, count, count × (name, text), bytes
@@ -13,6 +14,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::entry::Entry;
 use super::name::{NameError, ObjectKey};
 use super::state::{ConflictRule, Content, Metadata, ObjectState, Sibling, Value};
 use super::strong::StrongState;
@@ -22,6 +24,8 @@ use crate::version::{Dot, VersionVector};
 
 /// The format byte that begins every encoded state.
 pub const FORMAT: u8 = 1;
+/// That of a state with entries.
+const TYPED_FORMAT: u8 = 3;
 
 /// Why bytes are not the canonical encoding of a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -56,8 +60,9 @@ pub(crate) fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
 }
 
 pub(crate) fn put_name(out: &mut BytesMut, key: &ObjectKey) {
-    put_bytes(out, key.bucket().as_bytes());
-    put_bytes(out, key.key().as_bytes());
+    let (first, second) = key.spelling();
+    put_bytes(out, first);
+    put_bytes(out, second);
 }
 
 pub(crate) fn put_vector(out: &mut BytesMut, vector: &VersionVector) {
@@ -79,6 +84,10 @@ impl<B: Buf> Reader<B> {
 
     pub(crate) fn byte(&mut self) -> Result<u8, DecodeError> {
         self.0.try_get_u8().map_err(|_| DecodeError::Truncated)
+    }
+
+    pub(crate) fn flag(&mut self) -> Result<bool, DecodeError> {
+        self.byte()?.try_into().map_err(|_| DecodeError::NotCanonical("a flag is neither 0 nor 1"))
     }
 
     pub(crate) fn fixed(&mut self) -> Result<u64, DecodeError> {
@@ -106,7 +115,7 @@ impl<B: Buf> Reader<B> {
 
     /// The number of items that follow, each of at least `least` bytes. It is checked against the remaining
     /// bytes, so that a declared length never causes an allocation larger than what was sent.
-    pub(super) fn count(&mut self, least: usize) -> Result<usize, DecodeError> {
+    pub(crate) fn count(&mut self, least: usize) -> Result<usize, DecodeError> {
         let count = self.number()?;
         if count > (self.0.remaining() / least) as u64 {
             return Err(DecodeError::Truncated);
@@ -151,7 +160,7 @@ impl Reader {
 
     /// The name of an object.
     pub(crate) fn name(&mut self) -> Result<ObjectKey, DecodeError> {
-        Ok(ObjectKey::named(self.bytes()?, self.bytes()?)?)
+        Ok(ObjectKey::spelled(self.bytes()?, self.bytes()?)?)
     }
 
     /// The remaining bytes.
@@ -164,7 +173,7 @@ impl ObjectState {
     /// The canonical encoding.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(self.encoded_size_hint());
-        out.put_u8(FORMAT);
+        out.put_u8(if self.entries.is_empty() { FORMAT } else { TYPED_FORMAT });
         out.put_u8(match self.rule {
             ConflictRule::Siblings => 0,
             ConflictRule::LastWriteWins => 1,
@@ -174,6 +183,10 @@ impl ObjectState {
         for sibling in &self.siblings {
             put_sibling(&mut out, sibling);
         }
+        if !self.entries.is_empty() {
+            put_number(&mut out, self.entries.len() as u64);
+            self.entries.iter().for_each(|entry| entry.put(&mut out));
+        }
         out.freeze()
     }
 
@@ -182,7 +195,8 @@ impl ObjectState {
             Content::Value(value) => value.bytes.len() + value.metadata.content_type.len() + 64,
             Content::Tombstone => 32,
         };
-        16 + self.vector.len() * 18 + self.siblings.iter().map(value_size).sum::<usize>()
+        let entries = self.entries.iter().map(|entry| entry.cell.bytes() + 64).sum::<usize>();
+        16 + self.vector.len() * 18 + entries + self.siblings.iter().map(value_size).sum::<usize>()
     }
 
     /// Decodes a canonical encoding. The values share its memory. A strong key is shown as an object of which the last
@@ -192,19 +206,46 @@ impl ObjectState {
             return Ok(StrongState::decode(encoded)?.as_object());
         }
         let value = |reader: &mut Reader| Ok(Content::Value(take_value(reader)?));
-        Self::decode_with(Reader::new(encoded.clone()), value)
+        let mut reader = Reader::new(encoded.clone());
+        let mut state = Self::decode_with(&mut reader, value)?;
+        if encoded[0] == TYPED_FORMAT {
+            state.take_entries_from(&mut reader)?;
+        }
+        reader.end()?;
+        Ok(state)
     }
 
-    /// Decodes only the [`Self::without_contents`] of an encoded state, and skips its values.
+    fn take_entries_from(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
+        for _ in 0..reader.count(27)? {
+            let entry = Entry::take(reader)?;
+            if self.entries.last().is_some_and(|last| last.dot >= entry.dot) {
+                return Err(DecodeError::NotCanonical("entries are out of order"));
+            }
+            if entry.dot.counter == 0 || !self.vector.covers(entry.dot) {
+                return Err(DecodeError::NotCanonical("an entry that its vector has not seen"));
+            }
+            self.entries.push(entry);
+        }
+        if self.entries.is_empty() {
+            return Err(DecodeError::NotCanonical("a typed object without entries"));
+        }
+        Ok(())
+    }
+
+    /// Decodes only the [`Self::without_contents`] of an encoded state, and skips its values. Fails for a typed
+    /// object, whose versions alone decide nothing.
     pub fn decode_versions(encoded: &[u8]) -> Result<Self, DecodeError> {
         if StrongState::is_encoded(encoded) {
             let state = StrongState::decode(&Bytes::copy_from_slice(encoded))?;
             return Ok(state.as_object().without_contents());
         }
-        Self::decode_with(Reader::new(encoded), |reader| {
+        let mut reader = Reader::new(encoded);
+        let state = Self::decode_with(&mut reader, |reader| {
             skip_value(reader)?;
             Ok(Content::Tombstone)
-        })
+        })?;
+        reader.end()?;
+        Ok(state)
     }
 
     /// How many different values an encoded state has, whether or not they have expired.
@@ -213,8 +254,12 @@ impl ObjectState {
             return StrongState::has_value(encoded).map(u32::from);
         }
         let mut reader = Reader::new(encoded);
-        // The format and the rule.
-        reader.byte()?;
+        let decoded =
+            || Ok(Self::decode(&Bytes::copy_from_slice(encoded))?.count_different_values());
+        if reader.byte()? == TYPED_FORMAT {
+            return decoded();
+        }
+        // The rule.
         reader.byte()?;
         for _ in 0..reader.count(9)? {
             reader.fixed()?;
@@ -230,16 +275,16 @@ impl ObjectState {
                 reader.fixed()?;
                 Ok(u32::from(reader.byte()? == 1))
             }
-            _ => Ok(Self::decode(&Bytes::copy_from_slice(encoded))?.count_different_values()),
+            _ => decoded(),
         }
     }
 
     fn decode_with<B: Buf>(
-        mut reader: Reader<B>,
+        reader: &mut Reader<B>,
         value: impl Fn(&mut Reader<B>) -> Result<Content, DecodeError>,
     ) -> Result<Self, DecodeError> {
         match reader.byte()? {
-            FORMAT => {}
+            FORMAT | TYPED_FORMAT => {}
             other => return Err(DecodeError::UnknownFormat(other)),
         }
         let rule = match reader.byte()? {
@@ -251,7 +296,7 @@ impl ObjectState {
         let count = reader.count(18)?;
         let mut siblings: Vec<Sibling> = Vec::with_capacity(count);
         for _ in 0..count {
-            let sibling = take_sibling(&mut reader, &value)?;
+            let sibling = take_sibling(reader, &value)?;
             if siblings.last().is_some_and(|last| last.dot >= sibling.dot) {
                 return Err(DecodeError::NotCanonical("siblings are out of order"));
             }
@@ -263,8 +308,7 @@ impl ObjectState {
         if rule == ConflictRule::LastWriteWins && siblings.len() > 1 {
             return Err(DecodeError::NotCanonical("a last-write-wins object with siblings"));
         }
-        reader.end()?;
-        Ok(Self { rule, siblings, vector })
+        Ok(Self { rule, siblings, vector, entries: Vec::new() })
     }
 }
 

@@ -29,6 +29,8 @@ pub struct Context {
     pub dots: Vec<Dot>,
     /// The newest stamp of all versions seen (rule 7, last write wins).
     pub stamp: Stamp,
+    /// Whether the object had entries. A replica that lacks them still marks its members as deleted (rule 24, types).
+    pub is_typed: bool,
 }
 
 impl Context {
@@ -38,7 +40,8 @@ impl Context {
 
     /// The context of a reader who has seen the whole `state`.
     pub fn of(state: &ObjectState) -> Self {
-        Self { vector: state.vector().clone(), dots: Vec::new(), stamp: state.newest_stamp() }
+        let (stamp, is_typed) = (state.newest_stamp(), !state.entries().is_empty());
+        Self { vector: state.vector().clone(), dots: Vec::new(), stamp, is_typed }
     }
 
     /// Whether a write with this context replaces the sibling that `dot` made.
@@ -56,6 +59,7 @@ impl Context {
     pub fn after_put(mut self, dot: Dot, state: &ObjectState) -> Self {
         if let [only] = state.siblings()
             && only.dot == dot
+            && state.entries().iter().all(|entry| entry.cell.is_marker())
         {
             return Self::of(state);
         }

@@ -1,8 +1,9 @@
 //! The names of buckets, keys and objects: arbitrary bytes of limited length.
 
 use std::fmt;
+use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::token::Token;
 
@@ -124,12 +125,22 @@ impl fmt::Debug for Key {
     }
 }
 
-/// The full name of an object, with its token, which is computed only once.
+/// A typed object whose members have rows of their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Container {
+    Set,
+    Map,
+    Sorted,
+}
+
+/// The full name of an object, or of the row of one of its members, with its token, which is computed only once.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectKey {
     token: Token,
     bucket: BucketName,
     key: Key,
+    /// For a member, the second part of its [spelling](Self::spelling). Behind a pointer, since most names have none.
+    member: Option<Arc<Bytes>>,
 }
 
 impl ObjectKey {
@@ -138,7 +149,63 @@ impl ObjectKey {
 
     pub fn new(bucket: BucketName, key: Key) -> Self {
         let token = Token::of(bucket.as_bytes(), key.as_bytes());
-        Self { token, bucket, key }
+        Self { token, bucket, key, member: None }
+    }
+
+    /// The name of the row of a member of this object.
+    pub fn of_member(&self, container: Container, name: &[u8]) -> Self {
+        let mut spelled =
+            BytesMut::with_capacity(9 + self.bucket.0.len() + self.key.0.len() + name.len());
+        for part in [&self.bucket.0, &self.key.0] {
+            spelled.put_u32(part.len() as u32);
+            spelled.put_slice(part);
+        }
+        spelled.put_u8(container as u8);
+        spelled.put_slice(name);
+        self.clone().with_member(spelled.freeze())
+    }
+
+    fn with_member(self, spelled: Bytes) -> Self {
+        Self { token: self.token.beside(&spelled), member: Some(Arc::new(spelled)), ..self }
+    }
+
+    /// The two parts by which the name is stored, hashed and sent: bucket and key. For a member the first is empty, as
+    /// no bucket is, and the second has bucket, key, type and name.
+    pub fn spelling(&self) -> (&Bytes, &Bytes) {
+        static EMPTY: Bytes = Bytes::new();
+        self.member.as_deref().map_or((&self.bucket.0, &self.key.0), |spelled| (&EMPTY, spelled))
+    }
+
+    /// The name with this [spelling](Self::spelling).
+    pub fn spelled(first: Bytes, second: Bytes) -> Result<Self, NameError> {
+        let mut rest = second.clone();
+        let mut part = || {
+            let length = rest.try_get_u32().ok()? as usize;
+            (length <= rest.len()).then(|| rest.split_to(length))
+        };
+        match first.is_empty().then(|| part().zip(part())).flatten() {
+            Some((bucket, key)) if matches!(rest.first(), Some(0..=2)) => {
+                Ok(Self::named(bucket, key)?.with_member(second))
+            }
+            _ => Self::named(first, second),
+        }
+    }
+
+    pub const fn is_member(&self) -> bool {
+        self.member.is_some()
+    }
+
+    /// For a member, what it is a member of, and its name.
+    pub fn member(&self) -> Option<(Container, Bytes)> {
+        let mut rest = self.member.as_ref()?.slice(8 + self.bucket.0.len() + self.key.0.len()..);
+        let container =
+            *[Container::Set, Container::Map, Container::Sorted].get(usize::from(rest.get_u8()))?;
+        Some((container, rest))
+    }
+
+    /// For a member, the name of its object.
+    pub fn head(&self) -> Self {
+        Self::new(self.bucket.clone(), self.key.clone())
     }
 
     pub fn named(bucket: impl Into<Bytes>, key: impl Into<Bytes>) -> Result<Self, NameError> {
@@ -169,7 +236,10 @@ impl ObjectKey {
 
 impl fmt::Display for ObjectKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.bucket, self.key)
+        write!(f, "{}/{}", self.bucket, self.key)?;
+        let Some((_, name)) = self.member() else { return Ok(()) };
+        f.write_str(", member ")?;
+        show(&name, f)
     }
 }
 

@@ -8,7 +8,7 @@ use crate::identity::ActorId;
 impl ObjectState {
     /// Whether pruning would remove anything if only `live` may still mint.
     pub fn has_prunable(&self, live: Option<ActorId>) -> bool {
-        let needed = |actor| live == Some(actor) || self.is_sibling_of(actor);
+        let needed = |actor| live == Some(actor) || self.actors().any(|other| other == actor);
         self.vector.entries().iter().any(|&(actor, _)| !needed(actor))
     }
 
@@ -16,13 +16,14 @@ impl ObjectState {
     /// when every replica has exactly this state and no older one is under way (rule 13).
     #[must_use]
     pub fn pruned(mut self, live: &BTreeSet<ActorId>) -> Self {
-        let siblings: BTreeSet<ActorId> =
-            self.siblings.iter().map(|sibling| sibling.dot.actor).collect();
+        let siblings: BTreeSet<ActorId> = self.actors().collect();
         self.vector.keep(|actor| live.contains(&actor) || siblings.contains(&actor));
         self
     }
 
-    fn is_sibling_of(&self, actor: ActorId) -> bool {
-        self.siblings.iter().any(|sibling| sibling.dot.actor == actor)
+    /// The actors that made the siblings and entries.
+    fn actors(&self) -> impl Iterator<Item = ActorId> {
+        let entries = self.entries.iter().map(|entry| entry.dot.actor);
+        self.siblings.iter().map(|sibling| sibling.dot.actor).chain(entries)
     }
 }

@@ -145,7 +145,8 @@ impl ObjectState {
     /// How many different values there are, whether or not they have expired.
     pub fn count_different_values(&self) -> u32 {
         // Nothing had expired then.
-        self.count_shown(WallTime::default()).values
+        let plain = self.count_shown(WallTime::default()).values;
+        plain.max(self.entries().iter().any(|entry| entry.cell.is_value()).into())
     }
 
     pub fn count_shown(&self, at: WallTime) -> Versions {

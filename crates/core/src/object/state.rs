@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::entry::{Cell, Entry};
 use super::shown::Versions;
+use super::{Amount, Sketch};
 use crate::time::{Stamp, WallTime};
 use crate::version::{Dot, VersionVector};
 
@@ -50,9 +52,7 @@ pub struct Value {
     pub metadata: Metadata,
 }
 
-/// What a client stores: a value, or a tombstone to delete the object.
-pub type NewValue = Content;
-
+/// What a sibling has: a value, or a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Content {
     Value(Value),
@@ -99,6 +99,8 @@ pub struct ObjectState {
     /// Sorted by dot, without duplicates, and every dot is covered by the vector.
     pub(super) siblings: Vec<Sibling>,
     pub(super) vector: VersionVector,
+    /// Those of a typed object, sorted and covered like siblings.
+    pub(super) entries: Vec<Entry>,
 }
 
 impl ObjectState {
@@ -110,6 +112,21 @@ impl ObjectState {
     /// The versions, sorted by dot.
     pub fn siblings(&self) -> &[Sibling] {
         &self.siblings
+    }
+
+    pub fn entries(&self) -> &[Entry] {
+        &self.entries
+    }
+
+    /// Whether there is anything but tombstones and markers.
+    pub fn has_values(&self) -> bool {
+        self.count_values() > 0 || self.entries.iter().any(|entry| entry.cell.is_value())
+    }
+
+    /// The same vector with these siblings, and without entries.
+    pub(crate) fn with_only(&self, mut siblings: Vec<Sibling>) -> Self {
+        siblings.sort_by_key(|sibling| sibling.dot);
+        Self { rule: self.rule, siblings, vector: self.vector.clone(), entries: Vec::new() }
     }
 
     /// Which writes of the object this state has seen.
@@ -130,11 +147,21 @@ impl ObjectState {
     }
 
     /// The state without the bytes of its values, as listings need it. If there are several values, a hash
-    /// replaces each one, so that equal values can still be recognised.
+    /// replaces each one, so that equal values can still be recognised. A counter keeps the number that it began with.
     pub fn outline(mut self) -> Self {
         let has_several = self.count_values() > 1;
+        let is_kept = |bytes: &Bytes| Amount::parse(bytes).is_some();
+        for entry in &mut self.entries {
+            match &mut entry.cell {
+                Cell::Register(bytes) if !is_kept(bytes) => bytes.clear(),
+                Cell::Distinct(sketch) => *sketch = Sketch::default(),
+                _ => {}
+            }
+        }
         for sibling in &mut self.siblings {
-            if let Content::Value(value) = &mut sibling.content {
+            if let Content::Value(value) = &mut sibling.content
+                && (self.entries.is_empty() || !is_kept(&value.bytes))
+            {
                 value.bytes = if has_several {
                     Bytes::copy_from_slice(&xxh3_128(&value.bytes).to_be_bytes())
                 } else {
@@ -166,11 +193,17 @@ impl ObjectState {
     pub fn without_contents(&self) -> Self {
         let bare = |sibling: &Sibling| Sibling { content: Content::Tombstone, ..sibling.clone() };
         let siblings = self.siblings.iter().map(bare).collect();
-        Self { rule: self.rule, siblings, vector: self.vector.clone() }
+        Self {
+            rule: self.rule,
+            siblings,
+            vector: self.vector.clone(),
+            entries: self.entries.clone(),
+        }
     }
 
-    /// The highest stamp of all siblings; the lowest possible stamp if there are none.
+    /// The highest stamp of all siblings and entries; the lowest possible stamp if there are none.
     pub fn newest_stamp(&self) -> Stamp {
-        self.siblings.iter().map(|sibling| sibling.stamp).max().unwrap_or_default()
+        let entries = self.entries.iter().map(|entry| entry.stamp);
+        self.siblings.iter().map(|sibling| sibling.stamp).chain(entries).max().unwrap_or_default()
     }
 }

@@ -185,6 +185,7 @@ impl StrongState {
         let dot = Dot { actor: ActorId::new(self.ballot.draw), counter };
         ObjectState {
             rule: ConflictRule::LastWriteWins,
+            entries: Vec::new(),
             siblings: vec![Sibling {
                 dot,
                 stamp: Stamp::at(self.written),

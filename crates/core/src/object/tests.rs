@@ -457,7 +457,12 @@ fn supersedes_says_what_a_merge_would() {
             let is_state = siblings.iter().all(|sibling| vector.covers(sibling.dot))
                 && (rule == ConflictRule::Siblings || siblings.len() < 2);
             if is_state {
-                states.push(ObjectState { rule, siblings: siblings.clone(), vector });
+                states.push(ObjectState {
+                    rule,
+                    siblings: siblings.clone(),
+                    vector,
+                    entries: Vec::new(),
+                });
             }
         }
     }

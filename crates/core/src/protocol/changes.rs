@@ -6,7 +6,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::identity::NodeId;
-use crate::object::{BucketName, Content, Key, ObjectState, Sibling};
+use crate::object::{BucketName, Content, Key, ObjectState};
 use crate::token::Partition;
 
 /// How long a real node keeps the entries of a change log by default.
@@ -41,11 +41,17 @@ impl Fingerprint {
     /// Of an object that has not even a tombstone.
     pub const ABSENT: Self = Self(0);
 
+    /// Says that a member of a set or a map has changed, which the head does not show. No state has it.
+    pub const MEMBER: Self = Self(u64::MAX);
+
     pub fn of(state: &ObjectState) -> Self {
-        let dots = state.siblings().iter().fold(0, |so_far, Sibling { dot, .. }| {
-            xxh3_64_with_seed(&dot.counter.to_be_bytes(), so_far ^ dot.actor.get())
-        });
-        Self::with_version(state, dots)
+        let dots = state.siblings().iter().map(|sibling| sibling.dot);
+        let dots =
+            dots.chain(state.entries().iter().map(|entry| entry.dot)).fold(0, |so_far, dot| {
+                xxh3_64_with_seed(&dot.counter.to_be_bytes(), so_far ^ dot.actor.get())
+            });
+        let is_typed = state.entries().iter().any(|entry| entry.cell.is_value());
+        Self(Self::with_version(state, dots).0 | u64::from(is_typed))
     }
 
     /// For a strong key, whose dot also changes with writes that are refused. A new expiry leaves its version as it is.

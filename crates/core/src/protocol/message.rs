@@ -316,8 +316,8 @@ pub enum ShardMessage {
     /// List the keys that you have. Answered by [`Self::Listed`].
     List {
         request: RequestId,
-        /// The coordinator's ring.
-        ring: RingVersion,
+        /// The coordinator's epoch. Its level counts only for members.
+        epoch: Epoch,
         order: ListRequest,
     },
     /// The keys that a replica has.

@@ -9,13 +9,15 @@ use bytes::Bytes;
 use crate::access::Denied;
 use crate::object::context::{ContextError, SealedContext};
 use crate::object::{
-    BucketName, NewValue, ObjectDigest, ObjectKey, ObjectState, StrongState, Versions,
+    BucketName, Content, Key, ObjectDigest, ObjectKey, ObjectState, StrongState, Value, Versions,
 };
 use crate::protocol::changes::{ChangesPage, ChangesRequest};
+use crate::protocol::collect::CollectRound;
 use crate::quorum::{ImpossibleQuorum, QuorumOptions};
 use crate::strong::{Refusal, Work};
 use crate::time::Deadline;
 use crate::token::Partition;
+use crate::types::{Change, TypeError};
 
 /// Identifies a request from this node's own APIs, so that the reply reaches the right connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -102,6 +104,41 @@ pub struct PutRequest {
     pub precedence: Precedence,
 }
 
+/// What a put writes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NewValue {
+    Value(Value),
+    /// Deletes the object.
+    Tombstone,
+    /// Changes a row of a typed object. Such a put has no context.
+    Typed(Box<Change>),
+}
+
+impl NewValue {
+    /// The size of what is stored.
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Value(value) => value.bytes.len(),
+            Self::Tombstone => 0,
+            Self::Typed(change) => change.bytes(),
+        }
+    }
+
+    /// Whether it stores something, and does not only delete.
+    pub fn needs_room(&self) -> bool {
+        matches!(self, Self::Value(_)) || self.bytes() > 0
+    }
+}
+
+impl From<Content> for NewValue {
+    fn from(content: Content) -> Self {
+        match content {
+            Content::Value(value) => Self::Value(value),
+            Content::Tombstone => Self::Tombstone,
+        }
+    }
+}
+
 /// The stamp of a write, which decides in last-write-wins buckets (rule 7).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Precedence {
@@ -124,6 +161,15 @@ pub struct ListRequest {
     pub limit: u32,
     /// `r`: how many replicas are asked.
     pub quorum: QuorumOptions,
+    /// Lists the rows of an object's members, with their whole states, and no keys.
+    pub members: Option<MembersOf>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MembersOf {
+    pub key: Key,
+    /// Replicas advance to this collection round before they read.
+    pub round: CollectRound,
 }
 
 /// A position in a listing: the stored key, which begins with the token.
@@ -158,6 +204,8 @@ pub struct GetReply {
     /// The digest of the state. The HTTP API derives the `ETag` from it.
     pub digest: ObjectDigest,
     pub answered: Answered,
+    /// The earliest collection round at which an answer was read.
+    pub round: CollectRound,
 }
 
 /// Which replicas answered a request.
@@ -186,6 +234,8 @@ pub struct PutReply {
     /// How many versions the object has now, if the minting node knows of more than one. Nodes of the first
     /// release never send this.
     pub versions: Option<Versions>,
+    /// After a typed change, the encoded row at the minting replica.
+    pub row: Option<Bytes>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -194,6 +244,8 @@ pub struct ListPage {
     pub entries: Vec<ListEntry>,
     /// Where the next page starts; none if the partition has no more keys.
     pub next: Option<ListPosition>,
+    /// For members, the collection round at which they were read.
+    pub round: CollectRound,
 }
 
 /// One key of a listing.
@@ -205,6 +257,8 @@ pub struct ListEntry {
     pub outline: ObjectState,
     /// The size of the whole state; 0 if the replica did not say it, as the first release does.
     pub bytes: u64,
+    /// Whether this is a set or a map that has no members.
+    pub is_emptied: bool,
 }
 
 /// Why a request was not carried out. For a write, [`Self::outcome`] says whether it may still appear.
@@ -288,6 +342,14 @@ pub enum RequestError {
     /// The client has no right to this, or has used up what it may use. Nothing was sent. Shards never answer this.
     #[error(transparent)]
     Denied(#[from] Box<Denied>),
+    #[error(transparent)]
+    Type(#[from] TypeError),
+    /// What was read of a typed object is from before this collection round. Nothing was written.
+    #[error("the replicas were collecting deleted data at this moment: try again")]
+    LaterRound(CollectRound),
+    /// Some members of an update were written, and another was refused for this reason.
+    #[error("only some of the members were written: {0}")]
+    Partly(Box<RequestError>),
     /// The node's own copy can't be read. It is reported, and never served.
     #[error("the object can't be read here: {0}")]
     Damaged(String),
@@ -311,7 +373,9 @@ impl RequestError {
     /// What this error says about a write.
     pub const fn outcome(&self) -> Outcome {
         match self {
-            Self::Indeterminate { .. } | Self::Forgotten => Outcome::Indeterminate,
+            Self::Indeterminate { .. } | Self::Forgotten | Self::Partly(_) => {
+                Outcome::Indeterminate
+            }
             _ => Outcome::Refused,
         }
     }

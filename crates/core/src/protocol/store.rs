@@ -196,7 +196,7 @@ pub trait ReadStore {
 }
 
 /// About how many bytes [`scan_page`] reads.
-const PAGE_BYTES: usize = 4 << 20;
+pub(crate) const PAGE_BYTES: usize = 4 << 20;
 /// How many entries it reads first, to learn how large they are.
 const FIRST_ENTRIES: usize = 4;
 
@@ -208,6 +208,16 @@ pub fn scan_page(
     range: &KeyRange,
     limit: usize,
 ) -> Result<(Vec<ScanItem>, bool), StoreError> {
+    scan_within(store, keyspace, range, (limit, PAGE_BYTES))
+}
+
+/// The same, of at most so many entries and about so many bytes.
+pub(crate) fn scan_within(
+    store: &dyn ReadStore,
+    keyspace: Keyspace,
+    range: &KeyRange,
+    (limit, most_bytes): (usize, usize),
+) -> Result<(Vec<ScanItem>, bool), StoreError> {
     let (mut found, mut range) = (Vec::new(), range.clone());
     let (mut bytes, mut count) = (0, FIRST_ENTRIES.min(limit));
     loop {
@@ -217,7 +227,7 @@ pub fn scan_page(
         found.extend(page);
         let Some(last) = found.last().filter(|_| has_more) else { return Ok((found, false)) };
         let mean = (bytes / found.len()).max(1);
-        let fitting = PAGE_BYTES.saturating_sub(bytes) / mean;
+        let fitting = most_bytes.saturating_sub(bytes) / mean;
         count = fitting.min(8 * count).min(limit - found.len());
         if count == 0 {
             return Ok((found, true));

@@ -81,7 +81,13 @@ impl Collection {
         let (owners, holders) = needed(partition, &ring, turn.view.me);
         let now = turn.now.instant;
         let round = turn.replica.rounds.of(partition).max(last).next();
-        let agreed = turn.replica.agree(partition, round, &candidates, turn.store, turn.out)?;
+        let agreed = turn.replica.agree(
+            turn.now.wall,
+            (partition, round),
+            &candidates,
+            turn.store,
+            turn.out,
+        )?;
         turn.replica.commits.wait(agreed.ticket, Waiter::Coordinator(id));
         let mut collection = Self {
             id,
@@ -253,9 +259,12 @@ impl Turn<'_> {
         candidates: &[Candidate],
         live: &BTreeSet<ActorId>,
     ) -> bool {
+        let owners = self.view.ring.as_ref().and_then(|ring| ring.table.get(partition.index()));
+        let leads = owners.is_some_and(|owners| owners.first() == Some(&self.view.me))
+            && self.replica.rounds.of(partition) == round;
         let dropped = self.replica.drop_collected(
             self.now.wall,
-            partition,
+            (partition, leads),
             candidates,
             live,
             self.store,

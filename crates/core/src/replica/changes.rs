@@ -124,8 +124,12 @@ impl ChangeLogs {
         if cause == Cause::Upkeep || cause == Cause::Copied && is_being_filled() {
             return None;
         }
-        let fingerprint =
-            after.map_or(Fingerprint::ABSENT, |(encoded, state)| fingerprint(encoded, state));
+        let fingerprint = match after {
+            Some(_) if key.is_member() => Fingerprint::MEMBER,
+            None if key.is_member() => return None,
+            Some((encoded, state)) => fingerprint(encoded, state),
+            None => Fingerprint::ABSENT,
+        };
         self.last = advanced(self.last.next(), self.now);
         head.append(self.last, self.now.wall, Subject::Key(key.key().clone(), fingerprint), batch);
         Some(self.last)

@@ -9,7 +9,7 @@ use super::trees::Before;
 use super::{Cause, Replica, StoreKey, Unreadable};
 use crate::identity::ActorId;
 use crate::merkle::TreeSum;
-use crate::object::{Content, ObjectKey, ObjectState, StrongState};
+use crate::object::{Cell, Content, ObjectKey, ObjectState, StrongState};
 use crate::protocol::collect::{Candidate, CollectRound, Dropped, LONG_VECTOR, MAX_CANDIDATES};
 use crate::protocol::effect::{Effects, Ticket};
 use crate::protocol::message::EncodedState;
@@ -17,6 +17,7 @@ use crate::protocol::store::ReadStore;
 use crate::strong::MEMORY;
 use crate::time::WallTime;
 use crate::token::{Partition, PartitionCount, Token};
+use crate::types::tidied;
 
 /// The most objects read in one search for candidates.
 const ROWS_AT_ONCE: usize = 2048;
@@ -97,7 +98,9 @@ impl Replica {
             }
             let Ok(state) = encoded.decode() else { continue };
             let prunable = || state.vector().len() > LONG_VECTOR && state.has_prunable(live);
-            if !is_dead(&state, wall) && !prunable() {
+            let has_many_runs = state.entries().len() > LONG_VECTOR
+                && state.entries().iter().any(|entry| matches!(entry.cell, Cell::Count(_)));
+            if !has_many_runs && !prunable() && !self.is_garbage((&key, &state), wall, store) {
                 continue;
             }
             let sum = TreeSum::of(&key, encoded.digest());
@@ -114,7 +117,9 @@ impl Replica {
         let kept = self.trees.kept.get(&partition);
         kept.is_some_and(|kept| {
             !kept.searched
-                && (kept.found.tombstones > 0 || kept.found.longest_vector as usize > LONG_VECTOR)
+                && (kept.has_typed
+                    || kept.found.tombstones > 0
+                    || kept.found.longest_vector as usize > LONG_VECTOR)
         })
     }
 
@@ -130,8 +135,8 @@ impl Replica {
     /// replica can't tell.
     pub fn agree(
         &mut self,
-        partition: Partition,
-        round: CollectRound,
+        wall: WallTime,
+        (partition, round): (Partition, CollectRound),
         candidates: &[Candidate],
         store: &dyn ReadStore,
         out: &mut Effects,
@@ -145,7 +150,7 @@ impl Replica {
         let partitions = self.trees.partitions?;
         let same = |candidate: &Candidate| {
             partitions.partition_of(candidate.token) == partition
-                && self.holds(candidate, store).is_some_and(|(key, _)| {
+                && self.holds(candidate, wall, store).is_some_and(|(key, ..)| {
                     self.buffer.get(StoreKey::of(&key).as_bytes()).is_none()
                 })
         };
@@ -155,17 +160,26 @@ impl Replica {
         Some(Agreement { same, live, ticket })
     }
 
-    /// The object of a candidate, if it is here in the same state and no other object has its token.
+    /// The object of a candidate, if it is here in the same state, no other object has its token, and the rows beside
+    /// it allow that it is collected.
     fn holds(
         &self,
         candidate: &Candidate,
+        wall: WallTime,
         store: &dyn ReadStore,
-    ) -> Option<(ObjectKey, EncodedState)> {
-        let (key, state) = self.alone_at(candidate.token, store)?;
-        (TreeSum::of(&key, state.digest()) == candidate.sum).then_some((key, state))
+    ) -> Option<(ObjectKey, EncodedState, ObjectState)> {
+        let (key, encoded) = self.alone_at(candidate.token, store)?;
+        let state = encoded.decode().ok()?;
+        let is_same = TreeSum::of(&key, encoded.digest()) == candidate.sum;
+        (is_same && self.allows_collecting((&key, &state), wall, store))
+            .then_some((key, encoded, state))
     }
 
-    fn alone_at(&self, token: Token, store: &dyn ReadStore) -> Option<(ObjectKey, EncodedState)> {
+    pub(super) fn alone_at(
+        &self,
+        token: Token,
+        store: &dyn ReadStore,
+    ) -> Option<(ObjectKey, EncodedState)> {
         let mut rows = self.rows(&StoreKey::range(token, token), 2, store).ok()?.rows.into_iter();
         let object = rows.next()?.object.ok()?;
         rows.next().is_none().then_some(object)
@@ -173,11 +187,11 @@ impl Replica {
 
     /// Drops or prunes the objects that all have agreed on, if they are still in the same state. A value
     /// that has not expired yet by this replica's own clock stays. The others get it back, for them still
-    /// expired, and a later round drops it everywhere.
+    /// expired, and a later round drops it everywhere. The node that `leads` the round also tidies typed rows.
     pub fn drop_collected(
         &mut self,
         wall: WallTime,
-        partition: Partition,
+        (partition, leads): (Partition, bool),
         candidates: &[Candidate],
         live: &BTreeSet<ActorId>,
         store: &dyn ReadStore,
@@ -185,24 +199,29 @@ impl Replica {
     ) -> Dropped {
         let mut dropped = Dropped::default();
         for candidate in candidates {
-            let Some((key, encoded)) = self.holds(candidate, store) else { continue };
+            let Some((key, encoded, state)) = self.holds(candidate, wall, store) else { continue };
             let (at, before) = (StoreKey::of(&key), Before::State(encoded.clone()));
-            let Ok(state) = encoded.decode() else { continue };
             if encoded.is_strong()
                 && state.siblings().iter().any(|it| it.content != Content::Tombstone)
             {
                 // It has expired only by this node's clock.
                 continue;
             }
-            if is_dead(&state, wall) {
+            if self.is_garbage((&key, &state), wall, store) {
                 self.write_state(at, &key, &before, None, Cause::Changed, out);
                 dropped.tombstones += 1;
                 continue;
             }
-            let state = state.pruned(live);
+            let (state, floor) = (state.pruned(live), self.floor_of(&key, wall, store));
+            let mint = || self.actors.mint(&partition);
+            let (state, cause) =
+                match leads.then(|| tidied(&state, (floor, wall), live, mint)).flatten() {
+                    Some(tidy) => (tidy, Cause::Changed),
+                    None => (state, Cause::Upkeep),
+                };
             let pruned = EncodedState::of(&state);
             if pruned != encoded {
-                self.write_state(at, &key, &before, Some((&pruned, &state)), Cause::Upkeep, out);
+                self.write_state(at, &key, &before, Some((&pruned, &state)), cause, out);
                 dropped.pruned += 1;
             }
         }
@@ -223,7 +242,7 @@ impl Replica {
 
 /// Whether an object consists only of tombstones and of values that have expired at this time.
 pub(super) fn is_dead(state: &ObjectState, at: WallTime) -> bool {
-    state.siblings().iter().all(|sibling| sibling.live(at).is_none())
+    state.entries().is_empty() && state.siblings().iter().all(|sibling| sibling.live(at).is_none())
 }
 
 #[cfg(test)]

@@ -7,14 +7,16 @@ use bytes::Bytes;
 use super::{Replica, StoreKey, Unreadable};
 use crate::merkle::LeafIndex;
 use crate::object::ObjectKey;
+use crate::protocol::copy::{CopyAsk, CopyRequest};
 use crate::protocol::message::EncodedState;
 use crate::protocol::store::ReadStore;
+use crate::random::Random;
 use crate::token::{Partition, PartitionCount};
 
 /// The most objects in a page.
-const MOST_OBJECTS: usize = 1024;
-/// A page is full with this many bytes.
-const FULL: usize = 4 << 20;
+const MOST_OBJECTS: usize = 256;
+/// A page is full with this many bytes. Requests wait while the shard reads it.
+const FULL: usize = 256 << 10;
 
 /// Some of the requested objects.
 #[derive(Debug, Default)]
@@ -50,7 +52,7 @@ impl Replica {
                 page.next = Some(range.from);
                 return Ok(page);
             }
-            let found = self.page(&range, room, store)?;
+            let found = self.page_within(&range, (room, FULL - page.bytes), store)?;
             for row in found.rows {
                 let (key, state) = row.object.map_err(|damaged| Unreadable(damaged.0))?;
                 page.bytes += state.as_bytes().len();
@@ -62,6 +64,18 @@ impl Replica {
             }
         }
         Ok(page)
+    }
+}
+
+/// Reads what the page for a request will have, and drops it. Done on another thread, this spares the shard the wait
+/// for the disk.
+pub fn read_ahead(partitions: PartitionCount, asked: &CopyRequest, store: &dyn ReadStore) {
+    if let CopyAsk::Objects { leaves, from } = &asked.ask
+        && asked.partition.get() < partitions.get()
+    {
+        let without_memory = Replica::new(Random::from_seed([0; 32]), 0);
+        // The shard meets the same error, and reports it.
+        let _ = without_memory.copy((partitions, asked.partition), leaves, from.as_ref(), store);
     }
 }
 

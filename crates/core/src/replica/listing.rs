@@ -3,14 +3,15 @@
 use super::{Replica, StoreKey, Unreadable};
 use crate::protocol::request::{ListEntry, ListPage, ListPosition, ListRequest};
 use crate::protocol::store::ReadStore;
-use crate::token::PartitionCount;
+use crate::token::{PartitionCount, Token};
 
 /// The most stored objects that one page reads, so that a step stays short. A page may therefore have few
 /// keys or none, and still name a position from which to continue.
 const ROWS_PER_PAGE: usize = 1024;
 
 impl Replica {
-    /// The keys of a bucket in one partition on this replica, after the position that the order names.
+    /// The keys of a bucket in one partition on this replica, or the members of an object, after the position that the
+    /// order names.
     pub fn list(
         &self,
         partitions: PartitionCount,
@@ -18,28 +19,39 @@ impl Replica {
         store: &dyn ReadStore,
     ) -> Result<ListPage, Unreadable> {
         let after = order.after.as_ref().map(|ListPosition(after)| after);
-        let range = StoreKey::range_after(partitions, order.partition, after);
-        let found = self.page(&range, ROWS_PER_PAGE, store)?;
+        let mut range = StoreKey::range_after(partitions, order.partition, after);
         let limit = (order.limit.max(1)) as usize;
-        let mut page = ListPage::default();
+        let (mut page, mut rows) = (ListPage::default(), ROWS_PER_PAGE);
+        let of = order.members.as_ref().map(|members| &members.key);
+        if let Some(key) = of {
+            let (first, last) = Token::of(order.bucket.as_bytes(), key.as_bytes()).members();
+            let members = StoreKey::range(first, last);
+            (range.from, range.to) = (range.from.max(members.from), members.to);
+            (page.round, rows) = (self.rounds.of(order.partition), rows.min(limit + 1));
+        }
+        let found = self.page(&range, rows, store)?;
         let mut last = None;
         for row in found.rows {
             let position = ListPosition(row.at.as_bytes().clone());
             // A damaged object must not end the listing. The other replicas that are asked have it.
             if let Ok((key, encoded)) = row.object
                 && key.bucket() == &order.bucket
+                && key.is_member().then(|| key.key()) == of
             {
                 if page.entries.len() == limit {
                     page.next = last;
                     return Ok(page);
                 }
                 if let Ok(state) = encoded.decode() {
-                    let (outline, bytes) = (state.outline(), encoded.as_bytes().len() as u64);
+                    let is_emptied = of.is_none() && self.is_emptied(&key, &state, store);
+                    let outline = if of.is_some() { state } else { state.outline() };
+                    let bytes = encoded.as_bytes().len() as u64;
                     page.entries.push(ListEntry {
                         position: position.clone(),
                         key,
                         outline,
                         bytes,
+                        is_emptied,
                     });
                 }
             }

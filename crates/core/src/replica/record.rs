@@ -37,7 +37,7 @@ impl fmt::Debug for StoreKey {
 
 impl StoreKey {
     pub fn of(key: &ObjectKey) -> Self {
-        let (bucket, name) = (key.bucket().as_bytes(), key.key().as_bytes());
+        let (bucket, name) = key.spelling();
         let len = TOKEN + 2 + bucket.len() + name.len();
         let mut out = BytesMut::with_capacity(len.min(MAX_STORE_KEY));
         out.put_slice(&key.token().to_be_bytes());
@@ -104,7 +104,7 @@ impl StoreKey {
         if end > self.0.len() {
             return Err(DecodeError::Truncated);
         }
-        Ok(Some(ObjectKey::named(self.0.slice(start..end), self.0.slice(end..))?))
+        Ok(Some(ObjectKey::spelled(self.0.slice(start..end), self.0.slice(end..))?))
     }
 }
 

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use super::{Replica, StoreKey, Unreadable, decode_record};
 use crate::object::ObjectKey;
 use crate::protocol::message::EncodedState;
-use crate::protocol::store::{KeyRange, Keyspace, ReadStore, ScanItem, StoreError, scan_page};
+use crate::protocol::store::{
+    KeyRange, Keyspace, PAGE_BYTES, ReadStore, ScanItem, StoreError, scan_within,
+};
 
 /// One object, or the key of a damaged one.
 #[derive(Clone, Debug)]
@@ -53,7 +55,17 @@ impl Replica {
         limit: usize,
         store: &dyn ReadStore,
     ) -> Result<Rows, Unreadable> {
-        let found = scan_page(store, Keyspace::Objects, range, limit);
+        self.page_within(range, (limit, PAGE_BYTES), store)
+    }
+
+    /// The same, of at most so many objects and about so many bytes.
+    pub(super) fn page_within(
+        &self,
+        range: &KeyRange,
+        most: (usize, usize),
+        store: &dyn ReadStore,
+    ) -> Result<Rows, Unreadable> {
+        let found = scan_within(store, Keyspace::Objects, range, most);
         let (stored, has_more) = found.map_err(Unreadable::because)?;
         self.with_buffered(range, stored, has_more)
     }

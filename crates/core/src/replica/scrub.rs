@@ -90,6 +90,7 @@ impl UnderWay {
         let counts = Counts::of(key, encoded.digest(), stored);
         self.kept.changed(place, Some(Counts::default()), counts);
         let Ok(state) = state else { return };
+        self.kept.has_typed |= !state.entries().is_empty();
         let found = &mut self.kept.found;
         let vector = state.vector().len() as u32;
         found.longest_vector = found.longest_vector.max(vector);

@@ -38,10 +38,11 @@ pub(super) fn write<'a>(
         key,
         partition: Partition::new(0),
         context,
-        value,
+        value: value.into(),
         precedence: Precedence::Newest,
         rule,
         max_siblings,
+        is_seen_outdated: false,
     }
 }
 
@@ -81,6 +82,7 @@ fn list(replica: &Replica, limit: u32, disk: &Disk) -> Vec<ListPage> {
         after: None,
         limit,
         quorum: QuorumOptions::default(),
+        members: None,
     };
     let mut pages = Vec::new();
     loop {

@@ -43,8 +43,13 @@ pub(super) struct Counts {
 }
 
 impl Counts {
-    /// The contribution of a state with this digest.
+    /// The contribution of a state with this digest. A member only adds to the size of its object.
     pub(super) fn of(key: &ObjectKey, digest: ObjectDigest, stored: Stored) -> Self {
+        let stored = if key.is_member() {
+            Stored { bytes: stored.bytes, ..Stored::default() }
+        } else {
+            stored
+        };
         Self { sum: TreeSum::of(key, digest), stored }
     }
 
@@ -78,6 +83,8 @@ pub(super) struct Kept {
     pub(super) buckets: ByBucket,
     /// Whether a search for objects to collect has found none since the last scrub.
     pub(super) searched: bool,
+    /// Whether the last scrub has found typed rows, of which only a search can tell if they are due.
+    pub(super) has_typed: bool,
 }
 
 impl Kept {

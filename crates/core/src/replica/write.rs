@@ -3,14 +3,15 @@
 
 use super::{Cause, Replica, StoreKey, Unreadable, Waiter};
 use crate::object::context::Context;
-use crate::object::{ConflictRule, NewValue, ObjectKey, ObjectState, Sibling, Versions};
+use crate::object::{ConflictRule, Content, ObjectKey, ObjectState, Sibling, Versions};
 use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::message::EncodedState;
 use crate::protocol::observe::Observation;
-use crate::protocol::request::Precedence;
+use crate::protocol::request::{NewValue, Precedence};
 use crate::protocol::store::ReadStore;
 use crate::time::{Stamp, WallTime};
 use crate::token::Partition;
+use crate::types::{Change, Minter, TypeError};
 use crate::version::Dot;
 
 /// The size of an object above which no sibling is added. Nodes send each other whole objects of at most 64 MiB, and a
@@ -24,8 +25,9 @@ pub struct Write<'a> {
     pub partition: Partition,
     /// What the writer had seen.
     pub context: Context,
-    /// The value to store, or a tombstone.
     pub value: NewValue,
+    /// Whether what a typed change has seen was read before this replica's collection round (rule 13).
+    pub is_seen_outdated: bool,
     /// Which other writes this one outranks.
     pub precedence: Precedence,
     /// How the bucket resolves conflicts.
@@ -59,6 +61,9 @@ pub enum MintError {
     },
     /// The write would have to be kept as a hint, and the space for hints is used up.
     HintsFull,
+    Type(TypeError),
+    /// A typed change has seen something that this replica lacks, and a collection round may have removed it since.
+    Outdated,
 }
 
 /// The newest stamp that this shard has minted. The next one is higher, even if the wall clock jumps back.
@@ -71,7 +76,7 @@ impl Write<'_> {
     /// Refuses a put that would raise the number of siblings above `max_siblings`, or their size above
     /// [`MOST_SIBLING_BYTES`], but never one that resolves siblings (rule 2, minted once).
     pub(crate) fn check_siblings(&self, current: &ObjectState) -> Result<(), MintError> {
-        if self.rule == ConflictRule::LastWriteWins {
+        if self.rule == ConflictRule::LastWriteWins || matches!(self.value, NewValue::Typed(_)) {
             return Ok(());
         }
         let before = current.siblings().len();
@@ -94,29 +99,57 @@ impl Write<'_> {
     pub(crate) fn replaces_all(&self, current: &ObjectState) -> bool {
         let is_newest =
             self.rule == ConflictRule::LastWriteWins && self.precedence == Precedence::Newest;
-        is_newest || current.siblings().iter().all(|sibling| self.context.covers(sibling.dot))
+        let covers_all =
+            || current.siblings().iter().all(|sibling| self.context.covers(sibling.dot));
+        !matches!(self.value, NewValue::Typed(_)) && (is_newest || covers_all())
     }
 
-    /// Applies the write. Returns the new state, and the context for the writer's next put.
+    /// Applies the write, with as many dots from `mint` as it needs. Returns the new state, the write's own dot, and the
+    /// context for the writer's next put.
     pub(crate) fn apply(
         self,
-        current: ObjectState,
-        dot: Dot,
+        mut state: ObjectState,
+        mint: &mut dyn FnMut() -> Dot,
         wall: WallTime,
         stamps: &mut Stamps,
-    ) -> (ObjectState, Context) {
+    ) -> Result<(ObjectState, Dot, Context), MintError> {
+        let content = match self.value {
+            NewValue::Value(value) => Content::Value(value),
+            NewValue::Tombstone => Content::Tombstone,
+            NewValue::Typed(change) => {
+                if let Some(seen) = change.seen.as_ref().filter(|it| !state.supersedes(&it.state)) {
+                    if self.is_seen_outdated {
+                        return Err(MintError::Outdated);
+                    }
+                    state = state.merge(seen.state.clone());
+                }
+                let (dot, stamp) =
+                    (mint(), Stamp::mint(wall, [stamps.newest, state.newest_stamp()]).next());
+                stamps.newest = stamp;
+                state.begin_typed_write(self.rule, dot);
+                change
+                    .apply(&mut state, Minter { dot: mint, stamp, wall })
+                    .map_err(MintError::Type)?;
+                // The writer has not been shown the object.
+                return Ok((state, dot, Context::default()));
+            }
+        };
         let stamp = match self.precedence {
             Precedence::Newest => {
-                let seen = [stamps.newest, current.newest_stamp(), self.context.stamp];
+                let seen = [stamps.newest, state.newest_stamp(), self.context.stamp];
                 Stamp::mint(wall, seen)
             }
             Precedence::AboveSeen => self.context.stamp.next(),
         };
         stamps.newest = stamps.newest.max(stamp);
-        let mut state = current;
-        state.write(self.rule, &self.context, Sibling { dot, stamp, content: self.value });
+        let (dot, entries) = (mint(), state.entries().to_vec());
+        state.write(self.rule, &self.context, Sibling { dot, stamp, content });
+        if self.context.is_typed || !entries.is_empty() {
+            let minter = Minter { dot: mint, stamp, wall };
+            Change::mark_overwritten(&mut state, (entries, &self.context), minter);
+        }
         let context = self.context.after_put(dot, &state);
-        (state, context)
+        Ok((state, dot, context))
     }
 }
 
@@ -135,9 +168,9 @@ impl Replica {
         let (before, current) =
             self.before_mint(&at, &write, store, out).map_err(MintError::Unreadable)?;
         write.check_siblings(&current)?;
-        let dot = self.actors.mint(&write.partition);
-        let key = write.key;
-        let (state, context) = write.apply(current, dot, wall, &mut self.stamps);
+        let (key, partition) = (write.key, write.partition);
+        let mint = &mut || self.actors.mint(&partition);
+        let (state, dot, context) = write.apply(current, mint, wall, &mut self.stamps)?;
         let siblings = state.siblings().len() as u32;
         out.push(Effect::Observe(Observation::Minted { key: key.clone(), dot, siblings }));
         let encoded = EncodedState::of(&state);

@@ -41,6 +41,8 @@ pub struct View {
     /// Whether every member keeps only hints that this ring allows it to keep. Only then do collection
     /// rounds ask everybody who may have one (rule 13).
     pub hints_in_place: bool,
+    /// Whether all members have been found to know typed objects (rule 24).
+    pub uses_types: bool,
 }
 
 impl View {
@@ -55,6 +57,7 @@ impl View {
             transition: None,
             dead: Arc::default(),
             hints_in_place: true,
+            uses_types: false,
         }
     }
 

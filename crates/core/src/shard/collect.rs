@@ -260,7 +260,9 @@ impl Shard {
     ) {
         let agreement = self
             .may_agree(from, partition)
-            .then(|| self.replica.agree(partition, round, candidates, env.store, env.out))
+            .then(|| {
+                self.replica.agree(env.now.wall, (partition, round), candidates, env.store, env.out)
+            })
             .flatten();
         let own = self.replica.rounds.of(partition);
         let said = |answer| ShardMessage::Collected { request, partition, round: own, answer };

@@ -56,9 +56,9 @@ impl Shard {
                 let message = ShardMessage::ReadAnswered { request, round, answer };
                 env.out.push(Effect::Send { to: from, message });
             }
-            ShardMessage::List { request, ring, order } => {
-                self.notice_ring(from, ring, env.out);
-                let page = self.list_here(ring, &order, env.store);
+            ShardMessage::List { request, epoch, order } => {
+                self.notice_ring(from, epoch.ring, env.out);
+                let page = self.list_here(epoch, &order, env);
                 env.out.push(Effect::Send {
                     to: from,
                     message: ShardMessage::Listed { request, page },

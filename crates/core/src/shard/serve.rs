@@ -3,14 +3,13 @@
 
 use crate::hints::{HintRefused, HintWriter, NewHint};
 use crate::identity::NodeId;
-use crate::object::{Content, ObjectKey};
+use crate::object::ObjectKey;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::DiskRoom;
 use crate::protocol::message::{
     AckMode, AckStage, EncodedState, Purpose, ReadAnswer, ReadKind, ReplicateRefusal, RequestId,
 };
 use crate::protocol::request::{ListPage, ListRequest};
-use crate::protocol::store::ReadStore;
 use crate::replica::{Durability, MergeError, Waiter};
 use crate::ring::RingVersion;
 use crate::ring::transfer::Epoch;
@@ -142,9 +141,7 @@ impl Shard {
             DiskRoom::Reserve | DiskRoom::Upkeep => {}
         }
         // A state that can't be decoded is refused later, for that reason.
-        state.decode().is_ok_and(|state| {
-            state.siblings().iter().any(|sibling| sibling.content != Content::Tombstone)
-        })
+        state.decode().is_ok_and(|state| state.has_values())
     }
 
     /// Answers a peer's read.
@@ -180,22 +177,29 @@ impl Shard {
     }
 
     pub(super) fn list_here(
-        &self,
-        theirs: RingVersion,
+        &mut self,
+        theirs: Epoch,
         order: &ListRequest,
-        store: &dyn ReadStore,
+        env: &mut Env<'_>,
     ) -> Option<ListPage> {
         let ring = self.view.ring.as_ref()?;
         if order.partition.get() >= ring.partitions.get() {
             return None;
         }
-        if self.sent_by_an_older_ring(theirs, ring.partitions.range_of(order.partition).0) {
+        if self.sent_by_an_older_ring(theirs.ring, ring.partitions.range_of(order.partition).0) {
             return None;
         }
         if !self.readable.contains(order.partition) {
             return None;
         }
-        self.replica.list(ring.partitions, order, store).ok()
+        if let Some(members) = &order.members {
+            // Members are the value of an object, so the rules of a get apply.
+            if self.view.refuses_read(order.partition, theirs).is_some() {
+                return None;
+            }
+            self.replica.advance_round(order.partition, members.round, env.out);
+        }
+        self.replica.list(ring.partitions, order, env.store).ok()
     }
 }
 

@@ -3,6 +3,7 @@
 //! A client's request goes to the first owner of the key that can be reached, so that mostly one node proposes. Any
 //! node may.
 
+mod glance;
 mod owner;
 mod reply;
 
@@ -75,6 +76,7 @@ enum Place {
     /// By the proposer with this id.
     Here(RequestId),
     At(NodeId, Work),
+    Glance(glance::Glance),
 }
 
 impl StrongKeys {
@@ -144,6 +146,21 @@ impl Shard {
             return self.reply_strong((info, origin), &key, refused, env);
         }
         env.out.push(Effect::SetTimer { at: info.deadline.at(), timer: Timer::Deadline(info.id) });
+        let may_glance = work == Work::Read && origin.is_client();
+        match may_glance.then(|| self.second_owner(&key, env)).flatten() {
+            Some(other) => self.glance((info, origin), key, other, env),
+            None => self.pass_to_proposer((info, origin), key, work, env),
+        }
+    }
+
+    /// Has the owner that usually proposes carry out a request, which may be this node.
+    fn pass_to_proposer(
+        &mut self,
+        (info, origin): (RequestInfo, Origin),
+        key: ObjectKey,
+        work: Work,
+        env: &mut Env<'_>,
+    ) {
         let other =
             origin.is_client().then(|| self.usual_proposer(&key, env.now.instant)).flatten();
         let Some(node) = other else { return self.propose((info, origin), key, work, env) };
@@ -267,7 +284,9 @@ impl Shard {
 
     /// A proposer's timer has fired.
     pub(super) fn strong_again(&mut self, id: RequestId, env: &mut Env<'_>) {
-        let Some(proposing) = self.strong.proposers.get_mut(&id) else { return };
+        let Some(proposing) = self.strong.proposers.get_mut(&id) else {
+            return self.end_glance(id, env);
+        };
         if proposing.timer.take_if(|timer| *timer <= env.now.instant).is_some() {
             self.step_proposer(id, env, Proposer::on_timer);
         }
@@ -281,7 +300,9 @@ impl Shard {
         answer: Result<Answer, Epoch>,
         env: &mut Env<'_>,
     ) {
-        let Some(proposing) = self.strong.proposers.get_mut(&id) else { return };
+        let Some(proposing) = self.strong.proposers.get_mut(&id) else {
+            return self.glanced(id, from, answer, env);
+        };
         let answer = match answer {
             Ok(answer) => answer,
             Err(epoch) if Some(epoch) <= proposing.told => return,
@@ -334,6 +355,14 @@ impl Shard {
             Place::Here(proposer) => self.step_proposer(proposer, env, |proposer, _, _, step| {
                 proposer.give_up(id.to_bits(), step);
             }),
+            Place::Glance(_) => {
+                let Some(Pending { info, origin, key, .. }) = self.strong.requests.remove(&id)
+                else {
+                    return;
+                };
+                let late = RequestError::ReadTimeout { needed: self.majority(&key), answered: 1 };
+                self.reply_strong((info, origin), &key, Err(late), env);
+            }
             Place::At(node, _) => {
                 let (waited, deadline) =
                     (env.now.instant.since(pending.info.began), pending.info.deadline);
@@ -362,7 +391,8 @@ impl Shard {
     pub(super) fn strong_link_lost(&mut self, node: NodeId, is_gone: bool, env: &mut Env<'_>) {
         let there = self.strong.requests.iter().filter_map(|(id, pending)| match &pending.at {
             Place::At(at, work) if *at == node => Some((*id, matches!(work, Work::Write(_)))),
-            Place::At(..) | Place::Here(_) => None,
+            Place::Glance(glance) if glance.other == node => Some((*id, false)),
+            Place::At(..) | Place::Here(_) | Place::Glance(_) => None,
         });
         let there: Vec<(RequestId, bool)> = there.collect();
         for (id, is_write) in there {
@@ -378,7 +408,7 @@ impl Shard {
     pub(super) fn propose_after_all(&mut self, id: RequestId, env: &mut Env<'_>) {
         let is_elsewhere = |pending: &Pending| matches!(pending.at, Place::At(..));
         if !self.strong.requests.get(&id).is_some_and(is_elsewhere) {
-            return;
+            return self.end_glance(id, env);
         }
         if let Some(Pending { info, origin, key, at: Place::At(_, work) }) =
             self.strong.requests.remove(&id)

@@ -189,7 +189,7 @@ impl<W: Watch> Cluster<W> {
         let order = PutRequest {
             key: key.clone(),
             context,
-            value: Content::Value(Value { bytes: value, metadata: Metadata::default() }),
+            value: Content::Value(Value { bytes: value, metadata: Metadata::default() }).into(),
             quorum: QuorumOptions::default(),
             precedence: Precedence::Newest,
         };

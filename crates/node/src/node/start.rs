@@ -303,6 +303,7 @@ impl Parts {
         // Before that, a member that was restarted would say that it is none. The sender only hangs up.
         let _ = remembered.recv();
         let top = Top::new(me.shards);
+        let copying = (0..me.shards).map(|_| tokio::sync::Mutex::new(())).collect();
         let handle = NodeHandle::new(Shared {
             me,
             shards: Arc::clone(&shards),
@@ -315,6 +316,7 @@ impl Parts {
             in_flight: InFlight::default(),
             turns: AtomicUsize::new(0),
             top,
+            copying,
         });
         let data = self.data;
         let threads = Threads { membership, shards, writes, writer, saver: saver_thread, data };

@@ -14,7 +14,7 @@ fn put(name: &str, value: &'static [u8]) -> Operation {
     Operation::Put(PutRequest {
         key: key(name),
         context: None,
-        value: Content::Value(Value { bytes, metadata }),
+        value: Content::Value(Value { bytes, metadata }).into(),
         quorum: QuorumOptions::default(),
         precedence: Precedence::Newest,
     })
@@ -25,7 +25,12 @@ const REFUSED: ClientReply = Err(RequestError::Overloaded);
 fn written() -> Done {
     let context = stator_core::object::context::SealedContext(Bytes::new());
     let answered = stator_core::protocol::request::Answered::default();
-    Done::Written(stator_core::protocol::request::PutReply { context, answered, versions: None })
+    Done::Written(stator_core::protocol::request::PutReply {
+        context,
+        answered,
+        versions: None,
+        row: None,
+    })
 }
 
 fn at(minutes: u64) -> Instant {

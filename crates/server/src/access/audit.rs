@@ -168,7 +168,8 @@ pub(super) fn change(request: &AdminRequest) -> Option<String> {
         AdminRequest::Status
         | AdminRequest::Plan
         | AdminRequest::Bucket(_)
-        | AdminRequest::Buckets => return None,
+        | AdminRequest::Buckets
+        | AdminRequest::UseTypes => return None,
         AdminRequest::Stage { node, change } => format!("stage {change:?} for node {node}"),
         AdminRequest::Commit { version, .. } | AdminRequest::CommitReviewed { version, .. } => {
             format!("commit ring {}", version.0)

@@ -11,10 +11,12 @@ use stator_core::access::{Access, Denied, Limits, Right};
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminDone, AdminError, AdminReply, AdminRequest};
 use stator_core::object::context::{ContextError, SealedContext};
-use stator_core::object::{BucketName, Content, Key, ObjectKey};
+use stator_core::object::{BucketName, Key, ObjectKey};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::copy::{Copied, CopyRequest};
-use stator_core::protocol::request::{ClientReply, Done, Operation, StrongRequest};
+use stator_core::protocol::request::{
+    ClientReply, Done, ListRequest, NewValue, Operation, StrongRequest,
+};
 use stator_core::protocol::status::{NodeStatus, OwnCopy};
 use stator_core::protocol::stored::StoredPart;
 use stator_core::ring::view::View;
@@ -40,8 +42,12 @@ pub(crate) const WATCH: &[Right] = &[Right::Read, Right::List];
 fn rights(operation: &Operation) -> &'static [Right] {
     match operation {
         Operation::Get { .. } => &[Right::Read],
-        Operation::Put(put) if put.value == Content::Tombstone => &[Right::Delete],
-        Operation::Put(_) => &[Right::Write],
+        Operation::Put(put) => match put.value {
+            NewValue::Value(_) => &[Right::Write],
+            NewValue::Tombstone => &[Right::Delete],
+            // Its reply has the value.
+            NewValue::Typed(_) => &[Right::Read, Right::Write],
+        },
         Operation::Delete { .. } => &[Right::Delete],
         Operation::List(_) => &[Right::List],
         Operation::Changes(_) => WATCH,
@@ -76,10 +82,7 @@ fn object(operation: &Operation) -> Option<&ObjectKey> {
 /// The size of the value that an operation stores.
 fn value_bytes(operation: &Operation) -> u64 {
     match operation {
-        Operation::Put(put) => match &put.value {
-            Content::Value(value) => value.bytes.len() as u64,
-            Content::Tombstone => 0,
-        },
+        Operation::Put(put) => put.value.bytes() as u64,
         Operation::Strong(StrongRequest { work: Work::Write(write), .. }) => write.change.bytes(),
         _ => 0,
     }
@@ -183,6 +186,13 @@ impl Guarded {
             // Limits count the gets of changed keys, not the waiting for them.
             return self.may_watch(&order.bucket, &order.prefix);
         }
+        if let Operation::List(ListRequest { bucket, members: Some(members), .. }) = operation {
+            // Limits count the get of the head.
+            return self.may_all(
+                &[Right::Read],
+                On::Key(&ObjectKey::new(bucket.clone(), members.key.clone())),
+            );
+        }
         let view = self.node.view();
         let access = &view.access;
         if access.is_enforced() {
@@ -231,7 +241,9 @@ impl Guarded {
         if let Some(most) = limits.object_bytes.filter(|most| bytes > *most) {
             return Err(Denied::TooLarge { whose: whose(), most, bytes });
         }
-        let Some(most) = limits.requests else { return Ok(()) };
+        // A request counts by its head, however many members it names.
+        let is_member = object(operation).is_some_and(ObjectKey::is_member);
+        let Some(most) = limits.requests.filter(|_| !is_member) else { return Ok(()) };
         let whose = whose();
         if self.control.0.pace.allows(&whose, most, Instant::now()) {
             return Ok(());
@@ -264,7 +276,7 @@ impl Guarded {
     fn may_order(&self, request: &AdminRequest) -> Result<(), Denied> {
         match request {
             AdminRequest::Status | AdminRequest::Plan => self.may(Needs::Cluster(Right::Monitor)),
-            AdminRequest::Buckets => self.may(Needs::User),
+            AdminRequest::Buckets | AdminRequest::UseTypes => self.may(Needs::User),
             AdminRequest::Bucket(bucket) => self.may_see(bucket),
             AdminRequest::SetBucket { bucket, .. } | AdminRequest::LimitBucket { bucket, .. } => {
                 self.may_all(&[Right::Admin], On::All(bucket))
@@ -307,7 +319,7 @@ impl Backend for Guarded {
                 self.node.request(operation, timeout).await
             });
         }
-        let Operation::List(order) = &operation else {
+        let Operation::List(order @ ListRequest { members: None, .. }) = &operation else {
             return self.node.request(operation, timeout);
         };
         let Some(access) = self.enforced() else { return self.node.request(operation, timeout) };

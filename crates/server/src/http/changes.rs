@@ -19,6 +19,7 @@ use stator_core::feed::{FeedError, FeedEvent, InvalidPosition, Position, Since, 
 use stator_core::identity::{ClusterId, NodeId};
 use stator_core::object::ObjectKey;
 use stator_core::protocol::request::{GetReply, RequestError};
+use stator_core::quorum::QuorumOptions;
 
 use crate::feed::Feed;
 use crate::http::front::Shared;
@@ -28,7 +29,7 @@ use crate::http::path::{self, PREFIX, Target};
 use crate::http::problem::{Answer, Intent, Problem, kind};
 use crate::http::query::QueryParams;
 use crate::http::{accept, body, json};
-use crate::{clock, context};
+use crate::{clock, context, typed};
 
 pub(super) const PARAMS: &[&str] = &[PREFIX, "since", "follow"];
 
@@ -159,7 +160,7 @@ impl Changes {
         };
         let mut lines = Vec::new();
         while let Some(event) = next.take() {
-            let line = self.line(event);
+            let line = self.line(event).await?;
             if let Line::Position { position, caught_up, .. } = &line {
                 if self.is_sse {
                     lines.extend_from_slice(format!("id: {position}\n").as_bytes());
@@ -177,9 +178,24 @@ impl Changes {
         Ok(part.ok_or_else(body::no_memory)?.until_gone(lines.into()))
     }
 
-    fn line(&self, event: FeedEvent) -> Line {
-        match event {
-            FeedEvent::Changed(key, reply) => changed(&key, &reply),
+    async fn line(&mut self, event: FeedEvent) -> Result<Line, Problem> {
+        Ok(match event {
+            FeedEvent::Changed(key, reply) => {
+                let requests =
+                    typed::Requests::new(&*self.front.backend, self.front.config.request_timeout);
+                let shown = match requests
+                    .shown(key.clone(), QuorumOptions::default(), GetReply::clone(&reply))
+                    .await
+                {
+                    // A set or a map that is too large to be sent must not hold up the feed.
+                    Err(RequestError::Type(_)) => GetReply {
+                        state: typed::outline(reply.state.clone(), false),
+                        ..GetReply::clone(&reply)
+                    },
+                    shown => shown.map_err(|error| Problem::of_request(error, Intent::Read))?,
+                };
+                changed(&key, &shown)
+            }
             FeedEvent::Position { position, is_caught_up, unreachable } => {
                 let view = self.front.backend.view();
                 let name =
@@ -191,7 +207,7 @@ impl Changes {
                     unreachable: Some(names).filter(|names| !names.is_empty()),
                 }
             }
-        }
+        })
     }
 
     fn write(&self, line: &impl Serialize, out: &mut Vec<u8>) {

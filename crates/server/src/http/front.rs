@@ -25,6 +25,7 @@ use crate::http::history::History;
 use crate::http::problem::{Answer, Intent, Problem};
 use crate::http::requests::Requests;
 use crate::memory::Memory;
+use crate::typed;
 
 pub(super) type Shared = Arc<Front>;
 
@@ -104,7 +105,7 @@ impl Front {
         timeout: Duration,
         intent: Intent,
     ) -> Result<Done, Problem> {
-        let reply = self.backend.request(operation, timeout).await;
+        let reply = typed::Requests::new(&*self.backend, timeout).plainly(operation).await;
         reply.map_err(|error| Problem::of_request(error, intent))
     }
 

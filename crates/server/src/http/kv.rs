@@ -6,6 +6,7 @@ pub(super) mod put;
 mod siblings;
 pub(super) mod strong;
 pub(super) mod told;
+mod typed;
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -19,10 +20,9 @@ use crate::http::front::Shared;
 use crate::http::listing;
 use crate::http::path::{Named, Target};
 use crate::http::problem::{Answer, Intent, Problem, kind};
-use crate::http::query::{KEYED_PARAMS, POST_PARAMS, QueryParams};
+use crate::http::query::{GET_PARAMS, KEYED_PARAMS, QueryParams};
 
-const OBJECT_METHODS: &str = "GET, HEAD, PUT, DELETE";
-const STRONG_METHODS: &str = "GET, HEAD, PUT, POST, DELETE";
+const OBJECT_METHODS: &str = "GET, HEAD, PUT, POST, DELETE";
 
 /// `/v1/kv/{bucket}/{key}`, or the listing of `/v1/kv/{bucket}`.
 pub(super) async fn answer(front: Shared, request: Request) -> Answer {
@@ -40,29 +40,19 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
     }
     match *request.method() {
         Method::GET | Method::HEAD => {
-            let params = QueryParams::parse(target.query, KEYED_PARAMS)?;
-            get::get(&front, key?, &params, request.headers()).await
+            let params = QueryParams::parse(target.query, GET_PARAMS)?;
+            match params.get("member") {
+                Some(name) => Box::pin(typed::member(&front, key?, &params, name)).await,
+                None => get::get(&front, key?, &params, request.headers()).await,
+            }
         }
         Method::PUT => put::put(&front, key?, request).await,
         Method::DELETE => {
             let params = QueryParams::parse(target.query, KEYED_PARAMS)?;
             put::delete(&front, key?, &params, request.headers()).await
         }
-        Method::POST if key.as_ref().is_ok_and(|key| key.bucket().is_strong()) => {
-            let params = QueryParams::parse(target.query, POST_PARAMS)?;
-            put::post(&front, key?, &params, request.headers()).await
-        }
-        Method::POST if key.is_ok() => {
-            let detail = "POST …?add=N and POST …?renew=SECONDS need a bucket whose name begins with strong., such \
-                          as strong.counters; this one allows GET, HEAD, PUT, DELETE";
-            Err(Problem::new(kind::METHOD_NOT_ALLOWED, detail)
-                .with_header(ALLOW, HeaderValue::from_static(OBJECT_METHODS)))
-        }
-        _ => {
-            let is_strong = key.is_ok_and(|key| key.bucket().is_strong());
-            let allowed = if is_strong { STRONG_METHODS } else { OBJECT_METHODS };
-            Err(Problem::method_not_allowed(request.method(), allowed))
-        }
+        Method::POST => Box::pin(put::post(&front, key?, request)).await,
+        _ => Err(Problem::method_not_allowed(request.method(), OBJECT_METHODS)),
     }
 }
 

@@ -15,8 +15,13 @@ use crate::http::problem::{Kind, Problem, kind};
 pub(super) const KEYED_PARAMS: &[&str] =
     &["r", "pr", "w", "pw", "dw", "node_confirms", "quorum", "timeout", KEY];
 
-/// Parameters of a `POST` to a strong key.
-pub(super) const POST_PARAMS: &[&str] = &["add", "renew", "timeout", KEY];
+/// Parameters of a `GET` of one object.
+pub(super) const GET_PARAMS: &[&str] =
+    &["r", "pr", "w", "pw", "dw", "node_confirms", "quorum", "timeout", "member", KEY];
+
+/// Parameters of a `POST` to one object.
+pub(super) const POST_PARAMS: &[&str] =
+    &["add", "renew", "r", "pr", "w", "pw", "dw", "node_confirms", "quorum", "timeout", KEY];
 
 /// Parameters of requests that need only an object's name.
 pub(super) const NAME_PARAMS: &[&str] = &[KEY];

@@ -12,7 +12,7 @@ use http::{Method, StatusCode};
 use stator_client::{EntryDocument, HintDocument, ReplicaDocument, StateDocument, VersionDocument};
 use stator_core::access::Right;
 use stator_core::identity::NodeId;
-use stator_core::object::{ConflictRule, Content, ObjectKey, ObjectState, Sibling};
+use stator_core::object::{ConflictRule, Content, ObjectKey, Sibling};
 use stator_core::protocol::message::EncodedState;
 use stator_core::protocol::status::OwnCopy;
 use stator_core::version::Dot;
@@ -80,7 +80,7 @@ fn document(front: &Front, copy: OwnCopy) -> ReplicaDocument {
 }
 
 fn state_of(encoded: &EncodedState) -> Result<StateDocument, String> {
-    let state: ObjectState = encoded.decode().map_err(|error| error.to_string())?;
+    let state = crate::typed::outline(encoded.decode().map_err(|error| error.to_string())?, false);
     let entry = |&(actor, counter): &_| entry_of(Dot { actor, counter });
     Ok(StateDocument {
         digest: encoded.digest().to_string(),

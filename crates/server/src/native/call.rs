@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use stator_core::access::Denied;
 use stator_core::object::{Content, Key, Metadata, NameError, ObjectKey, Sibling};
-use stator_core::protocol::request::{Done, GetReply, Operation, PutRequest, RequestError};
+use stator_core::protocol::request::{
+    Done, GetReply, NewValue, Operation, PutRequest, RequestError,
+};
 use stator_core::ring::RingVersion;
 use stator_core::time::WallTime;
 use stator_wire::client::{Answer, Ask, CallError, ClientCall, Denial, Got, GotSibling, Large};
@@ -14,10 +16,10 @@ use tokio::time::timeout;
 use super::front::Shared;
 use super::{picture, session};
 use crate::access::{Credentials, Guarded, Needs};
-use crate::backend::Backend;
 use crate::clock;
 use crate::largest::Largest;
 use crate::memory::Part;
+use crate::typed::Requests;
 
 /// Values up to this size are sent without a reservation of memory.
 const FREE_BYTES: usize = 4096;
@@ -118,7 +120,7 @@ impl Asking {
     pub(super) async fn ask(&self, operation: Operation) -> Result<Done, CallError> {
         let room = timeout(self.remaining(), self.front.under_way.acquire()).await;
         let _room = room.map_err(|_| RequestError::Overloaded)?;
-        Ok(self.node.request(operation, self.remaining()).await?)
+        Ok(Requests::new(&*self.node, self.remaining()).plainly(operation).await?)
     }
 
     async fn write(&self, operation: Operation) -> Result<Answer, CallError> {
@@ -147,7 +149,7 @@ impl Asking {
     ) -> Result<PutRequest, CallError> {
         self.check_key(&order.key)?;
         let usual = || self.front.backend.view().bucket(order.key.bucket()).mutable.ttl;
-        let Content::Value(value) = &mut order.value else { return Ok(order) };
+        let NewValue::Value(value) = &mut order.value else { return Ok(order) };
         let most = Largest::value(&*self.front.backend, self.front.config.max_object_bytes).bytes;
         if value.bytes.len() > most {
             let found = value.bytes.len();

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::commands::members::as_string;
 use super::failure::Failure;
 use super::front::Shared;
 use super::reads::Reading;
@@ -14,12 +15,14 @@ use crate::clock;
 use crate::largest::Largest;
 use crate::memory::Part;
 use crate::scan::Scan;
+use crate::typed::Requests;
 use bytes::Bytes;
 use futures_util::{FutureExt, TryFutureExt};
+use stator_client::types::json;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{
-    BucketName, Content, Key, Metadata, NameError, NewValue, ObjectKey, ObjectState, Sibling,
-    StrongState, Value,
+    BucketName, Content, Key, Metadata, NameError, ObjectKey, ObjectState, Sibling, StrongState,
+    Value,
 };
 use stator_core::protocol::request::{
     Done, GetReply, ListPage, Operation, Precedence, PutReply, PutRequest, StrongDone, StrongReply,
@@ -28,6 +31,8 @@ use stator_core::protocol::request::{
 use stator_core::quorum::QuorumOptions;
 use stator_core::strong::Work;
 use stator_core::time::WallTime;
+use stator_core::typed_object::{TypedObject, Updated};
+use stator_core::types::{Head, Kind, Update};
 
 /// How many keys of one command are handled at a time, if the connection has room for them.
 pub(super) const AT_ONCE: usize = 32;
@@ -55,6 +60,26 @@ pub(super) struct Found {
     /// The value; none if the key was never written, was deleted or has expired.
     pub(super) value: Option<Value>,
     pub(super) context: Option<SealedContext>,
+    /// Whether the value is made of entries.
+    pub(super) is_typed: bool,
+}
+
+pub(super) type Typed<'a> = TypedObject<Requests<'a>>;
+
+/// Whether a value is a set or a map.
+pub(super) fn has_members(value: &Value) -> bool {
+    json::kind_of(value).is_some_and(|kind| kind.container().is_some())
+}
+
+/// The name that Redis has for the type of a value.
+pub(super) fn type_name(value: Option<&Value>) -> &'static str {
+    match value.map(json::kind_of) {
+        None => "none",
+        Some(Some(Kind::Set)) => "set",
+        Some(Some(Kind::Sorted)) => "zset",
+        Some(Some(Kind::Map)) => "hash",
+        Some(_) => "string",
+    }
 }
 
 /// The first of the databases whose keys are strong.
@@ -171,7 +196,52 @@ impl Call {
         let reply = self
             .get(key.clone(), QuorumOptions::default(), self.front.config.request_timeout)
             .await?;
-        Ok(Found { value: live(&reply.state, clock::now()), context: reply.context })
+        let head = Head::of(&reply.state);
+        let is_typed = head.value.is_some();
+        let value = if is_typed {
+            Box::pin(self.typed_value(key, head)).await?
+        } else {
+            live(&reply.state, clock::now())
+        };
+        Ok(Found { value, context: reply.context, is_typed })
+    }
+
+    /// The value of a typed object as a string; that of a set or a map only says its type.
+    async fn typed_value(&self, key: &ObjectKey, head: Head) -> Result<Option<Value>, Failure> {
+        let Some(document) = head.live(clock::now()) else { return Ok(None) };
+        // An object whose members can't be read now is not absent.
+        if document.is_empty() && self.typed(key.clone())?.count(&head, 1).await == Ok(0) {
+            return Ok(None);
+        }
+        Ok(Some(Value { bytes: as_string(document), ..json::to_value(document, head.expires_at) }))
+    }
+
+    /// The same for a command on strings.
+    pub(super) async fn find_string(&self, key: &ObjectKey) -> Result<Found, Failure> {
+        let found = self.find(key).await?;
+        if found.value.as_ref().is_some_and(has_members) {
+            Err(Failure::wrong_type())
+        } else {
+            Ok(found)
+        }
+    }
+
+    /// The node, for the requests of typed objects.
+    pub(super) fn requests(&self) -> Requests<'_> {
+        Requests {
+            backend: &*self.node,
+            timeout: self.front.config.request_timeout,
+            under_way: Some(&self.front.under_way),
+        }
+    }
+
+    pub(super) fn typed(&self, key: ObjectKey) -> Result<Typed<'_>, Failure> {
+        Ok(self.requests().object(key, QuorumOptions::default())?)
+    }
+
+    pub(super) async fn update(&self, key: ObjectKey, update: &Update) -> Result<Updated, Failure> {
+        let expires_at = self.usual_expiry(key.bucket());
+        Ok(self.requests().update((key, QuorumOptions::default()), update, expires_at).await?)
     }
 
     /// Reads the state of a strong key.
@@ -195,44 +265,64 @@ impl Call {
         }
     }
 
+    /// The same for a command on strings.
+    pub(super) async fn find_string_value(
+        &self,
+        key: Option<&ObjectKey>,
+    ) -> Result<Option<Value>, Failure> {
+        let value = self.find_value(key).await?;
+        if value.as_ref().is_some_and(has_members) { Err(Failure::wrong_type()) } else { Ok(value) }
+    }
+
     pub(super) fn store(
         &self,
         key: ObjectKey,
         context: Option<SealedContext>,
-        value: NewValue,
+        value: Content,
     ) -> impl Future<Output = Result<(), Failure>> {
         self.write(key, context, value, Precedence::Newest)
     }
 
-    /// Stores a value that was read, with other metadata. If another client has set a value
-    /// meanwhile, that value stays.
-    pub(super) fn amend(
+    /// Sets when a value that was read expires. If another client has set a value meanwhile, that value stays.
+    pub(super) async fn set_expiry(
         &self,
         key: ObjectKey,
-        context: Option<SealedContext>,
-        value: Value,
-    ) -> impl Future<Output = Result<(), Failure>> {
-        self.write(key, context, Content::Value(value), Precedence::AboveSeen)
+        found: Found,
+        at: Option<WallTime>,
+    ) -> Result<(), Failure> {
+        let Some(mut value) = found.value else { return Ok(()) };
+        if found.is_typed {
+            return Ok(Box::pin(self.typed(key)?.expire(at)).await.map(drop)?);
+        }
+        value.metadata.expires_at = at;
+        self.write(key, found.context, Content::Value(value), Precedence::AboveSeen).await
     }
 
     fn write(
         &self,
         key: ObjectKey,
         context: Option<SealedContext>,
-        value: NewValue,
+        value: Content,
         precedence: Precedence,
     ) -> impl Future<Output = Result<(), Failure>> {
-        let order =
-            PutRequest { key, context, value, quorum: QuorumOptions::default(), precedence };
+        let order = PutRequest {
+            key,
+            context,
+            value: value.into(),
+            quorum: QuorumOptions::default(),
+            precedence,
+        };
         self.put(Operation::Put(order), self.front.config.request_timeout).map_ok(drop)
     }
 
-    pub(super) fn delete(
-        &self,
-        key: ObjectKey,
-        context: Option<SealedContext>,
-    ) -> impl Future<Output = Result<(), Failure>> {
-        self.store(key, context, Content::Tombstone)
+    /// Deletes what was read.
+    pub(super) async fn delete(&self, key: ObjectKey, found: Found) -> Result<(), Failure> {
+        if !found.is_typed {
+            return self.store(key, found.context, Content::Tombstone).await;
+        }
+        // Unlike a context, such a delete knows how far it has seen each run of increments.
+        let delete = Operation::Delete { key, quorum: QuorumOptions::default() };
+        self.put(delete, self.front.config.request_timeout).await.map(drop)
     }
 
     /// When a value that is stored now expires by its bucket's default.
@@ -257,15 +347,22 @@ impl Call {
     pub(super) async fn held(&self, reply: Reply) -> Result<Reply, Failure> {
         match reply {
             Reply::Bulk(bytes) => self.reply(bytes).await,
-            Reply::Array(replies) => {
-                let mut held = Vec::with_capacity(replies.len());
-                for reply in replies {
-                    held.push(Box::pin(self.held(reply)).await?);
-                }
-                Ok(Reply::Array(held))
+            Reply::Array(replies) => self.all_held(replies).await.map(Reply::Array),
+            Reply::Set(replies) => self.all_held(replies).await.map(Reply::Set),
+            Reply::Map(pairs) => {
+                let (names, values): (Vec<_>, _) = pairs.into_iter().unzip();
+                Ok(Reply::Map(names.into_iter().zip(self.all_held(values).await?).collect()))
             }
             other => Ok(other),
         }
+    }
+
+    async fn all_held(&self, replies: Vec<Reply>) -> Result<Vec<Reply>, Failure> {
+        let mut held = Vec::with_capacity(replies.len());
+        for reply in replies {
+            held.push(Box::pin(self.held(reply)).await?);
+        }
+        Ok(held)
     }
 
     async fn no_memory(&self) -> Failure {
@@ -309,6 +406,6 @@ pub(super) fn fitting(bytes: Bytes, most: usize) -> Result<Bytes, Failure> {
 }
 
 /// A value without metadata except its expiry.
-pub(super) fn plain(bytes: Bytes, expires_at: Option<WallTime>) -> NewValue {
+pub(super) fn plain(bytes: Bytes, expires_at: Option<WallTime>) -> Content {
     Content::Value(Value { bytes, metadata: Metadata { expires_at, ..Metadata::default() } })
 }

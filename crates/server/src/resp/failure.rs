@@ -9,6 +9,7 @@ use std::fmt::Display;
 use stator_core::access::Denied;
 use stator_core::object::NameError;
 use stator_core::protocol::request::{Outcome, RequestError};
+use stator_core::types::TypeError;
 
 use super::reply::Reply;
 use crate::scan::ScanError;
@@ -51,6 +52,18 @@ impl Failure {
 
     pub(super) fn not_an_integer() -> Self {
         Self::err("value is not an integer or out of range")
+    }
+
+    pub(super) fn not_a_float() -> Self {
+        Self::err("value is not a valid float")
+    }
+
+    pub(super) fn overflow() -> Self {
+        Self::err("increment or decrement would overflow")
+    }
+
+    pub(super) fn wrong_type() -> Self {
+        Self::as_redis("WRONGTYPE Operation against a key holding the wrong kind of value")
     }
 
     pub(super) fn wrong_number(command: &str) -> Self {
@@ -114,6 +127,7 @@ impl From<RequestError> for Failure {
     fn from(error: RequestError) -> Self {
         match &error {
             RequestError::Denied(denied) => Denied::clone(denied).into(),
+            RequestError::Type(error) => error.clone().into(),
             RequestError::Context(_) => Self::context(error),
             RequestError::Changed { .. } => Self(format!("CHANGED {error}")),
             RequestError::Quorum(_)
@@ -121,6 +135,18 @@ impl From<RequestError> for Failure {
             | RequestError::MajorityOnly => Self::err(error),
             other if other.outcome() == Outcome::Indeterminate => Self::indeterminate(error),
             _ => Self::refused(error),
+        }
+    }
+}
+
+impl From<TypeError> for Failure {
+    fn from(error: TypeError) -> Self {
+        match error {
+            TypeError::WrongType { .. } => Self::wrong_type(),
+            TypeError::NotANumber => Self::not_an_integer(),
+            TypeError::Overflow => Self::overflow(),
+            TypeError::Invalid(_) | TypeError::Full => Self::err(error),
+            TypeError::Unsure | TypeError::Unsupported(_) => Self::refused(error),
         }
     }
 }

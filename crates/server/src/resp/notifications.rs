@@ -19,6 +19,7 @@ use self::expiries::Expiries;
 use crate::backend::Backend;
 use crate::clock;
 use crate::feed::Feed;
+use crate::typed;
 
 /// The events that there are.
 pub(super) const EVENTS: [&str; 4] = ["set", "expire", "del", "expired"];
@@ -146,7 +147,9 @@ impl Database {
                 let event = feed.next().await;
                 stage.send_if_modified(|stage| stage.advance_to(Stage::Following));
                 match event {
-                    Ok(FeedEvent::Changed(key, reply)) => self.changed(&key, &reply.state),
+                    Ok(FeedEvent::Changed(key, reply)) => {
+                        self.changed(&key, &typed::outline(reply.state, false));
+                    }
                     Ok(FeedEvent::Position { position, .. }) => since = Since::Position(position),
                     Err(error) => break error,
                 }

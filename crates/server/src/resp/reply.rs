@@ -58,6 +58,8 @@ pub(super) enum Reply {
     /// An error, beginning with its prefix.
     Error(String),
     Integer(i64),
+    /// A bulk string in RESP2.
+    Score(f64),
     Bulk(Bytes),
     /// A stored value, with its reserved memory.
     Value(HeldValue),
@@ -75,6 +77,10 @@ pub(super) enum Reply {
     ArrayOf(usize),
     /// Pairs; in RESP2 an array in which keys and values alternate.
     Map(Vec<(Reply, Reply)>),
+    /// Pairs whose keys may repeat; in RESP2 as a map.
+    Pairs(Vec<(Reply, Reply)>),
+    /// An array in RESP2.
+    Set(Vec<Reply>),
 }
 
 impl Reply {
@@ -88,6 +94,11 @@ impl Reply {
     /// Text as a bulk string.
     pub(super) fn text(text: impl AsRef<str>) -> Self {
         Self::Bulk(Bytes::copy_from_slice(text.as_ref().as_bytes()))
+    }
+
+    /// The shortest text that reads as this score.
+    pub(super) fn score_text(score: f64) -> String {
+        if score.abs() < 1e17 { score.to_string() } else { format!("{score:e}") }
     }
 
     /// A number of things.
@@ -106,6 +117,10 @@ impl Reply {
                 out.put_slice(bytes);
                 out.put_slice(b"\r\n");
             }
+            Self::Score(score) if protocol == Protocol::Resp3 => {
+                line(out, ',', Self::score_text(*score));
+            }
+            Self::Score(score) => Self::text(Self::score_text(*score)).write(protocol, out),
             Self::Null => out.put_slice(match protocol {
                 Protocol::Resp2 => b"$-1\r\n",
                 Protocol::Resp3 => b"_\r\n",
@@ -115,10 +130,14 @@ impl Reply {
                 Protocol::Resp3 => b"_\r\n",
             }),
             Self::Later => {}
-            Self::Array(replies) | Self::Push(replies) | Self::Several(replies) => {
+            Self::Array(replies)
+            | Self::Push(replies)
+            | Self::Set(replies)
+            | Self::Several(replies) => {
                 match (self, protocol) {
                     (Self::Several(_), _) => {}
                     (Self::Push(_), Protocol::Resp3) => line(out, '>', replies.len()),
+                    (Self::Set(_), Protocol::Resp3) => line(out, '~', replies.len()),
                     _ => line(out, '*', replies.len()),
                 }
                 for reply in replies {
@@ -126,12 +145,16 @@ impl Reply {
                 }
             }
             Self::ArrayOf(count) => line(out, '*', count),
-            Self::Map(pairs) => {
+            Self::Map(pairs) | Self::Pairs(pairs) => {
+                let is_nested = protocol == Protocol::Resp3 && matches!(self, Self::Pairs(_));
                 match protocol {
                     Protocol::Resp2 => line(out, '*', pairs.len() * 2),
-                    Protocol::Resp3 => line(out, '%', pairs.len()),
+                    Protocol::Resp3 => line(out, if is_nested { '*' } else { '%' }, pairs.len()),
                 }
                 for (key, value) in pairs {
+                    if is_nested {
+                        line(out, '*', 2);
+                    }
                     key.write(protocol, out);
                     value.write(protocol, out);
                 }

@@ -18,6 +18,7 @@ impl Command {
             "AUTH" | "HELLO" | "QUIT" | "RESET" => Needs::Nothing,
             "STATOR.LOCATE" => Needs::User,
             "SET" | "SETEX" | "PSETEX" | "MSET" | "STATOR.PUT" => Needs::Keys(&[Right::Write]),
+            "SORT" => Needs::Keys(&[Right::Read]),
             "STATOR.DEL" => Needs::Keys(&[Right::Delete]),
             // They say whether there was a value.
             "DEL" | "UNLINK" | "GETDEL" => Needs::Keys(&[Right::Read, Right::Delete]),

@@ -7,8 +7,8 @@ use super::batch::{Access, Touched, UnderWay};
 use super::call::{Call, FIRST_STRONG};
 use super::client::Client;
 use super::commands::{
-    about, connection, expiry, flush, keys, objects, read, scan, script, strong, subscribe,
-    transaction, write,
+    about, combined, connection, counter, expiry, flush, keys, members, objects, read, scan,
+    script, sort, strong, subscribe, transaction, write,
 };
 use super::failure::{Answer, Failure};
 use super::front::Front;
@@ -44,12 +44,16 @@ pub(super) enum Keys {
     None,
     /// The first argument.
     First,
+    /// The first two arguments.
+    Two,
     /// All arguments.
     All,
     /// Every second argument, from the first.
     Pairs,
     /// Those that a script declares: the second argument counts them.
     OfScript,
+    /// The first argument, and as many after the second as that counts.
+    Stored,
     /// The first argument is a bucket, the second is a key in it.
     OfBucket,
 }
@@ -60,7 +64,8 @@ impl Keys {
         match self {
             // Clients can't tell where the keys of a script end.
             Self::None | Self::OfScript => (0, 0, 0),
-            Self::First => (1, 1, 1),
+            Self::First | Self::Stored => (1, 1, 1),
+            Self::Two => (1, 2, 1),
             Self::All => (1, -1, 1),
             Self::Pairs => (1, -1, 2),
             Self::OfBucket => (2, 2, 1),
@@ -72,15 +77,20 @@ impl Keys {
         let arguments = arguments.get(1..).unwrap_or_default();
         let (keys, step) = match (self, arguments) {
             (Self::First, [key, ..]) => (std::slice::from_ref(key), 1),
+            (Self::Two, [_, _, ..]) => (&arguments[..2], 1),
             (Self::All, keys) => (keys, 1),
             (Self::Pairs, pairs) => (pairs, 2),
-            (Self::OfScript, [_, count, rest @ ..]) => {
+            (Self::OfScript | Self::Stored, [_, count, rest @ ..]) => {
                 let count = integer(count).and_then(|count| usize::try_from(count).ok());
                 (&rest[..count.unwrap_or_default().min(rest.len())], 1)
             }
             _ => (&[][..], 1),
         };
-        keys.iter().step_by(step)
+        arguments
+            .first()
+            .filter(|_| self == Self::Stored)
+            .into_iter()
+            .chain(keys.iter().step_by(step))
     }
 
     fn named(self, database: u8, arguments: &[Bytes]) -> Vec<Bytes> {
@@ -226,6 +236,41 @@ const fn strong(
 ) -> Command {
     let answerer = Answerer::OfStrong(answer);
     Command { name, arity, keys: Keys::First, answerer, group: "string", summary }
+}
+
+const fn counter(
+    name: &'static str,
+    arity: Arity,
+    answer: fn(Call) -> UnderWay,
+    summary: &'static str,
+) -> Command {
+    node(name, arity, (Writes, Keys::First), answer, "string", summary)
+}
+
+const HLL: &str = "hyperloglog";
+
+/// A command on one hash, set, sorted set or HyperLogLog, as the first letter of its name says.
+const fn typed(name: &'static str, arity: Arity, access: Access, summary: &'static str) -> Command {
+    let group = match name.as_bytes()[0] {
+        b'H' => "hash",
+        b'S' => "set",
+        b'Z' => "sorted-set",
+        _ => HLL,
+    };
+    node(name, arity, (access, Keys::First), members::run, group, summary)
+}
+
+const fn only_strong(command: Command) -> Command {
+    Command { answerer: Answerer::OfStrong(strong::alone), ..command }
+}
+
+const fn sorted_sets(name: &'static str, summary: &'static str) -> Command {
+    node(name, AtLeast(4), (Writes, Keys::Stored), combined::sorted_sets, "sorted-set", summary)
+}
+
+const fn sets(name: &'static str, access: Access, summary: &'static str) -> Command {
+    let arity = AtLeast(if matches!(access, Writes) { 3 } else { 2 });
+    node(name, arity, (access, Keys::All), combined::sets, "set", summary)
 }
 
 const fn scripting(
@@ -429,30 +474,6 @@ pub(super) static COMMANDS: &[Command] = &[
     ),
     node("SCAN", AtLeast(2), (Scans, Keys::None), scan::scan, "generic", "Iterates over the keys"),
     node(
-        "SSCAN",
-        AtLeast(3),
-        (Reads, Keys::First),
-        scan::members,
-        "set",
-        "Finds no members, since there is no set",
-    ),
-    node(
-        "HSCAN",
-        AtLeast(3),
-        (Reads, Keys::First),
-        scan::members,
-        "hash",
-        "Finds no members, since there is no hash",
-    ),
-    node(
-        "ZSCAN",
-        AtLeast(3),
-        (Reads, Keys::First),
-        scan::members,
-        "sorted-set",
-        "Finds no members, since there is no sorted set",
-    ),
-    node(
         "DBSIZE",
         Exactly(1),
         (Scans, Keys::None),
@@ -499,11 +520,68 @@ pub(super) static COMMANDS: &[Command] = &[
     strong("GETSET", Exactly(3), strong::alone, "Sets a value and returns the old one"),
     strong("APPEND", Exactly(3), strong::alone, "Appends to a value"),
     strong("SETRANGE", Exactly(4), strong::setrange, "Overwrites a part of a value"),
-    strong("INCR", Exactly(2), strong::incr, "Adds 1 to a number"),
-    strong("INCRBY", Exactly(3), strong::incrby, "Adds to a number"),
-    strong("INCRBYFLOAT", Exactly(3), strong::alone, "Adds to a decimal fraction"),
-    strong("DECR", Exactly(2), strong::decr, "Subtracts 1 from a number"),
-    strong("DECRBY", Exactly(3), strong::decrby, "Subtracts from a number"),
+    counter("INCR", Exactly(2), counter::incr, "Adds 1 to a number"),
+    counter("INCRBY", Exactly(3), counter::incrby, "Adds to a number"),
+    counter("INCRBYFLOAT", Exactly(3), counter::incrbyfloat, "Adds to a decimal fraction"),
+    counter("DECR", Exactly(2), counter::decr, "Subtracts 1 from a number"),
+    counter("DECRBY", Exactly(3), counter::decrby, "Subtracts from a number"),
+    typed("HSET", AtLeast(4), Writes, "Sets fields"),
+    typed("HMSET", AtLeast(4), Writes, "Sets fields"),
+    typed("HGET", Exactly(3), Reads, "Returns a field"),
+    typed("HMGET", AtLeast(3), Reads, "Returns several fields"),
+    typed("HGETALL", Exactly(2), Reads, "Returns all fields and values"),
+    typed("HDEL", AtLeast(3), Writes, "Removes fields"),
+    typed("HINCRBY", Exactly(4), Writes, "Adds to a field"),
+    typed("HINCRBYFLOAT", Exactly(4), Writes, "Adds a fraction to a field"),
+    typed("HLEN", Exactly(2), Reads, "Counts the fields"),
+    typed("HKEYS", Exactly(2), Reads, "Returns all fields"),
+    typed("HVALS", Exactly(2), Reads, "Returns all values"),
+    typed("HEXISTS", Exactly(3), Reads, "Says whether a field exists"),
+    typed("HSTRLEN", Exactly(3), Reads, "Returns the length of a field"),
+    typed("HRANDFIELD", AtLeast(2), Reads, "Returns fields at random"),
+    typed("HSCAN", AtLeast(3), Reads, "Iterates over the fields"),
+    typed("SADD", AtLeast(3), Writes, "Inserts members"),
+    typed("SREM", AtLeast(3), Writes, "Removes members"),
+    typed("SMEMBERS", Exactly(2), Reads, "Returns all members"),
+    typed("SISMEMBER", Exactly(3), Reads, "Says whether a member exists"),
+    typed("SMISMEMBER", AtLeast(3), Reads, "Says which members exist"),
+    typed("SCARD", Exactly(2), Reads, "Counts the members"),
+    typed("SRANDMEMBER", AtLeast(2), Reads, "Returns members at random"),
+    typed("SSCAN", AtLeast(3), Reads, "Iterates over the members"),
+    typed("PFADD", AtLeast(2), Writes, "Adds items to a distinct counter"),
+    only_strong(typed("HSETNX", Exactly(4), Writes, "Sets a field if it does not exist")),
+    only_strong(typed("SPOP", AtLeast(2), Writes, "Removes members at random")),
+    typed("ZADD", AtLeast(4), Writes, "Sets scores"),
+    typed("ZINCRBY", Exactly(4), Writes, "Adds to a score"),
+    typed("ZREM", AtLeast(3), Writes, "Removes members"),
+    typed("ZREMRANGEBYRANK", Exactly(4), Writes, "Removes members by rank"),
+    typed("ZREMRANGEBYSCORE", Exactly(4), Writes, "Removes members by score"),
+    typed("ZCARD", Exactly(2), Reads, "Counts the members"),
+    typed("ZCOUNT", Exactly(4), Reads, "Counts members by score"),
+    typed("ZSCORE", Exactly(3), Reads, "Returns a score"),
+    typed("ZMSCORE", AtLeast(3), Reads, "Returns several scores"),
+    typed("ZRANK", Exactly(3), Reads, "Returns a rank"),
+    typed("ZREVRANK", Exactly(3), Reads, "Returns a rank from the top"),
+    typed("ZRANGE", AtLeast(4), Reads, "Returns a range of members"),
+    typed("ZREVRANGE", AtLeast(4), Reads, "Returns members from the top"),
+    typed("ZRANGEBYSCORE", AtLeast(4), Reads, "Returns members by score"),
+    typed("ZREVRANGEBYSCORE", AtLeast(4), Reads, "The same from the top"),
+    typed("ZSCAN", AtLeast(3), Reads, "Iterates over the members"),
+    only_strong(typed("ZPOPMIN", AtLeast(2), Writes, "Removes the lowest members")),
+    only_strong(typed("ZPOPMAX", AtLeast(2), Writes, "Removes the highest members")),
+    sorted_sets("ZINTERSTORE", "Stores the members that all sorted sets have"),
+    sorted_sets("ZUNIONSTORE", "Stores the members that any sorted set has"),
+    // Its patterns may name any key.
+    node("SORT", AtLeast(2), (Scans, Keys::First), sort::sort, "generic", "Sorts members"),
+    sets("SINTER", Reads, "Returns the members that all sets have"),
+    sets("SUNION", Reads, "Returns the members that any set has"),
+    sets("SDIFF", Reads, "Returns the members that only the first set has"),
+    sets("SINTERSTORE", Writes, "Stores the members that all sets have"),
+    sets("SUNIONSTORE", Writes, "Stores the members that any set has"),
+    sets("SDIFFSTORE", Writes, "Stores the members that only the first set has"),
+    node("SMOVE", Exactly(4), (Writes, Keys::Two), combined::smove, "set", "Moves a member"),
+    node("PFCOUNT", AtLeast(2), (Reads, Keys::All), combined::pfcount, HLL, "Estimates a count"),
+    node("PFMERGE", AtLeast(2), (Writes, Keys::All), combined::pfmerge, HLL, "Unites counters"),
     connection("SUBSCRIBE", AtLeast(2), subscribe::subscribe, "Listens for what happens to keys"),
     connection("PSUBSCRIBE", AtLeast(2), subscribe::subscribe, "Listens to channels by patterns"),
     connection("UNSUBSCRIBE", AtLeast(1), subscribe::unsubscribe, "Stops listening to channels"),

@@ -49,7 +49,7 @@ fn bad_puts() -> Vec<Bad> {
         bad("PUT /v1/kv/b/k?timeout=0", 400, "query-invalid"),
         bad("PUT /v1/kv/b/k?timeout=10001", 400, "query-invalid"),
         bad("PUT /v1/kv/b", 405, "method-not-allowed"),
-        bad("POST /v1/kv/b/k", 405, "method-not-allowed"),
+        bad("PATCH /v1/kv/b/k", 405, "method-not-allowed"),
         bad("PATCH /v1/kv/b/k", 405, "method-not-allowed"),
         bad("PUT /v2/kv/b/k", 404, "no-such-path"),
         bad("PUT /", 404, "no-such-path"),
@@ -174,8 +174,8 @@ async fn a_bad_read_is_refused_without_an_outcome() {
 async fn a_method_that_means_nothing_is_told_which_do() {
     let api = Api::open(Fake::new()).await;
     for (line, allowed) in [
-        ("POST /v1/kv/b/k", "GET, HEAD, PUT, DELETE"),
-        ("OPTIONS /v1/kv/b/k", "GET, HEAD, PUT, DELETE"),
+        ("PATCH /v1/kv/b/k", "GET, HEAD, PUT, POST, DELETE"),
+        ("OPTIONS /v1/kv/b/k", "GET, HEAD, PUT, POST, DELETE"),
         ("DELETE /v1/kv/b", "GET, HEAD"),
         ("DELETE /v1/buckets/b", "GET, HEAD, PUT"),
         ("PUT /v1/cluster", "GET, HEAD"),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use stator_core::object::Content;
-use stator_core::protocol::request::{Operation, RequestError};
+use stator_core::protocol::request::{NewValue, Operation, RequestError};
 use stator_core::quorum::Level;
 use stator_core::time::WallTime;
 use stator_server::{ConnectionLimits, HttpConfig};
@@ -59,7 +59,7 @@ async fn each_operation_is_asked_as_if_it_had_come_alone() {
     assert_eq!(put.key, key("b", b"a/b/c"));
     assert_eq!(put.context, Some(sealed()));
     assert_eq!((put.quorum.w, put.quorum.dw), (Some(Level::Count(1)), Some(Level::All)));
-    let Content::Value(stored) = &put.value else { panic!("a value") };
+    let NewValue::Value(stored) = &put.value else { panic!("a value") };
     assert_eq!(stored.bytes, &b"\x00\x01\xff"[..]);
     assert_eq!(stored.metadata.content_type, "text/x");
     assert_eq!(stored.metadata.user, [("colour".into(), "red".into())]);
@@ -69,7 +69,10 @@ async fn each_operation_is_asked_as_if_it_had_come_alone() {
         matches!(&asked[1], Operation::Get { key: k, .. } if *k == key("default", "é".as_bytes()))
     );
     let Operation::Put(tombstone) = &asked[2] else { panic!("{asked:?}") };
-    assert_eq!((&tombstone.value, &tombstone.context), (&Content::Tombstone, &Some(sealed())));
+    assert_eq!(
+        (&tombstone.value, &tombstone.context),
+        (&Content::Tombstone.into(), &Some(sealed()))
+    );
     assert!(matches!(&asked[3], Operation::Delete { quorum, .. } if quorum.mode.is_some()));
 }
 
@@ -149,8 +152,8 @@ async fn text_and_json_are_stored_as_they_stand() {
         .into_iter()
         .map(|operation| match operation {
             Operation::Put(order) => match order.value {
-                Content::Value(value) => (value.bytes, value.metadata.content_type),
-                Content::Tombstone => panic!("a value"),
+                NewValue::Value(value) => (value.bytes, value.metadata.content_type),
+                _ => panic!("a value"),
             },
             other => panic!("{other:?}"),
         })

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use stator_core::object::Key;
+use stator_core::protocol::request::NewValue;
 use stator_core::protocol::request::Operation;
 use stator_server::{ConnectionLimits, HttpConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -32,7 +33,7 @@ async fn the_longest_key_can_be_written_whether_escaped_or_not() {
     for order in written {
         assert_eq!(order.key.key().as_bytes().len(), Key::MAX_LEN);
         assert!(order.quorum.w.is_some(), "the query behind the key counts");
-        let stator_core::object::Content::Value(value) = order.value else { panic!("a value") };
+        let NewValue::Value(value) = order.value else { panic!("a value") };
         assert_eq!(value.bytes, &b"value"[..]);
     }
 }

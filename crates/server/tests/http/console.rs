@@ -9,7 +9,7 @@ use stator_core::membership::admin::{
 use stator_core::membership::facts::Addresses;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Content, Metadata, Value};
-use stator_core::protocol::request::{ClientReply, Done, Operation, PutRequest};
+use stator_core::protocol::request::{ClientReply, Done, NewValue, Operation, PutRequest};
 use stator_core::quorum::Level;
 use stator_core::ring::{RingVersion, StagedChange, Weight};
 use stator_core::time::WallTime;
@@ -160,7 +160,7 @@ async fn a_put_carries_the_context_that_was_shown_and_what_was_typed() {
     let order = put_order(&fake);
     assert_eq!(order.key, fake::key("carts", b"a b"));
     assert_eq!((order.context, order.quorum.w), (Some(sealed()), Some(Level::All)));
-    let Content::Value(stored) = order.value else { panic!("a value") };
+    let NewValue::Value(stored) = order.value else { panic!("a value") };
     assert_eq!(stored.bytes, "one\ntwo & three", "line ends as they were typed");
     assert_eq!(stored.metadata.content_type, "text/plain");
     let told = api.get(&place).await;
@@ -197,7 +197,7 @@ async fn a_value_that_is_edited_keeps_its_metadata_and_its_expiry() {
     }
     let form = format!("{}action=put&content_type=text%2Fplain&value=tea", hidden(page.text()));
     assert_eq!(send(&api, "key", &form).await.status, 303, "{form}");
-    assert_eq!(put_order(&fake).value, stored("tea"));
+    assert_eq!(put_order(&fake).value, stored("tea").into());
 
     let late = "bucket=carts&key=alice&action=put&value=tea&expires_at=784111777000";
     let answer = send(&api, "key", late).await;
@@ -220,7 +220,7 @@ async fn siblings_are_resolved_by_keeping_one_or_deleting_all() {
     let order = put_order(&fake);
     let shown = SealedContext(vec![0, 1, 2].into());
     assert_eq!(order.context, Some(shown), "of what was shown, not of what is there now");
-    assert_eq!(order.value, value(b"\xff\x00tea"), "byte for byte, with its metadata");
+    assert_eq!(order.value, value(b"\xff\x00tea").into(), "byte for byte, with its metadata");
 
     let gone = format!("bucket=carts&key=alice&context={SEALED}&action=keep&etag=%22x%22");
     let answer = send(&api, "key", &gone).await;
@@ -230,7 +230,7 @@ async fn siblings_are_resolved_by_keeping_one_or_deleting_all() {
     let form = format!("bucket=carts&key=alice&context={SEALED}&action=delete");
     assert_eq!(send(&api, "key", &form).await.status, 303);
     let order = put_order(&fake);
-    assert_eq!((order.value, order.context), (Content::Tombstone, Some(sealed())));
+    assert_eq!((order.value, order.context), (Content::Tombstone.into(), Some(sealed())));
 }
 
 #[tokio::test]

@@ -251,10 +251,11 @@ pub(crate) fn acknowledged(operation: &Operation) -> Done {
             context: None,
             digest: ObjectDigest::new([0; 16]),
             answered: Answered { durable: 0, ..answered },
+            round: stator_core::protocol::collect::CollectRound(0),
         }),
         Operation::Changes(_) => Done::Changes(ChangesPage::default()),
         Operation::List(_) => Done::Listed(ListPage::default()),
-        _ => Done::Written(PutReply { context: sealed(), answered, versions: None }),
+        _ => Done::Written(PutReply { context: sealed(), answered, versions: None, row: None }),
     }
 }
 
@@ -265,6 +266,7 @@ pub(crate) fn found(state: ObjectState) -> GetReply {
         state,
         digest: ObjectDigest::new([0xd1; 16]),
         answered: Answered { primaries: 2, wanted: 3, existing: 3, ..Answered::default() },
+        round: stator_core::protocol::collect::CollectRound(0),
     }
 }
 

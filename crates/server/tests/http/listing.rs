@@ -32,7 +32,13 @@ fn stored() -> Vec<ListEntry> {
 
 fn entry(key: stator_core::object::ObjectKey, outline: ObjectState) -> ListEntry {
     let stored = [&key.token().to_be_bytes()[..], &key.key().as_bytes()[..]].concat();
-    ListEntry { position: ListPosition(Bytes::from(stored)), key, outline, bytes: 100 }
+    ListEntry {
+        position: ListPosition(Bytes::from(stored)),
+        key,
+        outline,
+        bytes: 100,
+        is_emptied: false,
+    }
 }
 
 /// A page as a shard would give it, of at most three keys.
@@ -47,7 +53,11 @@ fn page(order: &ListRequest) -> ListPage {
     let next = entries.get(limit.saturating_sub(1)).map(|last| last.position.clone());
     let more = entries.len() > limit;
     entries.truncate(limit);
-    ListPage { entries, next: next.filter(|_| more) }
+    ListPage {
+        entries,
+        next: next.filter(|_| more),
+        round: stator_core::protocol::collect::CollectRound(0),
+    }
 }
 
 fn listing() -> std::sync::Arc<Fake> {
@@ -178,7 +188,11 @@ async fn a_listed_key_can_stand_in_a_url() {
         let fake = Fake::answering(move |operation| match operation {
             Operation::List(order) if order.partition == Partition::new(0) => {
                 let entries = vec![entry(key("b", name), state([value(b"")]))];
-                Ok(Done::Listed(ListPage { entries, next: None }))
+                Ok(Done::Listed(ListPage {
+                    entries,
+                    next: None,
+                    round: stator_core::protocol::collect::CollectRound(0),
+                }))
             }
             other => Ok(crate::fake::acknowledged(other)),
         });

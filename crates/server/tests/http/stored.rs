@@ -52,7 +52,13 @@ fn having(objects: Vec<(Vec<u8>, Vec<Content>)>) -> Arc<Fake> {
         .map(|(name, versions)| {
             let key = key("b", &name);
             let position = ListPosition(position(&key));
-            ListEntry { position, key, outline: state(versions).outline(), bytes: SIZE }
+            ListEntry {
+                position,
+                key,
+                outline: state(versions).outline(),
+                bytes: SIZE,
+                is_emptied: false,
+            }
         })
         .collect();
     entries.sort_by(|a, b| a.position.cmp(&b.position));
@@ -73,7 +79,11 @@ fn page(entries: &[ListEntry], order: &ListRequest) -> ListPage {
         partitions.partition_of(entry.key.token()) == order.partition
             && order.after.as_ref().is_none_or(|after| entry.position > *after)
     };
-    ListPage { entries: entries.iter().filter(is_meant).cloned().collect(), next: None }
+    ListPage {
+        entries: entries.iter().filter(is_meant).cloned().collect(),
+        next: None,
+        round: stator_core::protocol::collect::CollectRound(0),
+    }
 }
 
 /// Objects with one value.
@@ -140,6 +150,7 @@ async fn what_can_not_be_read_in_time_is_estimated() {
             key,
             outline: state([value(b"v")]).outline(),
             bytes: SIZE,
+            is_emptied: false,
         };
         listed.map(entry).collect()
     };
@@ -150,6 +161,7 @@ async fn what_can_not_be_read_in_time_is_estimated() {
         after: None,
         limit: 256,
         quorum: stator_core::quorum::QuorumOptions::default(),
+        members: None,
     };
     let read = page(&entries, &order(first)).entries.len() as u64;
     fake.set_answers(move |operation| match operation {

@@ -43,7 +43,7 @@ async fn whoever_sends_a_body_in_vain_sees_why() {
     for (line, status, slug) in [
         ("PUT /v1/kv/b/k", 413, "object-too-large"),
         ("PUT /v1/kv/b", 405, "method-not-allowed"),
-        ("POST /v1/kv/b/k", 405, "method-not-allowed"),
+        ("PATCH /v1/kv/b/k", 405, "method-not-allowed"),
         ("PUT /v1/batch", 405, "method-not-allowed"),
         ("PUT /v1/buckets/b", 413, "body-too-large"),
         ("PUT /b/k", 404, "no-such-path"),

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use stator_core::bucket::{BucketFact, FixedProperties, LastChanges, MutableProperties};
 use stator_core::object::{ConflictRule, Content, Metadata, Value};
-use stator_core::protocol::request::{Operation, PutRequest, RequestError};
+use stator_core::protocol::request::{NewValue, Operation, PutRequest, RequestError};
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::time::{Stamp, WallTime};
 
@@ -22,8 +22,8 @@ fn only_put(fake: &Fake) -> PutRequest {
 
 fn stored(fake: &Fake) -> Value {
     match only_put(fake).value {
-        Content::Value(value) => value,
-        Content::Tombstone => panic!("a value was expected"),
+        NewValue::Value(value) => value,
+        _ => panic!("a value was expected"),
     }
 }
 
@@ -158,7 +158,7 @@ async fn a_delete_covers_its_context_or_what_is_read() {
     let answer = api.send("DELETE /v1/kv/b/k?w=1", &[("Stator-Context", SEALED)], b"").await;
     assert_eq!((answer.status, answer.header("stator-context")), (204, Some(SEALED)));
     let order = only_put(&fake);
-    assert_eq!((order.value, order.context), (Content::Tombstone, Some(sealed())));
+    assert_eq!((order.value, order.context), (Content::Tombstone.into(), Some(sealed())));
     assert_eq!(order.quorum.w, Some(Level::Count(1)));
 
     let fake = Fake::new();

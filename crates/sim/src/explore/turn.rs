@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stator_core::object::Content;
 use stator_core::protocol::effect::{Effect, Effects, Input, Timer};
 use stator_core::protocol::message::ShardMessage;
 use stator_core::protocol::request::{
@@ -186,7 +185,9 @@ impl Cluster {
                 self.history().begin_get(begun, (read.r(), read.pr()), read.mode());
                 return;
             }
-            Operation::Put(order) if order.value == Content::Tombstone => {
+            Operation::Put(order)
+                if order.value == stator_core::protocol::request::NewValue::Tombstone =>
+            {
                 (WriteKind::Tombstone, &order.quorum)
             }
             Operation::Put(order) => (WriteKind::Value(VALUE_LEN), &order.quorum),

@@ -2,8 +2,8 @@ use super::*;
 
 fn stored(call: u64, len: usize) -> Value {
     match payload(CallId(call), len) {
-        Content::Value(value) => value,
-        Content::Tombstone => unreachable!("a payload is a value"),
+        NewValue::Value(value) => value,
+        other => unreachable!("a payload is a value, not {other:?}"),
     }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use stator_core::object::context::SealedContext;
+use stator_core::protocol::request::{NewValue, PutRequest};
 
 use super::field::{bucket, from_object_key, known, object_key, required};
 use super::quorum::QuorumMessage;
@@ -142,7 +143,7 @@ impl TryFrom<AskKind> for Ask {
     type Error = WireError;
 
     fn try_from(kind: AskKind) -> Result<Self, WireError> {
-        Ok(match kind {
+        let ask = match kind {
             AskKind::Get(GetMessage { bucket, key, quorum, seen }) => Self::Get {
                 key: object_key("call.get.key", (bucket, key))?,
                 quorum: required("call.get.quorum", quorum)?.try_into()?,
@@ -159,6 +160,20 @@ impl TryFrom<AskKind> for Ask {
             AskKind::Bucket(name) => Self::Bucket(bucket("call.bucket", name)?),
             AskKind::Ring(()) => Self::Ring,
             AskKind::SignIn(SignInMessage { name, secret }) => Self::SignIn { name, secret },
-        })
+        };
+        // Only nodes name the rows of typed objects.
+        match &ask {
+            Self::Get { key, .. }
+            | Self::Delete { key, .. }
+            | Self::Put { order: PutRequest { key, .. }, .. }
+                if key.is_member() =>
+            {
+                Err(WireError::Missing { field: "call.bucket" })
+            }
+            Self::Put { order: PutRequest { value: NewValue::Typed(_), .. }, .. } => {
+                Err(WireError::Missing { field: "call.put.value" })
+            }
+            _ => Ok(ask),
+        }
     }
 }

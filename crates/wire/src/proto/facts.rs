@@ -42,6 +42,8 @@ pub(super) struct FactsMessage {
     /// Absent without users and limits.
     #[prost(message, optional, tag = "8")]
     access: Option<AccessMessage>,
+    #[prost(bool, tag = "9")]
+    uses_types: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -106,6 +108,8 @@ pub(super) struct FactsDigestMessage {
     dead: u64,
     #[prost(fixed64, tag = "8")]
     access: u64,
+    #[prost(bool, tag = "9")]
+    uses_types: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -131,6 +135,7 @@ impl From<&Facts> for FactsMessage {
             settled: facts.change.settled.0,
             dead: facts.change.dead.iter().map(|node| node.get()).collect(),
             access: (facts.access != Access::default()).then(|| (&facts.access).into()),
+            uses_types: facts.uses_types,
         }
     }
 }
@@ -154,6 +159,7 @@ impl TryFrom<FactsMessage> for Facts {
             staged: distinct("facts.staged", facts.staged.into_iter().map(TryInto::try_into))?,
             buckets: distinct("facts.buckets", facts.buckets.into_iter().map(bucket))?,
             access: facts.access.map(Access::try_from).transpose()?.unwrap_or_default(),
+            uses_types: facts.uses_types,
         })
     }
 }
@@ -236,6 +242,7 @@ impl From<&FactsDigest> for FactsDigestMessage {
             settled: digest.change.settled.0,
             dead: digest.change.dead,
             access: digest.access,
+            uses_types: digest.uses_types,
         }
     }
 }
@@ -259,6 +266,7 @@ impl TryFrom<FactsDigestMessage> for FactsDigest {
             staged: digest.staged,
             buckets: digest.buckets,
             access: digest.access,
+            uses_types: digest.uses_types,
         })
     }
 }

@@ -74,12 +74,16 @@ pub(crate) fn bucket(field: Field, bytes: Bytes) -> Result<BucketName, WireError
     BucketName::new(bytes).map_err(|source| WireError::Name { field, source })
 }
 
-/// An object's name, which shares the frame's bytes.
+/// The name of an object or of a member's row, which shares the frame's bytes.
 pub(crate) fn object_key(field: Field, names: (Bytes, Bytes)) -> Result<ObjectKey, WireError> {
-    let key = Key::new(names.1).map_err(|source| WireError::Name { field, source })?;
-    Ok(ObjectKey::new(bucket(field, names.0)?, key))
+    ObjectKey::spelled(names.0, names.1).map_err(|source| WireError::Name { field, source })
+}
+
+pub(crate) fn key(field: Field, bytes: Bytes) -> Result<Key, WireError> {
+    Key::new(bytes).map_err(|source| WireError::Name { field, source })
 }
 
 pub(crate) fn from_object_key(key: &ObjectKey) -> (Bytes, Bytes) {
-    (key.bucket().as_bytes().clone(), key.key().as_bytes().clone())
+    let (first, second) = key.spelling();
+    (first.clone(), second.clone())
 }

@@ -3,14 +3,16 @@
 use bytes::Bytes;
 use prost::Message;
 use stator_core::object::{Content, Metadata, Value};
+use stator_core::protocol::request::NewValue;
 use stator_core::time::WallTime;
+use stator_core::types::Change;
 
 use super::field::known;
 use crate::error::WireError;
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ContentMessage {
-    #[prost(oneof = "ContentKind", tags = "1, 2")]
+    #[prost(oneof = "ContentKind", tags = "1, 2, 3")]
     kind: Option<ContentKind>,
 }
 
@@ -20,6 +22,9 @@ enum ContentKind {
     Value(ValueMessage),
     #[prost(message, tag = "2")]
     Tombstone(()),
+    /// An encoded change of a typed row.
+    #[prost(bytes = "bytes", tag = "3")]
+    Typed(Bytes),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -61,7 +66,33 @@ impl TryFrom<ContentMessage> for Content {
         match known("content.kind", content.kind)? {
             ContentKind::Value(value) => Ok(Self::Value(value.try_into()?)),
             ContentKind::Tombstone(()) => Ok(Self::Tombstone),
+            ContentKind::Typed(_) => Err(WireError::UnknownKind { field: "content.kind" }),
         }
+    }
+}
+
+impl From<&NewValue> for ContentMessage {
+    fn from(value: &NewValue) -> Self {
+        Self {
+            kind: Some(match value {
+                NewValue::Value(value) => ContentKind::Value(value.into()),
+                NewValue::Tombstone => ContentKind::Tombstone(()),
+                NewValue::Typed(change) => ContentKind::Typed(change.encode()),
+            }),
+        }
+    }
+}
+
+impl TryFrom<ContentMessage> for NewValue {
+    type Error = WireError;
+
+    fn try_from(content: ContentMessage) -> Result<Self, WireError> {
+        let Some(ContentKind::Typed(change)) = content.kind else {
+            return Content::try_from(content).map(Self::from);
+        };
+        let change = Change::decode(change)
+            .map_err(|source| WireError::State { field: "content.typed", source })?;
+        Ok(Self::Typed(Box::new(change)))
     }
 }
 

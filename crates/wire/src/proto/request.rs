@@ -4,11 +4,13 @@ use bytes::Bytes;
 use prost::Message;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{ObjectState, Versions};
+use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::request::{
-    Answered, ListEntry, ListPage, ListPosition, ListRequest, Precedence, PutReply, PutRequest,
+    Answered, ListEntry, ListPage, ListPosition, ListRequest, MembersOf, Precedence, PutReply,
+    PutRequest,
 };
 
-use super::field::{bucket, byte, from_object_key, object_key, partition, required, within};
+use super::field::{bucket, byte, from_object_key, key, object_key, partition, required, within};
 use super::object::ContentMessage;
 use super::quorum::QuorumMessage;
 use crate::error::WireError;
@@ -72,13 +74,21 @@ pub(super) struct PutReplyMessage {
     values: u32,
     #[prost(uint32, tag = "4")]
     deletions: u32,
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    row: Option<Bytes>,
 }
 
 impl From<&PutReply> for PutReplyMessage {
     fn from(reply: &PutReply) -> Self {
         let Versions { values, deletions } = reply.versions.unwrap_or_default();
         let answered = Some((&reply.answered).into());
-        Self { context: reply.context.0.clone(), answered, values, deletions }
+        Self {
+            context: reply.context.0.clone(),
+            answered,
+            values,
+            deletions,
+            row: reply.row.clone(),
+        }
     }
 }
 
@@ -88,7 +98,7 @@ impl TryFrom<PutReplyMessage> for PutReply {
     fn try_from(reply: PutReplyMessage) -> Result<Self, WireError> {
         let answered = required("put_reply.answered", reply.answered)?.try_into()?;
         let versions = Versions { values: reply.values, deletions: reply.deletions }.several();
-        Ok(Self { context: SealedContext(reply.context), answered, versions })
+        Ok(Self { context: SealedContext(reply.context), answered, versions, row: reply.row })
     }
 }
 
@@ -147,6 +157,11 @@ pub(super) struct ListRequestMessage {
     limit: u32,
     #[prost(message, optional, tag = "5")]
     quorum: Option<QuorumMessage>,
+    /// The key of the object whose members are listed, and the round at which to read them.
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    members: Option<Bytes>,
+    #[prost(uint64, tag = "7")]
+    round: u64,
 }
 
 impl From<&ListRequest> for ListRequestMessage {
@@ -156,6 +171,8 @@ impl From<&ListRequest> for ListRequestMessage {
             partition: order.partition.get(),
             after: order.after.as_ref().map(|position| position.0.clone()),
             limit: order.limit,
+            members: order.members.as_ref().map(|members| members.key.as_bytes().clone()),
+            round: order.members.as_ref().map_or(0, |members| members.round.0),
             quorum: Some((&order.quorum).into()),
         }
     }
@@ -165,7 +182,9 @@ impl TryFrom<ListRequestMessage> for ListRequest {
     type Error = WireError;
 
     fn try_from(order: ListRequestMessage) -> Result<Self, WireError> {
+        let of = order.members.map(|name| key("list_order.members", name)).transpose()?;
         Ok(Self {
+            members: of.map(|key| MembersOf { key, round: CollectRound(order.round) }),
             bucket: bucket("list_order.bucket", order.bucket)?,
             partition: partition("list_order.partition", order.partition)?,
             after: order.after.map(ListPosition),
@@ -181,6 +200,8 @@ pub(super) struct ListPageMessage {
     entries: Vec<ListEntryMessage>,
     #[prost(bytes = "bytes", optional, tag = "2")]
     next: Option<Bytes>,
+    #[prost(uint64, tag = "3")]
+    round: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -197,6 +218,8 @@ struct ListEntryMessage {
     /// The size of the whole state.
     #[prost(uint64, tag = "5")]
     bytes: u64,
+    #[prost(bool, tag = "6")]
+    is_emptied: bool,
 }
 
 impl From<&ListPage> for ListPageMessage {
@@ -204,6 +227,7 @@ impl From<&ListPage> for ListPageMessage {
         Self {
             entries: page.entries.iter().map(ListEntryMessage::from).collect(),
             next: page.next.as_ref().map(|position| position.0.clone()),
+            round: page.round.0,
         }
     }
 }
@@ -214,7 +238,7 @@ impl TryFrom<ListPageMessage> for ListPage {
     fn try_from(page: ListPageMessage) -> Result<Self, WireError> {
         let entries =
             page.entries.into_iter().map(ListEntry::try_from).collect::<Result<_, _>>()?;
-        Ok(Self { entries, next: page.next.map(ListPosition) })
+        Ok(Self { entries, next: page.next.map(ListPosition), round: CollectRound(page.round) })
     }
 }
 
@@ -222,7 +246,7 @@ impl From<&ListEntry> for ListEntryMessage {
     fn from(entry: &ListEntry) -> Self {
         let (bucket, key) = from_object_key(&entry.key);
         let (position, outline) = (entry.position.0.clone(), entry.outline.encode());
-        Self { position, bucket, key, outline, bytes: entry.bytes }
+        Self { position, bucket, key, outline, bytes: entry.bytes, is_emptied: entry.is_emptied }
     }
 }
 
@@ -237,6 +261,7 @@ impl TryFrom<ListEntryMessage> for ListEntry {
             outline: state
                 .map_err(|source| WireError::State { field: "list_entry.outline", source })?,
             bytes: entry.bytes,
+            is_emptied: entry.is_emptied,
         })
     }
 }

@@ -1,7 +1,9 @@
 //! Why a forwarded request was not carried out.
 
 use prost::Message;
+use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::request::RequestError;
+use stator_core::types::{Kind, TypeError};
 
 use super::code::Code;
 use super::field::{byte, known, partition};
@@ -10,7 +12,10 @@ use crate::error::WireError;
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct RequestErrorMessage {
-    #[prost(oneof = "ErrorKind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
+    #[prost(
+        oneof = "ErrorKind",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
+    )]
     kind: Option<ErrorKind>,
 }
 
@@ -47,6 +52,61 @@ enum ErrorKind {
     MajorityOnly(()),
     #[prost(message, tag = "15")]
     Forgotten(()),
+    #[prost(message, tag = "16")]
+    Type(TypeErrorMessage),
+    #[prost(uint64, tag = "17")]
+    LaterRound(u64),
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct TypeErrorMessage {
+    #[prost(uint32, tag = "1")]
+    code: u32,
+    /// The places of two types in [`Kind::ALL`].
+    #[prost(uint32, optional, tag = "2")]
+    found: Option<u32>,
+    #[prost(uint32, tag = "3")]
+    asked: u32,
+    #[prost(string, tag = "4")]
+    why: String,
+}
+
+impl From<&TypeError> for TypeErrorMessage {
+    fn from(error: &TypeError) -> Self {
+        let with = |code| Self { code, ..Self::default() };
+        match error {
+            TypeError::WrongType { found, asked } => {
+                Self { found: found.map(|found| found as u32), asked: *asked as u32, ..with(0) }
+            }
+            TypeError::NotANumber => with(1),
+            TypeError::Overflow => with(2),
+            TypeError::Full => with(3),
+            TypeError::Unsure => with(4),
+            TypeError::Invalid(why) => Self { why: why.clone(), ..with(5) },
+            TypeError::Unsupported(why) => Self { why: why.clone(), ..with(6) },
+        }
+    }
+}
+
+impl TryFrom<TypeErrorMessage> for TypeError {
+    type Error = WireError;
+
+    fn try_from(message: TypeErrorMessage) -> Result<Self, WireError> {
+        let kind = |place: u32| known("type_error.kind", Kind::ALL.get(place as usize).copied());
+        Ok(match message.code {
+            0 => Self::WrongType {
+                found: message.found.map(kind).transpose()?,
+                asked: kind(message.asked)?,
+            },
+            1 => Self::NotANumber,
+            2 => Self::Overflow,
+            3 => Self::Full,
+            4 => Self::Unsure,
+            5 => Self::Invalid(message.why),
+            6 => Self::Unsupported(message.why),
+            _ => return Err(WireError::UnknownKind { field: "type_error.code" }),
+        })
+    }
 }
 
 /// Fewer replicas or answers than needed.
@@ -102,6 +162,9 @@ impl From<&RequestError> for RequestErrorMessage {
             RequestError::Changed { version } => ErrorKind::Changed(version),
             RequestError::MajorityOnly => ErrorKind::MajorityOnly(()),
             RequestError::Forgotten => ErrorKind::Forgotten(()),
+            RequestError::Type(ref error) => ErrorKind::Type(error.into()),
+            RequestError::LaterRound(round) => ErrorKind::LaterRound(round.0),
+            RequestError::Partly(_) => ErrorKind::Indeterminate(Shortfall::new(1, 0)),
             // An error without an encoding is sent without a kind. The receiver ignores the message, and
             // the put ends as indeterminate.
             _ => return Self { kind: None },
@@ -145,6 +208,8 @@ impl TryFrom<RequestErrorMessage> for RequestError {
             ErrorKind::Changed(version) => Self::Changed { version },
             ErrorKind::MajorityOnly(()) => Self::MajorityOnly,
             ErrorKind::Forgotten(()) => Self::Forgotten,
+            ErrorKind::Type(error) => Self::Type(error.try_into()?),
+            ErrorKind::LaterRound(round) => Self::LaterRound(CollectRound(round)),
         })
     }
 }

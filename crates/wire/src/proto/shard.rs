@@ -217,6 +217,9 @@ pub(super) struct List {
     ring: u64,
     #[prost(message, optional, tag = "3")]
     order: Option<ListRequestMessage>,
+    /// As in [`Replicate`].
+    #[prost(uint32, tag = "4")]
+    level: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -304,9 +307,10 @@ impl From<&ShardMessage> for ShardKind {
                     Err(error) => PutResult::Failed(error.into()),
                 }),
             }),
-            ShardMessage::List { request, ring, order } => Self::List(List {
+            ShardMessage::List { request, epoch, order } => Self::List(List {
                 request: request.to_bits(),
-                ring: ring.0,
+                ring: epoch.ring.0,
+                level: epoch.level.code(),
                 order: Some(order.into()),
             }),
             ShardMessage::Listed { request, page } => Self::Listed(Listed {

@@ -108,7 +108,7 @@ async fn a_large_value_may_take_longer_than_the_deadline() {
     let order = PutRequest {
         key: object("b", "k"),
         context: None,
-        value: Content::Value(value),
+        value: NewValue::Value(value),
         quorum: QuorumOptions::default(),
         precedence: Precedence::Newest,
     };

@@ -94,7 +94,13 @@ impl Get {
         });
         let context =
             (!state.is_unwritten()).then(|| turn.sealer.seal(&self.key, &Context::of(&state)));
-        Ok(GetReply { state, context, digest, answered: self.answered() })
+        Ok(GetReply {
+            state,
+            context,
+            digest,
+            answered: self.answered(),
+            round: self.round.unwrap_or_default(),
+        })
     }
 
     /// The work that remains after the reply: repairing replicas that are behind, and hearing those that have

@@ -9,12 +9,17 @@ fn entry(name: &str) -> ListEntry {
         key: ObjectKey::named("b", name.to_owned()).expect("short names"),
         outline: ObjectState::default(),
         bytes: 0,
+        is_emptied: false,
     }
 }
 
 fn page(names: &[&str], next: Option<&str>) -> ListPage {
     let next = next.map(|next| ListPosition(Bytes::copy_from_slice(next.as_bytes())));
-    ListPage { entries: names.iter().map(|name| entry(name)).collect(), next }
+    ListPage {
+        entries: names.iter().map(|name| entry(name)).collect(),
+        next,
+        round: crate::protocol::collect::CollectRound(0),
+    }
 }
 
 fn names(page: &ListPage) -> Vec<String> {

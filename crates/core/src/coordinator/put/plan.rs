@@ -3,7 +3,7 @@
 
 use crate::coordinator::tally::Needs;
 use crate::identity::NodeId;
-use crate::object::{BucketName, Content};
+use crate::object::BucketName;
 use crate::protocol::effect::DiskRoom;
 use crate::protocol::request::{PutRequest, RequestError};
 use crate::quorum::{QuorumMode, QuorumOptions, WriteQuorum};
@@ -84,7 +84,7 @@ pub(super) fn plan_write<'r>(
             smaller.quorum = view.bucket(bucket.0).write_quorum(existing, &asked)?;
         }
     }
-    if turn.disk != DiskRoom::Enough && order.value != Content::Tombstone {
+    if turn.disk != DiskRoom::Enough && order.value.needs_room() {
         return Err(RequestError::DiskReserve);
     }
     let me = view.me;

@@ -118,7 +118,7 @@ prop_compose! {
                 .into_iter()
                 .map(|(name, (made, changed))| (bucket(name), bucket_fact(made, changed)))
                 .collect(),
-            access: access(users),
+            access: access(users), uses_types: false
         }
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::Membership;
 use super::spread::{Enough, Waiting};
+use super::versions::TYPES;
 use crate::bucket::{
     BucketFact, BucketProperties, FixedProperties, LastChanges, MutableProperties, Part,
 };
@@ -84,6 +85,12 @@ impl Membership {
             | AdminRequest::LimitBucket { .. } => {
                 let (facts, done) = self.change_access(request)?;
                 self.push_done(id, facts, done, deadline);
+                return Ok(None);
+            }
+            AdminRequest::UseTypes => {
+                self.do_all_support(TYPES, |names| AdminError::WithoutTypes { names })?;
+                let facts = Facts { uses_types: true, ..Facts::default() };
+                self.push_done(id, facts, AdminDone::TypesUsed, deadline);
                 return Ok(None);
             }
             AdminRequest::GiveUp(node) => self.stage(node, StagedChange::RemoveDead)?,

@@ -33,6 +33,7 @@ impl Membership {
             transition: self.disk.facts.transition.clone(),
             dead: self.dead_to_show(),
             hints_in_place,
+            uses_types: self.facts.facts().uses_types,
         };
         let same_view = match &self.shown.view {
             Some(shown) => is_same(shown, &view),
@@ -106,7 +107,7 @@ fn is_same(one: &View, other: &View) -> bool {
         && Arc::ptr_eq(&one.buckets, &other.buckets)
         && Arc::ptr_eq(&one.access, &other.access)
         && Arc::ptr_eq(&one.dead, &other.dead)
-        && one.hints_in_place == other.hints_in_place
+        && (one.hints_in_place, one.uses_types) == (other.hints_in_place, other.uses_types)
         && match (&one.transition, &other.transition) {
             (None, None) => true,
             (Some(one), Some(other)) => Arc::ptr_eq(one, other),

@@ -46,7 +46,7 @@ proptest! {
             })
             .collect();
         let (entries, count) = (vector.len(), siblings.len());
-        let state = ObjectState { rule: ConflictRule::Siblings, siblings, vector };
+        let state = ObjectState { rule: ConflictRule::Siblings, siblings, vector, entries: Vec::new() };
         let (hint, len) = (state.encoded_size_hint(), state.encode().len());
         prop_assert!(hint >= len, "a hint of {hint} for {len} bytes");
         prop_assert!(hint <= len + 16 + 9 * entries + 48 * count, "a hint of {hint} for {len} bytes");
@@ -88,7 +88,7 @@ fn state(rule: ConflictRule, dots: &[(u64, u64)], seen: &[(u64, u64)]) -> Object
         |at| Sibling { dot: dot(at), stamp: Stamp::default(), content: Content::Tombstone };
     let entries = seen.iter().map(|&(actor, counter)| (ActorId::new(actor), counter));
     let vector = VersionVector::from_entries(entries);
-    ObjectState { rule, siblings: dots.iter().map(sibling).collect(), vector }
+    ObjectState { rule, siblings: dots.iter().map(sibling).collect(), vector, entries: Vec::new() }
 }
 
 #[test]

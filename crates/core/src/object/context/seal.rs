@@ -3,7 +3,7 @@
 //! ```text
 //! sealed  = format (1 byte, 1) key id (1 byte) payload mac (16 bytes)
 //! payload = stamp: 8 bytes, version vector (as in an object's encoding),
-//!           count, count × (actor: 8 bytes, counter)
+//!           count, count × (actor: 8 bytes, counter), and a byte 1 for a typed object
 //! mac     = BLAKE3 keyed, cut to 16 bytes, over bucket length, bucket, key length, key,
 //!           format, key id and payload
 //! ```
@@ -71,6 +71,9 @@ impl Sealer {
             out.put_u64(dot.actor.get());
             put_number(&mut out, dot.counter);
         }
+        if context.is_typed {
+            out.put_u8(1);
+        }
         let mac = mac(&self.current, key, &out);
         out.put_slice(mac.as_bytes().split_at(MAC).0);
         SealedContext(out.freeze())
@@ -112,13 +115,14 @@ fn parse(payload: Bytes) -> Option<Context> {
         let actor = ActorId::new(reader.fixed().ok()?);
         dots.push(Dot { actor, counter: reader.number().ok()? });
     }
+    let is_typed = reader.flag().unwrap_or_default();
     reader.end().ok()?;
-    Some(Context { vector, dots, stamp })
+    Some(Context { vector, dots, stamp, is_typed })
 }
 
 fn mac(with: &ContextKey, key: &ObjectKey, signed: &[u8]) -> blake3::Hash {
     let mut hasher = blake3::Hasher::new_keyed(&with.key);
-    for part in [key.bucket().as_bytes(), key.key().as_bytes()] {
+    for part in <[&Bytes; 2]>::from(key.spelling()) {
         hasher.update(&(part.len() as u64).to_be_bytes());
         hasher.update(part);
     }

@@ -26,6 +26,7 @@ fn context() -> impl Strategy<Value = Context> {
             .map(|(actor, counter)| Dot { actor: ActorId::new(actor), counter })
             .collect(),
         stamp: Stamp::from_bits(stamp),
+        is_typed: false,
     })
 }
 
@@ -103,6 +104,7 @@ fn who_has_seen_less_is_told_from_who_has_seen_as_much() {
         vector: VersionVector::from_entries((counter > 0).then_some((ActorId::new(1), counter))),
         dots: dots.iter().map(|&counter| dot(counter)).collect(),
         stamp: Stamp::default(),
+        is_typed: false,
     };
     let nothing = Context::default();
     for other in [&nothing, &seen(3, &[]), &seen(5, &[]), &seen(2, &[4, 5])] {

@@ -49,7 +49,7 @@ impl Bench {
     }
 
     fn delete(&mut self, key: &ObjectKey, context: Context) {
-        self.write(Write { value: Content::Tombstone, ..write(key, "", context, 100) });
+        self.write(Write { value: Content::Tombstone.into(), ..write(key, "", context, 100) });
     }
 
     /// Scrubs whatever is due, and returns whether that was anything.

@@ -80,6 +80,7 @@ impl Replica {
             let covered = &self.changes.logs[&order.bucket].covered;
             let place = self.trees.place_of(&key).filter(|(it, _)| covered.contains(it));
             if let Some((partition, _)) = place
+                && entry.fingerprint != Fingerprint::MEMBER
                 && let Some((newest, size)) = self.fingerprint_of(&key, store, out)
             {
                 bytes += size;
@@ -124,6 +125,10 @@ fn latest(entries: Entries, prefix: &[u8], partitions: &mut Vec<Partition>) -> V
         match entry.map(|entry| entry.subject) {
             Some(Subject::Partition(partition)) => partitions.push(partition),
             Some(Subject::Key(key, fingerprint)) if key.as_bytes().starts_with(prefix) => {
+                // A later state of the head says nothing about its members.
+                let of_member = latest.get(&key).map(|it: &ChangeEntry| it.fingerprint);
+                let fingerprint =
+                    of_member.filter(|it| *it == Fingerprint::MEMBER).unwrap_or(fingerprint);
                 latest.insert(
                     key.clone(),
                     ChangeEntry { offset, key, fingerprint, is_current: false },

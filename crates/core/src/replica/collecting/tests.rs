@@ -83,13 +83,13 @@ impl Held {
     }
 
     fn agree(&mut self, round: CollectRound, candidates: &[Candidate]) -> Option<Agreement> {
-        self.replica.agree(WHOLE, round, candidates, &self.disk, &mut self.out)
+        self.replica.agree(self.wall, (WHOLE, round), candidates, &self.disk, &mut self.out)
     }
 
     fn drop_collected(&mut self, candidates: &[Candidate]) -> Dropped {
         let live = BTreeSet::new();
         let (wall, disk) = (self.wall, &self.disk);
-        self.replica.drop_collected(wall, WHOLE, candidates, &live, disk, &mut self.out)
+        self.replica.drop_collected(wall, (WHOLE, true), candidates, &live, disk, &mut self.out)
     }
 }
 

@@ -89,7 +89,7 @@ impl Bench {
         let seen = self.replica.read(&key, &self.disk, &mut self.out).ok().flatten();
         let vector = seen.map(|seen| seen.decode().expect("a state").vector().clone());
         let context = Context { vector: vector.unwrap_or_default(), ..Context::default() };
-        let gone = Write { value: Content::Tombstone, ..write(&key, "", context, 100) };
+        let gone = Write { value: Content::Tombstone.into(), ..write(&key, "", context, 100) };
         let wall = WallTime::default();
         self.replica.mint(wall, gone, WAITER, &self.disk, &mut self.out).expect("minted");
     }
@@ -349,7 +349,7 @@ fn what_a_look_has_found_is_told_while_the_partition_is_owned() {
         let seen = Dot { actor: ActorId::new(9), counter: 1 };
         let vector = VersionVector::from_entries([(seen.actor, seen.counter)]);
         let context = Context { vector, ..Context::default() };
-        let gone = Write { value: Content::Tombstone, ..write(&key, "", context, 100) };
+        let gone = Write { value: Content::Tombstone.into(), ..write(&key, "", context, 100) };
         let wall = WallTime::from_millis(millis);
         bench.replica.mint(wall, gone, WAITER, &bench.disk, &mut bench.out).expect("minted");
     }

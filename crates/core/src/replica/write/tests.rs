@@ -22,19 +22,22 @@ impl One {
             key: &key,
             partition: Partition::new(0),
             context,
-            value: Content::Value(Value { bytes, metadata: Metadata::default() }),
+            value: Content::Value(Value { bytes, metadata: Metadata::default() }).into(),
             precedence,
             rule: ConflictRule::LastWriteWins,
             max_siblings: 100,
+            is_seen_outdated: false,
         };
         self.minted += 1;
         let dot = Dot { actor: ActorId::new(self.actor), counter: self.minted };
-        let (state, _) = write.apply(
-            std::mem::take(&mut self.state),
-            dot,
-            WallTime::from_millis(millis),
-            &mut self.stamps,
-        );
+        let (state, ..) = write
+            .apply(
+                std::mem::take(&mut self.state),
+                &mut || dot,
+                WallTime::from_millis(millis),
+                &mut self.stamps,
+            )
+            .expect("a plain write");
         self.state = state;
     }
 

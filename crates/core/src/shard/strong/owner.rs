@@ -163,7 +163,7 @@ impl Shard {
     }
 
     /// Whether this node's answers count for a partition.
-    fn has_voice(&self, partition: Partition) -> bool {
+    pub(super) fn has_voice(&self, partition: Partition) -> bool {
         self.phase == Phase::Running
             && self.view.is_replica(partition)
             && !self.view.dead.contains(&self.config.me)

@@ -9,20 +9,22 @@ use super::{Pending, Place};
 use crate::coordinator::RequestInfo;
 use crate::identity::{ActorId, NodeId};
 use crate::object::context::{Context, SealedContext};
-use crate::object::{Content, NewValue, ObjectDigest, ObjectKey, Remembered, StrongState, WriteId};
+use crate::object::{Content, ObjectDigest, ObjectKey, Remembered, StrongState, WriteId};
 use crate::peers::budget::Foreground;
+use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::Effect;
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::observe::Observation;
 use crate::protocol::request::{
-    Answered, ClientReply, ClientRequestId, Done, GetReply, Operation, PutReply, PutRequest,
-    RequestError, StrongDone, StrongReply, StrongRequest,
+    Answered, ClientReply, ClientRequestId, Done, GetReply, NewValue, Operation, PutReply,
+    PutRequest, RequestError, StrongDone, StrongReply, StrongRequest,
 };
 use crate::quorum::QuorumOptions;
 use crate::shard::Shard;
 use crate::strong::{Change, Condition, Outcome, Work, Write};
 use crate::time::{Deadline, Now, WallTime};
 use crate::turn::Env;
+use crate::types::TypeError;
 use crate::version::VersionVector;
 
 /// Where a request came from.
@@ -90,12 +92,13 @@ impl Shard {
                 is_plain(quorum).map(|()| (Form::Get, order))
             }
             Operation::Delete { key, quorum } if key.bucket().is_strong() => {
-                let order = write(now, key, None, &Content::Tombstone);
-                is_plain(quorum).map(|()| (Form::Put, order))
+                let order =
+                    is_plain(quorum).and_then(|()| write(now, key, None, &NewValue::Tombstone));
+                order.map(|order| (Form::Put, order))
             }
             Operation::Put(order) if order.key.bucket().is_strong() => {
                 let PutRequest { key, context, value, quorum, .. } = order;
-                let order = is_plain(quorum).map(|()| write(now, key, context.clone(), value));
+                let order = is_plain(quorum).and_then(|()| write(now, key, context.clone(), value));
                 order.and_then(|order| self.with_context(order)).map(|order| (Form::Put, order))
             }
             _ => return None,
@@ -255,6 +258,7 @@ impl Shard {
             state: state.as_object(),
             context: Some(self.seal_version(key, state.shown_version())),
             digest: ObjectDigest::new(digest),
+            round: CollectRound::default(),
             answered,
         }
     }
@@ -269,7 +273,12 @@ impl Shard {
         if let StrongReply::Refused(..) = reply {
             return Err(RequestError::Changed { version });
         }
-        Ok(PutReply { context: self.seal_version(key, version), answered, versions: None })
+        Ok(PutReply {
+            context: self.seal_version(key, version),
+            answered,
+            versions: None,
+            row: None,
+        })
     }
 }
 
@@ -279,10 +288,13 @@ fn write(
     key: &ObjectKey,
     context: Option<SealedContext>,
     value: &NewValue,
-) -> StrongRequest {
+) -> Result<StrongRequest, RequestError> {
     let change = match value {
-        Content::Value(value) => Change::Put(value.clone()),
-        Content::Tombstone => Change::Delete,
+        NewValue::Value(value) => Change::Put(value.clone()),
+        NewValue::Tombstone => Change::Delete,
+        NewValue::Typed(_) => {
+            return Err(TypeError::Invalid("a strong key has no rows".to_owned()).into());
+        }
     };
     let write = Write {
         id: WriteId::default(),
@@ -293,7 +305,7 @@ fn write(
         fence: None,
         change,
     };
-    StrongRequest { key: key.clone(), work: Work::Write(write), context }
+    Ok(StrongRequest { key: key.clone(), work: Work::Write(write), context })
 }
 
 /// Whether the key may have a value after a request.

@@ -148,6 +148,7 @@ impl Rig {
                     after: None,
                     limit: 100,
                     quorum: quorum(options),
+                    members: None,
                 };
                 self.ask(node(at), Operation::List(order), options);
             }
@@ -303,7 +304,7 @@ impl Rig {
         let order = PutRequest {
             key: object(key),
             context,
-            value,
+            value: value.into(),
             quorum: quorum(options),
             precedence: Precedence::Newest,
         };

@@ -25,7 +25,13 @@ fn got(versions: impl IntoIterator<Item = Content>) -> GetReply {
         state.write(ConflictRule::Siblings, &Context::default(), sibling);
     }
     let digest = ObjectDigest::new([0; 16]);
-    GetReply { state, context: None, digest, answered: Answered::default() }
+    GetReply {
+        state,
+        context: None,
+        digest,
+        answered: Answered::default(),
+        round: stator_core::protocol::collect::CollectRound(0),
+    }
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use maud::{Markup, html};
+use stator_client::types::{Document, json};
 use stator_core::membership::admin::{MemberState, MemberStatus};
 use stator_core::time::WallTime;
 
@@ -111,6 +112,42 @@ pub(super) fn value(first: &[u8], whole: usize) -> Markup {
             @if shown < whole {
                 p class="quiet" { "… " (count((whole - shown) as u64)) " bytes more" }
             }
+        }
+    }
+}
+
+/// A typed value as what it is: a number, a list of members, a table of fields.
+pub(super) fn typed(value: &Document) -> Markup {
+    const SHOWN: usize = 100;
+    let text = |bytes: &[u8]| {
+        let whole = std::str::from_utf8(bytes).map_or_else(|_| json::text(bytes), str::to_owned);
+        whole.chars().take(200).collect::<String>()
+    };
+    let size = |all: usize, what| {
+        html! {
+            " " span class="quiet" { (stator_client::human::counted(all as u64, what)) @if all > SHOWN { ", the first " (SHOWN) } }
+        }
+    };
+    html! {
+        span class="badge" { (value.kind()) }
+        @match value {
+            Document::Register(bytes) => { " " code { (text(bytes)) } },
+            Document::Counter(amount) => { " " strong { (amount) } },
+            Document::Flag(is_on) => { " " strong { @if *is_on { "on" } @else { "off" } } },
+            Document::Min(number) | Document::Max(number) => { " " strong { (number) } },
+            Document::Distinct(sketch) => { " about " strong { (count(sketch.estimate())) } },
+            Document::Set(members) => {
+                (size(members.len(), "member"))
+                p { @for member in members.iter().take(SHOWN) { code class="dot" { (text(member)) } " " } }
+            },
+            Document::Sorted(members) => {
+                (size(members.len(), "member"))
+                table { @for (name, score) in members.iter().take(SHOWN) { tr { th scope="row" { (text(name)) } td { (text(score)) } } } }
+            },
+            Document::Map(fields) => {
+                (size(fields.len(), "field"))
+                table { @for (name, field) in fields.iter().take(SHOWN) { tr { th scope="row" { (text(name)) } td { (typed(field)) } } } }
+            },
         }
     }
 }

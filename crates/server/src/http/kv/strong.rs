@@ -182,8 +182,8 @@ fn fence(asked: &HeaderMap) -> Result<Option<u64>, Problem> {
     token.map(Some).ok_or_else(|| Problem::new(kind::CONDITION_INVALID, detail))
 }
 
-/// The id of a write that may be repeated, and when it was first asked for. A `UUIDv7` has both.
-fn once(asked: &HeaderMap, change: &Change) -> Result<Option<(WriteId, WallTime)>, Problem> {
+/// The id of a request that may be repeated, and when it was first sent. A `UUIDv7` has both.
+pub(super) fn idempotency_key(asked: &HeaderMap) -> Result<Option<(u128, WallTime)>, Problem> {
     let Some(value) = asked.get(ONCE) else { return Ok(None) };
     let text: String = value.to_str().unwrap_or_default().replace(['-', '"'], "");
     let id = u128::from_str_radix(&text, 16).ok().filter(|_| text.len() == 32);
@@ -197,6 +197,12 @@ fn once(asked: &HeaderMap, change: &Change) -> Result<Option<(WriteId, WallTime)
         let detail = "the time in Idempotency-Key is in the future: set the clock of this machine";
         return Err(Problem::new(kind::CONDITION_INVALID, detail));
     }
+    Ok(Some((id, at)))
+}
+
+/// The id of a write that may be repeated, which also depends on what is written.
+fn once(asked: &HeaderMap, change: &Change) -> Result<Option<(WriteId, WallTime)>, Problem> {
+    let Some((id, at)) = idempotency_key(asked)? else { return Ok(None) };
     let headers =
         [IF_MATCH, IF_NONE_MATCH, headers::CONTEXT, FENCE, headers::TTL, headers::EXPIRES];
     let headers = headers.iter().map(|name| asked.get(name).map_or(&[][..], HeaderValue::as_bytes));

@@ -35,6 +35,8 @@ pub(crate) const PROPERTY_INVALID: Kind = kind(400, "property-invalid", "Invalid
 pub(crate) const PROPERTY_UNKNOWN: Kind = kind(400, "property-unknown", "Unknown property");
 pub(crate) const QUERY_INVALID: Kind = kind(400, "query-invalid", "Invalid query parameter");
 pub(crate) const QUERY_UNKNOWN: Kind = kind(400, "query-unknown", "Unknown query parameter");
+pub(crate) const TYPED_INVALID: Kind =
+    kind(400, "typed-invalid", "The request for a typed object is invalid");
 pub(crate) const TTL_INVALID: Kind = kind(400, "ttl-invalid", "The time to live is invalid");
 
 pub(crate) const UNAUTHORIZED: Kind = kind(401, "unauthorized", "Administration requires a token");
@@ -48,7 +50,7 @@ pub(crate) const USER_INVALID: Kind =
 pub(crate) const USER_EXISTS: Kind = kind(409, "user-exists", "The user exists");
 pub(crate) const LOCKED_OUT: Kind =
     kind(409, "locked-out", "Nobody could administer the cluster any more");
-pub(crate) const OLD_NODES: Kind = kind(409, "old-nodes", "Some nodes know no users");
+pub(crate) const OLD_NODES: Kind = kind(409, "old-nodes", "Some nodes run an older version");
 pub(crate) const BUCKET_FULL: Kind = kind(429, "bucket-full", "The bucket has reached its size");
 pub(crate) const TOO_FAST: Kind = kind(429, "too-fast", "Too many requests a second");
 pub(crate) const FORBIDDEN: Kind = kind(403, "forbidden", "The token is wrong");
@@ -76,6 +78,7 @@ pub(crate) const PLAN_IMPOSSIBLE: Kind =
     kind(409, "plan-impossible", "The staged changes can't be planned");
 pub(crate) const DATA_LOSS: Kind = kind(409, "data-loss", "Data would be lost");
 pub(crate) const NOT_A_NUMBER: Kind = kind(409, "not-a-number", "The value can't be added to");
+pub(crate) const WRONG_TYPE: Kind = kind(409, "wrong-type", "The object has another type");
 pub(crate) const STALE_VERSION: Kind = kind(409, "stale-version", "Stale ring version");
 
 pub(crate) const POSITION_EXPIRED: Kind = kind(410, "position-expired", "The position is too old");
@@ -93,6 +96,8 @@ pub(crate) const CODING_UNSUPPORTED: Kind =
 pub(crate) const IMPOSSIBLE_QUORUM: Kind = kind(422, "impossible-quorum", "Impossible quorum");
 pub(crate) const KEY_REUSED: Kind =
     kind(422, "idempotency-key-reused", "The Idempotency-Key belongs to another request");
+pub(crate) const TOO_MANY_ENTRIES: Kind =
+    kind(429, "too-many-entries", "Too many writers or nested members");
 pub(crate) const TOO_MANY_SIBLINGS: Kind = kind(429, "too-many-siblings", "Too many siblings");
 pub(crate) const METADATA_TOO_LARGE: Kind =
     kind(431, "metadata-too-large", "The metadata is too large");

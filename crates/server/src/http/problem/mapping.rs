@@ -7,6 +7,7 @@ use stator_core::access::{ChangeError, Denied};
 use stator_core::membership::admin::AdminError;
 use stator_core::object::NameError;
 use stator_core::protocol::request::{Outcome, RequestError};
+use stator_core::types::TypeError;
 
 use super::{Intent, Kind, Problem, kind};
 use crate::scan::ScanError;
@@ -117,6 +118,11 @@ fn request_kind(error: &RequestError, intent: Intent) -> Kind {
         RequestError::Damaged(_) => kind::DAMAGED,
         RequestError::Changed { .. } => kind::CONDITION_FAILED,
         RequestError::MajorityOnly => kind::QUERY_INVALID,
+        RequestError::Type(TypeError::WrongType { .. }) => kind::WRONG_TYPE,
+        RequestError::Type(TypeError::NotANumber | TypeError::Overflow) => kind::NOT_A_NUMBER,
+        RequestError::Type(TypeError::Full) => kind::TOO_MANY_ENTRIES,
+        RequestError::Type(TypeError::Invalid(_)) => kind::TYPED_INVALID,
+        RequestError::Type(TypeError::Unsupported(_)) => kind::OLD_NODES,
         other if other.outcome() == Outcome::Indeterminate => kind::INDETERMINATE,
         _ => kind::REFUSED,
     }
@@ -139,7 +145,9 @@ fn admin_kind(error: &AdminError) -> Kind {
         AdminError::User(ChangeError::Exists(_)) => kind::USER_EXISTS,
         AdminError::User(ChangeError::Unknown(_)) => kind::USER_UNKNOWN,
         AdminError::User(_) => kind::USER_INVALID,
-        AdminError::TooOld { .. } | AdminError::Unheard { .. } => kind::OLD_NODES,
+        AdminError::TooOld { .. }
+        | AdminError::WithoutTypes { .. }
+        | AdminError::Unheard { .. } => kind::OLD_NODES,
         AdminError::Busy => kind::COMMIT_UNDER_WAY,
         _ => kind::INTERNAL,
     }

@@ -7,7 +7,7 @@ use stator_core::object::Value;
 use stator_core::time::WallTime;
 
 use super::super::batch::UnderWay;
-use super::super::call::{Call, Found};
+use super::super::call::Call;
 use super::super::failure::{Answer, Failure};
 use super::super::reply::Reply;
 use super::super::table::CONDITIONAL;
@@ -37,16 +37,21 @@ fn form_of(command: &str) -> Form {
 async fn expire_at(call: &Call) -> Answer {
     let command = &String::from_utf8_lossy(&call.argument(0)).to_ascii_lowercase();
     let options = call.arguments.get(3..).unwrap_or_default();
-    if let Some(option) = options.first() {
-        return Err(option_of_expire(option, command));
-    }
+    let limits = Limits::parse(options, command)?;
     let at = moment::any(form_of(command), &call.argument(2), command)?;
     let Some(key) = call.key_to_find(call.argument(1))? else { return Ok(Reply::Integer(0)) };
     let found = call.find(&key).await?;
-    let Found { value: Some(value), context } = found else { return Ok(Reply::Integer(0)) };
+    // Rate limiters set the expiry of a counter with `NX`. If two do so at once, either time is right.
+    if let Some(option) = options.first().filter(|_| !found.is_typed) {
+        return Err(option_of_expire(option, command));
+    }
+    let allows = |value: &Value| limits.allow(value.metadata.expires_at, at.unwrap_or_default());
+    if !found.value.as_ref().is_some_and(allows) {
+        return Ok(Reply::Integer(0));
+    }
     match at {
-        Some(at) => call.amend(key, context, expiring(value, Some(at))).await?,
-        None => call.delete(key, context).await?,
+        Some(_) => call.set_expiry(key, found, at).await?,
+        None => call.delete(key, found).await?,
     }
     Ok(Reply::Integer(1))
 }
@@ -103,11 +108,6 @@ impl Limits {
     }
 }
 
-fn expiring(mut value: Value, at: Option<WallTime>) -> Value {
-    value.metadata.expires_at = at;
-    value
-}
-
 /// `PERSIST key`.
 pub(crate) fn persist(call: Call) -> UnderWay {
     Box::pin(async move {
@@ -117,8 +117,10 @@ pub(crate) fn persist(call: Call) -> UnderWay {
         }
         let found = call.find(&key).await?;
         let expires = |value: &Value| value.metadata.expires_at.is_some();
-        let Some(value) = found.value.filter(expires) else { return Ok(Reply::Integer(0)) };
-        call.amend(key, found.context, expiring(value, None)).await?;
+        if !found.value.as_ref().is_some_and(expires) {
+            return Ok(Reply::Integer(0));
+        }
+        call.set_expiry(key, found, None).await?;
         Ok(Reply::Integer(1))
     })
 }
@@ -153,14 +155,14 @@ pub(crate) fn getex(call: Call) -> UnderWay {
         if call.is_strong() {
             return strong::alone(call).await;
         }
-        let found = call.find(&key).await?;
-        let Found { value: Some(value), context } = found else { return Ok(Reply::Null) };
+        let found = call.find_string(&key).await?;
+        let Some(value) = &found.value else { return Ok(Reply::Null) };
         let reply = call.reply(value.bytes.clone()).await?;
         let expires = value.metadata.expires_at.is_some();
         match change {
-            Change::At(at) if at <= clock::now() => call.delete(key, context).await?,
-            Change::At(at) => call.amend(key, context, expiring(value, Some(at))).await?,
-            Change::Persist if expires => call.amend(key, context, expiring(value, None)).await?,
+            Change::At(at) if at <= clock::now() => call.delete(key, found).await?,
+            Change::At(at) => call.set_expiry(key, found, Some(at)).await?,
+            Change::Persist if expires => call.set_expiry(key, found, None).await?,
             Change::Persist | Change::Nothing => {}
         }
         Ok(reply)
@@ -181,7 +183,7 @@ pub(super) fn run_on_draft(draft: &mut Draft, command: &str, arguments: &[Bytes]
             Ok(Reply::Integer(had_one.into()))
         }
         "GETEX" => {
-            let old = draft.shown();
+            let old = draft.shown()?;
             match Change::parse(arguments.get(2..).unwrap_or_default())? {
                 Change::At(at) => draft.expire(Some(at)),
                 Change::Persist if expiry.flatten().is_some() => draft.expire(None),

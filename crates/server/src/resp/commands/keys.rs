@@ -10,7 +10,7 @@ use futures_util::stream::{self, StreamExt};
 use stator_core::object::ObjectKey;
 
 use super::super::batch::UnderWay;
-use super::super::call::{AT_ONCE, Call};
+use super::super::call::{AT_ONCE, Call, type_name};
 use super::super::failure::Failure;
 use super::super::reply::Reply;
 use super::several::together;
@@ -28,7 +28,7 @@ pub(crate) fn del(call: Call) -> UnderWay {
             if found.value.is_none() {
                 return Ok(false);
             }
-            call.delete(key, found.context).await.map(|()| true)
+            call.delete(key, found).await.map(|()| true)
         };
         let outcomes: Vec<_> = stream::iter(keys).map(delete).buffered(AT_ONCE).collect().await;
         Ok(Reply::count(together(outcomes)?))
@@ -53,12 +53,11 @@ fn keys(call: &Call) -> Result<Vec<Option<ObjectKey>>, Failure> {
     call.arguments.iter().skip(1).map(|name| call.key_to_find(name.clone())).collect()
 }
 
-/// `TYPE key`. All values are strings.
+/// `TYPE key`.
 pub(crate) fn kind(call: Call) -> UnderWay {
     Box::pin(async move {
         let key = call.key_to_find(call.argument(1))?;
-        let is_there = call.find_value(key.as_ref()).await?.is_some();
-        Ok(Reply::Simple(if is_there { "string" } else { "none" }))
+        Ok(Reply::Simple(type_name(call.find_value(key.as_ref()).await?.as_ref())))
     })
 }
 
@@ -69,10 +68,10 @@ pub(crate) fn getdel(call: Call) -> UnderWay {
         if call.is_strong() {
             return strong::alone(call).await;
         }
-        let found = call.find(&key).await?;
-        let Some(value) = found.value else { return Ok(Reply::Null) };
-        let reply = call.reply(value.bytes).await?;
-        call.delete(key, found.context).await?;
+        let found = call.find_string(&key).await?;
+        let Some(value) = &found.value else { return Ok(Reply::Null) };
+        let reply = call.reply(value.bytes.clone()).await?;
+        call.delete(key, found).await?;
         Ok(reply)
     })
 }

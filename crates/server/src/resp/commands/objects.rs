@@ -46,6 +46,7 @@ pub(crate) fn get(call: Call) -> UnderWay {
     Box::pin(async move {
         let options = Options::parse(call.arguments.get(3..).unwrap_or_default(), READS)?;
         let reply = call.get(key(&call)?, options.quorum, timeout(&call, &options)).await?;
+        let reply = Box::pin(call.requests().shown(key(&call)?, options.quorum, reply)).await?;
         let context = reply.context.as_ref().map_or(Reply::Null, context_reply);
         let mut told = vec![context];
         told.extend(siblings(&call, &reply.state, clock::now()).await?);
@@ -82,7 +83,7 @@ pub(crate) fn put(call: Call) -> UnderWay {
             None => call.usual_expiry(key.bucket()),
         };
         let context = given_context(&call.argument(3))?;
-        let value = plain(bytes, expires_at);
+        let value = plain(bytes, expires_at).into();
         let order = PutRequest {
             key,
             context,
@@ -103,7 +104,7 @@ pub(crate) fn delete(call: Call) -> UnderWay {
         let operation = match given_context(&call.argument(3))? {
             None => Operation::Delete { key, quorum },
             context => {
-                let (value, precedence) = (Content::Tombstone, Precedence::Newest);
+                let (value, precedence) = (Content::Tombstone.into(), Precedence::Newest);
                 Operation::Put(PutRequest { key, context, value, quorum, precedence })
             }
         };

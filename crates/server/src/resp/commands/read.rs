@@ -6,7 +6,7 @@ use futures_util::stream::{self, StreamExt};
 use stator_core::object::ObjectKey;
 
 use super::super::batch::UnderWay;
-use super::super::call::{AT_ONCE, Call};
+use super::super::call::{AT_ONCE, Call, has_members};
 use super::super::failure::{Answer, Failure};
 use super::super::reply::Reply;
 use super::super::request::integer;
@@ -19,6 +19,7 @@ pub(crate) fn get(call: Call) -> UnderWay {
     Box::pin(async move {
         let Some(key) = call.key_to_find(call.argument(1))? else { return Ok(Reply::Null) };
         match call.find(&key).await?.value {
+            Some(value) if has_members(&value) => Err(Failure::wrong_type()),
             Some(value) => call.reply(value.bytes).await,
             None => Ok(Reply::Null),
         }
@@ -29,7 +30,7 @@ pub(crate) fn get(call: Call) -> UnderWay {
 pub(crate) fn strlen(call: Call) -> UnderWay {
     Box::pin(async move {
         let key = call.key_to_find(call.argument(1))?;
-        let value = call.find_value(key.as_ref()).await?;
+        let value = call.find_string_value(key.as_ref()).await?;
         Ok(Reply::count(value.map_or(0, |value| value.bytes.len())))
     })
 }
@@ -40,7 +41,7 @@ pub(crate) fn getrange(call: Call) -> UnderWay {
         let [start, end] = [2, 3].map(|at| integer(&call.argument(at)));
         let ends = start.zip(end).ok_or_else(Failure::not_an_integer)?;
         let key = call.key_to_find(call.argument(1))?;
-        let value = call.find_value(key.as_ref()).await?;
+        let value = call.find_string_value(key.as_ref()).await?;
         let bytes = value.map(|value| value.bytes.slice(range(value.bytes.len(), ends)));
         call.reply(bytes.unwrap_or_default()).await
     })
@@ -68,7 +69,7 @@ pub(crate) fn mget(call: Call) -> UnderWay {
         let mut replies = Vec::new();
         let mut bytes = 0;
         while let Some(found) = found.next().await {
-            let Some(value) = found? else {
+            let Some(value) = found?.filter(|value| !has_members(value)) else {
                 replies.push(Reply::Null);
                 continue;
             };

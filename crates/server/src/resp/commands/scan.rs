@@ -12,13 +12,15 @@ use stator_core::quorum::QuorumOptions;
 use stator_core::ring::Ring;
 use stator_core::time::WallTime;
 use stator_core::token::{Partition, Token};
+use stator_core::types::{Head, Kind};
 
 use self::cursor::{Cursor, group};
 use super::super::batch::UnderWay;
-use super::super::call::{Call, database};
-use super::super::failure::Failure;
+use super::super::call::{Call, Typed, database, type_name};
+use super::super::failure::{Answer, Failure};
 use super::super::reply::Reply;
 use super::super::request::integer;
+use super::members::as_string;
 use super::read::REPLY_BYTES;
 use crate::clock;
 use crate::resp::glob;
@@ -38,24 +40,40 @@ const SAMPLED: u32 = 256;
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Options {
     from: Cursor,
+    /// The cursor as it was sent.
+    number: u64,
     pattern: Option<Bytes>,
     count: u32,
-    /// Whether strings are requested. There are no keys of other types.
-    is_of_strings: bool,
+    /// The type of keys, if one is requested.
+    kind: Option<Bytes>,
+    has_values: bool,
 }
 
 impl Options {
-    fn parse(arguments: &[Bytes]) -> Result<Self, Failure> {
-        let cursor = arguments.get(1).and_then(|text| std::str::from_utf8(text).ok());
-        let cursor = cursor.and_then(|text| text.parse().ok()).map(Cursor::read);
-        let mut options = Self {
-            from: cursor.ok_or_else(|| Failure::err("invalid cursor"))?,
+    fn from(number: u64) -> Self {
+        Self {
+            from: Cursor::read(number),
+            number,
             pattern: None,
             count: COUNT,
-            is_of_strings: true,
-        };
+            kind: None,
+            has_values: true,
+        }
+    }
+
+    fn parse(arguments: &[Bytes]) -> Result<Self, Failure> {
+        let cursor = arguments.get(1).and_then(|text| std::str::from_utf8(text).ok());
+        let number = cursor
+            .and_then(|text| text.parse().ok())
+            .ok_or_else(|| Failure::err("invalid cursor"))?;
+        let mut options = Self::from(number);
         let mut rest = arguments.get(2..).unwrap_or_default();
-        while let [word, given, after @ ..] = rest {
+        while let [word, after @ ..] = rest {
+            if word.eq_ignore_ascii_case(b"NOVALUES") {
+                (options.has_values, rest) = (false, after);
+                continue;
+            }
+            let [given, after @ ..] = after else { break };
             if word.eq_ignore_ascii_case(b"MATCH") {
                 options.pattern = Some(given.clone());
             } else if word.eq_ignore_ascii_case(b"COUNT") {
@@ -64,7 +82,7 @@ impl Options {
                 let count = count.ok_or_else(Failure::syntax)?;
                 options.count = count.min(u64::from(MOST_COUNT)) as u32;
             } else if word.eq_ignore_ascii_case(b"TYPE") {
-                options.is_of_strings = given.eq_ignore_ascii_case(b"string");
+                options.kind = Some(given.clone());
             } else {
                 return Err(Failure::syntax());
             }
@@ -74,9 +92,17 @@ impl Options {
     }
 
     fn wants(&self, entry: &ListEntry, at: WallTime) -> bool {
-        let name = entry.key.key().as_bytes();
-        is_live(entry, at)
-            && self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name))
+        let value = entry.outline.siblings().iter().find_map(|sibling| sibling.live(at));
+        value.is_some()
+            && self.matches(entry.key.key().as_bytes())
+            && self
+                .kind
+                .as_ref()
+                .is_none_or(|kind| kind.eq_ignore_ascii_case(type_name(value).as_bytes()))
+    }
+
+    fn matches(&self, name: &[u8]) -> bool {
+        self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name))
     }
 }
 
@@ -118,7 +144,10 @@ pub(crate) fn scan(call: Call) -> UnderWay {
         let options = Options::parse(&call.arguments)?;
         let view = call.front.backend.view();
         let ring = view.ring.as_ref().ok_or_else(not_member)?;
-        if !options.is_of_strings {
+        let is_known = |kind: &Bytes| {
+            ["string", "set", "hash"].iter().any(|it| kind.eq_ignore_ascii_case(it.as_bytes()))
+        };
+        if !options.kind.as_ref().is_none_or(is_known) {
             return Ok(nothing());
         }
         let Piece { keys, next } = piece(&call, ring, &options).await?;
@@ -128,18 +157,48 @@ pub(crate) fn scan(call: Call) -> UnderWay {
     })
 }
 
-/// `SSCAN`, `HSCAN` and `ZSCAN key cursor …`. No key has members, and a missing one is empty, as in Redis. After an
-/// error, phpredis would read each reply as that of the next command.
-pub(crate) fn members(call: Call) -> UnderWay {
-    Box::pin(async move {
-        let key = call.key_to_find(call.argument(1))?;
-        if call.find_value(key.as_ref()).await?.is_some() {
-            return Err(Failure::as_redis(
-                "WRONGTYPE Operation against a key holding the wrong kind of value",
-            ));
-        }
-        Ok(nothing())
-    })
+/// `HSCAN` and `SSCAN key cursor …`, where members have rows. A cursor is the beginning of the lower half of a token,
+/// and members whose tokens begin alike are never split between two pieces.
+pub(super) async fn members(
+    call: &Call,
+    object: &Typed<'_>,
+    (head, kind): (&Head, Kind),
+) -> Answer {
+    const CUT: u32 = 11;
+    let options = Options::parse(call.arguments.get(1..).unwrap_or_default())?;
+    let Some(container) = head.container(clock::now()).filter(|it| Some(*it) == kind.container())
+    else {
+        return Ok(nothing());
+    };
+    let from = object.key.token().members().0.get() | u128::from(options.number << CUT);
+    let from = ListPosition(Bytes::copy_from_slice(&from.to_be_bytes()));
+    let page = object.page((container, head.floor), Some(from), options.count.max(PAGE)).await?;
+    let cursor = |at: &ListPosition| {
+        at.0.get(8..).and_then(<[u8]>::first_chunk).map_or(0, |it| u64::from_be_bytes(*it) >> CUT)
+    };
+    // A page of one large member still moves on.
+    let next = page.next.as_ref().map(|last| cursor(last).max(options.number.saturating_add(1)));
+    let members =
+        page.members.into_iter().filter(|(at, ..)| next.is_none_or(|next| cursor(at) < next));
+    let members = members.map(|(_, name, value)| (name, as_string(&value))).collect();
+    call.held(of_members(&call.arguments, kind != Kind::Set, members, next.unwrap_or(0))?).await
+}
+
+/// The reply to `HSCAN` or `SSCAN` for these names and values.
+pub(super) fn of_members(
+    arguments: &[Bytes],
+    has_values: bool,
+    members: Vec<(Bytes, Bytes)>,
+    next: u64,
+) -> Answer {
+    let options = Options::parse(arguments.get(1..).unwrap_or_default())?;
+    let members = members.into_iter().filter(|(name, _)| options.matches(name));
+    let parts = if has_values && options.has_values { 2 } else { 1 };
+    let members = members.flat_map(|pair| <[_; 2]>::from(pair).into_iter().take(parts));
+    Ok(Reply::Array(vec![
+        Reply::text(next.to_string()),
+        Reply::Array(members.map(Reply::Bulk).collect()),
+    ]))
 }
 
 fn nothing() -> Reply {
@@ -149,12 +208,8 @@ fn nothing() -> Reply {
 /// `KEYS pattern`: a whole scan.
 pub(crate) fn keys(call: Call) -> UnderWay {
     Box::pin(async move {
-        let mut options = Options {
-            from: Cursor::START,
-            pattern: Some(call.argument(1)),
-            count: MOST_COUNT,
-            is_of_strings: true,
-        };
+        let mut options =
+            Options { pattern: Some(call.argument(1)), count: MOST_COUNT, ..Options::from(0) };
         let view = call.front.backend.view();
         let ring = view.ring.as_ref().ok_or_else(not_member)?;
         let (mut found, mut bytes) = (Vec::new(), 0);

@@ -127,7 +127,13 @@ fn value(reply: Reply) -> Value {
         Reply::Error(text) => Value::Error(text),
         Reply::Integer(number) => Value::Integer(number),
         Reply::Bulk(bytes) => Value::Bytes(bytes),
-        Reply::Array(replies) => Value::Array(replies.into_iter().map(value).collect()),
+        Reply::Score(score) => Value::Bytes(Reply::score_text(score).into()),
+        Reply::Array(replies) | Reply::Set(replies) => {
+            Value::Array(replies.into_iter().map(value).collect())
+        }
+        Reply::Map(pairs) | Reply::Pairs(pairs) => {
+            Value::Array(pairs.into_iter().flat_map(<[_; 2]>::from).map(value).collect())
+        }
         // Drafts give no other replies.
         _ => Value::Nothing,
     }

@@ -10,14 +10,15 @@ mod draft;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stator_core::object::{Content, NewValue, ObjectKey, WriteId};
+use stator_client::types::json;
+use stator_core::object::{Content, ObjectKey, WriteId};
 use stator_core::protocol::request::{Done, Operation, StrongReply, StrongRequest};
 use stator_core::strong::{Change, Condition, Refusal, Work, Write};
 use tokio::time::{Instant, sleep, timeout_at};
 
 pub(crate) use self::draft::Draft;
 use super::super::batch::UnderWay;
-use super::super::call::{Call, plain};
+use super::super::call::{Call, has_members, plain};
 use super::super::failure::{Answer, Failure};
 use super::super::queue::Queued;
 use super::super::reply::Reply;
@@ -79,6 +80,9 @@ pub(crate) async fn carry_out(call: &Call, key: ObjectKey, task: &Task) -> Answe
         // Memory for the reply is reserved first: after the write, it must not fail.
         let reply = call.held(reply).await?;
         let Some(change) = draft.change() else { return Ok(reply) };
+        if matches!(&change, Change::Put(value) if json::is_typed(value)) {
+            call.requests().allow_types().await?;
+        }
         if write_if(call, key.clone(), Condition::version(version), change).await? {
             return Ok(reply);
         }
@@ -119,38 +123,15 @@ pub(crate) fn setrange(call: Call) -> UnderWay {
     })
 }
 
-/// `INCR key`.
-pub(crate) fn incr(call: Call) -> UnderWay {
-    Box::pin(async move { add(&call, 1).await })
-}
-
-/// `DECR key`.
-pub(crate) fn decr(call: Call) -> UnderWay {
-    Box::pin(async move { add(&call, -1).await })
-}
-
-/// `INCRBY key number`.
-pub(crate) fn incrby(call: Call) -> UnderWay {
-    Box::pin(async move { add(&call, number(&call)?).await })
-}
-
-/// `DECRBY key number`.
-pub(crate) fn decrby(call: Call) -> UnderWay {
-    Box::pin(async move { add(&call, draft::negated(number(&call)?)?).await })
-}
-
-fn number(call: &Call) -> Result<i64, Failure> {
-    integer(&call.argument(2)).ok_or_else(Failure::not_an_integer)
-}
-
-async fn add(call: &Call, number: i64) -> Answer {
+pub(super) async fn add(call: &Call, number: i64) -> Answer {
     let key = call.key(call.argument(1))?;
     let expires_at = call.usual_expiry(key.bucket());
     let sum = match write(call, key, Condition::None, Change::Add { number, expires_at }).await? {
         StrongReply::State(state) => state.value().and_then(|value| integer(&value.bytes)),
         StrongReply::Before { sum, .. } => sum,
-        StrongReply::Refused(Refusal::TooLarge, _) => {
-            return Err(Failure::err("increment or decrement would overflow"));
+        StrongReply::Refused(Refusal::TooLarge, _) => return Err(Failure::overflow()),
+        StrongReply::Refused(_, state) if state.value().is_some_and(has_members) => {
+            return Err(Failure::wrong_type());
         }
         StrongReply::Refused(..) => return Err(Failure::not_an_integer()),
     };
@@ -196,7 +177,7 @@ pub(super) async fn set_if(
     call: &Call,
     key: ObjectKey,
     exists: bool,
-    value: NewValue,
+    value: Content,
 ) -> Result<bool, Failure> {
     let condition = if exists { Condition::Exists } else { Condition::absent() };
     let change = match value {

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
-use stator_core::object::{Content, NewValue};
+use stator_core::object::Content;
 use stator_core::time::WallTime;
 
 use super::super::batch::UnderWay;
@@ -76,7 +76,7 @@ impl Options {
 /// `SET` on a strong key.
 pub(super) fn set_draft(draft: &mut Draft, bytes: Bytes, options: &[Bytes]) -> Answer {
     let options = Options::parse(options)?;
-    let old = draft.shown();
+    let old = if options.returns_old { draft.shown()? } else { Reply::Null };
     let is_set = options.exists.is_none_or(|exists| draft.value().is_some() == exists);
     if is_set {
         let expires_at = match options.expiry {
@@ -125,7 +125,11 @@ pub(crate) fn set(call: Call) -> UnderWay {
             call.store(key, None, new_value(bytes, expires_at)).await?;
             return Ok(Reply::OK);
         }
-        let found = call.find(&key).await?;
+        let found = if options.returns_old {
+            call.find_string(&key).await?
+        } else {
+            call.find(&key).await?
+        };
         let expires_at = match options.expiry {
             Expiry::At(at) => Some(at),
             Expiry::Usual => call.usual_expiry(key.bucket()),
@@ -142,7 +146,7 @@ pub(crate) fn set(call: Call) -> UnderWay {
 }
 
 /// A value that expires at a time. If that time has passed, a tombstone is stored instead.
-pub(super) fn new_value(bytes: Bytes, expires_at: Option<WallTime>) -> NewValue {
+pub(super) fn new_value(bytes: Bytes, expires_at: Option<WallTime>) -> Content {
     match expires_at {
         Some(at) if at <= clock::now() => Content::Tombstone,
         at => plain(bytes, at),

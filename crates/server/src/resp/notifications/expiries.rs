@@ -132,7 +132,7 @@ impl Database {
         if awaits_feed || expiries.by_key.get(key.key()) != Some(&due) {
             return;
         }
-        let expiry = expiry(&reply.state);
+        let expiry = expiry(&crate::typed::outline(reply.state, false));
         expiries.set(&key, expiry.filter(|at| *at != due));
         if expiry == Some(due) {
             self.notify(&key, "expired");

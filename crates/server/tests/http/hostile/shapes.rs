@@ -1,6 +1,7 @@
 //! Requests that two readers may take apart in two ways. What stands behind one of them must never
 //! be read as a request of its own: whoever is in front of the node took it for something else.
 
+use stator_core::protocol::request::NewValue;
 use stator_core::protocol::request::Operation;
 use stator_server::{ConnectionLimits, HttpConfig};
 
@@ -139,7 +140,7 @@ async fn bare_line_feeds_make_no_second_request() {
     assert_eq!(statuses(&told).len(), 1, "{told}");
     for operation in fake.operations() {
         let Operation::Put(put) = operation else { panic!("{operation:?}") };
-        let stator_core::object::Content::Value(value) = put.value else { panic!("a value") };
+        let NewValue::Value(value) = put.value else { panic!("a value") };
         assert_eq!(value.bytes, &b"01234"[..]);
     }
 }

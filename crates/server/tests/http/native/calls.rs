@@ -5,7 +5,7 @@ use std::time::Duration;
 use stator_core::membership::admin::{MemberState, MemberStatus};
 use stator_core::membership::facts::Addresses;
 use stator_core::object::Content;
-use stator_core::protocol::request::{Operation, Precedence, PutRequest, RequestError};
+use stator_core::protocol::request::{NewValue, Operation, Precedence, PutRequest, RequestError};
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::ring::{RingVersion, Weight};
 use stator_wire::client::{Answer, Ask, CallError};
@@ -27,7 +27,7 @@ fn order(name: &str, value: Content) -> PutRequest {
     PutRequest {
         key: key("carts", name.as_bytes()),
         context: Some(sealed()),
-        value,
+        value: value.into(),
         quorum: QuorumOptions { w: Some(Level::All), ..QuorumOptions::default() },
         precedence: Precedence::Newest,
     }
@@ -87,9 +87,11 @@ async fn writes_come_to_the_node_as_they_are_and_values_expire_as_they_should() 
     assert!(
         matches!(&operations[0], Operation::Put(put) if *put == order("alice", value(b"apple")))
     );
-    assert!(matches!(&operations[1], Operation::Put(put) if put.value == Content::Tombstone));
+    assert!(
+        matches!(&operations[1], Operation::Put(put) if put.value == Content::Tombstone.into())
+    );
     assert!(matches!(&operations[2], Operation::Delete { key, .. } if *key == name));
-    let Operation::Put(PutRequest { value: Content::Value(pear), .. }) = &operations[3] else {
+    let Operation::Put(PutRequest { value: NewValue::Value(pear), .. }) = &operations[3] else {
         panic!("{operations:?}")
     };
     assert!(pear.metadata.expires_at.is_some(), "its time to live became a moment");

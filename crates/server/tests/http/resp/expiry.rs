@@ -3,7 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use stator_core::object::{Content, Metadata, ObjectState, Value};
-use stator_core::protocol::request::{Operation, Precedence, RequestError};
+use stator_core::protocol::request::{NewValue, Operation, Precedence, RequestError};
 use stator_core::time::WallTime;
 
 use super::client::{Api, Talk};
@@ -44,7 +44,7 @@ async fn each_form_names_the_moment_at_which_the_value_expires() {
     else {
         panic!("{writes:?}")
     };
-    let Content::Value(value) = &last.value else { panic!("{last:?}") };
+    let NewValue::Value(value) = &last.value else { panic!("{last:?}") };
     assert_eq!(value.metadata.expires_at.map(WallTime::as_millis), Some(millis));
 }
 
@@ -135,7 +135,7 @@ async fn a_new_expiry_keeps_what_stands_beside_the_value() {
     assert!(api.connect().await.say("EXPIRE k 100").await.starts_with("-REFUSED "));
     let asked = fake.operations();
     let [_, Operation::Put(order)] = &asked[..] else { panic!("{asked:?}") };
-    let Content::Value(value) = &order.value else { panic!("{order:?}") };
+    let NewValue::Value(value) = &order.value else { panic!("{order:?}") };
     assert_eq!(
         (&value.bytes[..], &value.metadata.content_type[..]),
         (&b"v"[..], &b"text/x-cart"[..])

@@ -64,6 +64,7 @@ async fn a_command_of_which_a_part_was_written_is_not_called_refused() {
                 context: crate::fake::sealed(),
                 answered: stator_core::protocol::request::Answered::default(),
                 versions: None,
+                row: None,
             },
         )),
         other => panic!("{other:?}"),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use stator_core::object::Content;
+use stator_core::protocol::request::NewValue;
 use stator_core::protocol::request::Operation;
 use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
 
@@ -51,9 +52,9 @@ async fn a_put_takes_a_context_and_returns_one() {
     assert_eq!((&first.context, &second.context), (&None, &Some(sealed())));
     assert_eq!(first.quorum, QuorumOptions::default());
     assert_eq!((second.quorum.w, second.quorum.dw), (Some(Level::Count(3)), Some(Level::Count(1))));
-    let expires = |content: &Content| match content {
-        Content::Value(value) => (value.bytes.clone(), value.metadata.expires_at.is_some()),
-        Content::Tombstone => panic!("a value was put"),
+    let expires = |content: &NewValue| match content {
+        NewValue::Value(value) => (value.bytes.clone(), value.metadata.expires_at.is_some()),
+        _ => panic!("a value was put"),
     };
     assert_eq!(expires(&first.value), ("v".into(), false));
     assert_eq!(expires(&second.value), ("v".into(), true));
@@ -71,7 +72,7 @@ async fn a_delete_covers_its_context_or_what_is_read() {
         panic!("{asked:?}")
     };
     assert_eq!((deleted, quorum.r), (&key("carts", b"alice"), Some(Level::Count(1))));
-    assert_eq!((&order.value, &order.context), (&Content::Tombstone, &Some(sealed())));
+    assert_eq!((&order.value, &order.context), (&Content::Tombstone.into(), &Some(sealed())));
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use stator_core::identity::ActorId;
 use stator_core::object::context::Context;
 use stator_core::object::{ConflictRule, Content, ObjectDigest, ObjectKey, ObjectState, Sibling};
+use stator_core::protocol::request::NewValue;
 use stator_core::protocol::request::{
     Answered, ClientReply, Done, GetReply, ListEntry, ListPage, ListPosition, ListRequest,
     Operation, PutReply,
@@ -52,9 +53,13 @@ impl Shelf {
                     state,
                     digest: ObjectDigest::new([0; 16]),
                     answered: Answered::default(),
+                    round: stator_core::protocol::collect::CollectRound(0),
                 })
             }
-            Operation::Put(order) => self.write(&order.key, order.value.clone()),
+            Operation::Put(order) => match &order.value {
+                NewValue::Value(value) => self.write(&order.key, Content::Value(value.clone())),
+                _ => self.write(&order.key, Content::Tombstone),
+            },
             Operation::Delete { key, .. } => self.write(key, Content::Tombstone),
             Operation::List(order) => Done::Listed(self.list(order)),
             Operation::Strong(_) | Operation::Changes(_) => {
@@ -75,7 +80,12 @@ impl Shelf {
         let state = self.objects.entry(key.clone()).or_default();
         state.write(rule, &Context::default(), Sibling { dot, stamp, content });
         let versions = state.count_shown(WRITTEN).several();
-        Done::Written(PutReply { context: sealed(), answered: Answered::default(), versions })
+        Done::Written(PutReply {
+            context: sealed(),
+            answered: Answered::default(),
+            versions,
+            row: None,
+        })
     }
 
     fn list(&self, order: &ListRequest) -> ListPage {
@@ -90,6 +100,7 @@ impl Shelf {
                 key: key.clone(),
                 outline: state.clone().outline(),
                 bytes: state.encode().len() as u64,
+                is_emptied: false,
             })
             .filter(|entry| order.after.as_ref().is_none_or(|after| entry.position > *after))
             .collect();
@@ -97,7 +108,7 @@ impl Shelf {
         let limit = order.limit as usize;
         let next = (entries.len() > limit).then(|| entries[limit - 1].position.clone());
         entries.truncate(limit);
-        ListPage { entries, next }
+        ListPage { entries, next, round: stator_core::protocol::collect::CollectRound(0) }
     }
 }
 

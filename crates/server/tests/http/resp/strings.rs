@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stator_core::bucket::{BucketFact, FixedProperties, LastChanges, MutableProperties};
-use stator_core::object::{ConflictRule, Content};
+use stator_core::object::ConflictRule;
+use stator_core::protocol::request::NewValue;
 use stator_core::protocol::request::Operation;
 use stator_core::time::Stamp;
 
@@ -119,15 +120,15 @@ async fn what_would_need_linearizability_is_refused_and_writes_nothing() {
         ("SET k v NX", "SET NX"),
         ("SET k v EX 5 xx", "SET XX"),
         ("SETNX k v", "SETNX"),
-        ("INCR k", "INCR"),
-        ("incrby k 5", "INCRBY"),
+        ("HSETNX k f v", "HSETNX"),
+        ("spop k", "SPOP"),
         ("APPEND k v", "APPEND"),
         ("EXPIRE k 5 NX", "EXPIRE NX"),
         ("PEXPIRE k 5 gt", "PEXPIRE GT"),
     ] {
         assert_eq!(talk.say(line).await, format!("-ERR {what} {CONDITIONAL}"), "{line}");
     }
-    assert!(fake.operations().is_empty());
+    assert!(fake.operations().iter().all(|it| matches!(it, Operation::Get { .. })));
 }
 
 #[tokio::test]
@@ -172,8 +173,8 @@ async fn values_of_a_bucket_that_expires_expire() {
         .into_iter()
         .map(|operation| match operation {
             Operation::Put(order) => match order.value {
-                Content::Value(value) => value.metadata.expires_at.is_some(),
-                Content::Tombstone => panic!("a value was set"),
+                NewValue::Value(value) => value.metadata.expires_at.is_some(),
+                _ => panic!("a value was set"),
             },
             other => panic!("{other:?}"),
         })

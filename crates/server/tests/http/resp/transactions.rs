@@ -58,7 +58,7 @@ async fn nothing_is_carried_out_after_a_command_was_refused() {
     let fake = shelf();
     let api = Api::open(fake.clone()).await;
     let mut talk = api.connect().await;
-    for refused in ["NONSENSE", "GET", "INCR k"] {
+    for refused in ["NONSENSE", "GET", "APPEND k v"] {
         talk.play(&[("MULTI", "+OK"), ("SET k v", "+QUEUED")]).await;
         let told = talk.say(refused).await;
         assert!(told.starts_with("-ERR "), "{told}");

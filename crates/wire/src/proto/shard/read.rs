@@ -77,7 +77,7 @@ impl TryFrom<ShardFrame> for ShardMessage {
             },
             ShardKind::List(message) => Self::List {
                 request: RequestId::from_bits(message.request),
-                ring: RingVersion(message.ring),
+                epoch: epoch(message.ring, message.level)?,
                 order: required("list.order", message.order)?.try_into()?,
             },
             ShardKind::Listed(message) => Self::Listed {

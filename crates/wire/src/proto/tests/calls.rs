@@ -10,6 +10,7 @@ use proptest::{prop_assert, prop_assert_eq, proptest};
 use stator_core::bucket::{BucketProperties, FixedProperties, MutableProperties};
 use stator_core::identity::ActorId;
 use stator_core::object::ObjectDigest;
+use stator_core::protocol::request::{NewValue, PutRequest};
 use stator_core::time::WallTime;
 use stator_core::version::Dot;
 
@@ -20,7 +21,12 @@ use crate::client::{Ask, CallError, Got, GotSibling, Large, NodeAddresses, RingP
 
 fn ask() -> BoxedStrategy<Ask> {
     let get = (values::object_key(), values::quorum(), option::of(values::sealed()));
-    let put = (values::put_order(), option::of(values::duration()));
+    // Clients send typed updates over HTTP.
+    let is_plain = |order: &PutRequest| !matches!(order.value, NewValue::Typed(_));
+    let put = (
+        values::put_order().prop_filter("a plain value", is_plain),
+        option::of(values::duration()),
+    );
     let delete = (values::object_key(), values::quorum());
     prop_oneof![
         get.prop_map(|(key, quorum, seen)| Ask::Get { key, quorum, seen }),

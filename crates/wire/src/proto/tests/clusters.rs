@@ -217,14 +217,16 @@ pub(super) fn facts() -> BoxedStrategy<Facts> {
         btree_map(bucket(), bucket_fact(), 0..4),
         change(),
         access(),
+        any::<bool>(),
     )
-        .prop_map(|(ring, nodes, staged, buckets, change, access)| Facts {
+        .prop_map(|(ring, nodes, staged, buckets, change, access, uses_types)| Facts {
             ring,
             change,
             nodes,
             staged: staged.into_iter().collect::<BTreeMap<_, _>>(),
             buckets,
             access,
+            uses_types,
         })
         .boxed()
 }
@@ -233,14 +235,15 @@ fn facts_digest() -> impl Strategy<Value = FactsDigest> {
     let nodes = btree_map(node(), fact_version(), 0..4);
     let change = (option::of(ring_version()), ring_version(), any::<u64>())
         .prop_map(|(previous, settled, dead)| ChangeDigest { previous, settled, dead });
-    (option::of(ring_version()), change, nodes, any::<[u64; 3]>()).prop_map(
-        |(ring, change, nodes, [staged, buckets, access])| FactsDigest {
+    (option::of(ring_version()), change, nodes, any::<[u64; 3]>(), any::<bool>()).prop_map(
+        |(ring, change, nodes, [staged, buckets, access], uses_types)| FactsDigest {
             ring,
             change,
             nodes,
             staged,
             buckets,
             access,
+            uses_types,
         },
     )
 }

@@ -22,14 +22,15 @@ use stator_core::protocol::message::{
     MAX_LEAVES_ASKED, Purpose, ReadAnswer, ReadKind, ReplicateRefusal, RequestId, ShardMessage,
 };
 use stator_core::protocol::request::{
-    Answered, ListEntry, ListPage, ListPosition, ListRequest, Precedence, PutReply, PutRequest,
-    RequestError,
+    Answered, ListEntry, ListPage, ListPosition, ListRequest, MembersOf, NewValue, Precedence,
+    PutReply, PutRequest, RequestError,
 };
 use stator_core::quorum::{ImpossibleQuorum, Level, QuorumMode, QuorumOptions};
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::{Epoch, MoveLevel};
 use stator_core::time::{Stamp, WallTime};
 use stator_core::token::{Partition, PartitionCount, Token};
+use stator_core::types::{Change, Update};
 use stator_core::version::Dot;
 
 pub(super) fn bytes(most: usize) -> impl Strategy<Value = Bytes> {
@@ -140,7 +141,13 @@ pub(super) fn sealed() -> impl Strategy<Value = SealedContext> {
 
 pub(super) fn put_order() -> impl Strategy<Value = PutRequest> {
     let precedence = prop_oneof![Just(Precedence::Newest), Just(Precedence::AboveSeen)];
-    (object_key(), option::of(sealed()), content(), quorum(), precedence).prop_map(
+    let typed = (bytes(20), any::<i64>()).prop_map(|(field, number)| {
+        let mut change = Change::default();
+        change.push(Some(field), &Update::Max(number));
+        NewValue::Typed(Box::new(change))
+    });
+    let value = prop_oneof![content().prop_map(NewValue::from), typed];
+    (object_key(), option::of(sealed()), value, quorum(), precedence).prop_map(
         |(key, context, value, quorum, precedence)| PutRequest {
             key,
             context,
@@ -156,32 +163,43 @@ fn position() -> impl Strategy<Value = ListPosition> {
 }
 
 fn list_order() -> impl Strategy<Value = ListRequest> {
-    (bucket(), partition(), option::of(position()), 1..=u32::MAX, quorum()).prop_map(
-        |(bucket, partition, after, limit, quorum)| ListRequest {
+    let members =
+        option::of((object_key(), any::<u64>()).prop_map(|(of, round)| MembersOf {
+            key: of.key().clone(),
+            round: CollectRound(round),
+        }));
+    (bucket(), partition(), option::of(position()), 1..=u32::MAX, quorum(), members).prop_map(
+        |(bucket, partition, after, limit, quorum, members)| ListRequest {
             bucket,
             partition,
             after,
             limit,
             quorum,
+            members,
         },
     )
 }
 
 fn list_page() -> impl Strategy<Value = ListPage> {
-    let entry = (position(), object_key(), object_state(), any::<u64>())
-        .prop_map(|(position, key, outline, bytes)| ListEntry { position, key, outline, bytes });
-    (vec(entry, 0..4), option::of(position()))
-        .prop_map(|(entries, next)| ListPage { entries, next })
+    let entry = (position(), object_key(), object_state(), any::<(u64, bool)>()).prop_map(
+        |(position, key, outline, (bytes, is_emptied))| ListEntry {
+            position,
+            key,
+            outline,
+            bytes,
+            is_emptied,
+        },
+    );
+    (vec(entry, 0..4), option::of(position()), any::<u64>())
+        .prop_map(|(entries, next, round)| ListPage { entries, next, round: CollectRound(round) })
 }
 
 pub(super) fn put_reply() -> impl Strategy<Value = PutReply> {
     let versions = (any::<u32>(), any::<u32>())
         .prop_map(|(values, deletions)| Versions { values, deletions }.several());
-    (sealed(), answered(), versions).prop_map(|(context, answered, versions)| PutReply {
-        context,
-        answered,
-        versions,
-    })
+    (sealed(), answered(), versions, option::of(bytes(40))).prop_map(
+        |(context, answered, versions, row)| PutReply { context, answered, versions, row },
+    )
 }
 
 pub(super) fn answered() -> impl Strategy<Value = Answered> {
@@ -425,9 +443,9 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
         ),
         (request(), put_result)
             .prop_map(|(request, result)| ShardMessage::PutAnswered { request, result }),
-        (request(), ring(), list_order()).prop_map(|(request, ring, order)| ShardMessage::List {
+        (request(), epoch(), list_order()).prop_map(|(request, epoch, order)| ShardMessage::List {
             request,
-            ring,
+            epoch,
             order
         }),
         (request(), option::of(list_page()))

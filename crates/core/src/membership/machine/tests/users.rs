@@ -1,4 +1,4 @@
-//! Users during splits, crashes and upgrades.
+//! Users during splits, crashes and upgrades, and types during upgrades.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -151,4 +151,24 @@ fn a_node_that_knows_no_users_can_not_join_a_cluster_with_users() {
     assert_refused(&reply, |error| matches!(error, AdminError::TooOld { .. }));
     let warned = &world.nodes[&id(1)].observed;
     assert!(warned.contains(&MembershipObservation::UsersIgnored(id(3))), "{warned:?}");
+}
+
+/// An old version would take the rows of typed objects for damaged ones.
+#[test]
+fn types_wait_for_the_last_old_member_and_then_keep_old_nodes_out() {
+    let is_too_old = |error: &AdminError| matches!(error, AdminError::WithoutTypes { .. });
+    let mut world = World::new(1);
+    world.old.insert(id(2));
+    world.grow_to(2);
+    assert_refused(&world.get(id(1), AdminRequest::UseTypes), is_too_old);
+    world.kill(id(2));
+    world.old.clear();
+    world.restart(id(2));
+    world.run(Duration::from_secs(5));
+    assert!(world.get(id(1), AdminRequest::UseTypes).is_ok());
+    world.old.insert(id(3));
+    world.start(id(3), &Flags { seeds: vec!["n1".into()], ..Flags::default() });
+    world.run(Duration::from_secs(5));
+    let version = world.version(id(2)) + 1;
+    assert_refused(&world.commit(id(2), version), is_too_old);
 }

@@ -2,6 +2,7 @@
 //! read, so that it replaces only what was shown.
 
 use maud::{Markup, PreEscaped, html};
+use stator_client::types::json;
 use stator_core::object::{ObjectKey, Sibling, Value};
 use stator_core::protocol::request::{Done, GetReply, Operation};
 use stator_core::quorum::QuorumOptions;
@@ -41,7 +42,7 @@ pub(super) async fn forms(front: &Front, key: &ObjectKey) -> Result<Markup, Prob
             h2 { "Result of a read" }
             p class="quiet" {
                 (answered.primaries) " primaries and " (answered.fallbacks) " fallbacks answered. A change made \
-                 here replaces only the versions shown here."
+                 here replaces only the versions shown here, except that a new counter or register replaces all."
             }
             @if found.state.is_unwritten() { p { "The object was never written." } }
             @else if live.is_empty() { p { "The object was deleted or has expired." } }
@@ -83,7 +84,10 @@ fn version(names: &Names, sibling: &Sibling, at: WallTime, one_of_several: bool)
     let kind = String::from_utf8_lossy(&value.metadata.content_type);
     html! {
         div class="version" {
-            (show::value(&value.bytes, value.bytes.len()))
+            @match json::kind_of(value).and_then(|_| json::read(&value.bytes).ok()) {
+                Some(typed) => (show::typed(&typed)),
+                None => (show::value(&value.bytes, value.bytes.len())),
+            }
             p class="quiet" {
                 (show::bytes(value.bytes.len() as u64)) " " (kind) ", written " (when::rfc3339(sibling.stamp.wall()))
             }

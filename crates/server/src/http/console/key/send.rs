@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use stator_core::object::{Content, ObjectKey};
-use stator_core::protocol::request::{Answered, Done, Operation, Precedence, PutRequest};
+use stator_core::protocol::request::{Answered, Done, NewValue, Operation, Precedence, PutRequest};
 use stator_core::quorum::QuorumOptions;
 use stator_core::time::WallTime;
 
@@ -107,7 +107,7 @@ fn written(
 ) -> Result<PutRequest, Problem> {
     let text = form.raw("value").unwrap_or_default().replace("\r\n", "\n");
     let mut order = put::put_request(front, key.clone(), &said(form)?, quorum, Bytes::from(text))?;
-    if let (Content::Value(value), Some(expiry)) = (&mut order.value, expiry(form)?) {
+    if let (NewValue::Value(value), Some(expiry)) = (&mut order.value, expiry(form)?) {
         value.metadata.expires_at = Some(expiry);
     }
     Ok(order)
@@ -135,7 +135,7 @@ async fn kept(
     Ok(PutRequest {
         key: key.clone(),
         context: context(form)?,
-        value: Content::Value(value.clone()),
+        value: Content::Value(value.clone()).into(),
         quorum,
         precedence: Precedence::Newest,
     })

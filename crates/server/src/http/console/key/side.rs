@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
 use maud::{Markup, html};
+use stator_client::types::json;
 use stator_client::{EntryDocument, LocatedNode, ReplicaDocument, StateDocument, VersionDocument};
 use stator_core::membership::admin::{ClusterStatus, MemberStatus};
 use stator_core::object::ObjectKey;
@@ -155,6 +156,13 @@ fn one_version(version: &VersionDocument) -> Markup {
     html! {
         div class="version" {
             @if version.deleted { p class="quiet" { "tombstone" } }
+            @else if version.content_type.as_deref() == Some(json::MEDIA_TYPE) {
+                @match json::read(&bytes) {
+                    Ok(value) => (show::typed(&value)),
+                    Err(_) if bytes.is_empty() => p { "a set or a map, whose members are stored one by one" },
+                    Err(_) => p { "a large typed value" },
+                }
+            }
             @else { (show::value(&bytes[..bytes.len().min(PREVIEW)], version.bytes as usize)) }
             p class="quiet" {
                 (dot(&version.dot)) " " time { (version.written_at.get(..19).unwrap_or_default().replace('T', " ")) }

@@ -96,7 +96,8 @@ fn get() -> OperationBuilder {
     .response("200", about_state(one, replicas))
     .response("300", about_state(several, replicas))
     .response("304", about_state(same, replicas));
-    let more: &[Kind] = &[kind::NOT_BUILT];
+    let read = with_words(read, &["member"]);
+    let more: &[Kind] = &[kind::NOT_BUILT, kind::WRONG_TYPE, kind::TYPED_INVALID];
     let nothing = parts::problem(Intent::Read, &[kind::NOT_FOUND]);
     with_problems(read, Intent::Read, &[more, PARAMS, NAME, READ])
         .response("404", about_state(nothing, replicas))
@@ -128,6 +129,8 @@ fn given_context(operation: OperationBuilder, description: &str) -> OperationBui
     operation.parameter(in_header("Stator-Context", description, text(), json!(CONTEXT_EXAMPLE)))
 }
 
+const TYPED: &[Kind] =
+    &[kind::WRONG_TYPE, kind::TYPED_INVALID, kind::TOO_MANY_ENTRIES, kind::OLD_NODES];
 const STRONG: &str = "Only in buckets whose names begin with `strong.`: ";
 
 /// The headers by which writes to strong keys depend on what they find.
@@ -158,18 +161,26 @@ fn has_changed() -> ResponseBuilder {
 fn add() -> OperationBuilder {
     let named = operation(
         "objects",
-        "Adds to a number, or renews a lease.",
-        "Only in buckets whose names begin with `strong.`, with either `add` or `renew`. To add, a key without a value \
-         counts as 0.",
+        "Adds to a number, updates a typed object, or renews a lease.",
+        "With `add`, `renew` or a body. An update creates the object if there is none. `renew` is for typed objects \
+         and strong keys. Outside strong buckets, `Idempotency-Key` makes increments count once.",
     )
+    .request_body(Some(
+        RequestBodyBuilder::new()
+            .description(Some(
+                "An update in JSON with `add`, `tally`, `insert` and `remove`, `fields`, `set`, `min`, `max` or `observe`.",
+            ))
+            .content("*/*", bytes())
+            .build(),
+    ))
     .operation_id(Some("addToObject"));
-    let add = with_words(
-        named.parameter(parts::bucket()).parameter(parts::key()),
-        &["add", "renew", "timeout"],
-    );
+    let named =
+        with_words(named.parameter(parts::bucket()).parameter(parts::key()), &["add", "renew"]);
+    let add = with_words(named, OBJECT_PARAMS);
     let sum = ContentBuilder::new().schema(Some(Schema::Object(text()))).example(Some(json!("8")));
     let sum = ResponseBuilder::new()
-        .description("The sum, in decimal digits.")
+        .description("The sum, in decimal digits. After a body, the value; of a set or a map, the members that it names.")
+        .content(stator_client::types::json::MEDIA_TYPE, bytes())
         .content("text/plain", sum.build())
         .header("ETag", header("The key's version.", text(), json!("\"8\"")));
     let add = with_conditions(given_context(add, "The key must not have changed since."))
@@ -177,7 +188,14 @@ fn add() -> OperationBuilder {
         .response("204", written());
     let more: &[Kind] =
         &[kind::CONDITION_INVALID, kind::NOT_A_NUMBER, kind::TTL_INVALID, kind::NOT_BUILT];
-    with_problems(add, Intent::Write, &[more, PARAMS, NAME, WRITE]).response("412", has_changed())
+    let body: &[Kind] = &[
+        kind::BODY_INCOMPLETE,
+        kind::BODY_TIMEOUT,
+        kind::OBJECT_TOO_LARGE,
+        kind::CODING_UNSUPPORTED,
+    ];
+    with_problems(add, Intent::Write, &[more, body, TYPED, PARAMS, NAME, WRITE])
+        .response("412", has_changed())
 }
 
 fn put() -> OperationBuilder {
@@ -220,7 +238,8 @@ fn put() -> OperationBuilder {
         kind::CONDITION_INVALID,
         kind::NOT_BUILT,
     ];
-    with_problems(put, Intent::Write, &[more, PARAMS, NAME, WRITE]).response("412", has_changed())
+    with_problems(put, Intent::Write, &[more, TYPED, PARAMS, NAME, WRITE])
+        .response("412", has_changed())
 }
 
 fn delete() -> OperationBuilder {

@@ -237,6 +237,11 @@ fn word_of(word: &str) -> (Schema, &'static str, Value) {
         ),
         "timeout" => (plain(millis()), "How long to wait, in milliseconds.", json!(2000)),
         "add" => (plain(text()), "Adds this whole number, such as `1` or `-1`.", json!("1")),
+        "member" => (
+            plain(text()),
+            "Returns only this field of a map, or `true` for this member of a set.",
+            json!("city"),
+        ),
         "renew" => (
             plain(integer(1)),
             "Lets the value expire in so many seconds instead. Its version stays.",

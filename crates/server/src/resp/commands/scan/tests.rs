@@ -25,10 +25,11 @@ fn options_are_checked_as_redis_checks_them() {
         from: Cursor::read(u64::MAX),
         pattern: Some("a*".into()),
         count: MOST_COUNT,
-        is_of_strings: true,
+        number: u64::MAX,
+        kind: Some("STRING".into()),
+        has_values: true,
     };
     assert_eq!(options, Ok(expected));
-    assert_eq!(parse("0 TYPE hash").map(|options| options.is_of_strings), Ok(false));
     for (words, told) in [
         ("x", "invalid cursor"),
         ("-1", "invalid cursor"),

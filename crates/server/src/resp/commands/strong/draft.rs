@@ -4,15 +4,18 @@ use bytes::{Bytes, BytesMut};
 use stator_core::object::{Content, StrongState, Value};
 use stator_core::strong::Change;
 use stator_core::time::WallTime;
+use stator_core::types::{Document, Kind};
 
-use super::super::super::call::fitting;
+use super::super::super::call::{fitting, has_members, type_name};
 use super::super::super::failure::{Answer, Failure};
 use super::super::super::reply::Reply;
 use super::super::super::request::integer;
-use super::super::super::table::Command;
-use super::super::{about, expiry, read, write};
+use super::super::super::table::{Command, Keys};
+use super::super::counter::negated;
+use super::super::{about, expiry, members, read, write};
 use super::decimal;
 use crate::clock;
+use crate::typed::{strong_document, strong_value};
 
 #[derive(Default)]
 pub(crate) struct Draft {
@@ -74,8 +77,10 @@ impl Draft {
 
     /// Whether a request can work on a draft: it is about one key at most.
     pub(crate) fn serves(command: &Command, arguments: &[Bytes]) -> bool {
-        let takes_many = matches!(command.name, "DEL" | "UNLINK" | "EXISTS");
-        KNOWN.contains(&command.name) && (!takes_many || arguments.len() == 2)
+        let takes_many = matches!(command.name, "DEL" | "UNLINK" | "EXISTS" | "PFCOUNT");
+        let is_typed =
+            members::kind_of(command).is_some() && (command.keys == Keys::First || takes_many);
+        (is_typed || KNOWN.contains(&command.name)) && (!takes_many || arguments.len() == 2)
     }
 
     /// The key of such a request, if it is about one.
@@ -143,19 +148,48 @@ impl Draft {
         self.value.as_ref().map(|value| value.bytes.clone()).unwrap_or_default()
     }
 
-    pub(crate) fn shown(&self) -> Reply {
-        self.value.as_ref().map_or(Reply::Null, |value| Reply::Bulk(value.bytes.clone()))
+    /// The value, for a command on strings.
+    pub(crate) fn shown(&self) -> Answer {
+        match &self.value {
+            None => Ok(Reply::Null),
+            Some(value) if has_members(value) => Err(Failure::wrong_type()),
+            Some(value) => Ok(Reply::Bulk(value.bytes.clone())),
+        }
+    }
+
+    /// The value, for a command on this type.
+    pub(crate) fn document(&self, kind: Kind) -> Result<Option<Document>, Failure> {
+        Ok(self.value.as_ref().map(|value| strong_document(value, kind)).transpose()?)
+    }
+
+    /// Sets a typed value, or none. The expiry stays.
+    pub(crate) fn set_document(&mut self, document: Option<&Document>) -> Result<(), Failure> {
+        let expires_at = self.value.as_ref().map_or(self.usual, |value| value.metadata.expires_at);
+        let value = document.map(|document| strong_value(document, expires_at));
+        if let Some(value) = &value {
+            fitting(value.bytes.clone(), self.most)?;
+        }
+        (self.value, self.changed) = (value, Changed::Value);
+        Ok(())
     }
 
     /// Carries out a command that [`Self::serves`]. After an error nothing has changed.
     pub(crate) fn run(&mut self, command: &Command, arguments: &[Bytes]) -> Answer {
         let argument = |at: usize| arguments.get(at).cloned().unwrap_or_default();
         let number = |at| integer(&argument(at)).ok_or_else(Failure::not_an_integer);
+        if members::kind_of(command).is_some() {
+            return members::run_on_draft(self, command, arguments);
+        }
+        if command.group == "string"
+            && !matches!(command.name, "SET" | "SETEX" | "PSETEX" | "SETNX")
+        {
+            self.shown()?;
+        }
         match command.name {
-            "GET" => Ok(self.shown()),
+            "GET" => self.shown(),
             "STRLEN" => Ok(Reply::count(self.bytes().len())),
             "EXISTS" => Ok(Reply::Integer(self.value.is_some().into())),
-            "TYPE" => Ok(Reply::Simple(if self.value.is_some() { "string" } else { "none" })),
+            "TYPE" => Ok(Reply::Simple(type_name(self.value.as_ref()))),
             "GETRANGE" | "SUBSTR" => {
                 let (bytes, ends) = (self.bytes(), (number(2)?, number(3)?));
                 Ok(Reply::Bulk(bytes.slice(read::range(bytes.len(), ends))))
@@ -168,11 +202,11 @@ impl Draft {
             "SETNX" if self.value.is_some() => Ok(Reply::Integer(0)),
             "SETNX" => self.put(argument(2), self.usual).map(|()| Reply::Integer(1)),
             "GETSET" => {
-                let old = self.shown();
+                let old = self.shown()?;
                 self.put(argument(2), self.usual).map(|()| old)
             }
             "GETDEL" => {
-                let old = self.shown();
+                let old = self.shown()?;
                 self.delete();
                 Ok(old)
             }
@@ -201,7 +235,7 @@ impl Draft {
     fn add(&mut self, number: i64) -> Answer {
         let before = if self.value.is_some() { integer(&self.bytes()) } else { Some(0) };
         let sum = before.ok_or_else(Failure::not_an_integer)?.checked_add(number);
-        let sum = sum.ok_or_else(|| Failure::err("increment or decrement would overflow"))?;
+        let sum = sum.ok_or_else(Failure::overflow)?;
         self.set_number(sum.to_string().into()).map(|()| Reply::Integer(sum))
     }
 
@@ -232,9 +266,4 @@ pub(super) fn end_of_range(offset: i64, part: &[u8], most: usize) -> Result<usiz
         return Err(Failure::err(text));
     }
     Ok(end)
-}
-
-/// The number that `DECRBY` adds.
-pub(super) fn negated(number: i64) -> Result<i64, Failure> {
-    number.checked_neg().ok_or_else(|| Failure::err("decrement would overflow"))
 }

@@ -1,0 +1,63 @@
+//! Keeps features out of a cluster until all members know them, and keeps older nodes out afterwards.
+
+use super::Membership;
+use crate::identity::NodeId;
+use crate::membership::admin::AdminError;
+use crate::membership::effect::{MembershipEffect, MembershipObservation};
+use crate::ring::{Plan, StagedChange};
+
+/// What a version must support to know users, and typed objects.
+pub(super) const USERS: u32 = 1;
+pub(super) const TYPES: u32 = 2;
+
+impl Membership {
+    /// Fails unless every member has said that its version supports a feature.
+    pub(super) fn do_all_support(
+        &self,
+        feature: u32,
+        too_old: fn(Vec<String>) -> AdminError,
+    ) -> Result<(), AdminError> {
+        let others = self.member_ring()?.members.keys().copied().filter(|it| *it != self.config.me);
+        let old = self.names_of(others.clone().filter(|node| self.lacks(*node, feature)));
+        if !old.is_empty() {
+            return Err(too_old(old));
+        }
+        let unheard = self.names_of(others.filter(|node| self.peers.version(*node).is_none()));
+        if unheard.is_empty() { Ok(()) } else { Err(AdminError::Unheard { names: unheard }) }
+    }
+
+    /// Refuses to let a node join that would ignore users, or could not read typed objects.
+    pub(super) fn may_join(&self, plan: &Plan) -> Result<(), AdminError> {
+        let joins = plan.changes.iter().filter(|it| matches!(it.change, StagedChange::Join { .. }));
+        let joining = joins.map(|change| change.node);
+        let names = self.names_of(joining.clone().filter(|node| self.ignores_users(*node)));
+        if !names.is_empty() {
+            return Err(AdminError::TooOld { names });
+        }
+        let uses_types = self.facts.facts().uses_types;
+        let names = self.names_of(joining.filter(|node| uses_types && self.lacks(*node, TYPES)));
+        if names.is_empty() { Ok(()) } else { Err(AdminError::WithoutTypes { names }) }
+    }
+
+    fn names_of(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<String> {
+        nodes.map(|node| self.name_of(node)).collect()
+    }
+
+    fn lacks(&self, node: NodeId, feature: u32) -> bool {
+        self.peers.version(node).is_some_and(|version| version < feature)
+    }
+
+    fn ignores_users(&self, node: NodeId) -> bool {
+        self.lacks(node, USERS) && self.facts.facts().access.is_enforced()
+    }
+
+    /// Notes what a peer's version supports. Warns of a member that was started with an older version.
+    pub(super) fn take_version(&mut self, from: NodeId, supports: u32) {
+        let before = self.peers.version(from);
+        self.peers.supports(from, supports);
+        if before != self.peers.version(from) && self.ignores_users(from) {
+            let ignored = MembershipObservation::UsersIgnored(from);
+            self.out.push(MembershipEffect::Observe(ignored));
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! The number of a counter: a decimal fraction with 18 places, so that sums are exact in any order.
+
+use std::fmt;
+use std::iter::Sum;
+use std::ops::{Add, Neg, Sub};
+
+const PLACES: u32 = 18;
+const ONE: i128 = 10_i128.pow(PLACES);
+
+/// A number whose whole part has 64 bits. Concurrent increments may carry a sum beyond that, up to 18 times as far.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Amount(pub(super) i128);
+
+impl Amount {
+    /// Reads a number such as `-12`, `0.25` or `5e3`; none if it is no number, or out of range. Further places are cut off.
+    pub fn parse(text: &[u8]) -> Option<Self> {
+        let text = std::str::from_utf8(text).ok().filter(|text| text.len() <= 64)?;
+        let (digits, exponent) = match text.split_once(['e', 'E']) {
+            Some((digits, exponent)) => (digits, i32::from(exponent.parse::<i8>().ok()?)),
+            None => (text, 0),
+        };
+        let (sign, digits) = digits.strip_prefix('-').map_or((1, digits), |digits| (-1, digits));
+        let (whole, places) = digits.split_once('.').unwrap_or((digits, ""));
+        if whole.is_empty() && places.is_empty() {
+            return None;
+        }
+        let mut power = i32::try_from(whole.len() + PLACES as usize).ok()? + exponent;
+        let mut sum = 0_i128;
+        for digit in whole.chars().chain(places.chars()) {
+            let digit = i128::from(digit.to_digit(10)?);
+            power -= 1;
+            if digit > 0 && power >= 0 {
+                sum = sum.checked_add(10_i128.checked_pow(power as u32)?.checked_mul(digit)?)?;
+            }
+        }
+        Some(Self(sign * sum)).filter(|amount| amount.is_in_range())
+    }
+
+    /// The number, if it is whole and has 64 bits.
+    pub fn whole(self) -> Option<i64> {
+        i64::try_from(self.0 / ONE).ok().filter(|_| self.is_whole())
+    }
+
+    pub const fn is_whole(self) -> bool {
+        self.0 % ONE == 0
+    }
+
+    pub fn is_in_range(self) -> bool {
+        i64::try_from(self.0 / ONE).is_ok()
+    }
+}
+
+impl From<i64> for Amount {
+    fn from(whole: i64) -> Self {
+        Self(i128::from(whole) * ONE)
+    }
+}
+
+// The totals of single writers may wrap around while their sum stays small.
+impl Add for Amount {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self(self.0.wrapping_add(other.0))
+    }
+}
+
+impl Sub for Amount {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        Self(self.0.wrapping_sub(other.0))
+    }
+}
+
+impl Neg for Amount {
+    type Output = Self;
+
+    fn neg(self) -> Self {
+        Self(self.0.wrapping_neg())
+    }
+}
+
+impl Sum for Amount {
+    fn sum<I: Iterator<Item = Self>>(amounts: I) -> Self {
+        amounts.fold(Self::default(), Add::add)
+    }
+}
+
+impl fmt::Display for Amount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (size, one) = (self.0.unsigned_abs(), ONE.unsigned_abs());
+        write!(f, "{}{}", if self.0 < 0 { "-" } else { "" }, size / one)?;
+        if self.is_whole() {
+            return Ok(());
+        }
+        write!(f, ".{}", format!("{:018}", size % one).trim_end_matches('0'))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shown(text: &str) -> Option<String> {
+        Amount::parse(text.as_bytes()).map(|amount| amount.to_string())
+    }
+
+    #[test]
+    fn numbers_are_read_and_shown_exactly() {
+        for same in ["0", "-12", "0.25", "-0.000000000000000001", "9223372036854775807"] {
+            assert_eq!(shown(same).as_deref(), Some(same));
+        }
+        assert_eq!(shown("5.0e3").as_deref(), Some("5000"));
+        assert_eq!(shown("15E-1").as_deref(), Some("1.5"));
+        let tenth = Amount::parse(b".1").expect("a number");
+        assert_eq!([tenth; 10].into_iter().sum::<Amount>().whole(), Some(1));
+    }
+
+    #[test]
+    fn what_is_no_number_or_too_large_is_refused() {
+        for wrong in
+            ["", "-", ".", " 1", "1\n", "1.2.3", "nan", "1e", "1e99", "9223372036854775808"]
+        {
+            assert_eq!(shown(wrong), None, "{wrong}");
+        }
+    }
+}

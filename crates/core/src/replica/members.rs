@@ -1,0 +1,121 @@
+//! What a replica knows of a typed object from several rows: whether it has members, and which rows a collection round
+//! may drop (rules 13 and 24).
+
+use super::collecting::is_dead;
+use super::{Replica, StoreKey};
+use crate::object::{ObjectKey, ObjectState};
+use crate::protocol::collect::LONG_VECTOR;
+use crate::protocol::store::ReadStore;
+use crate::time::{Stamp, WallTime};
+use crate::types::{Head, REMEMBERED, is_spent, member_value};
+
+/// How many rows are read to find a member: first a few, and then at most so many.
+const ROWS_READ: [usize; 2] = [4, 256];
+
+/// The rows of an object's members on one replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Members {
+    None,
+    /// All of them are deleted.
+    Deleted,
+    Some,
+    /// The first rows have no member, or can't be read.
+    Unknown,
+}
+
+impl Replica {
+    pub(super) fn members(&self, key: &ObjectKey, head: &Head, store: &dyn ReadStore) -> Members {
+        let container = head.value.as_ref().and_then(|value| value.kind().container());
+        let (first, last) = key.token().members();
+        for limit in ROWS_READ {
+            let Ok(page) = self.page(&StoreKey::range(first, last), limit, store) else { break };
+            let mut found = Members::None;
+            for row in page.rows {
+                let Ok((name, encoded)) = row.object else { return Members::Unknown };
+                let Some((of, _)) = name.member() else { continue };
+                let is_member = |state| member_value(&state, head.floor).is_some();
+                if Some(of) == container && encoded.decode().is_ok_and(is_member) {
+                    return Members::Some;
+                }
+                found = Members::Deleted;
+            }
+            if page.more_after.is_none() {
+                return found;
+            }
+        }
+        Members::Unknown
+    }
+
+    /// Whether this is the head of a set or a map that has no members here.
+    pub(super) fn is_emptied(
+        &self,
+        key: &ObjectKey,
+        state: &ObjectState,
+        store: &dyn ReadStore,
+    ) -> bool {
+        let head = Head::of(state);
+        head.container(WallTime::default()).is_some()
+            && matches!(self.members(key, &head, store), Members::None | Members::Deleted)
+    }
+
+    /// The floor below a member's row here: the highest stamp if its object is gone. None for a head.
+    pub(super) fn floor_of(
+        &self,
+        key: &ObjectKey,
+        wall: WallTime,
+        store: &dyn ReadStore,
+    ) -> Option<Stamp> {
+        if !key.is_member() {
+            return None;
+        }
+        // A head that is missing or unreadable here may be elsewhere.
+        let found =
+            self.alone_at(key.head().token(), store).and_then(|(_, state)| state.decode().ok());
+        let head = found.as_ref().map(Head::of).unwrap_or_default();
+        let is_gone = head.expires_at.is_some_and(|at| at.after(REMEMBERED) <= wall);
+        Some(if is_gone { Stamp::from_bits(u64::MAX) } else { head.floor })
+    }
+
+    /// Whether a row has nothing that a reader could see, or that a late update needs.
+    pub(super) fn is_garbage(
+        &self,
+        (key, state): (&ObjectKey, &ObjectState),
+        wall: WallTime,
+        store: &dyn ReadStore,
+    ) -> bool {
+        if state.entries().is_empty() {
+            return is_dead(state, wall);
+        }
+        if !is_spent(state, wall) {
+            return false;
+        }
+        if let Some(floor) = self.floor_of(key, wall, store) {
+            return member_value(state, floor).is_none();
+        }
+        let head = Head::of(state);
+        let has_plain = state.siblings().iter().any(|sibling| sibling.live(wall).is_some());
+        let is_empty =
+            || head.container(wall).is_some() && self.members(key, &head, store) == Members::None;
+        !has_plain && (head.live(wall).is_none() || is_empty())
+    }
+
+    /// Whether the rows beside this one allow a round to change it. A member goes only if every owner has the head that
+    /// deletes it, and a head only after its members, which would else come back with the next object of this name.
+    pub(super) fn allows_collecting(
+        &self,
+        (key, state): (&ObjectKey, &ObjectState),
+        wall: WallTime,
+        store: &dyn ReadStore,
+    ) -> bool {
+        if key.is_member() {
+            let may_be_tidied = state.entries().len().max(state.vector().len()) > LONG_VECTOR;
+            return may_be_tidied || self.is_garbage((key, state), wall, store);
+        }
+        let head = Head::of(state);
+        match self.members(key, &head, store) {
+            Members::None => true,
+            Members::Some => !head.has_expired(wall),
+            Members::Deleted | Members::Unknown => false,
+        }
+    }
+}

@@ -1,0 +1,442 @@
+//! What the minting replica does to one row: it replaces entries that it has by new ones, each with a dot of its own.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::row::{Row, base};
+use super::{Document, Head, Kind, MOST_ENTRIES, REMEMBERED, TypeError, Update};
+use crate::object::codec::{Reader, put_bytes, put_number};
+use crate::object::context::Context;
+use crate::object::entry::{put_slot, take_slot};
+use crate::object::{
+    Amount, Cell, ConflictRule, Container, Content, DecodeError, Entry, ObjectState, Sibling, Slot,
+    Step, Writer,
+};
+use crate::time::{Stamp, WallTime};
+use crate::version::Dot;
+
+/// The most bytes of values in a row. Nodes send each other rows of at most 64 MiB, and a merge can double one.
+const MOST_BYTES: usize = 32 << 20;
+/// Of how many runs of nodes a marker keeps the steps, beside those that its own delete has seen. Nodes begin a new
+/// run as soon as they hear of a delete.
+const NODES_REMEMBERED: usize = 16;
+
+/// A write to one row of a typed object.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Change {
+    /// What a quorum had of the row. The minting replica merges it first, so that the edits see all of it.
+    pub seen: Option<Seen>,
+    /// For the row of a member: the floor of its head, and the stamp that the head got from this update.
+    pub within: Option<(Stamp, Stamp)>,
+    /// When the object expires, if this change creates it.
+    pub expires_at: Option<WallTime>,
+    /// Whether counters must be whole numbers.
+    pub is_whole: bool,
+    pub edits: Vec<Edit>,
+}
+
+/// A state, and the collection round at which it was read (rule 13).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Seen {
+    pub round: u64,
+    pub state: ObjectState,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Edit {
+    /// Removes what is in a slot; without one, everything in the row.
+    Clear(Slot),
+    /// Writes a cell. The total of a node's count is the amount to add.
+    Write(Slot, Cell),
+}
+
+/// What the minting replica lends to a change.
+pub struct Minter<'a> {
+    /// Draws the next dot. All are of the same actor.
+    pub dot: &'a mut dyn FnMut() -> Dot,
+    /// At least two above all stamps in the row, which leaves room for a tombstone in between.
+    pub stamp: Stamp,
+    pub wall: WallTime,
+}
+
+impl Change {
+    /// Deletes the object as a quorum has seen it.
+    pub fn delete(seen: Seen) -> Self {
+        Self { seen: Some(seen), edits: vec![Edit::Clear(None)], ..Self::default() }
+    }
+
+    /// Adds the edits for an update of a slot, or of the whole row.
+    pub fn push(&mut self, slot: Slot, update: &Update) {
+        let cell = match update {
+            Update::Add { amount, is_whole } => {
+                self.is_whole |= is_whole;
+                Cell::Count(Step { writer: Writer::Node, run: 0, sequence: 0, total: *amount })
+            }
+            Update::Tally(tally) => {
+                // One client may count in several slots of a row.
+                let run =
+                    slot.as_ref().map_or(tally.writer, |it| xxh3_64_with_seed(it, tally.writer));
+                Cell::Count(Step {
+                    writer: Writer::Client,
+                    run,
+                    sequence: tally.sequence,
+                    total: tally.total,
+                })
+            }
+            Update::Min(number) => Cell::Min(*number),
+            Update::Max(number) => Cell::Max(*number),
+            Update::Observe(sketch) => Cell::Distinct(sketch.clone()),
+            Update::Members(members) => {
+                return self.edits.extend(members.iter().map(|(name, is_inserted)| {
+                    let slot = Some(name.clone());
+                    if *is_inserted { Edit::Write(slot, Cell::Member) } else { Edit::Clear(slot) }
+                }));
+            }
+            Update::Fields(fields) | Update::Scores(fields) => {
+                for (name, update) in fields {
+                    match update {
+                        Some(update) => self.push(Some(name.clone()), update),
+                        None => self.edits.push(Edit::Clear(Some(name.clone()))),
+                    }
+                }
+                return;
+            }
+            Update::Set(document) => {
+                self.edits.push(Edit::Clear(slot.clone()));
+                match document {
+                    Document::Counter(amount) => {
+                        // The start is a register, so that two of them don't add up.
+                        self.edits.push(Edit::Write(
+                            slot.clone(),
+                            Cell::Register(amount.to_string().into()),
+                        ));
+                        return self.push(slot, &Update::add(Amount::default()));
+                    }
+                    Document::Set(_) | Document::Sorted(_) | Document::Map(_) => {
+                        return self.push(slot, &Update::with_members_of(document.clone()));
+                    }
+                    Document::Register(bytes) => Cell::Register(bytes.clone()),
+                    Document::Flag(is_on) => Cell::Flag(*is_on),
+                    Document::Min(number) => Cell::Min(*number),
+                    Document::Max(number) => Cell::Max(*number),
+                    Document::Distinct(sketch) => Cell::Distinct(sketch.clone()),
+                }
+            }
+        };
+        self.edits.push(Edit::Write(slot, cell));
+    }
+
+    /// The size of the values that it stores; 0 if it only removes.
+    pub fn bytes(&self) -> usize {
+        let bytes = |edit: &Edit| if let Edit::Write(_, cell) = edit { cell.bytes() } else { 0 };
+        self.edits.iter().map(bytes).sum()
+    }
+
+    /// Applies the change to a row into which [`Self::seen`] was merged. After an error the state must be dropped.
+    pub fn apply(&self, state: &mut ObjectState, minter: Minter<'_>) -> Result<(), TypeError> {
+        let before = size(state);
+        let upto = state.newest_stamp();
+        let mut row = Editor { change: self, state, minter, upto };
+        match self.within {
+            Some((floor, _)) => {
+                drop(row.state.take_entries(|it| it.cell.is_value() && it.since <= floor));
+            }
+            None => row.prepare_head()?,
+        }
+        for edit in &self.edits {
+            let done = match edit {
+                Edit::Clear(slot) => {
+                    row.clear(slot.as_ref());
+                    Ok(())
+                }
+                Edit::Write(slot, cell) => row.write(slot, cell.clone()),
+            };
+            // This replica alone may be behind.
+            done.map_err(|error| if self.seen.is_none() { TypeError::Unsure } else { error })?;
+        }
+        let (entries, bytes) = size(state);
+        let is_full = entries > MOST_ENTRIES.max(before.0) || bytes > MOST_BYTES.max(before.1);
+        if is_full { Err(TypeError::Full) } else { Ok(()) }
+    }
+
+    /// Leaves a marker where a plain write has replaced entries. `before` are those that the row had.
+    pub fn mark_overwritten(
+        state: &mut ObjectState,
+        (before, context): (Vec<Entry>, &Context),
+        minter: Minter<'_>,
+    ) {
+        let is_gone = |old: &Entry| !state.entries().iter().any(|kept| kept.dot == old.dot);
+        let gone: Vec<Entry> = before.into_iter().filter(is_gone).collect();
+        // Where the last write wins, its own stamp deletes the members.
+        let has_members = context.is_typed && state.rule() == ConflictRule::Siblings;
+        if has_members
+            || gone.iter().any(|it| it.cell.is_marker() || matches!(it.cell, Cell::Count(_)))
+        {
+            Editor { change: &Self::default(), state, minter, upto: context.stamp }
+                .mark(None, gone);
+        }
+    }
+
+    pub fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        out.put_u8(u8::from(self.seen.is_some()));
+        if let Some(Seen { round, state }) = &self.seen {
+            put_number(&mut out, *round);
+            put_bytes(&mut out, &state.encode());
+        }
+        out.put_u8(u8::from(self.within.is_some()));
+        if let Some((floor, since)) = self.within {
+            out.put_u64(floor.to_bits());
+            out.put_u64(since.to_bits());
+        }
+        put_number(&mut out, self.expires_at.map_or(0, |at| at.as_millis().saturating_add(1)));
+        out.put_u8(u8::from(self.is_whole));
+        put_number(&mut out, self.edits.len() as u64);
+        for edit in &self.edits {
+            let (Edit::Clear(slot) | Edit::Write(slot, _)) = edit;
+            put_slot(&mut out, slot.as_ref());
+            out.put_u8(u8::from(matches!(edit, Edit::Write(..))));
+            if let Edit::Write(_, cell) = edit {
+                cell.put(&mut out);
+            }
+        }
+        out.freeze()
+    }
+
+    pub fn decode(encoded: Bytes) -> Result<Self, DecodeError> {
+        let mut reader = Reader::new(encoded);
+        let mut change = Self::default();
+        if reader.flag()? {
+            let round = reader.number()?;
+            change.seen = Some(Seen { round, state: ObjectState::decode(&reader.bytes()?)? });
+        }
+        if reader.flag()? {
+            change.within =
+                Some((Stamp::from_bits(reader.fixed()?), Stamp::from_bits(reader.fixed()?)));
+        }
+        change.expires_at = reader.number()?.checked_sub(1).map(WallTime::from_millis);
+        change.is_whole = reader.flag()?;
+        for _ in 0..reader.count(2)? {
+            let slot = take_slot(&mut reader)?;
+            let cell = reader.flag()?.then(|| Cell::take(&mut reader)).transpose()?;
+            change.edits.push(match cell {
+                Some(cell) => Edit::Write(slot, cell),
+                None => Edit::Clear(slot),
+            });
+        }
+        reader.end()?;
+        Ok(change)
+    }
+}
+
+/// How many entries clients have put into a row, and the size of their values.
+fn size(state: &ObjectState) -> (usize, usize) {
+    let is_of_nodes =
+        |cell: &Cell| matches!(cell, Cell::Count(step) if step.writer != Writer::Client);
+    let values = state.entries().iter().filter(|it| it.cell.is_value() && !is_of_nodes(&it.cell));
+    let bytes = |entry: &Entry| entry.cell.bytes() + entry.slot.as_ref().map_or(0, Bytes::len);
+    (values.clone().count(), values.map(bytes).sum())
+}
+
+/// A row while a change is applied.
+struct Editor<'a, 'm> {
+    change: &'a Change,
+    state: &'a mut ObjectState,
+    minter: Minter<'m>,
+    /// The newest stamp that the change has seen.
+    upto: Stamp,
+}
+
+impl Editor<'_, '_> {
+    fn row(&self) -> Row<'_> {
+        Row::of(self.state, self.change.within.map(|(floor, _)| floor))
+    }
+
+    /// Removes what has expired or is left of an earlier value.
+    fn prepare_head(&mut self) -> Result<(), TypeError> {
+        let (head, wall) = (Head::of(self.state), self.minter.wall);
+        let plain = self.state.siblings();
+        let has_expired = match head.value {
+            Some(_) => head.has_expired(wall),
+            None => {
+                plain.iter().any(|it| it.content != Content::Tombstone)
+                    && plain.iter().all(|it| it.live(wall).is_none())
+            }
+        };
+        if has_expired && self.change.seen.is_none() {
+            // This replica may have missed a later expiry.
+            return Err(TypeError::Unsure);
+        }
+        if has_expired {
+            self.clear(None);
+        } else if head.value.is_none() {
+            self.state.take_entries(|entry| matches!(entry.cell, Cell::Expiry(_)));
+        }
+        self.state.drop_tombstones();
+        Ok(())
+    }
+
+    fn clear(&mut self, slot: Option<&Bytes>) {
+        let gone = self.state.take_entries(|entry| slot.is_none() || entry.slot.as_ref() == slot);
+        let is_head = self.change.within.is_none();
+        let needs_marker =
+            |it: &Entry| is_head || matches!(it.cell, Cell::Count(_) | Cell::Cleared { .. });
+        if gone.iter().any(needs_marker) {
+            self.mark(slot.cloned(), gone);
+        }
+        if slot.is_none() && self.state.siblings().iter().any(|it| it.content != Content::Tombstone)
+        {
+            // Just above the plain value, so that it undoes nothing that others write meanwhile.
+            let stamp = self.state.overwritten_upto().unwrap_or_default().next();
+            let tombstone =
+                Sibling { dot: (self.minter.dot)(), stamp, content: Content::Tombstone };
+            let seen = Context { vector: self.state.vector().clone(), ..Context::default() };
+            self.state.write_beside_entries(&seen, tombstone);
+            self.state.drop_tombstones();
+        }
+    }
+
+    /// Adds the marker of a delete that has removed these entries. It takes over from the markers among them.
+    fn mark(&mut self, slot: Slot, gone: Vec<Entry>) {
+        let (mut upto, mut steps, mut older) = (self.upto, Vec::new(), Vec::new());
+        for entry in gone {
+            match entry.cell {
+                Cell::Count(step) => steps.push((step, self.minter.stamp)),
+                Cell::Cleared { upto: theirs, steps } => {
+                    upto = upto.max(theirs);
+                    older.extend(steps);
+                }
+                _ => {}
+            }
+        }
+        older.sort_by_key(|(step, at)| std::cmp::Reverse((*at, step.run, step.sequence)));
+        let goes_on = |run: u64| {
+            self.state
+                .entries()
+                .iter()
+                .any(|it| matches!(it.cell, Cell::Count(step) if step.run == run))
+        };
+        let (mut nodes, mut clients) = (0, 0);
+        for (step, at) in older {
+            let is_known = |(known, _): &(Step, Stamp)| {
+                known.run == step.run && known.sequence >= step.sequence
+            };
+            if steps.iter().any(is_known) {
+                continue;
+            }
+            let is_recent = if step.writer == Writer::Client {
+                clients += 1;
+                clients <= MOST_ENTRIES && at.wall().after(REMEMBERED) > self.minter.wall
+            } else {
+                nodes += 1;
+                nodes <= NODES_REMEMBERED
+            };
+            if is_recent || goes_on(step.run) {
+                steps.push((step, at));
+            }
+        }
+        let dot = (self.minter.dot)();
+        self.add(dot, Stamp::default(), slot, Cell::Cleared { upto, steps });
+    }
+
+    fn write(&mut self, slot: &Slot, cell: Cell) -> Result<(), TypeError> {
+        let (dot, is_head) = ((self.minter.dot)(), self.change.within.is_none());
+        let mut since = self.change.within.map_or(Stamp::default(), |(_, since)| since);
+        let number = base(self.state).map(|(_, number)| number);
+        let found = self.row().value_at(slot.as_ref(), number);
+        let has_plain = self.state.siblings().iter().any(|it| it.live(self.minter.wall).is_some());
+        let is_in_slot = |entry: &Entry| entry.slot == *slot;
+        let Some(asked) = kind_of(&cell) else {
+            if found.is_some() {
+                self.state.take_entries(|entry| matches!(entry.cell, Cell::Expiry(_)));
+                self.add(dot, since, None, cell);
+            }
+            return Ok(());
+        };
+        if found.is_none() && has_plain && (asked != Kind::Counter || number.is_none()) {
+            let wrong = TypeError::WrongType { found: None, asked };
+            return Err(if asked == Kind::Counter { TypeError::NotANumber } else { wrong });
+        }
+        if is_head && found.is_none() && !has_plain && self.change.expires_at.is_some() {
+            let dot = (self.minter.dot)();
+            self.add(dot, since, None, Cell::Expiry(self.change.expires_at));
+        }
+        let cell = match (cell, found) {
+            (Cell::Count(new), found) => {
+                let found = found.or(number.map(Document::Counter));
+                let amount = if new.writer == Writer::Node { new.total } else { Amount::default() };
+                Update::Add { amount, is_whole: self.change.is_whole }.apply(found)?;
+                let is_continued = |entry: &Entry| match entry.cell {
+                    Cell::Count(old) if new.writer == Writer::Node => {
+                        old.writer == Writer::Node
+                            && entry.dot.actor == dot.actor
+                            && is_in_slot(entry)
+                    }
+                    Cell::Count(old) => old.run == new.run,
+                    _ => false,
+                };
+                let earlier = self.state.take_entries(is_continued);
+                // A run that a delete of the whole map has seen stays deleted, whoever goes on with it meanwhile.
+                since = earlier.iter().map(|entry| entry.since).fold(since, Stamp::min);
+                Cell::Count(next_step(new, dot, &earlier))
+            }
+            (_, Some(found)) if found.kind() != asked => {
+                return Err(TypeError::WrongType { found: Some(found.kind()), asked });
+            }
+            (cell, found) => {
+                self.state
+                    .take_entries(|entry| is_in_slot(entry) && kind_of(&entry.cell) == Some(asked));
+                match (cell, found) {
+                    (Cell::Min(new), Some(Document::Min(old))) => Cell::Min(new.min(old)),
+                    (Cell::Max(new), Some(Document::Max(old))) => Cell::Max(new.max(old)),
+                    (Cell::Distinct(new), Some(Document::Distinct(old))) => {
+                        Cell::Distinct(old.union(&new))
+                    }
+                    (cell, _) => cell,
+                }
+            }
+        };
+        self.add(dot, since, slot.clone(), cell);
+        Ok(())
+    }
+
+    fn add(&mut self, dot: Dot, since: Stamp, slot: Slot, cell: Cell) {
+        self.state.add_entry(Entry { dot, stamp: self.minter.stamp, since, slot, cell });
+    }
+}
+
+/// The step that follows these entries of a run. A node's new run is named after its first dot.
+fn next_step(new: Step, dot: Dot, earlier: &[Entry]) -> Step {
+    let steps = earlier.iter().filter_map(|entry| match entry.cell {
+        Cell::Count(step) => Some(step),
+        _ => None,
+    });
+    match (new.writer, steps.max_by_key(|step| (step.sequence, step.total))) {
+        (Writer::Node, Some(last)) => {
+            Step { sequence: last.sequence + 1, total: last.total + new.total, ..last }
+        }
+        (Writer::Node, None) => Step { run: run_of(dot), sequence: 1, ..new },
+        (_, Some(last)) if last.sequence >= new.sequence => last,
+        _ => new,
+    }
+}
+
+pub(super) fn run_of(dot: Dot) -> u64 {
+    xxh3_64_with_seed(&dot.counter.to_be_bytes(), dot.actor.get())
+}
+
+/// The type that a cell gives its slot; none for a note.
+const fn kind_of(cell: &Cell) -> Option<Kind> {
+    Some(match cell {
+        Cell::Count(_) => Kind::Counter,
+        Cell::Register(_) => Kind::Register,
+        Cell::Flag(_) | Cell::Member => Kind::Flag,
+        Cell::Min(_) => Kind::Min,
+        Cell::Max(_) => Kind::Max,
+        Cell::Distinct(_) => Kind::Distinct,
+        Cell::Head(Container::Set) => Kind::Set,
+        Cell::Head(Container::Sorted) => Kind::Sorted,
+        Cell::Head(Container::Map) => Kind::Map,
+        Cell::Expiry(_) | Cell::Cleared { .. } => return None,
+    })
+}

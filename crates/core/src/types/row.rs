@@ -1,0 +1,225 @@
+//! The value that the entries of a row have together.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::Document;
+use crate::object::{
+    Amount, Cell, ConflictRule, Container, Content, Entry, ObjectState, Sibling, Sketch, Step,
+    Writer,
+};
+use crate::time::{Stamp, WallTime};
+
+/// The entries of a row, and what decides which of them count.
+pub(super) struct Row<'a> {
+    entries: &'a [Entry],
+    /// In the row of a member: entries that began up to this stamp were deleted with the whole object.
+    floor: Option<Stamp>,
+    /// The last step of each run that a delete has seen.
+    cleared: BTreeMap<u64, Step>,
+}
+
+impl<'a> Row<'a> {
+    pub(super) fn of(state: &'a ObjectState, floor: Option<Stamp>) -> Self {
+        let mut cleared = BTreeMap::new();
+        for entry in state.entries() {
+            let Cell::Cleared { steps, .. } = &entry.cell else { continue };
+            for (step, _) in steps {
+                keep_last(&mut cleared, *step);
+            }
+        }
+        Self { entries: state.entries(), floor, cleared }
+    }
+
+    /// The newest stamp that a delete of this slot has seen.
+    pub(super) fn cleared_upto(&self, slot: Option<&Bytes>) -> Stamp {
+        let markers =
+            self.entries.iter().filter(|it| it.slot.is_none() || it.slot.as_ref() == slot);
+        let upto = markers.filter_map(|entry| match entry.cell {
+            Cell::Cleared { upto, .. } => Some(upto),
+            _ => None,
+        });
+        upto.max().unwrap_or_default()
+    }
+
+    /// Whether an entry is a part of the row's value.
+    pub(super) fn counts(&self, entry: &Entry) -> bool {
+        let is_cleared = |step: &Step| {
+            self.cleared.get(&step.run).is_some_and(|cleared| cleared.sequence >= step.sequence)
+                // A delete may have seen the runs, and not yet their sum.
+                || step.writer == Writer::Folded && entry.stamp <= self.cleared_upto(entry.slot.as_ref())
+        };
+        entry.cell.is_value()
+            && self.floor.is_none_or(|floor| entry.since > floor)
+            && !matches!(&entry.cell, Cell::Count(step) if is_cleared(step))
+    }
+
+    pub(super) fn live(&self) -> impl Iterator<Item = &'a Entry> {
+        self.entries.iter().filter(|entry| self.counts(entry))
+    }
+
+    /// What these entries add to a counter: each run from where a delete has seen it to its last step.
+    pub(super) fn sum(&self, entries: impl Iterator<Item = &'a Entry>) -> Option<Amount> {
+        let mut runs = BTreeMap::new();
+        for entry in entries {
+            if let Cell::Count(step) = entry.cell {
+                keep_last(&mut runs, step);
+            }
+        }
+        let cleared = |run| self.cleared.get(run).map_or(Amount::default(), |step| step.total);
+        (!runs.is_empty()).then(|| runs.iter().map(|(run, step)| step.total - cleared(run)).sum())
+    }
+
+    /// The row's whole value. `base` is the number that a plain value has given it.
+    pub(super) fn value(&self, base: Option<Amount>) -> Option<Document> {
+        let mut slots: BTreeMap<Option<&Bytes>, Vec<&Entry>> = BTreeMap::new();
+        for entry in self.live() {
+            slots.entry(entry.slot.as_ref()).or_default().push(entry);
+        }
+        let own = slots.remove(&None).and_then(|entries| self.merged(&entries, base));
+        let (mut members, mut fields) = (BTreeSet::new(), BTreeMap::new());
+        for (name, entries) in slots {
+            let name = name.cloned().unwrap_or_default();
+            if entries.iter().all(|entry| entry.cell == Cell::Member) {
+                members.insert(name);
+            } else {
+                fields.extend(self.merged(&entries, None).map(|value| (name, value)));
+            }
+        }
+        let nested = [Document::Set(members), Document::Map(fields)];
+        own.into_iter()
+            .chain(nested.into_iter().filter(|it| !it.is_empty()))
+            .max_by_key(Document::kind)
+    }
+
+    /// The value of one slot.
+    pub(super) fn value_at(&self, slot: Option<&Bytes>, base: Option<Amount>) -> Option<Document> {
+        if slot.is_none() {
+            return self.value(base);
+        }
+        self.merged(&self.live().filter(|it| it.slot.as_ref() == slot).collect::<Vec<_>>(), None)
+    }
+
+    /// The value of the entries of one slot.
+    fn merged(&self, entries: &[&'a Entry], base: Option<Amount>) -> Option<Document> {
+        let mut oldest_first = entries.to_vec();
+        oldest_first.sort_by_key(|entry| (entry.stamp, entry.dot));
+        let values = oldest_first.iter().filter_map(|entry| match &entry.cell {
+            Cell::Register(bytes) => Some(Document::Register(bytes.clone())),
+            Cell::Flag(is_on) => Some(Document::Flag(*is_on)),
+            Cell::Member => Some(Document::Flag(true)),
+            Cell::Min(number) => Some(Document::Min(*number)),
+            Cell::Max(number) => Some(Document::Max(*number)),
+            Cell::Distinct(sketch) => Some(Document::Distinct(sketch.clone())),
+            Cell::Head(container) => Some(Document::empty(*container)),
+            Cell::Count(_) | Cell::Expiry(_) | Cell::Cleared { .. } => None,
+        });
+        let value = values.reduce(|older, newer| match (older, newer) {
+            (Document::Flag(a), Document::Flag(b)) => Document::Flag(a || b),
+            (Document::Min(a), Document::Min(b)) => Document::Min(a.min(b)),
+            (Document::Max(a), Document::Max(b)) => Document::Max(a.max(b)),
+            (Document::Distinct(a), Document::Distinct(b)) => {
+                Document::Distinct(Sketch::union(&a, &b))
+            }
+            (older, newer) if older.kind() > newer.kind() => older,
+            (_, newer) => newer,
+        });
+        let Some(sum) = self.sum(entries.iter().copied()) else { return value };
+        let base = match &value {
+            None => Some(base.unwrap_or_default()),
+            Some(Document::Register(text)) => Amount::parse(text),
+            Some(_) => None,
+        };
+        base.map(|base| Document::Counter(base + sum)).or(value)
+    }
+}
+
+fn keep_last(runs: &mut BTreeMap<u64, Step>, step: Step) {
+    let last = runs.entry(step.run).or_insert(step);
+    if (step.sequence, step.total) > (last.sequence, last.total) {
+        *last = step;
+    }
+}
+
+/// The value in the row of a member, whose head has this floor. That of a set's member is a flag.
+pub fn member_value(state: &ObjectState, floor: Stamp) -> Option<Document> {
+    Row::of(state, Some(floor)).value(None)
+}
+
+/// The plain value to which increments are added, and its number. Once a counter has begun that is the oldest one, so
+/// that the total does not fall when a sibling appears.
+pub(super) fn base(state: &ObjectState) -> Option<(&Sibling, Amount)> {
+    if state.entries().iter().any(|entry| matches!(entry.cell, Cell::Register(_))) {
+        return None;
+    }
+    let is_counting = state.entries().iter().any(|entry| matches!(entry.cell, Cell::Count(_)));
+    let only = || state.shown(WallTime::default()).only().map(|(sibling, _)| sibling);
+    let values = state.siblings().iter().filter(|it| it.content != Content::Tombstone);
+    let keeps_all = state.rule() == ConflictRule::Siblings;
+    let sibling =
+        if is_counting && keeps_all { values.min_by_key(|it| (it.stamp, it.dot)) } else { only() }?;
+    Some((sibling, Amount::parse(&sibling.live(WallTime::default())?.bytes)?))
+}
+
+/// What the row under an object's own key says.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Head {
+    /// The typed value, also if it has expired. A set or a map is without its members here.
+    pub value: Option<Document>,
+    pub expires_at: Option<WallTime>,
+    /// Members that began up to this stamp are deleted.
+    pub floor: Stamp,
+}
+
+impl Head {
+    pub fn of(state: &ObjectState) -> Self {
+        let plain = state.overwritten_upto().unwrap_or_default();
+        if state.entries().is_empty() {
+            return Self { floor: plain, ..Self::default() };
+        }
+        let (row, base) = (Row::of(state, None), base(state));
+        let value = row.value(base.map(|(_, number)| number));
+        let expiries = state.entries().iter().filter_map(|entry| match entry.cell {
+            Cell::Expiry(at) => Some((entry.stamp, entry.dot, at)),
+            _ => None,
+        });
+        let expires_at = match (&value, expiries.max()) {
+            (Some(_), Some((_, _, at))) => at,
+            (Some(Document::Counter(_)), None) => {
+                base.and_then(|(it, _)| it.live(WallTime::default())?.metadata.expires_at)
+            }
+            _ => None,
+        };
+        Self { value, expires_at, floor: plain.max(row.cleared_upto(None)) }
+    }
+
+    pub fn has_expired(&self, at: WallTime) -> bool {
+        self.expires_at.is_some_and(|expiry| expiry <= at)
+    }
+
+    pub fn live(&self, at: WallTime) -> Option<&Document> {
+        self.value.as_ref().filter(|_| !self.has_expired(at))
+    }
+
+    /// Whether the object is a set or a map at this time.
+    pub fn container(&self, at: WallTime) -> Option<Container> {
+        self.live(at)?.kind().container()
+    }
+
+    /// The state as clients of plain objects see it: one sibling with this content stands for all entries.
+    pub fn shown_as(&self, state: &ObjectState, content: Content) -> ObjectState {
+        let Some(newest) = state.entries().iter().max_by_key(|entry| (entry.stamp, entry.dot))
+        else {
+            return state.clone();
+        };
+        let added_to = base(state).filter(|_| matches!(self.value, Some(Document::Counter(_))));
+        let is_outranked = self.value.is_some() && state.rule() == ConflictRule::LastWriteWins;
+        let mut siblings = if is_outranked { Vec::new() } else { state.siblings().to_vec() };
+        siblings.retain(|sibling| added_to.is_none_or(|(base, _)| base.dot != sibling.dot));
+        if content != Content::Tombstone || siblings.is_empty() {
+            siblings.push(Sibling { dot: newest.dot, stamp: newest.stamp, content });
+        }
+        state.with_only(siblings)
+    }
+}

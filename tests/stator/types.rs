@@ -1,0 +1,234 @@
+//! Typed objects on real nodes: through each API, while nodes die, and through backups, exports and the change feed.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+use stator_client::types::{Document, Update};
+
+use crate::harness::{Answer, Cluster, Node, Redis, Request, succeeds, undisturbed, until};
+use crate::native::{client, runtime};
+
+fn post(node: &Node, key: &str, update: &Value) -> Answer {
+    node.send(&Request::new("POST", format!("/v1/kv/{key}")).body(update.to_string()))
+}
+
+fn get(node: &Node, key: &str) -> Value {
+    node.send(&Request::get(format!("/v1/kv/{key}"))).json()
+}
+
+/// Commands, and the replies that Redis 7 gives to them.
+const DIALOGUE: &[(&str, &str)] = &[
+    ("HSET user name Bob visits 1", ":2"),
+    ("HSET user name Rob", ":0"),
+    ("HINCRBY user visits 4", ":5"),
+    ("HINCRBY user name 1", "-ERR hash value is not an integer"),
+    ("HMGET user name none visits", "[Rob, nil, 5]"),
+    ("HDEL user name none", ":1"),
+    ("HGETALL user", "[visits, 5]"),
+    ("HSCAN user 0", "[0, [visits, 5]]"),
+    ("TYPE user", "+hash"),
+    ("GET user", "-WRONGTYPE"),
+    ("SADD user x", "-WRONGTYPE"),
+    ("EXPIRE user 100", ":1"),
+    ("PERSIST user", ":1"),
+    ("DEL user", ":1"),
+    ("HSET user city Oslo", ":1"),
+    ("HKEYS user", "[city]"),
+    ("SET user plain", "+OK"),
+    ("HLEN user", "-WRONGTYPE"),
+    ("GET user", "plain"),
+    ("SADD tags a b c", ":3"),
+    ("SADD tags c d", ":1"),
+    ("SREM tags a b z", ":2"),
+    ("SCARD tags", ":2"),
+    ("SMISMEMBER tags a c", "[:0, :1]"),
+    ("SREM tags c d", ":2"),
+    ("EXISTS tags", ":0"),
+    ("TYPE tags", "+none"),
+    ("KEYS t*", "[]"),
+    ("INCR tags", ":1"),
+    ("SET hits 10", "+OK"),
+    ("INCRBY hits 5", ":15"),
+    ("DECR hits", ":14"),
+    ("GET hits", "14"),
+    ("TYPE hits", "+string"),
+    ("INCRBYFLOAT hits 0.5", "14.5"),
+    ("INCR hits", "-ERR value is not an integer"),
+    ("DEL hits", ":1"),
+    ("INCR hits", ":1"),
+    ("ZADD board 3 ann 1.5 bob -inf cy", ":3"),
+    ("ZINCRBY board 2 bob", "3.5"),
+    ("ZRANGE board 0 -2 WITHSCORES", "[cy, -inf, ann, 3]"),
+    ("ZREVRANGEBYSCORE board +inf (3 LIMIT 0 5", "[bob]"),
+    ("ZREVRANK board ann", ":1"),
+    ("TYPE board", "+zset"),
+    ("HLEN board", "-WRONGTYPE"),
+    ("SADD club ann bob", ":2"),
+    ("ZINTERSTORE both 2 board club WEIGHTS 2 1", ":2"),
+    ("ZMSCORE both ann cy", "[7, nil]"),
+    ("HSET of:ann age 40", ":1"),
+    ("HSET of:bob age 9", ":1"),
+    ("SORT club BY of:*->age GET # GET of:*->age", "[bob, 9, ann, 40]"),
+    ("ZREMRANGEBYSCORE board -inf 3", ":2"),
+    ("ZCARD board", ":1"),
+    ("PFADD seen a b c", ":1"),
+    ("PFADD seen a", ":0"),
+    ("PFCOUNT seen", ":3"),
+];
+
+#[test]
+fn hashes_sets_and_counters_reply_as_in_redis() {
+    undisturbed(|| {
+        let cluster = Cluster::three();
+        let mut client = Redis::connect(&cluster.nodes[0].resp);
+        for database in ["0", "16"] {
+            assert_eq!(client.ask(&["SELECT", database]), "+OK");
+            for (command, expected) in DIALOGUE {
+                let reply = client.say(command);
+                let is_that_error = expected.starts_with('-') && reply.starts_with(expected);
+                assert!(reply == *expected || is_that_error, "{command} in {database}: {reply}");
+            }
+        }
+    });
+}
+
+#[test]
+fn updates_over_http_merge_and_mistakes_change_nothing() {
+    undisturbed(|| {
+        let cluster = Cluster::three();
+        let [n1, n2, n3] = &cluster.nodes[..] else { panic!("three nodes") };
+        let first = json!({"fields": {"name": {"set": "Bob"}, "likes": {"add": 2}, "best": {"max": 7},
+            "tags": {"insert": ["a", "b"]}, "admin": {"set": true}}});
+        assert_eq!(post(n1, "profiles/bob", &first).status, 200);
+        let second = json!({"fields": {"likes": {"add": -5}, "best": {"max": 3}, "tags": {"remove": ["a"]},
+            "admin": null}});
+        assert_eq!(post(n2, "profiles/bob", &second).status, 200);
+        let expected = json!({"name": "Bob", "likes": -3, "best": {"$max": 7}, "tags": ["b"]});
+        assert_eq!(get(n3, "profiles/bob"), expected);
+        assert_eq!(get(n3, "profiles/bob?member=likes"), -3);
+        for (mistake, status) in [
+            (json!({"add": 1}), 409),
+            (json!({"fields": {"name": {"set": "Rob"}, "tags": {"add": 1}}}), 409),
+            (json!({"plus": 1}), 400),
+            (json!({"insert": ["a"], "remove": ["a"]}), 400),
+            (json!({"fields": {"a": {"fields": {"b": {"insert": ["c"]}}}}}), 400),
+        ] {
+            assert_eq!(post(n1, "profiles/bob", &mistake).status, status, "{mistake}");
+        }
+        assert_eq!(get(n1, "profiles/bob"), expected);
+        assert_eq!(n2.send(&Request::new("DELETE", "/v1/kv/profiles/bob")).status, 204);
+        assert_eq!(n3.send(&Request::get("/v1/kv/profiles/bob")).status, 404);
+    });
+}
+
+#[test]
+fn plain_writes_beside_typed_ones_lose_nothing() {
+    let (data, node) = Node::alone(&[]);
+    post(&node, "things/set", &json!({"insert": ["seen"]}));
+    let seen = node.send(&Request::get("/v1/kv/things/set"));
+    post(&node, "things/set", &json!({"insert": ["late"]}));
+    let put = Request::put("/v1/kv/things/set", r#"["new"]"#).context(&seen);
+    assert_eq!(node.send(&put.header("Content-Type", "application/vnd.stator+json")).status, 204);
+    assert_eq!(get(&node, "things/set"), json!(["late", "new"]));
+
+    for (plain, total) in [("10", "11"), ("20", "12")] {
+        node.send(&Request::put("/v1/kv/things/number", plain));
+        assert_eq!(succeeds(&node.cli(&["add", "things", "number"])).trim(), total);
+    }
+    let file = data.path().join("things.jsonl").to_str().expect("plain").to_owned();
+    succeeds(&node.cli(&["export", "things", &file]));
+    succeeds(&node.cli(&["import", "copy", &file]));
+    assert_eq!(node.send(&Request::get("/v1/kv/copy/number")).status, 300, "12 and 20");
+}
+
+#[test]
+fn a_counter_is_exact_although_two_of_five_nodes_die() {
+    const WRITERS: i64 = 16;
+    const EACH: i64 = 60;
+    let mut cluster = Cluster::of(5);
+    let (runtime, client) = (runtime(), client(&cluster.nodes));
+    let likes = client.counter("likes", "post");
+    let count = |mut writer: stator_client::types::CounterWriter| async move {
+        for _ in 0..EACH {
+            writer.add(1).await.expect("some node takes the increment");
+        }
+    };
+    let located = cluster.nodes[0].send(&Request::get("/v1/locate/likes/post")).json();
+    let victims = [&located["primaries"][0]["name"], &located["primaries"][1]["name"]];
+    let writers: Vec<_> = (0..WRITERS).map(|_| runtime.spawn(count(likes.writer()))).collect();
+    until("counting has begun", || runtime.block_on(likes.get()).ok().filter(|total| *total > 50));
+    cluster
+        .nodes
+        .iter_mut()
+        .filter(|node| victims.contains(&&json!(node.name)))
+        .for_each(Node::kill);
+    for writer in writers {
+        runtime.block_on(writer).expect("no writer fails");
+    }
+    // Each writer's last tally includes what only the dead nodes had.
+    let total = until("the survivors have all", || {
+        runtime.block_on(likes.get()).ok().filter(|total| *total >= WRITERS * EACH)
+    });
+    assert_eq!(total, WRITERS * EACH);
+}
+
+#[test]
+fn both_sides_of_an_outage_keep_their_members() {
+    let mut cluster = Cluster::three();
+    let insert = |node: &Node, update: Value| {
+        until("it is written", || {
+            (post(node, "carts/bob?w=1&r=1", &update).status == 200).then_some(())
+        });
+    };
+    insert(&cluster.nodes[0], json!({"insert": ["apple", "pear"]}));
+    cluster.converge("60s").expect("replicas agree");
+    cluster.nodes[2].kill();
+    insert(&cluster.nodes[0], json!({"insert": ["milk"], "remove": ["apple", "pear"]}));
+    cluster.nodes[..2].iter_mut().for_each(Node::kill);
+    cluster.nodes[2].start(&[]);
+    until("it is up", || Request::get("/healthz").try_send(&cluster.nodes[2].http));
+    insert(&cluster.nodes[2], json!({"insert": ["pear", "tea"]}));
+    cluster.nodes[..2].iter_mut().for_each(|node| node.start(&[]));
+    cluster.wait_up();
+    cluster.converge("120s").expect("replicas agree");
+    assert_eq!(get(&cluster.nodes[1], "carts/bob"), json!(["milk", "pear", "tea"]));
+}
+
+#[test]
+fn typed_objects_come_back_from_backups_and_exports() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = |name: &str| folder.path().join(name).to_str().expect("plain").to_owned();
+    let (_data, node) = Node::alone(&[]);
+    let (runtime, client) = (runtime(), client(std::slice::from_ref(&node)));
+    let members: BTreeSet<String> = (0..3000).map(|number| number.to_string()).collect();
+    runtime.block_on(async {
+        let (set, map) = (client.set("things", "set"), client.map("things", "map"));
+        set.insert(["deleted"]).await.expect("a set");
+        set.0.delete().await.expect("a delete");
+        set.insert(members.clone()).await.expect("a set");
+        map.set("city", "Oslo").await.expect("a map");
+        assert_eq!(
+            map.update("best", Update::Max(4)).await.expect("a map"),
+            Some(Document::Max(4))
+        );
+        assert_eq!(client.counter("things", "counter").add(7).await.expect("a counter"), 7);
+    });
+    let watched = succeeds(&node.cli(&["watch", "things", "--once", "--json"]));
+    assert_eq!(
+        watched.lines().filter(|line| line.contains(r#""key""#)).count(),
+        3,
+        "one for each object"
+    );
+    succeeds(&node.cli(&["backup", &path("backup")]));
+    succeeds(&node.cli(&["export", "things", &path("things.jsonl")]));
+    for command in
+        [vec!["restore", &path("backup")], vec!["import", "things", &path("things.jsonl")]]
+    {
+        let (_data, other) = Node::alone(&[]);
+        succeeds(&other.cli(&command));
+        assert_eq!(get(&other, "things/set"), json!(members), "{command:?}");
+        assert_eq!(get(&other, "things/map"), json!({"city": "Oslo", "best": {"$max": 4}}));
+        assert_eq!(post(&other, "things/counter", &json!({"add": 1})).json(), 8);
+        assert_eq!(post(&other, "things/set", &json!({"insert": ["more"]})).status, 200);
+    }
+}
