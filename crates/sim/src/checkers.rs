@@ -22,6 +22,7 @@ use stator_core::version::Dot;
 
 use crate::event::Short;
 use crate::history::{History, KeyHistory};
+use crate::types::ValueHistory;
 
 /// A broken rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,6 +70,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     report("availability", availability::check(history));
     report("feed", history.feed.clone());
     report("strong", history.strong.check());
+    report("types", history.typed.iter().flat_map(ValueHistory::check).collect());
     found
 }
 

@@ -82,6 +82,10 @@ pub enum Event {
     StrongAnswer(u64, Box<ClientReply>),
     /// A client stops waiting for an answer about a strong key.
     StrongPatience(u64),
+    /// A client of typed objects makes its next call.
+    TypedThink(usize),
+    /// That client stops waiting for the requests from this id on.
+    TypedPatience(u64),
     /// The next step of a backup is due.
     BackUp,
     /// The next step of a consumer of the change feed is due.
@@ -169,6 +173,8 @@ impl fmt::Display for Line<'_> {
             Event::Saved(at, id) => write!(f, "n{}.{} has saved {}", at.node + 1, at.boot, id.0),
             Event::Tick(at, _) => write!(f, "n{}.{} is woken", at.node + 1, at.boot),
             Event::Operate(act) => write!(f, "an operator: {act:?}"),
+            Event::TypedThink(client) => write!(f, "client {client} of typed objects goes on"),
+            Event::TypedPatience(first) => write!(f, "the wait for request {first:x} ends"),
             Event::Consume(consumer) => write!(f, "consumer {consumer} goes on"),
             Event::BackUp => write!(f, "a backup goes on"),
         }

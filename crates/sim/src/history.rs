@@ -19,6 +19,7 @@ mod reading;
 
 use crate::payload::CallId;
 use crate::strong::StrongHistory;
+use crate::types::ValueHistory;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -216,6 +217,8 @@ pub struct History {
     pub collections: Collections,
     /// What clients of strong keys were told.
     pub strong: StrongHistory,
+    /// The calls of each value of the typed objects.
+    pub typed: Vec<ValueHistory>,
     /// Forbidden things that nodes were seen to do.
     pub amiss: Vec<String>,
     /// How the copies that consumers of the change feed have built differ from their buckets.

@@ -30,5 +30,6 @@ pub mod story;
 pub mod strong;
 pub mod sweep;
 pub mod tracer;
+pub mod types;
 mod witness;
 pub mod world;

@@ -123,6 +123,9 @@ fn ring_changes(deeds: &Deeds) -> BTreeMap<&'static str, u64> {
         ("changes_consumed", deeds.changes_consumed),
         ("consumers_killed", deeds.consumers_killed),
         ("positions_expired", deeds.positions_expired),
+        ("typed_calls", deeds.typed_calls),
+        ("increments_repeated", deeds.increments_repeated),
+        ("counters_folded", deeds.counters_folded),
     ])
 }
 

@@ -21,6 +21,7 @@ mod rounds;
 mod strike;
 mod strong;
 mod turn;
+mod types;
 mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +40,7 @@ use stator_core::ring::{Ring, RingVersion};
 use stator_core::time::{Deadline, Instant, Stamp};
 use stator_core::token::Partition;
 use strong::StrongClients;
+use types::TypedClients;
 use users::Users;
 
 use crate::client::{Client, SHOPPERS};
@@ -77,6 +79,8 @@ pub enum Life {
     Backups,
     /// Consumers of the change feed as well: as elastic, and as swarm with every fourth seed
     Feed,
+    /// Counters, sets and maps as well: as swarm with odd seeds, as elastic with even ones
+    Types,
 }
 
 impl Life {
@@ -85,7 +89,7 @@ impl Life {
         match self {
             Self::Elastic | Self::Users => !kind.damages(),
             Self::Swarm | Self::Service | Self::TwoLosses => !kind.comes_with_operators(),
-            Self::Strong | Self::Backups | Self::Feed => true,
+            Self::Strong | Self::Backups | Self::Feed | Self::Types => true,
         }
     }
 }
@@ -170,6 +174,7 @@ pub struct World {
     rings: BTreeMap<RingVersion, Arc<Ring>>,
     deeds: Deeds,
     strong: StrongClients,
+    typed: TypedClients,
     users: Option<Users>,
     backups: Option<Backups>,
     consumers: Consumers,
@@ -210,6 +215,7 @@ pub fn run(scope: Scope) -> Aftermath {
     let last = world.read_all_strong();
     world.run_until(world.now.after(LAST_READS));
     world.note_strong(last);
+    world.read_all_typed();
     world.end()
 }
 
@@ -240,13 +246,14 @@ impl World {
         };
         // These lives add clients to another one.
         let life = match scope.life {
-            Life::Strong | Life::Backups if scope.seed % 2 == 1 => Life::Swarm,
+            Life::Strong | Life::Backups | Life::Types if scope.seed % 2 == 1 => Life::Swarm,
             Life::Feed if scope.seed % 4 == 3 => Life::Swarm,
-            Life::Strong | Life::Backups | Life::Users | Life::Feed => Life::Elastic,
+            Life::Strong | Life::Backups | Life::Users | Life::Feed | Life::Types => Life::Elastic,
             life => life,
         };
         let users = (scope.life == Life::Users).then(|| Users::new(draw.child("users")));
         let backups = (scope.life == Life::Backups).then(|| Backups::new(draw.child("backups")));
+        let typed = TypedClients::new(scope.life == Life::Types, draw.child("typed clients"));
         let scope = Scope { life, ..scope };
         let mut size = draw.child("size");
         let drawn = *size.pick(&[3, 4, 5, 5, 5, 7]);
@@ -316,6 +323,7 @@ impl World {
                 ..History::default()
             },
             strong,
+            typed,
             users,
             backups,
             consumers,
@@ -356,6 +364,7 @@ impl World {
             self.after(pause, Event::Think(client));
         }
         self.begin_strong();
+        self.begin_typed();
         self.begin_users();
         self.begin_backups();
         self.begin_consumers();
@@ -403,6 +412,8 @@ impl World {
             Event::StrongThink(client) => self.strong_think(client),
             Event::StrongAnswer(number, reply) => self.strong_answer(number, *reply),
             Event::StrongPatience(number) => self.strong_patience(number),
+            Event::TypedThink(client) => self.typed_think(client),
+            Event::TypedPatience(first) => self.typed_patience(first),
             Event::Arrive { call, node, request } => self.arrive(call, node, *request),
             Event::Answer(call, reply) => self.answer(call, *reply),
             Event::ConnectionLost(call) => self.connection_lost(call),

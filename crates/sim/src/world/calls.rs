@@ -95,7 +95,7 @@ impl World {
         let call = self.history.begin_write(begun, kind, needs, &seen);
         let value = match kind {
             WriteKind::Value(len) => payload(call, len),
-            WriteKind::Tombstone => Content::Tombstone,
+            WriteKind::Tombstone => Content::Tombstone.into(),
             WriteKind::DeleteWhatIsRead => return (call, Operation::Delete { key, quorum }),
         };
         (

@@ -44,6 +44,10 @@ pub struct Deeds {
     pub changes_consumed: u64,
     pub consumers_killed: u64,
     pub positions_expired: u64,
+    /// Calls of typed objects, increments that were sent again, and counters that had a folded sum in the end.
+    pub typed_calls: u64,
+    pub increments_repeated: u64,
+    pub counters_folded: u64,
 }
 
 impl World {

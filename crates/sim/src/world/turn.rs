@@ -11,7 +11,7 @@ use stator_core::protocol::observe::Observation;
 
 use super::rounds::{has_agreed, is_of_a_round};
 use super::strong::FIRST;
-use super::{World, consumers};
+use super::{World, consumers, types};
 use crate::disk::Writer;
 use crate::draw::Chance;
 use crate::event::{Event, Process, show_message};
@@ -119,6 +119,9 @@ impl World {
             Effect::Send { to, message } => self.send(at, shard, call, to, message),
             Effect::Reply { request, reply } if request.0 >= consumers::FIRST => {
                 self.consumer_reply(request.0, reply);
+            }
+            Effect::Reply { request, reply } if request.0 >= types::FIRST => {
+                self.typed_reply(request.0, reply);
             }
             Effect::Reply { request, reply } if request.0 >= FIRST => {
                 self.strong_reply(request.0, reply);
