@@ -71,7 +71,16 @@ impl ValueHistory {
         let wrong = self.reads.iter().find_map(|read| Some((read, self.fault_in(read)?)));
         let sentence = |(read, fault): (&TypedRead, String)| {
             let (key, member) = (Short(&self.key), self.member.unwrap_or_default());
-            format!("{key} {member}: the read at {} {fault}", Clock(read.began))
+            let calls = self
+                .calls
+                .iter()
+                .filter(|it| !it.is_refused && it.began <= read.ended)
+                .map(|call| {
+                    let done = call.done.map_or("no answer".to_owned(), |at| Clock(at).to_string());
+                    format!("{:?} from {} to {done}", call.act, Clock(call.began))
+                });
+            let calls = calls.collect::<Vec<_>>().join("; ");
+            format!("{key} {member}: the read at {} {fault}, after {calls}", Clock(read.began))
         };
         wrong.map(sentence).into_iter().collect()
     }

@@ -39,6 +39,7 @@ use stator_core::hints::HintLimits;
 use stator_core::ring::{Ring, RingVersion};
 use stator_core::time::{Deadline, Instant, Stamp};
 use stator_core::token::Partition;
+use stator_core::types::REMEMBERED;
 use strong::StrongClients;
 use types::TypedClients;
 use users::Users;
@@ -486,7 +487,9 @@ impl World {
     /// may make them differ again, and so may collection while it drops a tombstone. So they must agree
     /// once no earlier frame can still be on its way.
     fn converge(&mut self, end: Instant) {
-        let rest = end.after(self.faults.longest_cut() + RESTING);
+        // Typed rows are tidied once nobody can repeat their updates.
+        let tidying = if self.typed.are_there() { REMEMBERED + HEALING } else { Duration::ZERO };
+        let rest = end.after(self.faults.longest_cut() + RESTING + tidying);
         let (mut looked, mut agree_since) = (end, None);
         while looked < rest || (agree_since.is_none() && looked < rest.after(HEALING)) {
             looked = looked.after(LOOK);
@@ -509,7 +512,9 @@ impl World {
             let (frames, collections) = (self.frames, self.history.collections);
             self.run_until(self.now.after(Duration::from_secs(10)));
             self.history.restless_frames = self.frames - frames;
-            if collections == self.history.collections {
+            // The sum that a round's leader has folded reaches the other owners with the next exchange.
+            let spreads_sums = self.typed.are_there() && self.history.restless_frames > 0;
+            if collections == self.history.collections && !spreads_sums {
                 break;
             }
         }

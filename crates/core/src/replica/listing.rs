@@ -30,6 +30,13 @@ impl Replica {
             (page.round, rows) = (self.rounds.of(order.partition), rows.min(limit + 1));
         }
         let found = self.page(&range, rows, store)?;
+        // Members are a value, and a replica that lacks a part of one doesn't count in a read (rule 19).
+        if of.is_some()
+            && (self.quarantine.holds_any_in(&range)
+                || found.rows.iter().any(|row| row.object.is_err()))
+        {
+            return Err(Unreadable("a member is damaged".to_owned()));
+        }
         let mut last = None;
         for row in found.rows {
             let position = ListPosition(row.at.as_bytes().clone());

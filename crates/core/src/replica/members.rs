@@ -27,8 +27,12 @@ impl Replica {
     pub(super) fn members(&self, key: &ObjectKey, head: &Head, store: &dyn ReadStore) -> Members {
         let container = head.value.as_ref().and_then(|value| value.kind().container());
         let (first, last) = key.token().members();
+        let range = StoreKey::range(first, last);
+        if self.quarantine.holds_any_in(&range) {
+            return Members::Unknown;
+        }
         for limit in ROWS_READ {
-            let Ok(page) = self.page(&StoreKey::range(first, last), limit, store) else { break };
+            let Ok(page) = self.page(&range, limit, store) else { break };
             let mut found = Members::None;
             for row in page.rows {
                 let Ok((name, encoded)) = row.object else { return Members::Unknown };

@@ -56,6 +56,10 @@ impl Quarantine {
         !self.objects.is_empty() && self.objects.contains_key(at)
     }
 
+    pub(super) fn holds_any_in(&self, range: &KeyRange) -> bool {
+        self.objects.keys().any(|at| range.contains(at.as_bytes()))
+    }
+
     /// Records that an object was written. It may or may not be set aside.
     pub(super) fn written(&mut self, at: &StoreKey) {
         if let Some(aside) = self.objects.get_mut(at) {

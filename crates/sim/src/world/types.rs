@@ -130,6 +130,8 @@ impl World {
 
     /// Draws a call, and what it does to each value.
     fn typed_wish(&mut self, client: usize, place: usize) -> (Wish, Vec<(usize, Act)>) {
+        let clocks_differ =
+            self.faults.is_on(FaultKind::ClockJump) || self.faults.is_on(FaultKind::ClockSkew);
         let TypedClients { draw, objects, tallies, .. } = &mut self.typed;
         let object = &objects[place];
         let value = object.values.start + draw.index(object.values.len());
@@ -137,7 +139,7 @@ impl World {
         let number = history.calls.iter().filter(|it| it.act != Act::Remove).count() as u32;
         let (chosen, is_counter) = (draw.below(20), history.meaning == Meaning::Counter);
         match chosen {
-            0 if object.may_be_deleted() => {
+            0 if object.may_be_deleted(clocks_differ) => {
                 (Wish::Delete, object.values.clone().map(|value| (value, Act::Remove)).collect())
             }
             1..4 if history.member.is_some() => {

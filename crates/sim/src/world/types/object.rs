@@ -50,9 +50,11 @@ impl Object {
         Self { key, values: first..history.len(), is_strict }
     }
 
-    /// With sloppy quorums the delete of a set or map may take along a later insertion that has not seen it.
-    pub(super) fn may_be_deleted(&self) -> bool {
-        self.is_strict || self.values.len() == 1
+    /// Stamps decide between a write and a delete that it has not seen: for members with sloppy quorums, and for a
+    /// counter where the last write wins. The model has no stamps.
+    pub(super) fn may_be_deleted(&self, clocks_differ: bool) -> bool {
+        let last_wins = self.key.bucket().as_bytes().starts_with(b"redis.");
+        if self.values.len() == 1 { !(last_wins && clocks_differ) } else { self.is_strict }
     }
 
     /// The update for the write with this number. An increment goes on from `tally`, if there is one.
