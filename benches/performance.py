@@ -345,6 +345,20 @@ def security(options: Namespace) -> None:
            for mix in ("put", "get") for system in ("Stator", "Redis")])
 
 
+def over_loopback(size: int) -> Row:
+    """What it costs to send and receive so many bytes, where nobody has to be woken."""
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as sender:
+        sender.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        piece = bytearray(min(size, 32 * 1024))
+        with server.accept()[0] as receiver:
+            began, cpu = time.perf_counter(), time.process_time()
+            for _ in range(1000 * size // len(piece)):
+                sender.sendall(piece)
+                receiver.recv_into(piece, 0, socket.MSG_WAITALL)
+    return {"limit": f"{size // 1024:,} KiB sent and received over loopback", "µs of CPU": (time.process_time() - cpu) * 1e3,
+            "µs of time": (time.perf_counter() - began) * 1e3}
+
+
 def limits(options: Namespace) -> None:
     rows = []
     with tempfile.TemporaryDirectory(prefix="stator-performance-") as there:
@@ -362,7 +376,14 @@ def limits(options: Namespace) -> None:
             spent = used.ru_utime + used.ru_stime - cpu.ru_utime - cpu.ru_stime
             rows.append({"limit": f"append of {size // 1024} KiB and fdatasync", "µs of CPU": spent / 2000 * 1e6,
                          "µs of time": took / 2000 * 1e6})
+        large, began, cpu_began = os.urandom(1 << 20), time.perf_counter(), time.process_time()
+        for _ in range(300):
+            os.write(file, large)
+            os.fdatasync(file)
+        rows.append({"limit": "append of 1 MiB and fdatasync", "µs of CPU": (time.process_time() - cpu_began) / 300 * 1e6,
+                     "µs of time": (time.perf_counter() - began) / 300 * 1e6})
         os.close(file)
+    rows += [over_loopback(size) for size in (16 * 1024, 1 << 20)]
     if shutil.which("redis-server"):
         with Redis(options.stator, 1) as redis:
             redis.bench("--mix", "load", "--key-prefix", "k")

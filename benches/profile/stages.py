@@ -15,10 +15,20 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 
 STAGES = [
-    ("sync: fdatasync", ["fdatasync", "Store>::sync"]),
-    ("store: writing a batch", ["LogStore as stator_core::protocol::store::Store>::write", "store_writer::write"]),
+    # The kernel's part of a stack is complete also without frame pointers.
+    ("kernel: syncs", ["sys_fdatasync", "sys_fsync"]),
+    ("kernel: writing files", ["sys_pwrite", "sys_fallocate", "vfs_write"]),
+    ("kernel: sending, and delivering over loopback", ["sys_sendto", "sys_writev", "sys_sendmsg"]),
+    ("kernel: receiving", ["sys_recvfrom", "sys_recvmsg"]),
+    ("kernel: waiting and waking", ["sys_epoll", "sys_futex", "eventfd"]),
+    ("kernel: fresh memory", ["exc_page_fault", "sys_madvise", "sys_mmap", "sys_munmap"]),
+    ("encrypting and decrypting", ["aes_gcm", "aesni", "gcm_", "chacha", "poly1305"]),
+    ("copying", ["__memmove", "__memcpy", "__memset"]),
+    ("allocating", ["mi_malloc", "mi_free", "mi_page", "mi_heap", "mi_theap", "malloc", "_int_free"]),
+    ("hashing", ["xxh3", "xxhash", "blake3", "crc32"]),
+    ("store: writing a batch", ["LogStore as stator_core::protocol::store::Store>::write", "store_writer::"]),
     ("store: tables and compaction", ["stator_store::engine::upkeep"]),
-    ("store: reading", ["ReadStore>::get"]),
+    ("store: the rest", ["stator_store::"]),
     ("context: sealing and opening", ["context::seal"]),
     ("digest and Merkle tree", ["ObjectDigest", "merkle::", "trees::Kept::changed"]),
     ("replica: minting and merging", ["stator_core::replica", "stator_core::object"]),
@@ -30,7 +40,7 @@ STAGES = [
     ("client: socket, writing", ["resp::connection::stream::Stream::write", "poll_write", "connection::writing"]),
     ("client: requests and replies", ["stator_server", "hyper::", "axum::", "NodeHandle"]),
     ("shard: turns", ["shard::core_loop"]),
-    ("waiting and waking", ["epoll_wait", "park", "futex", "schedule", "Driver::turn"]),
+    ("the runtime, and the rest of the node", ["tokio::", "stator_node::", "stator_wire::"]),
 ]
 
 

@@ -90,9 +90,15 @@ impl Replica {
         if state.entries().is_empty() {
             return is_dead(state, wall);
         }
-        if !is_spent(state, wall) {
-            return false;
-        }
+        is_spent(state, wall) && self.shows_nothing((key, state), wall, store)
+    }
+
+    fn shows_nothing(
+        &self,
+        (key, state): (&ObjectKey, &ObjectState),
+        wall: WallTime,
+        store: &dyn ReadStore,
+    ) -> bool {
         if let Some(floor) = self.floor_of(key, wall, store) {
             return member_value(state, floor).is_none();
         }
@@ -111,6 +117,10 @@ impl Replica {
         wall: WallTime,
         store: &dyn ReadStore,
     ) -> bool {
+        // An owner whose clock is ahead would drop the row alone, and get it back with the next exchange.
+        if !is_spent(state, wall) && self.shows_nothing((key, state), wall, store) {
+            return false;
+        }
         if key.is_member() {
             let may_be_tidied = state.entries().len().max(state.vector().len()) > LONG_VECTOR;
             return may_be_tidied || self.is_garbage((key, state), wall, store);
