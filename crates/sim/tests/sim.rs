@@ -72,11 +72,13 @@ fn rings_that_change_lose_nothing_and_come_to_rest() {
     assert!(committed > 8 && left > 0, "{committed} rings were chosen, {left} nodes left");
 }
 
-/// With seed 73, a read lacks a field if a replica that has set it aside as damaged counts.
+/// With seed 3, an owner whose clock is ahead drops rows alone. With 310, a late increment meets a later run.
 #[test]
 fn typed_objects_keep_their_meaning() {
-    let sweep = Sweep { seeds: 73..74, minutes: 2, nodes: None, life: Life::Types };
-    sweep.run(|report| assert_eq!(report.violations, [], "seed {}", report.seed));
+    for seed in [3, 310] {
+        let sweep = Sweep { seeds: seed..seed + 1, minutes: 2, nodes: None, life: Life::Types };
+        sweep.run(|report| assert_eq!(report.violations, [], "seed {seed}"));
+    }
 }
 
 /// With seed 0, nodes let revoked tokens in again if merging forgets what was revoked.

@@ -136,7 +136,11 @@ impl Change {
     pub fn apply(&self, state: &mut ObjectState, minter: Minter<'_>) -> Result<(), TypeError> {
         let before = size(state);
         let upto = state.newest_stamp();
-        let mut row = Editor { change: self, state, minter, upto };
+        // A late update that meets entries from after a delete is after that delete, too.
+        let sinces = state.entries().iter().map(|entry| entry.since);
+        let since =
+            self.within.map_or(Stamp::default(), |(_, since)| sinces.fold(since, Stamp::max));
+        let mut row = Editor { change: self, state, minter, upto, since };
         match self.within {
             Some((floor, _)) => {
                 drop(row.state.take_entries(|it| it.cell.is_value() && it.since <= floor));
@@ -172,8 +176,14 @@ impl Change {
         if has_members
             || gone.iter().any(|it| it.cell.is_marker() || matches!(it.cell, Cell::Count(_)))
         {
-            Editor { change: &Self::default(), state, minter, upto: context.stamp }
-                .mark(None, gone);
+            Editor {
+                change: &Self::default(),
+                state,
+                minter,
+                upto: context.stamp,
+                since: Stamp::default(),
+            }
+            .mark(None, gone);
         }
     }
 
@@ -245,6 +255,8 @@ struct Editor<'a, 'm> {
     minter: Minter<'m>,
     /// The newest stamp that the change has seen.
     upto: Stamp,
+    /// For new entries.
+    since: Stamp,
 }
 
 impl Editor<'_, '_> {
@@ -341,7 +353,7 @@ impl Editor<'_, '_> {
 
     fn write(&mut self, slot: &Slot, cell: Cell) -> Result<(), TypeError> {
         let (dot, is_head) = ((self.minter.dot)(), self.change.within.is_none());
-        let mut since = self.change.within.map_or(Stamp::default(), |(_, since)| since);
+        let mut since = self.since;
         let number = base(self.state).map(|(_, number)| number);
         let found = self.row().value_at(slot.as_ref(), number);
         let has_plain = self.state.siblings().iter().any(|it| it.live(self.minter.wall).is_some());
@@ -377,7 +389,7 @@ impl Editor<'_, '_> {
                 };
                 let earlier = self.state.take_entries(is_continued);
                 // A run that a delete of the whole map has seen stays deleted, whoever goes on with it meanwhile.
-                since = earlier.iter().map(|entry| entry.since).fold(since, Stamp::min);
+                since = earlier.iter().map(|entry| entry.since).min().unwrap_or(since);
                 Cell::Count(next_step(new, dot, &earlier))
             }
             (_, Some(found)) if found.kind() != asked => {

@@ -15,16 +15,22 @@ const NOW: WallTime = WallTime::from_millis(1_000_000);
 struct Replicas {
     rows: Vec<ObjectState>,
     minted: u64,
+    /// The floor and the stamp of the head, as the next update has seen them.
+    within: (Stamp, Stamp),
 }
 
 impl Replicas {
     fn new(count: usize) -> Self {
-        Self { rows: vec![ObjectState::default(); count], minted: 0 }
+        Self {
+            rows: vec![ObjectState::default(); count],
+            minted: 0,
+            within: (Stamp::default(), Stamp::at(NOW)),
+        }
     }
 
     /// Updates the row at one replica. None removes the member.
     fn write(&mut self, at: usize, update: Option<&Update>) -> Result<(), TypeError> {
-        let within = Some((Stamp::default(), Stamp::at(NOW)));
+        let within = Some(self.within);
         let mut change = Change { seen: Some(Seen::default()), within, ..Change::default() };
         match update {
             Some(update) => change.push(None, update),
@@ -196,6 +202,20 @@ fn a_reset_removes_only_the_increments_that_it_has_seen() {
     replicas.write(1, None).expect("a removal");
     replicas.update(0, &add(1));
     assert_eq!(replicas.settled(), Some(counter(1)));
+}
+
+#[test]
+fn an_update_from_before_a_delete_takes_no_later_one_along() {
+    let text = Document::Register("text".into());
+    for (update, value) in [(add(1), counter(2)), (Update::Set(text.clone()), text)] {
+        let mut replicas = Replicas::new(1);
+        let (before, floor) = (replicas.within, Stamp::at(NOW));
+        for within in [(floor, floor.next()), before] {
+            replicas.within = within;
+            replicas.update(0, &update);
+        }
+        assert_eq!(member_value(&replicas.rows[0], floor), Some(value));
+    }
 }
 
 #[test]
