@@ -60,6 +60,7 @@ const DIALOGUE: &[(&str, &str)] = &[
     ("ZINCRBY board 2 bob", "3.5"),
     ("ZRANGE board 0 -2 WITHSCORES", "[cy, -inf, ann, 3]"),
     ("ZREVRANGEBYSCORE board +inf (3 LIMIT 0 5", "[bob]"),
+    ("ZSCAN board 0", "[0, [cy, -inf, ann, 3, bob, 3.5]]"),
     ("ZREVRANK board ann", ":1"),
     ("TYPE board", "+zset"),
     ("HLEN board", "-WRONGTYPE"),

@@ -12,7 +12,7 @@ use stator_core::quorum::QuorumOptions;
 use stator_core::ring::Ring;
 use stator_core::time::WallTime;
 use stator_core::token::{Partition, Token};
-use stator_core::types::{Head, Kind};
+use stator_core::types::{Head, Kind, score};
 
 use self::cursor::{Cursor, group};
 use super::super::batch::UnderWay;
@@ -188,9 +188,14 @@ pub(super) async fn members(
 pub(super) fn of_members(
     arguments: &[Bytes],
     has_values: bool,
-    members: Vec<(Bytes, Bytes)>,
+    mut members: Vec<(Bytes, Bytes)>,
     next: u64,
 ) -> Answer {
+    // Redis returns a small sorted set in its order, and libraries rely on that.
+    if arguments.first().is_some_and(|name| name.eq_ignore_ascii_case(b"ZSCAN")) {
+        let score = |text: &Bytes| score(text).unwrap_or_default();
+        members.sort_by(|a, b| score(&a.1).total_cmp(&score(&b.1)).then(a.0.cmp(&b.0)));
+    }
     let options = Options::parse(arguments.get(1..).unwrap_or_default())?;
     let members = members.into_iter().filter(|(name, _)| options.matches(name));
     let parts = if has_values && options.has_values { 2 } else { 1 };

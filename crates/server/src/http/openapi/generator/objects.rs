@@ -3,7 +3,8 @@
 use serde_json::json;
 use utoipa::openapi::path::{HttpMethod, OperationBuilder, PathItem};
 use utoipa::openapi::request_body::RequestBodyBuilder;
-use utoipa::openapi::{ContentBuilder, Required, ResponseBuilder, Schema};
+use utoipa::openapi::schema::SchemaType;
+use utoipa::openapi::{ContentBuilder, Object, Required, ResponseBuilder, Schema};
 
 use super::Described;
 use super::parts::{
@@ -178,9 +179,11 @@ fn add() -> OperationBuilder {
         with_words(named.parameter(parts::bucket()).parameter(parts::key()), &["add", "renew"]);
     let add = with_words(named, OBJECT_PARAMS);
     let sum = ContentBuilder::new().schema(Some(Schema::Object(text()))).example(Some(json!("8")));
+    let any = Schema::Object(Object::with_type(SchemaType::AnyValue));
+    let value = ContentBuilder::new().schema(Some(any)).example(Some(json!({"visits": 8})));
     let sum = ResponseBuilder::new()
         .description("The sum, in decimal digits. After a body, the value; of a set or a map, the members that it names.")
-        .content(stator_client::types::json::MEDIA_TYPE, bytes())
+        .content(stator_client::types::json::MEDIA_TYPE, value.build())
         .content("text/plain", sum.build())
         .header("ETag", header("The key's version.", text(), json!("\"8\"")));
     let add = with_conditions(given_context(add, "The key must not have changed since."))
