@@ -133,3 +133,6 @@ impl Replica {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

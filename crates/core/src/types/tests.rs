@@ -251,6 +251,39 @@ fn runs_that_have_ended_fold_into_one_entry() {
 }
 
 #[test]
+fn a_reset_that_has_seen_the_runs_removes_their_sum_and_no_other() {
+    for (has_seen_them, value) in [(true, None), (false, Some(counter(2)))] {
+        let mut replicas = Replicas::new(3);
+        if !has_seen_them {
+            // Its stamps are above those of the runs.
+            (0..5).for_each(|_| replicas.update(2, &add(7)));
+            replicas.write(2, None).expect("a removal");
+        }
+        replicas.update(0, &add(1));
+        replicas.update(1, &add(1));
+        replicas.settled();
+        let mint = || Dot { actor: ActorId::new(9), counter: 1 };
+        let folded =
+            tidied(&replicas.rows[0], (Some(Stamp::default()), NOW), &BTreeSet::new(), mint);
+        replicas.rows[0] = folded.expect("two runs have ended");
+        if has_seen_them {
+            replicas.write(2, None).expect("a removal");
+        }
+        assert_eq!(replicas.settled(), value);
+    }
+}
+
+#[test]
+fn an_increment_during_the_delete_of_a_map_brings_no_earlier_one_back() {
+    let mut replicas = Replicas::new(1);
+    replicas.update(0, &add(100));
+    let floor = replicas.within.1;
+    replicas.within.1 = floor.next();
+    replicas.update(0, &add(1));
+    assert_eq!(member_value(&replicas.rows[0], floor), None);
+}
+
+#[test]
 fn a_row_refuses_what_does_not_fit() {
     let mut replicas = Replicas::new(1);
     replicas.update(0, &add(i64::MAX));

@@ -1,0 +1,104 @@
+use super::super::tests::{Disk, ONE, WAITER, object, replica, write};
+use super::super::{MintError, Write};
+use super::*;
+use crate::object::context::Context;
+use crate::object::{Cell, Container};
+use crate::protocol::collect::CollectRound;
+use crate::protocol::effect::Effects;
+use crate::protocol::request::{ListRequest, MembersOf, NewValue};
+use crate::quorum::QuorumOptions;
+use crate::token::Partition;
+use crate::types::{Change, Edit, Seen};
+
+/// A replica with a set of one member.
+struct Set {
+    replica: Replica,
+    disk: Disk,
+    head: ObjectKey,
+    member: ObjectKey,
+}
+
+impl Set {
+    fn new() -> Self {
+        let head = object("carts", b"bob");
+        let member = head.of_member(Container::Set, b"apple");
+        let mut set = Self {
+            replica: replica(1),
+            disk: Disk::default(),
+            head: head.clone(),
+            member: member.clone(),
+        };
+        let with = |cell| Change { edits: vec![Edit::Write(None, cell)], ..Change::default() };
+        set.mint(&head, with(Cell::Head(Container::Set)), false).expect("a head");
+        let within = Some((Stamp::default(), set.state(&head).newest_stamp()));
+        set.mint(&member, Change { within, ..with(Cell::Member) }, false).expect("a member");
+        set
+    }
+
+    fn mint(
+        &mut self,
+        key: &ObjectKey,
+        change: Change,
+        is_seen_outdated: bool,
+    ) -> Result<(), MintError> {
+        let (value, mut out) = (NewValue::Typed(Box::new(change)), Effects::new());
+        let write = Write { value, is_seen_outdated, ..write(key, "", Context::default(), 100) };
+        self.replica.mint(WallTime::default(), write, WAITER, &self.disk, &mut out)?;
+        self.replica.synced(self.disk.carry_out(&mut out).expect("a batch"));
+        Ok(())
+    }
+
+    fn state(&self, key: &ObjectKey) -> ObjectState {
+        let (_, state) = self.replica.alone_at(key.token(), &self.disk).expect("the row is there");
+        state.decode().expect("a state")
+    }
+
+    fn can_list(&self) -> bool {
+        let order = ListRequest {
+            bucket: self.head.bucket().clone(),
+            partition: Partition::new(0),
+            after: None,
+            limit: 10,
+            quorum: QuorumOptions::default(),
+            members: Some(MembersOf {
+                key: self.head.key().clone(),
+                round: CollectRound::default(),
+            }),
+        };
+        self.replica.list(ONE, &order, &self.disk).is_ok()
+    }
+}
+
+#[test]
+fn the_head_of_a_deleted_set_stays_as_long_as_its_members() {
+    let mut set = Set::new();
+    let (head, member) = (set.head.clone(), set.member.clone());
+    set.mint(&head, Change::delete(Seen::default()), false).expect("a delete");
+    let later = WallTime::default().after(2 * REMEMBERED);
+    let may_go = |key| set.replica.allows_collecting((key, &set.state(key)), later, &set.disk);
+    assert_eq!((may_go(&member), may_go(&head)), (true, false));
+}
+
+#[test]
+fn a_replica_with_a_damaged_member_lists_none() {
+    let mut set = Set::new();
+    assert!(set.can_list());
+    set.disk.damaged.push(StoreKey::of(&set.member).as_bytes().clone());
+    assert!(!set.can_list());
+    set.disk.damaged.clear();
+    set.replica.pretend_damaged(&set.member, &mut Effects::new());
+    assert!(!set.can_list(), "nor once it is set aside");
+}
+
+#[test]
+fn what_was_read_at_an_earlier_round_is_not_merged() {
+    let mut set = Set::new();
+    let seen = Some(Seen { round: 0, state: set.state(&set.head) });
+    let collected = object("carts", b"collected");
+    let change = Change {
+        seen,
+        edits: vec![Edit::Write(None, Cell::Head(Container::Set))],
+        ..Change::default()
+    };
+    assert!(matches!(set.mint(&collected, change, true), Err(MintError::Outdated)));
+}
