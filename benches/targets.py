@@ -93,6 +93,7 @@ def small_values(runs: Runs, options: Namespace) -> None:
                 runs[f"etcd: {work}, 6 clients"].append(strong.measure(etcd, strong.of_etcd, etcd.ports, work, few).cpu_us)
         if shutil.which("perf"):
             options.shares |= {name: shares(cluster, work, options) for name, work in WORKS.items()}
+            options.shares["put, 5 nodes"] = shares(five, [*WORKS["put"], "--conns", "107"], options)
 
 
 def large_values(runs: Runs, options: Namespace) -> None:
@@ -119,6 +120,25 @@ def shares(cluster: Cluster, work: list[str], options: Namespace) -> dict[str, f
     return {name: counts[name] / max(counts.total(), 1) for name, _ in [*stages["STAGES"], ("anything else", [])]}
 
 
+def many_objects(options: Namespace) -> None:
+    rows, stages = [], {}
+    with Cluster(options.stator, 3) as cluster:
+        for count in (10_000, options.most):
+            rows.append(small_objects(cluster, count, options))
+            keys = ["--keys", str(count), "--value-size", "100", "--key-prefix", "k"]
+            for mix in ("put", "get") if shutil.which("perf") else ():
+                found = shares(cluster, ["--mix", mix, *keys], options)
+                stages[f"{mix}, {count:,} objects"] = {stage: part * rows[-1][f"{mix} µs"] for stage, part in found.items()}
+    table(rows)
+    by_stage(stages)
+
+
+def by_stage(works: dict[str, dict[str, float]]) -> None:
+    if works:
+        print()
+        table([{"µs": stage, **{work: of[stage] for work, of in works.items()}} for stage in next(iter(works.values()))])
+
+
 def compared(runs: Runs, work: str, other: str, target: float | None) -> Row:
     ours, theirs = statistics.median(runs[work]), statistics.median(runs[other])
     return {"work": work, "µs": ours, "rounds": f"{min(runs[work]):,.0f} to {max(runs[work]):,.0f}",
@@ -139,15 +159,12 @@ def main() -> None:
     table([compared(runs, *row) for row in TARGETS])
     print()
     table([{"work": name, "per second": statistics.median(runs[f"{name}: per second"])} for name in WORKS])
-    if options.shares:
-        print()
-        table([{"µs": stage, **{work: of[stage] * statistics.median(runs[work]) for work, of in options.shares.items()}}
-               for stage in options.shares["put"]])
+    by_stage({work: {stage: part * statistics.median(runs[work]) for stage, part in of.items()}
+              for work, of in options.shares.items()})
     print()
     limits(options)
     print()
-    with Cluster(options.stator, 3) as cluster:
-        table([small_objects(cluster, count, options) for count in (10_000, options.most)])
+    many_objects(options)
 
 
 if __name__ == "__main__":
