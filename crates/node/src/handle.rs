@@ -145,7 +145,8 @@ impl NodeHandle {
             return Err(RequestError::Overloaded);
         }
         let deadline = Deadline::after(shared.me.clock.instant(), timeout_after);
-        let is_write = matches!(operation, Operation::Put(_) | Operation::Delete { .. });
+        let is_write =
+            matches!(OperationKind::of(&operation), OperationKind::Put | OperationKind::Delete);
         let ShardIndex(shard) = self.shard_of(&operation)?;
         let mailbox =
             shared.shards.mailboxes().get(usize::from(shard)).ok_or(RequestError::NotMember)?;

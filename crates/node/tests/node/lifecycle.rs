@@ -1,11 +1,16 @@
 //! One node: founding, serving, stopping, starting again.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use stator_core::bucket::MutableProperties;
 use stator_core::identity::ActorId;
 use stator_core::membership::admin::AdminRequest;
-use stator_core::protocol::request::RequestError;
+use stator_core::object::{BucketName, Key, ObjectKey, WriteId};
+use stator_core::protocol::request::{Operation, Outcome, RequestError, StrongRequest};
+use stator_core::quorum::QuorumOptions;
+use stator_core::strong::{Change, Condition, Work, Write};
+use stator_core::time::WallTime;
 use stator_node::{NodeConfig, NodeHandle, Readiness};
 
 use crate::rig::{
@@ -103,6 +108,40 @@ async fn a_full_shard_says_so_at_once() {
     assert!(refused > 0, "50 at once do not fit into room for 1");
     assert!(put(&handle, "later", b"milk").await.is_ok(), "and it goes on");
     node.stop().await;
+}
+
+#[tokio::test]
+async fn no_write_counts_as_refused_because_its_shard_hangs() {
+    let dir = directory();
+    let node = serving(NodeConfig { shards: 1, ..config("n1", dir.path()) }).await;
+    let handle = node.handle();
+    let (began, has_begun) = tokio::sync::oneshot::channel();
+    let (go_on, held) = std::sync::mpsc::channel::<()>();
+    handle.shard_runtime().expect("a shard").spawn(async move {
+        began.send(()).expect("the test waits");
+        held.recv().expect_err("nothing is sent");
+    });
+    has_begun.await.expect("the shard runs the task");
+    let write = Write {
+        id: WriteId::default(),
+        is_named: false,
+        asked: WallTime::default(),
+        may_be_done: false,
+        condition: Condition::None,
+        fence: None,
+        change: Change::Delete,
+    };
+    let bucket = BucketName::new("strong.locks".into()).expect("a name");
+    let lock = ObjectKey::new(bucket, Key::new("lock".into()).expect("a name"));
+    for operation in [
+        Operation::Strong(StrongRequest { key: lock, work: Work::Write(write), context: None }),
+        Operation::Delete { key: key("cart"), quorum: QuorumOptions::default() },
+    ] {
+        let reply = handle.request(operation.clone(), Duration::from_millis(1)).await;
+        let outcome = reply.expect_err("the shard hangs").outcome();
+        assert_eq!(outcome, Outcome::Indeterminate, "{operation:?}");
+    }
+    drop(go_on);
 }
 
 #[tokio::test]
