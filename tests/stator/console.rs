@@ -6,11 +6,11 @@
 
 mod browser;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
 use self::browser::{Browser, LOOKS};
-use crate::harness::{Cluster, Node, Request, until};
+use crate::harness::{Cluster, Node, Request, undisturbed, until};
 
 const CART: &str = "bucket=carts&key=alice";
 
@@ -23,8 +23,12 @@ fn each_page_shows_a_cluster_with_a_node_down() {
             return;
         }
     };
+    undisturbed(|| tour(&program));
+}
+
+fn tour(program: &Path) {
     let mut cluster = Cluster::of(5);
-    let mut scene = Scene { browser: Browser::start(&program), at: cluster.nodes[0].http.clone() };
+    let mut scene = Scene { browser: Browser::start(program), at: cluster.nodes[0].http.clone() };
     let load = Load::begin(&cluster.nodes[0]);
 
     let victim = two_phones(&cluster);
@@ -35,11 +39,12 @@ fn each_page_shows_a_cluster_with_a_node_down() {
 
     scene.one_partition_by_keyboard();
     scene.nodes(&name);
-    scene.keys_are_found(&cluster);
+    scene.buckets_are_counted();
     scene.siblings_are_merged(&name, &cluster);
     scene.a_change_is_staged(&name);
     scene.traffic(&name);
     scene.without_script();
+    scene.keys_are_found();
 }
 
 /// Something to look at: puts and gets for as long as it lives.
@@ -188,30 +193,50 @@ impl Scene {
         self.looks_right("nodes");
     }
 
-    /// From the list of buckets to one of the keys, by prefix and by a search.
-    fn keys_are_found(&mut self, cluster: &Cluster) {
-        for name in ["2025/mia", "2025/noah", "2026/11/mia", "2026/12/ben", "2026/12/zoe", "dave"] {
-            let put = Request::put(format!("/v1/kv/carts/{name}"), "[\"milk\"]");
-            assert_eq!(cluster.nodes[0].send(&put).status, 204);
+    fn buckets_are_counted(&mut self) {
+        self.open("/buckets");
+        self.browser.until("the cart is counted", "[...document.querySelectorAll('#buckets tr')].some(row => /^carts\\s+1\\s/.test(row.innerText))");
+        self.looks_right("buckets");
+    }
+
+    /// Leads to a page of a bucket that has all its keys. A page reads for two seconds, which a busy machine may exceed.
+    fn follow_to_all_keys(&mut self, script: &str) {
+        self.browser.follow(script);
+        until("the page has all keys", || {
+            let is_cut = self.browser.string("document.body.innerText").contains("Search on");
+            if is_cut {
+                self.browser.follow("location.reload()");
+            }
+            (!is_cut).then_some(())
+        });
+    }
+
+    /// From the list of buckets to one of the keys, by prefix and by a search. This node has few partitions to read.
+    fn keys_are_found(&mut self) {
+        let (_dir, node) = Node::alone(&["--partitions", "16"]);
+        self.at.clone_from(&node.http);
+        let names = ["2025/mia", "2025/noah", "2026/11/mia", "2026/12/ben", "2026/12/zoe", "dave"];
+        for (number, name) in names.into_iter().chain(["alice"; 3]).enumerate() {
+            let put = Request::put(format!("/v1/kv/carts/{name}"), format!("[\"milk\", {number}]"));
+            assert_eq!(node.send(&put).status, 204);
         }
         self.open("/buckets");
-        self.browser.until("the carts are counted", "[...document.querySelectorAll('#buckets tr')].some(row => /^carts\\s+7\\s/.test(row.innerText))");
-        self.looks_right("buckets");
+        self.browser.until_says("carts");
         let click = |text: &str| {
             format!(
                 "[...document.querySelectorAll('a')].find(a => a.innerText === '{text}').click()"
             )
         };
-        self.browser.follow(&click("carts"));
+        self.follow_to_all_keys(&click("carts"));
         self.browser.until_says("3 values");
         self.looks_right("bucket");
-        self.browser.follow(&click("2026/"));
-        self.browser.follow(&click("12/"));
+        self.follow_to_all_keys(&click("2026/"));
+        self.follow_to_all_keys(&click("12/"));
         self.browser.until_says("zoe");
         let search = "document.querySelector('#prefix').value = '2025/';
                       document.querySelector('#text').value = 'NOA';
                       document.querySelector('#text').form.submit();";
-        self.browser.follow(search);
+        self.follow_to_all_keys(search);
         self.browser.follow(&click("noah"));
         self.browser.until_says("MD5 ");
         assert!(self.browser.complaints().is_empty());

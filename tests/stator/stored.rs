@@ -4,6 +4,9 @@ use serde_json::{Value, json};
 
 use crate::harness::{Cluster, Node, Request, json, run, stderr, succeeds, until};
 
+/// `stator du BUCKET` reads each partition, and estimates what it has no time for on a slow machine.
+const FEW: &str = "16";
+
 /// What a bucket has, and whether that is exact; none while it is not counted.
 fn stored(node: &Node, bucket: &str) -> Option<(u64, u64, u64, bool)> {
     let told = Request::get("/v1/stored").try_send(&node.http)?.json();
@@ -27,7 +30,7 @@ fn until_stored(cluster: &Cluster, at: &[usize], bucket: &str, expected: (u64, u
 /// With four nodes and three replicas, no node has everything.
 #[test]
 fn every_node_tells_how_much_the_whole_cluster_has() {
-    let mut cluster = Cluster::of(4);
+    let mut cluster = Cluster::founded_with(4, &["--init", "--partitions", FEW]);
     let first = &cluster.nodes[0];
     for number in 0..40 {
         let folder = number % 2;
@@ -71,7 +74,7 @@ fn every_node_tells_how_much_the_whole_cluster_has() {
 /// Who may list some keys of a bucket, or none, does not learn what else is in it.
 #[test]
 fn only_who_may_list_a_bucket_learns_what_is_in_it() {
-    let (dir, node) = Node::alone(&[]);
+    let (dir, node) = Node::alone(&["--partitions", FEW]);
     node.wait_ready();
     for key in ["eu/1", "eu/2", "us/1"] {
         succeeds(&node.cli(&["put", "carts", key, "milk"]));
