@@ -112,8 +112,8 @@ pub(crate) enum Command {
     /// an export writes. A new bucket gets the defaults of the cluster.
     ///
     /// Keys of a running Redis, or of an RDB file, keep their expiry. The password may also be in
-    /// REDISCLI_AUTH. Strings are imported: keys of other types are listed, or stored as JSON with
-    /// --as-json.
+    /// REDISCLI_AUTH. Strings, hashes, sets and sorted sets are imported. Lists and streams are
+    /// left out, or stored as JSON with --as-json.
     Import(ImportArgs),
     /// Write the objects of a bucket, or of all buckets, as files or as JSON Lines
     ///

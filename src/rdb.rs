@@ -65,18 +65,18 @@ pub(crate) fn dumped(payload: &[u8]) -> Result<Value, RdbError> {
         return Err(RdbError { at: rest.len() as u64, why: Why::Sum });
     }
     let is_valkey = u32::from(u16::from_le_bytes(*version)) >= FIRST_OF_VALKEY;
-    let mut values = Values { input: Input::new(payload), is_valkey, keeps_all: true };
+    let mut values = Values::new(Input::new(payload), is_valkey, true);
     let kind = values.input.byte();
     kind.and_then(|kind| values.read(kind)).map_err(|why| values.input.error(why))
 }
 
 impl<R: Read> Rdb<R> {
-    /// Reads the header. Unless it `keeps_all`, only strings are returned with their content.
+    /// Reads the header. Unless it `keeps_all`, lists, streams and arrays are returned empty.
     pub(crate) fn open(source: R, keeps_all: bool) -> Result<Self, RdbError> {
         let mut input = Input::new(source);
         let version = version(&mut input).map_err(|why| input.error(why))?;
         let is_valkey = version >= FIRST_OF_VALKEY;
-        Ok(Self { values: Values { input, is_valkey, keeps_all }, version, db: 0 })
+        Ok(Self { values: Values::new(input, is_valkey, keeps_all), version, db: 0 })
     }
 
     /// The next key; none at the end of the file.

@@ -37,8 +37,7 @@ pub(crate) struct ImportArgs {
     /// Redis: the number of the database [default: 0]
     #[arg(long, value_name = "N")]
     pub(crate) db: Option<u64>,
-    /// Redis: store lists, sets, hashes and streams as JSON documents, as `redis-cli --json` prints
-    /// them
+    /// Redis: store lists and streams as JSON documents, as `redis-cli --json` prints them
     #[arg(long)]
     pub(crate) as_json: bool,
     /// Skip files that match this .gitignore pattern: '*.tmp', node_modules, /build; may be

@@ -1,4 +1,4 @@
-//! Values as JSON, in the form that `redis-cli --json` prints.
+//! Lists, streams and arrays as JSON, in the form that `redis-cli --json` prints.
 
 use serde::ser::{Error, Serialize, Serializer};
 
@@ -8,25 +8,17 @@ use super::value::Value;
 impl Serialize for Value {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
-            Self::String(text) => Text(text).serialize(serializer),
-            Self::List(items) | Self::Set(items) => {
-                serializer.collect_seq(items.iter().map(|item| Text(item)))
+            Self::String(_) | Self::Set(_) | Self::SortedSet(_) | Self::Hash(_) => {
+                Err(S::Error::custom("it is stored as what it is"))
             }
-            Self::SortedSet(members) => {
-                let members = members.iter();
-                serializer.collect_seq(members.map(|(member, score)| (Text(member), Score(*score))))
-            }
-            Self::Hash(fields) => {
-                let fields = fields.iter();
-                serializer.collect_map(fields.map(|(field, value)| (Text(field), Text(value))))
-            }
+            Self::List(items) => serializer.collect_seq(items.iter().map(|item| Text(item))),
             Self::Stream(entries) => serializer.collect_seq(entries),
             Self::Array(items) => {
                 serializer.collect_seq(items.iter().map(|(place, item)| (place, Text(item))))
             }
-            Self::ExpiringHash => Err(S::Error::custom(
-                "some fields of the hash expire, which a JSON document can't express",
-            )),
+            Self::ExpiringHash => {
+                Err(S::Error::custom("some of its fields expire, and fields in Stator can't"))
+            }
             Self::Module => Err(S::Error::custom("only a module of the server can read it")),
         }
     }
@@ -47,23 +39,5 @@ impl Serialize for Text<'_> {
         serializer.serialize_str(text.map_err(|_| {
             S::Error::custom("it has bytes that are not UTF-8, which a JSON document can't have")
         })?)
-    }
-}
-
-struct Score(f64);
-
-impl Serialize for Score {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        /// Up to here, each whole number has a value of its own.
-        const EXACT: f64 = (1_u64 << 53) as f64;
-        let Self(score) = *self;
-        if !score.is_finite() {
-            // JSON has no such number.
-            return serializer.collect_str(&score);
-        }
-        if score.fract() == 0.0 && score.abs() <= EXACT {
-            return serializer.serialize_i64(score as i64);
-        }
-        serializer.serialize_f64(score)
     }
 }

@@ -43,9 +43,34 @@ fn strings_are_read_as_they_were_written() {
     }
 }
 
+#[test]
+fn sets_and_hashes_are_read_with_their_members() {
+    let bytes = |text: &str| text.as_bytes().to_vec();
+    for (server, file) in FILES {
+        let mut entries = read(file, false).expect(server);
+        for entry in &mut entries {
+            match &mut entry.value {
+                Value::Set(members) => members.sort(),
+                Value::Hash(fields) => fields.sort(),
+                Value::SortedSet(members) => members.sort_by(|one, other| one.0.cmp(&other.0)),
+                _ => {}
+            }
+        }
+        let scores = [("alice", 1.0), ("bob", 2.5), ("carol", f64::INFINITY)];
+        for (key, expected) in [
+            ("ints", Value::Set(["-70000", "1"].map(bytes).into())),
+            ("words", Value::Set(["2", "one"].map(bytes).into())),
+            ("scores", Value::SortedSet(scores.map(|(name, score)| (bytes(name), score)).into())),
+            ("hash", Value::Hash(vec![(bytes("age"), bytes("30")), (bytes("name"), bytes("mia"))])),
+        ] {
+            assert_eq!(value(&entries, key.as_bytes()), &expected, "{server}");
+        }
+    }
+}
+
 /// The expected documents are what `redis-cli --json` prints for these keys.
 #[test]
-fn collections_become_the_json_that_redis_cli_prints() {
+fn lists_and_streams_become_the_json_that_redis_cli_prints() {
     for (server, file) in FILES {
         let entries = read(file, true).expect(server);
         let json = |key: &str| {
@@ -53,19 +78,6 @@ fn collections_become_the_json_that_redis_cli_prints() {
         };
         assert_eq!(json("list"), json!(["a", "-3", "70000", "12345678901", "é".repeat(40)]));
         assert_eq!(json("nodes"), json!(["a", "b", "c", "ddddddddd"]), "{server}");
-        let sorted = |key: &str| {
-            let mut members: Vec<String> = serde_json::from_value(json(key)).expect("texts");
-            members.sort();
-            members
-        };
-        assert_eq!(sorted("ints"), ["-70000", "1"], "{server}");
-        assert_eq!(sorted("words"), ["2", "one"], "{server}");
-        let mut scores: Vec<(String, serde_json::Value)> =
-            serde_json::from_value(json("scores")).expect("members");
-        scores.sort_by(|one, other| one.0.cmp(&other.0));
-        let expected = [("alice", json!(1)), ("bob", json!(2.5)), ("carol", json!("inf"))];
-        assert_eq!(scores, expected.map(|(member, score)| (member.to_owned(), score)), "{server}");
-        assert_eq!(json("hash"), json!({"name": "mia", "age": "30"}), "{server}");
         let entries = json!([["1-1", ["a", "1", "b", "two"]], ["5-0", ["other", "field"]]]);
         assert_eq!(json("stream"), entries, "{server}");
     }

@@ -52,13 +52,21 @@ pub(super) struct Values<R> {
     pub(super) input: Input<R>,
     /// Whether Valkey has written them, in a format of its own.
     pub(super) is_valkey: bool,
-    /// Whether collections are kept in memory.
-    pub(super) keeps_all: bool,
+    /// Whether lists, streams and arrays are kept in memory too.
+    keeps_all: bool,
+    /// Whether the value that is being read is kept.
+    keeps: bool,
 }
 
 impl<R: Read> Values<R> {
+    pub(super) const fn new(input: Input<R>, is_valkey: bool, keeps_all: bool) -> Self {
+        Self { input, is_valkey, keeps_all, keeps: true }
+    }
+
     /// The value of a type.
     pub(super) fn read(&mut self, kind: u8) -> Result<Value, Why> {
+        // The types of sets, sorted sets and hashes that are read member by member.
+        self.keeps = self.keeps_all || matches!(kind, 2..=5);
         let string = |values: &mut Self| Ok([values.input.string()?]);
         let pair = |values: &mut Self| Ok([(values.input.string()?, values.input.string()?)]);
         Ok(match kind {
@@ -106,7 +114,7 @@ impl<R: Read> Values<R> {
         let mut all = Vec::new();
         for _ in 0..self.input.count()? {
             let part = part(self)?;
-            if self.keeps_all {
+            if self.keeps {
                 all.extend(part);
             }
         }
@@ -172,7 +180,7 @@ impl<R: Read> Values<R> {
                 2 => f64::from_le_bytes(self.input.exact()?).to_string().into_bytes(),
                 _ => return Err(Why::Damaged("there is no valid item of an array")),
             };
-            if self.keeps_all {
+            if self.keeps {
                 items.push((place, item));
             }
         }

@@ -14,17 +14,16 @@ fn file() -> String {
 }
 
 #[test]
-fn strings_of_a_file_are_stored_with_their_expiry_and_other_types_are_counted() {
+fn keys_of_a_file_keep_their_type_and_expiry_and_lists_are_counted() {
     let (_dir, node) = Node::alone(&[]);
     let import = node.cli(&["import", "redis.0", &file(), "--json"]);
     let told = stderr(&import);
     assert_eq!(import.status.code(), Some(1), "{told}");
     let totals = json(&import);
-    assert_eq!(totals["objects"], 5, "{totals}");
-    let left_out =
-        serde_json::json!({"hash": 1, "list": 2, "set": 2, "sorted set": 1, "stream": 1});
+    assert_eq!(totals["objects"], 9, "{totals}");
+    let left_out = serde_json::json!({"list": 2, "stream": 1});
     assert_eq!(totals["left_out"], left_out);
-    assert!(told.contains("7 keys left out") && told.contains("--as-json"), "{told}");
+    assert!(told.contains("3 keys left out") && told.contains("--as-json"), "{told}");
     assert!(told.contains("database 3 has 2 keys more"), "{told}");
     assert_eq!(succeeds(&node.cli(&["get", "redis.0", "greeting"])), "hello");
     let session = node.send(&Request::get("/v1/kv/redis.0/session"));
@@ -32,10 +31,12 @@ fn strings_of_a_file_are_stored_with_their_expiry_and_other_types_are_counted() 
 
     let as_json = ["import", "redis.0", &file(), "--as-json", "--json"];
     let totals = json(&node.cli(&as_json));
-    assert_eq!((&totals["objects"], &totals["skipped"]), (&7.into(), &5.into()), "{totals}");
+    assert_eq!((&totals["objects"], &totals["skipped"]), (&3.into(), &9.into()), "{totals}");
     let hash = node.send(&Request::get("/v1/kv/redis.0/hash"));
-    assert_eq!(hash.header("content-type").as_deref(), Some("application/json"));
+    assert_eq!(hash.header("content-type").as_deref(), Some("application/vnd.stator+json"));
     assert_eq!(hash.json()["name"], "mia");
+    let list = node.send(&Request::get("/v1/kv/redis.0/list"));
+    assert_eq!(list.header("content-type").as_deref(), Some("application/json"));
 
     // Some fields of one of its two keys expire.
     let other = node.cli(&["import", "redis.3", &file(), "--db", "3", "--as-json"]);

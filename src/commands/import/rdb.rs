@@ -19,7 +19,7 @@ pub(super) struct Wanted {
     pub(super) bucket: Bytes,
     /// The number of the database.
     pub(super) db: u64,
-    /// Whether collections become JSON documents.
+    /// Whether lists and streams become JSON documents.
     pub(super) as_json: bool,
 }
 

@@ -32,7 +32,7 @@ struct Copy {
     as_json: bool,
 }
 
-/// Hands over all keys of a database. Unless `as_json`, those that are no strings are left out.
+/// Hands over all keys of a database. Unless `as_json`, those of types that Stator lacks are left out.
 pub(super) async fn read(
     address: Address,
     tls: Option<Tls>,
@@ -124,17 +124,19 @@ impl Copy {
                 return refused(format!("Redis refuses GET: {why}"));
             }
             (b"string", _) => return Err(self.redis.not_understood("GET")),
-            _ if self.as_json => match self.redis.answer(&[b"DUMP", key]).await? {
-                BytesFrame::Null => return Ok(None),
-                BytesFrame::BulkString(dumped) => match rdb::dumped(&dumped) {
-                    Ok(value) => value,
-                    Err(error) => {
-                        return refused(format!("the answer to DUMP can't be read: {error}"));
-                    }
-                },
-                BytesFrame::Error(why) => return refused(format!("Redis refuses DUMP: {why}")),
-                _ => return Err(self.redis.not_understood("DUMP")),
-            },
+            (kind, _) if self.as_json || matches!(kind, b"hash" | b"set" | b"zset") => {
+                match self.redis.answer(&[b"DUMP", key]).await? {
+                    BytesFrame::Null => return Ok(None),
+                    BytesFrame::BulkString(dumped) => match rdb::dumped(&dumped) {
+                        Ok(value) => value,
+                        Err(error) => {
+                            return refused(format!("the answer to DUMP can't be read: {error}"));
+                        }
+                    },
+                    BytesFrame::Error(why) => return refused(format!("Redis refuses DUMP: {why}")),
+                    _ => return Err(self.redis.not_understood("DUMP")),
+                }
+            }
             (kind, _) => {
                 return Ok(Some(Taken::LeftOut { place: show(key), kind: name_of(kind) }));
             }
@@ -147,9 +149,6 @@ impl Copy {
 fn name_of(kind: &[u8]) -> &'static str {
     match kind {
         b"list" => "list",
-        b"set" => "set",
-        b"zset" => "sorted set",
-        b"hash" => "hash",
         b"stream" => "stream",
         b"array" => "array",
         _ => "module value",
