@@ -24,6 +24,8 @@ from argparse import Namespace
 
 from servers import ROOT, Cluster, Row, cpu_seconds, figures, median, on_disk, say, table
 
+STOLEN = "% stolen by the host"
+
 
 class Client:
     def __init__(self, port: int) -> None:
@@ -104,14 +106,22 @@ def fill(port: int, objects: int) -> None:
                 raise SystemExit("the cluster refuses writes: is the disk full?")
 
 
+def stolen_seconds() -> float:
+    """The time for which the host has kept this virtual machine's processors from running."""
+    with open("/proc/stat") as stat:
+        return int(stat.readline().split()[8]) / os.sysconf("SC_CLK_TCK")
+
+
 def large(options: Namespace) -> None:
     with Cluster(options.stator, 3, "--cache-bytes", "512MiB") as cluster:
         fill(cluster.resps[0], options.objects)
         load = ["--dbnum", "1", "--keys", "1000", "--rate", "1000", "--duration", f"{options.seconds}s"]
 
         def p99() -> Row:
+            stolen = stolen_seconds()
             found = cluster.bench(*load)
             row = {f"{kind} p99 ms": found[kind]["p99_us"] / 1e3 for kind in ("get", "put")}
+            row[STOLEN] = 100 * (stolen_seconds() - stolen) / options.seconds / (os.cpu_count() or 1)
             say(f"  {row}")
             return row
 
@@ -136,9 +146,11 @@ def large(options: Namespace) -> None:
         back_up("nothing has changed")
     table(backups)
     print()
+    groups = {"without a backup": without, "during the first": during[:-1] or during}
+    groups |= {f"{what}, quiet host": [each for each in rounds if each[STOLEN] < 2] for what, rounds in groups.items()}
     table([{"1,000 requests a second": what, "rounds": len(rounds), **median(rounds),
-            "worst round": max(max(each.values()) for each in rounds)}
-           for what, rounds in (("without a backup", without), ("during the first", during[:-1] or during))])
+            "worst round, ms": max(max(each["get p99 ms"], each["put p99 ms"]) for each in rounds)}
+           for what, rounds in groups.items() if rounds])
 
 
 def feed(options: Namespace) -> None:

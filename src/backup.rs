@@ -13,6 +13,7 @@
 
 mod cluster;
 mod format;
+mod pieces;
 mod prune;
 mod s3;
 mod save;

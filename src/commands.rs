@@ -39,9 +39,10 @@ pub(crate) fn run(cli: Cli) -> Ended {
             anstream::eprintln!("warning: unknown variable {name} (did you mean {meant}?)");
         }
     }
+    #[cfg(target_os = "linux")]
     if matches!(cli.command, Command::Backup(_)) {
-        // A node on this machine comes first. Threads inherit this, and without it the backup is only less polite.
-        let _ = rustix::process::nice(19);
+        // Clearing a huge page keeps a processor from a node on this machine, on a virtual one for milliseconds.
+        let _ = rustix::thread::disable_transparent_huge_pages(true);
     }
     let runtime = tokio::runtime::Runtime::new()
         .map_err(|error| Failure::new(format!("can't start threads: {error}")))?;

@@ -15,8 +15,10 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::failure::Failure;
 use crate::survey::ask_all;
 
-/// How old a look at the cluster may be when a partition is begun.
+/// How old a look at the cluster may be while something is amiss.
 const RECENT: Duration = Duration::from_secs(1);
+/// How old it may be otherwise. Any look since the backup began is safe, and each costs the nodes milliseconds.
+const OLDEST: Duration = Duration::from_secs(30);
 /// How long a node may take to answer.
 const PATIENCE: Duration = Duration::from_secs(5);
 
@@ -48,8 +50,17 @@ impl Cluster {
 
     /// A recent look at the cluster.
     pub(super) async fn look(&self) -> Result<Look, ClientError> {
+        self.look_within(RECENT).await
+    }
+
+    /// The last look at the cluster, unless it is old.
+    pub(super) async fn last_look(&self) -> Result<Look, ClientError> {
+        self.look_within(OLDEST).await
+    }
+
+    async fn look_within(&self, age: Duration) -> Result<Look, ClientError> {
         let mut last = self.look.lock().await;
-        if last.at.is_some_and(|at| at.elapsed() < RECENT) {
+        if last.at.is_some_and(|at| at.elapsed() < age) {
             return Ok(last.clone());
         }
         let own = self.first.node(Detail::Sums).await?.id;

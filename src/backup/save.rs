@@ -216,8 +216,9 @@ impl Saving {
         place: (PartitionCount, Partition),
     ) -> Result<Result<BTreeSet<NodeId>, BTreeSet<NodeId>>, Failure> {
         let partition = place.1.get();
+        let mut look = self.cluster.last_look().await?;
+        let mut is_first = true;
         loop {
-            let look = self.cluster.look().await?;
             let own = {
                 let state = self.state.lock().await;
                 state
@@ -246,19 +247,31 @@ impl Saving {
                             sleep(BUSY).await;
                         }
                     }
-                    Next::Done => return Ok(Ok(copy.missing().clone())),
+                    Next::Done => {
+                        if !copy.missing().is_empty() {
+                            // The next partitions need not wait for a node that is gone, nor lack one that is back.
+                            self.cluster.look().await?;
+                        }
+                        return Ok(Ok(copy.missing().clone()));
+                    }
                     Next::Missing(missing) => break missing,
                 }
             };
+            // What is read again must not be overtaken by its pack.
+            self.state.lock().await.write_all(&self.target).await?;
+            if std::mem::take(&mut is_first) {
+                // The look may only have been out of date.
+                look = self.cluster.look().await?;
+                continue;
+            }
             if Instant::now() >= self.until {
                 return Ok(Err(missing));
             }
             if !self.is_waiting.swap(true, Ordering::Relaxed) {
                 (self.waits_for)(&look.named(&missing));
             }
-            // What is read again must not be overtaken by its pack.
-            self.state.lock().await.write_all(&self.target).await?;
             sleep(AGAIN).await;
+            look = self.cluster.look().await?;
         }
     }
 

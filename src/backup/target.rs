@@ -16,12 +16,14 @@ use rand::rngs::OsRng;
 use serde::{Deserialize, Serialize};
 
 use super::format::{Backup, Pack, Time};
+use super::pieces::{self, PIECE};
 use super::s3;
 use super::seal::{SALT, Seal};
 use crate::failure::Failure;
 
 const MARK: &str = "stator-backup.json";
 const UNFINISHED: &str = "unfinished";
+const S3: &str = "s3://";
 const FORMAT: u32 = 1;
 
 /// The file that says what the others are.
@@ -171,16 +173,29 @@ impl Target {
 
     /// Writes a pack. Returns its name and its size.
     pub(super) async fn write_pack(&self, pack: Pack) -> Result<(String, u64), Failure> {
-        let seal = Arc::clone(&self.seal);
+        let (seal, is_folder) = (Arc::clone(&self.seal), !self.place.starts_with(S3));
+        let folder = is_folder.then(|| Path::new(&self.place).join("packs"));
         let closed = tokio::task::spawn_blocking(move || {
-            let bytes = seal.close("pack", &pack.encode_to_vec())?;
-            let name = blake3::hash(&bytes).to_hex().to_string();
+            let size = pack.encoded_len();
+            let bytes = seal.close_parts("pack", pack.into_parts(PIECE), size)?;
+            let mut hash = blake3::Hasher::new();
+            for piece in pieces::of(&bytes) {
+                hash.update(piece);
+            }
+            let name = hash.finalize().to_hex().to_string();
+            if let Some(folder) = folder {
+                pieces::write_file(&folder, &name, &bytes)?;
+            }
             Ok::<_, std::io::Error>((name, bytes))
         });
         let closed = closed.await.map_err(|error| Failure::new(error.to_string()))?;
-        let (name, bytes) = closed.map_err(|error| Failure::new(error.to_string()))?;
+        let (name, bytes) = closed.map_err(|error| {
+            Failure::new(format!("can't write a pack in {}: {error}", self.place))
+        })?;
         let size = bytes.len() as u64;
-        self.put(&format!("packs/{name}"), bytes).await?;
+        if !is_folder {
+            self.put(&format!("packs/{name}"), bytes).await?;
+        }
         Ok((name, size))
     }
 
@@ -285,7 +300,7 @@ fn store(place: &str, creates: bool) -> Result<(Arc<dyn ObjectStore>, Name), Fai
         Failure::usage(format!("{place}: {why}"))
             .try_next("name a folder, or an S3-compatible store as s3://BUCKET/FOLDER")
     };
-    if let Some(rest) = place.strip_prefix("s3://") {
+    if let Some(rest) = place.strip_prefix(S3) {
         let (bucket, folder) = rest.split_once('/').unwrap_or((rest, ""));
         if bucket.is_empty() {
             return Err(wrong("the name of the bucket is missing".to_owned()));

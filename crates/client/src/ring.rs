@@ -188,7 +188,7 @@ impl RingClient {
         } else {
             let (key, precedence) = (key.clone(), Precedence::Newest);
             Ask::Put {
-                order: PutRequest { key, context: sealed, value: value.into(), quorum, precedence },
+                asked: PutRequest { key, context: sealed, value: value.into(), quorum, precedence },
                 ttl,
             }
         };

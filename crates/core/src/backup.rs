@@ -1,7 +1,7 @@
 //! Reads a partition for a backup, so that no write is missing that was acknowledged before the backup began.
 //!
-//! A write that W nodes have acknowledged is on W disks, each time for another owner: as the owner's own copy, or as a
-//! hint that a fallback keeps for it. So all but W - 1 of the owners are enough, if every hint for them was delivered
+//! An acknowledged write is on `dw` disks (by default W), each time for another owner: as the owner's own copy, or as a
+//! hint that a fallback keeps for it. So all but `dw` - 1 of the owners are enough, if every hint for them was delivered
 //! before they are read. A node that can't be asked counts as missing, and so does an owner for which somebody may still
 //! have a hint ([`Survey`]).
 //!

@@ -4,10 +4,11 @@
 //! seen. It is always sent and stored whole (rule 3, whole states).
 
 mod amount;
-pub(crate) mod codec;
+mod codec;
 pub mod context;
 mod digest;
 pub(crate) mod entry;
+pub(crate) mod fields;
 mod merge;
 mod name;
 mod prune;
@@ -17,9 +18,10 @@ mod state;
 mod strong;
 
 pub use amount::Amount;
-pub use codec::{DecodeError, FORMAT};
+pub use codec::FORMAT;
 pub use digest::ObjectDigest;
 pub use entry::{Cell, Entry, Slot, Step, Writer};
+pub use fields::DecodeError;
 pub use name::{BucketName, Container, Key, NameError, ObjectKey};
 pub use shown::{Shown, Versions};
 pub use sketch::Sketch;

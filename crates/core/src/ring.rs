@@ -36,6 +36,9 @@ use crate::token::{Partition, PartitionCount, Token};
 pub struct RingVersion(pub u64);
 
 impl RingVersion {
+    /// Stands for no ring: that of a node that knows none, or of a request that requires none.
+    pub const NONE: Self = Self(0);
+
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
     }

@@ -142,7 +142,7 @@ pub struct Shard {
     is_connecting: bool,
     forwarded: ForwardedPuts,
     hints: Hints,
-    hint_deliveries: BTreeMap<NodeId, handoff::Place>,
+    hint_deliveries: BTreeMap<NodeId, handoff::Cursor>,
     /// Whether the hints that were stored before the start have been counted.
     hints_counted: bool,
     deliveries: Deliveries,
@@ -362,16 +362,16 @@ impl Shard {
 
     fn begin_client(&mut self, info: RequestInfo, request: ClientRequest, env: &mut Env<'_>) {
         let client = request.id;
-        if let Operation::Changes(order) = &request.operation
-            && order.node == self.config.me
+        if let Operation::Changes(asked) = &request.operation
+            && asked.node == self.config.me
         {
-            let reply = page_reply(self.serve_changes(order, env));
+            let reply = page_reply(self.serve_changes(asked, env));
             return env.out.push(Effect::Reply { request: client, reply });
         }
-        if let Some(order) = self.as_strong(env.now, &request.operation) {
-            match order.and_then(|order| self.ring().map(|_| order)) {
-                Ok((form, order)) => {
-                    self.begin_strong(info, strong::Origin::Client(client, form), order, env);
+        if let Some(asked) = self.as_strong(env.now, &request.operation) {
+            match asked.and_then(|asked| self.ring().map(|_| asked)) {
+                Ok((form, asked)) => {
+                    self.begin_strong(info, strong::Origin::Client(client, form), asked, env);
                 }
                 Err(error) => {
                     env.out.push(Effect::Reply { request: client, reply: Err(error) });
@@ -380,15 +380,15 @@ impl Shard {
             return;
         }
         // The request is copied only if it may have to be postponed.
-        let asked = self.is_connecting.then(|| PostponedRequest::by_client(request.clone()));
+        let copy = self.is_connecting.then(|| PostponedRequest::by_client(request.clone()));
         let started = self.ring().and_then(|ring| {
             let (machine, step) = start_client(info, request, &ring, &mut self.turn(env))?;
             self.carry_out(info.id, machine, step, env);
             Ok(())
         });
         let Err(obstacle) = started else { return };
-        let ring = RingVersion(0);
-        match asked.filter(|_| self.is_temporary(&obstacle, ring)) {
+        let ring = RingVersion::NONE;
+        match copy.filter(|_| self.is_temporary(&obstacle, ring)) {
             Some(what) => self.postpone(Postponed { info, what, ring, obstacle }, env),
             None => env.out.push(Effect::Reply { request: client, reply: Err(obstacle) }),
         }
@@ -411,34 +411,35 @@ impl Shard {
     fn admit_put(
         &mut self,
         (origin, ring): (PutOrigin, RingVersion),
-        order: PutRequest,
+        request: PutRequest,
         deadline: Deadline,
         env: &mut Env<'_>,
     ) {
         match self.admit(env.now, deadline) {
-            Ok(info) => self.begin_put(info, (origin, ring), order, env),
+            Ok(info) => self.begin_put(info, (origin, ring), request, env),
             Err(error) => origin.reply(Err(error), &mut self.turn(env)),
         }
     }
 
-    /// Begins a put. `ring` is the newest ring that its sender knows.
     fn begin_put(
         &mut self,
         info: RequestInfo,
-        (origin, ring): (PutOrigin, RingVersion),
-        order: PutRequest,
+        (origin, senders_ring): (PutOrigin, RingVersion),
+        request: PutRequest,
         env: &mut Env<'_>,
     ) {
-        let may_wait = self.is_connecting || self.is_behind(ring);
-        let asked = may_wait.then(|| PostponedRequest::Put(origin, order.clone()));
+        let may_wait = self.is_connecting || self.is_behind(senders_ring);
+        let asked = may_wait.then(|| PostponedRequest::Put(origin, request.clone()));
         let started = self.ring().and_then(|ring| {
-            let (machine, step) = start_put(info, origin, order, &ring, &mut self.turn(env))?;
+            let (machine, step) = start_put(info, origin, request, &ring, &mut self.turn(env))?;
             self.carry_out(info.id, machine, step, env);
             Ok(())
         });
         let Err(obstacle) = started else { return };
-        match asked.filter(|_| self.is_temporary(&obstacle, ring)) {
-            Some(what) => self.postpone(Postponed { info, what, ring, obstacle }, env),
+        match asked.filter(|_| self.is_temporary(&obstacle, senders_ring)) {
+            Some(what) => {
+                self.postpone(Postponed { info, what, ring: senders_ring, obstacle }, env);
+            }
             None => origin.reply(Err(obstacle), &mut self.turn(env)),
         }
     }
@@ -517,10 +518,10 @@ impl Shard {
                 } else {
                     (NewValue::Tombstone, found.context)
                 };
-                let order =
+                let asked =
                     PutRequest { key, context, value, quorum, precedence: Precedence::Newest };
-                let origin = (PutOrigin::Client(client), RingVersion(0));
-                self.admit_put(origin, order, deadline, env);
+                let origin = (PutOrigin::Client(client), RingVersion::NONE);
+                self.admit_put(origin, asked, deadline, env);
             }
         }
     }
@@ -579,13 +580,13 @@ impl Shard {
     fn on_forwarded(
         &mut self,
         (from, request, ring): (NodeId, RequestId, RingVersion),
-        order: PutRequest,
+        asked: PutRequest,
         deadline: Deadline,
         env: &mut Env<'_>,
     ) {
-        if order.key.bucket().is_strong() {
+        if asked.key.bucket().is_strong() {
             // The sender is of a release that knows no strong keys.
-            return self.on_forwarded_put_of_strong((from, request), order, deadline, env);
+            return self.on_forwarded_put_of_strong((from, request), asked, deadline, env);
         }
         let origin = PutOrigin::Forwarded { node: from, request };
         match self.admit_forwarded((from, request), env) {
@@ -593,7 +594,7 @@ impl Shard {
             Admission::Full => {
                 origin.reply(Err(RequestError::Overloaded), &mut self.turn(env));
             }
-            Admission::New => self.admit_put((origin, ring), order, deadline, env),
+            Admission::New => self.admit_put((origin, ring), asked, deadline, env),
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! This is what Dynamo leaves out, for its price: a key is available only while a majority of its owners reach each
 //! other. The algorithm is CASPaxos (Rystsov, 2018), with one register for each key: a state, no log. Any node may
-//! propose; by habit, the key's first living owner does.
+//! propose; normally the key's first living owner does.
 //!
 //! ```text
 //! proposer    Prepare(b) ->                 Accept(b, state) ->

@@ -21,7 +21,6 @@ use crate::protocol::status::BackgroundCounts;
 use crate::protocol::store::ReadStore;
 use crate::replica::Replica;
 use crate::replica::readable::Readable;
-use crate::ring::RingVersion;
 use crate::ring::view::View;
 use crate::time::{Deadline, Instant, Now};
 
@@ -188,7 +187,7 @@ impl Turn<'_> {
 
     /// Asks a peer for its ring, after it refused a message because it knows a newer one (rule 16, ring versions).
     pub(crate) fn ask_for_newer_ring(&mut self, at: NodeId) {
-        let ours = self.view.ring.as_ref().map_or(RingVersion(0), |ring| ring.version);
+        let ours = self.view.ring_version();
         self.out.push(Effect::NewerRing { at, version: ours.next() });
     }
 

@@ -119,7 +119,7 @@ impl<N: Node + Sync> TypedObject<N> {
     ) -> Result<Page, RequestError> {
         let (mut round, mut tries) = (CollectRound::default(), 1..TRIES);
         let page = loop {
-            let order = ListRequest {
+            let request = ListRequest {
                 bucket: self.key.bucket().clone(),
                 partition: self.partitions.partition_of(self.key.token()),
                 after: after.clone(),
@@ -127,7 +127,7 @@ impl<N: Node + Sync> TypedObject<N> {
                 quorum: self.quorum,
                 members: Some(MembersOf { key: self.key.key().clone(), round }),
             };
-            match self.ask(Operation::List(order)).await {
+            match self.ask(Operation::List(request)).await {
                 Ok(Done::Listed(page)) => break page,
                 Err(RequestError::LaterRound(later)) if tries.next().is_some() => round = later,
                 other => return Err(unexpected(other)),

@@ -12,12 +12,11 @@ use stator_core::membership::admin::{AdminError, AdminReply, AdminRequest};
 use stator_core::object::ObjectKey;
 use stator_core::object::context::{ContextError, SealedContext};
 use stator_core::protocol::collect::CollectRound;
-use stator_core::protocol::copy::{Copied, CopyAnswer, CopyRequest};
+use stator_core::protocol::copy::{Copied, CopyRequest};
 use stator_core::protocol::request::{ClientReply, Done, Operation, RequestError};
 use stator_core::protocol::status::{NodeStatus, OwnCopy};
 use stator_core::protocol::store::Store;
 use stator_core::protocol::stored::StoredPart;
-use stator_core::replica::read_ahead;
 use stator_core::ring::Ring;
 use stator_core::ring::view::View;
 use stator_core::time::{Deadline, Instant};
@@ -25,20 +24,21 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{timeout, timeout_at};
 
+use crate::copying::{Copying, Source};
 use crate::mail::{AdminCall, ClientCall, MembershipMailbox, ShardEvent, Stages};
 use crate::me::Me;
 use crate::membership::Gate;
 use crate::shard::{Shards, of_partition, sealer};
 use crate::slow::{Finished, SlowLog};
-use crate::stats::{Api, ApiCounters, Came, Counters, NodeStats, OperationKind, WriterCounters};
+use crate::stats::{
+    Api, ApiCounters, Counters, NodeStats, OperationKind, RequestOutcome, WriterCounters,
+};
 use crate::store_writer::{ShardIndex, WriteQueue};
 use crate::top::{self, Top, TopKeys};
 
 /// How long to wait past a request's deadline. The core answers by the deadline, so only a thread that
 /// hangs is later.
 const GRACE: Duration = Duration::from_secs(1);
-/// How long a page for a backup waits before it asks for the background budget again.
-const FOR_BUDGET: Duration = Duration::from_millis(2);
 
 const ANOTHER_SECRET: &str = "members are running with another cluster secret than this node: give all \
                               nodes the same one (STATOR_SECRET, STATOR_SECRET_FILE or secret_file)";
@@ -72,8 +72,8 @@ pub(crate) struct Shared {
     pub(crate) top: Top,
     /// Counts calls of [`NodeHandle::shard_runtime`], which takes the shards in turn.
     pub(crate) turns: AtomicUsize,
-    /// For each shard, held while it reads a page for a backup.
-    pub(crate) copying: Box<[tokio::sync::Mutex<()>]>,
+    /// In the order of the shards.
+    pub(crate) copying: Box<[Copying]>,
 }
 
 /// All counters of a node, by the thread that counts.
@@ -191,10 +191,11 @@ impl NodeHandle {
     ) {
         let shared = &self.shared;
         let now = shared.me.clock.now();
-        let came = Came::of(reply, now.wall);
+        let outcome = RequestOutcome::of(reply, now.wall);
         let took = now.instant.since(began);
-        shared.counters.apis.answered(self.api, asked, came, took);
-        let finished = Finished { api: self.api, asked, came, began, ended: now.instant, stages };
+        shared.counters.apis.answered(self.api, asked, outcome, took);
+        let finished =
+            Finished { api: self.api, asked, outcome, began, ended: now.instant, stages };
         let key = counted.map(top::Request::key);
         shared.me.traces.finished(&shared.me, &finished, key);
         if shared.slow.is_slow(took) {
@@ -314,26 +315,13 @@ impl NodeHandle {
 
     /// Shows a backup this node's replica of a partition; none if the node is too busy to answer.
     pub async fn copy(&self, asked: CopyRequest) -> Option<Copied> {
-        let ShardIndex(shard) = of_partition(asked.partition, self.shared.me.shards);
-        let mailbox = self.shared.shards.mailboxes().get(usize::from(shard))?;
-        let until = tokio::time::Instant::now() + GRACE;
-        if let (Some(ring), Some(store)) = (self.view().ring.clone(), self.shared.store.upgrade()) {
-            let asked = asked.clone();
-            tokio::task::spawn_blocking(move || read_ahead(ring.partitions, &asked, &store))
-                .await
-                .ok()?;
-        }
-        // Pages that reached the shard together would hold up its requests together.
-        let _alone = self.shared.copying.get(usize::from(shard))?.lock().await;
-        loop {
-            let (reply, answer) = oneshot::channel();
-            mailbox.events.try_send(ShardEvent::Copy(Box::new(asked.clone()), reply)).ok()?;
-            let copied = timeout(GRACE, answer).await.ok()?.ok()?;
-            if copied.answer != CopyAnswer::Busy || tokio::time::Instant::now() >= until {
-                return Some(copied);
-            }
-            tokio::time::sleep(FOR_BUDGET).await;
-        }
+        let shared = &self.shared;
+        let ShardIndex(shard) = of_partition(asked.partition, shared.me.shards);
+        let mailbox = shared.shards.mailboxes().get(usize::from(shard))?;
+        let now = shared.me.clock.instant();
+        let has_clients = shared.counters.shards.iter().any(|shard| shard.has_clients(now));
+        let source = Source { mailbox, store: shared.store.upgrade()?, view: self.view() };
+        shared.copying.get(usize::from(shard))?.serve(asked, source, has_clients).await
     }
 
     /// Raises the collection rounds of all partitions, so that strong keys get versions above this one. Returns whether
@@ -444,10 +432,10 @@ impl NodeHandle {
             Operation::Get { key, .. } | Operation::Delete { key, .. } => {
                 ring.partition_of(key.token())
             }
-            Operation::Put(order) => ring.partition_of(order.key.token()),
-            Operation::Strong(order) => ring.partition_of(order.key.token()),
-            Operation::List(order) => order.partition,
-            Operation::Changes(order) => order.partition(),
+            Operation::Put(request) => ring.partition_of(request.key.token()),
+            Operation::Strong(request) => ring.partition_of(request.key.token()),
+            Operation::List(request) => request.partition,
+            Operation::Changes(request) => request.partition(),
         };
         Ok(of_partition(partition, shared.me.shards))
     }

@@ -16,6 +16,7 @@
 mod clients;
 mod clock;
 mod config;
+mod copying;
 mod disk;
 mod error;
 mod failure;
@@ -62,7 +63,7 @@ pub use span::{Attribute, Span, SpanId, SpanKind, SpanName, SpanSink, TraceId, T
 pub use stator_core::hints::HintLimits;
 pub use stator_core::time::BytesPerSecond;
 pub use stats::{
-    Api, ApiStats, Came, Distribution, NodeStats, OperationKind, QueueStats, RequestStats,
-    ShortfallStats, WriterStats,
+    Api, ApiStats, Distribution, NodeStats, OperationKind, QueueStats, RequestOutcome,
+    RequestStats, ShortfallStats, WriterStats,
 };
 pub use top::{TopKey, TopKeys};

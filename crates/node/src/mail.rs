@@ -150,7 +150,7 @@ impl MembershipMailbox {
 
     /// Reports a bucket that was created by its first write.
     pub(crate) fn bucket_made(&self, bucket: BucketName) {
-        self.deliver(MembershipInput::BucketMade(bucket));
+        self.deliver(MembershipInput::BucketCreated(bucket));
     }
 
     /// Reports a shard's progress with a change of the ring. The shard repeats this until the change is
@@ -201,6 +201,6 @@ mod tests {
             mail.recv().await.expect("a suspicion");
         }
         let last = mail.recv().await;
-        assert!(matches!(last, Some(MembershipMail::Input(MembershipInput::BucketMade(_)))));
+        assert!(matches!(last, Some(MembershipMail::Input(MembershipInput::BucketCreated(_)))));
     }
 }

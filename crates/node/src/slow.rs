@@ -9,7 +9,7 @@ use stator_core::time::Instant;
 use crate::log_limit::LogLimit;
 use crate::mail::Stages;
 use crate::request_tag::RequestTag;
-use crate::stats::{Api, Came, OperationKind};
+use crate::stats::{Api, OperationKind, RequestOutcome};
 
 /// The most lines per second.
 const LINES: u32 = 10;
@@ -25,7 +25,7 @@ pub(crate) struct SlowLog {
 pub(crate) struct Finished {
     pub(crate) api: Api,
     pub(crate) asked: OperationKind,
-    pub(crate) came: Came,
+    pub(crate) outcome: RequestOutcome,
     pub(crate) began: Instant,
     pub(crate) ended: Instant,
     /// None if no shard has answered.
@@ -53,7 +53,7 @@ impl SlowLog {
             door = slow.api.name(),
             operation = slow.asked.name(),
             key = subject.map(ObjectKey::for_logs),
-            outcome = slow.came.name(),
+            outcome = slow.outcome.name(),
             took_ms = millis(slow.ended.since(slow.began)),
             queued_ms = queued,
             at_shard_ms = at_shard,
@@ -96,7 +96,7 @@ mod tests {
         let slow = Finished {
             api: Api::Http,
             asked: OperationKind::Get,
-            came: Came::Done,
+            outcome: RequestOutcome::Done,
             began: at(10),
             ended: at(1_000),
             stages: Some(Stages { taken: at(15), answered: at(990), trace: None }),

@@ -17,8 +17,9 @@ use stator_core::membership::effect::MembershipObservation;
 use stator_core::protocol::observe::Observation;
 use stator_core::protocol::request::{Answered, Outcome, RequestError};
 use stator_core::protocol::store::StoreStats;
+use stator_core::time::Instant;
 
-pub use apis::{Api, ApiStats, Came, OperationKind, RequestStats};
+pub use apis::{Api, ApiStats, OperationKind, RequestOutcome, RequestStats};
 pub use histogram::Distribution;
 pub use writer::WriterStats;
 
@@ -136,9 +137,21 @@ pub(crate) struct Counters {
     messages: AtomicU64,
     unsynced_bytes: AtomicU64,
     links: AtomicU64,
+    /// When the shard last worked for a client, in seconds since the clock began, plus one; 0 if it never has.
+    served: AtomicU64,
 }
 
 impl Counters {
+    /// Notes that the shard works for a client, as its coordinator or as a replica.
+    pub(crate) fn serves(&self, now: Instant) {
+        self.served.store(now.since(Instant::default()).as_secs() + 1, Ordering::Relaxed);
+    }
+
+    /// Whether it has done so in this second or the last.
+    pub(crate) fn has_clients(&self, now: Instant) -> bool {
+        self.served.load(Ordering::Relaxed) >= now.since(Instant::default()).as_secs().max(1)
+    }
+
     /// Counts and logs what a shard observed. Logs refer to nodes by name.
     pub(crate) fn observe(&self, observation: &Observation, name_of: impl Fn(NodeId) -> String) {
         match observation {

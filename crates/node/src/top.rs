@@ -104,7 +104,7 @@ impl Request {
         let (key, writes) = match operation {
             Operation::Get { key, .. } => (key, None),
             Operation::Delete { key, .. } => (key, Some(0)),
-            Operation::Put(order) => (&order.key, Some(order.value.bytes() as u64)),
+            Operation::Put(request) => (&request.key, Some(request.value.bytes() as u64)),
             Operation::List(_) | Operation::Changes(_) => return None,
             Operation::Strong(StrongRequest { key, work, .. }) => match work {
                 Work::Read | Work::Repair => (key, None),

@@ -10,9 +10,10 @@
 //! audit      who changed what, and who was refused
 //! ```
 //!
-//! The rule: nothing reaches the node but through `Guarded`, which asks for the rights that count now. So a user that
-//! was removed is refused on connections that are open, too. The APIs ask for the rights of a whole command before its
-//! first request, so that a refusal can't depend on what is stored.
+//! Every request for data reaches the node through `Guarded`, which checks the client's current rights. So a user that
+//! was removed is refused on open connections, too. The APIs also check the rights of a whole command before its first
+//! request, so that a refusal can't depend on what is stored. A few HTTP routes read the list of members or the sizes of
+//! buckets past `Guarded` (`Common::unguarded`), and check rights themselves.
 
 mod audit;
 mod caller;

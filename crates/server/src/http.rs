@@ -4,6 +4,8 @@
 //! connection  a TCP connection: limits, the version of HTTP, targets that are too long
 //! router      a route for each path; the guard before it, error documents after it
 //! sign_in     who a request comes from
+//! front       what all routes share: the node, as this client may use it
+//! body        reads a request's body, within the limits of memory and time
 //! path, query parse the raw bytes of the request's target
 //! kv          get, put and delete of one object; siblings; headers
 //! batch       many gets, puts and deletes in one request

@@ -80,7 +80,7 @@ impl Scan {
         backend: &dyn Backend,
         limit: u32,
     ) -> Result<ListPage, ScanError> {
-        let order = ListRequest {
+        let request = ListRequest {
             bucket: self.scanned.bucket.clone(),
             partition: self.partition(),
             after: self.after.take(),
@@ -88,7 +88,7 @@ impl Scan {
             quorum: self.scanned.quorum,
             members: None,
         };
-        let done = backend.request(Operation::List(order), self.scanned.timeout).await;
+        let done = backend.request(Operation::List(request), self.scanned.timeout).await;
         let Done::Listed(mut page) = done.map_err(ScanError::Request)? else {
             return Err(ScanError::Mismatched);
         };

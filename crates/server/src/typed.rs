@@ -68,19 +68,20 @@ impl<'a> Requests<'a> {
             Some(under_way) => under_way.acquire().await.ok(),
             None => None,
         };
-        let Operation::List(mut order) = operation else {
+        let Operation::List(mut request) = operation else {
             return self.backend.request(operation, self.timeout).await;
         };
-        let reply = self.backend.request(Operation::List(order.clone()), self.timeout).await;
+        let reply = self.backend.request(Operation::List(request.clone()), self.timeout).await;
         let mode =
-            order.quorum.mode.or(self.backend.view().bucket(&order.bucket).mutable.quorum.mode);
-        let is_sloppy = mode.unwrap_or_default() == QuorumMode::Sloppy && order.quorum.r.is_none();
+            request.quorum.mode.or(self.backend.view().bucket(&request.bucket).mutable.quorum.mode);
+        let is_sloppy =
+            mode.unwrap_or_default() == QuorumMode::Sloppy && request.quorum.r.is_none();
         if !is_sloppy || !matches!(reply, Err(RequestError::NotEnoughReplicas { .. })) {
             return reply;
         }
         // A sloppy get would answer by one primary and a fallback. Fallbacks can't list.
-        order.quorum.r = Some(Level::One);
-        self.backend.request(Operation::List(order), self.timeout).await
+        request.quorum.r = Some(Level::One);
+        self.backend.request(Operation::List(request), self.timeout).await
     }
 
     /// Makes sure that all members know typed objects. Members that have just started are given a moment to say so.
@@ -100,14 +101,14 @@ impl<'a> Requests<'a> {
         Ok(())
     }
 
-    /// Carries out an operation for a client of plain objects.
-    pub(crate) async fn plainly(self, operation: Operation) -> ClientReply {
+    /// Carries out an operation. Plain values pass unchanged; a typed object is read or replaced as one JSON value.
+    pub(crate) async fn carry_out(self, operation: Operation) -> ClientReply {
         let read = match &operation {
             Operation::Get { key, quorum } => Some((key.clone(), *quorum)),
-            Operation::Put(PutRequest { value: NewValue::Value(value), .. })
+            Operation::Put(put @ PutRequest { value: NewValue::Value(value), .. })
                 if json::is_typed(value) =>
             {
-                return Box::pin(self.replace(operation)).await;
+                return Box::pin(self.replace(put.clone(), value)).await;
             }
             _ => None,
         };
@@ -138,16 +139,14 @@ impl<'a> Requests<'a> {
     }
 
     /// Replaces an object by the typed value in a put.
-    async fn replace(self, operation: Operation) -> ClientReply {
-        let Operation::Put(mut order) = operation else { return Err(RequestError::Overloaded) };
-        let NewValue::Value(value) = &mut order.value else { return Err(RequestError::Overloaded) };
+    async fn replace(self, mut request: PutRequest, value: &Value) -> ClientReply {
         let expires_at = value.metadata.expires_at;
-        if order.key.bucket().is_strong() {
-            *value = self.checked(value).await?;
-            return self.backend.request(Operation::Put(order), self.timeout).await;
+        if request.key.bucket().is_strong() {
+            request.value = NewValue::Value(self.checked(value).await?);
+            return self.backend.request(Operation::Put(request), self.timeout).await;
         }
-        let (document, place) = (document_in(value)?, (order.key.clone(), order.quorum));
-        if order.context.is_none() || document.kind().container().is_none() {
+        let (document, place) = (document_in(value)?, (request.key.clone(), request.quorum));
+        if request.context.is_none() || document.kind().container().is_none() {
             let updated = self.update(place, &Update::Set(document), expires_at).await?;
             return updated.written.map(Done::Written).ok_or(RequestError::Overloaded);
         }
@@ -155,7 +154,7 @@ impl<'a> Requests<'a> {
         let update = Update::with_members_of(document);
         update.check(clock::now())?;
         self.allow_types().await?;
-        let delete = Operation::Put(PutRequest { value: NewValue::Tombstone, ..order });
+        let delete = Operation::Put(PutRequest { value: NewValue::Tombstone, ..request });
         let deleted = self.backend.request(delete, self.timeout).await?;
         let updated = self.update(place, &update, expires_at).await;
         let updated = updated.map_err(|error| RequestError::Partly(Box::new(error)))?;
@@ -235,7 +234,8 @@ impl<'a> Requests<'a> {
             .await?
         {
             Done::Strong(done) => Ok(done.reply),
-            _ => Err(RequestError::Overloaded),
+            // No shard answers so.
+            _ => Err(RequestError::Indeterminate { needed: 1, acked: 0 }),
         }
     }
 }

@@ -299,8 +299,8 @@ pub(crate) fn show_message(message: &ShardMessage, f: &mut fmt::Formatter<'_>) -
                 other => write!(f, "{other:?}"),
             }
         }
-        ShardMessage::ForwardPut { request, order, remaining, .. } => {
-            let key = Short(&order.key);
+        ShardMessage::ForwardPut { request, asked, remaining, .. } => {
+            let key = Short(&asked.key);
             write!(f, "ForwardPut {:x} {key} {remaining:?} left", request.to_bits())
         }
         ShardMessage::PutAnswered { request, result } => {

@@ -230,10 +230,10 @@ impl Node {
             ShardMessage::Replicate { key, .. }
             | ShardMessage::Read { key, .. }
             | ShardMessage::AskStrong { key, .. } => layout.shard_of(self.place, key),
-            ShardMessage::ForwardStrong { order, .. } => layout.shard_of(self.place, &order.key),
-            ShardMessage::ForwardPut { order, .. } => layout.shard_of(self.place, &order.key),
-            ShardMessage::Changes { order, .. } => order.shard,
-            ShardMessage::List { order, .. } => self.shard_of(layout, order.partition),
+            ShardMessage::ForwardStrong { asked, .. } => layout.shard_of(self.place, &asked.key),
+            ShardMessage::ForwardPut { asked, .. } => layout.shard_of(self.place, &asked.key),
+            ShardMessage::Changes { asked, .. } => asked.shard,
+            ShardMessage::List { asked, .. } => self.shard_of(layout, asked.partition),
             ShardMessage::Exchange { partition, .. } | ShardMessage::Collect { partition, .. } => {
                 self.shard_of(layout, *partition)
             }

@@ -109,8 +109,8 @@ impl StrongHistory {
         shown.sort_by_key(|shown| shown.call.began);
         let mut found = self.each_by_itself(&shown);
         found.extend(if self.only_grows[key] {
-            let order = one_history(&shown);
-            order.into_iter().chain(self.acknowledged_is_there(key, &shown)).collect()
+            let request = one_history(&shown);
+            request.into_iter().chain(self.acknowledged_is_there(key, &shown)).collect()
         } else {
             self.versions_only_grow(key, &shown)
         });

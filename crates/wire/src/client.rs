@@ -95,7 +95,7 @@ pub enum Ask {
     /// Stores a value, or a tombstone if there is a context.
     Put {
         /// The object, its new content and the context.
-        order: PutRequest,
+        asked: PutRequest,
         /// How long the value lives; by default as its bucket says.
         ttl: Option<Duration>,
     },

@@ -97,7 +97,7 @@ fn object(key: &str) -> ObjectKey {
 fn calls(key: &str) -> Vec<Ask> {
     let (key, quorum) = (object(key), QuorumOptions::default());
     let value = Value { bytes: Bytes::from_static(b"2"), metadata: Metadata::default() };
-    let order = PutRequest {
+    let request = PutRequest {
         key: key.clone(),
         context: None,
         value: Content::Value(value).into(),
@@ -106,7 +106,7 @@ fn calls(key: &str) -> Vec<Ask> {
     };
     vec![
         Ask::Get { key: key.clone(), quorum, seen: None },
-        Ask::Put { order, ttl: None },
+        Ask::Put { asked: request, ttl: None },
         Ask::Delete { key: key.clone(), quorum },
         Ask::Bucket(key.bucket().clone()),
         Ask::Ring,

@@ -228,7 +228,7 @@ impl Link {
 /// The size of the value that a call sends.
 fn value_size(ask: &Ask) -> usize {
     match ask {
-        Ask::Put { order: PutRequest { value: NewValue::Value(value), .. }, .. } => {
+        Ask::Put { asked: PutRequest { value: NewValue::Value(value), .. }, .. } => {
             value.bytes.len()
         }
         _ => 0,

@@ -36,7 +36,7 @@ impl From<RingPicture> for Topology {
 impl Topology {
     /// The version of its ring; 0 if it has none.
     pub(crate) fn version(&self) -> RingVersion {
-        self.ring.as_ref().map_or(RingVersion(0), |ring| ring.version)
+        self.ring.as_ref().map_or(RingVersion::NONE, |ring| ring.version)
     }
 
     /// The native address of a node.

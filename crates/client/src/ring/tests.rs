@@ -203,8 +203,8 @@ async fn a_session_sends_what_it_has_seen() {
     session.get(NAME, &soon()).await.expect("it is read");
     let asked = fakes[0].asked();
     let Ask::Get { seen: None, .. } = &asked[0] else { panic!("{asked:?}") };
-    let Ask::Put { order, .. } = &asked[1] else { panic!("{asked:?}") };
-    assert_eq!(order.context, found().context, "the put covers what was read");
+    let Ask::Put { asked: put, .. } = &asked[1] else { panic!("{asked:?}") };
+    assert_eq!(put.context, found().context, "the put covers what was read");
     let Ask::Get { seen: Some(seen), .. } = &asked[2] else { panic!("{asked:?}") };
     assert_eq!(&seen.0[..], b"written", "the get has all that was written");
 }

@@ -63,15 +63,15 @@ fn acknowledged() -> Answer {
 
 fn written(fake: &FakeNode) -> Vec<(Cart, Option<Bytes>)> {
     let orders = fake.asked().into_iter().filter_map(|ask| match ask {
-        Ask::Put { order, .. } => Some(order),
+        Ask::Put { asked, .. } => Some(asked),
         _ => None,
     });
-    let of = |order: stator_core::protocol::request::PutRequest| {
-        let stator_core::protocol::request::NewValue::Value(value) = order.value else {
+    let of = |asked: stator_core::protocol::request::PutRequest| {
+        let stator_core::protocol::request::NewValue::Value(value) = asked.value else {
             panic!("a tombstone")
         };
         let cart = serde_json::from_slice(&value.bytes).expect("JSON");
-        (cart, order.context.map(|context| context.0))
+        (cart, asked.context.map(|context| context.0))
     };
     orders.map(of).collect()
 }

@@ -19,14 +19,14 @@ pub struct FetchChanges {
 impl FetchChanges {
     pub(super) fn start(
         (info, client): (RequestInfo, ClientRequestId),
-        order: ChangesRequest,
+        asked: ChangesRequest,
         turn: &mut Turn<'_>,
     ) -> Result<Self, RequestError> {
-        let from = order.node;
+        let from = asked.node;
         if !turn.peers.reachable(turn.view, from) {
             return Err(RequestError::NotEnoughReplicas { needed: 1, reachable: 0 });
         }
-        turn.send(from, ShardMessage::Changes { request: info.id, order });
+        turn.send(from, ShardMessage::Changes { request: info.id, asked });
         turn.set_timer(info.deadline.at(), Timer::Deadline(info.id));
         Ok(Self { client, from })
     }

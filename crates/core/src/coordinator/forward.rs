@@ -29,7 +29,7 @@ use crate::turn::{Event, Turn};
 pub struct Forward {
     info: RequestInfo,
     origin: PutOrigin,
-    order: PutRequest,
+    request: PutRequest,
     mode: QuorumMode,
     needed: u8,
     at: NodeId,
@@ -57,22 +57,22 @@ impl Forward {
     pub fn start(
         info: RequestInfo,
         origin: PutOrigin,
-        order: PutRequest,
+        request: PutRequest,
         ring: &Ring,
         turn: &mut Turn<'_>,
     ) -> Result<Self, RequestError> {
-        let partition = ring.partition_of(order.key.token());
-        let properties = turn.view.bucket(order.key.bucket());
+        let partition = ring.partition_of(request.key.token());
+        let properties = turn.view.bucket(request.key.bucket());
         let reads = turn.view.placement(ring, partition, None).reads;
         let primaries = reads.primaries(partition, properties.fixed.n);
-        let quorum = properties.write_quorum(primaries.len() as u8, &order.quorum)?;
+        let quorum = properties.write_quorum(primaries.len() as u8, &request.quorum)?;
         let needed = Needs::from(quorum).total;
         let mode = quorum.mode();
         let refused = RequestError::NotEnoughReplicas { needed, reachable: 0 };
-        let next = next_replica(&order.key, mode, &[], ring, turn);
+        let next = next_replica(&request.key, mode, &[], ring, turn);
         let at = next.ok_or_else(|| refused.clone())?;
         let tried = vec![at];
-        let forward = Self { info, origin, order, mode, needed, at, tried, refused };
+        let forward = Self { info, origin, request, mode, needed, at, tried, refused };
         forward.send(ring, turn);
         turn.set_timer(info.deadline.at(), Timer::Deadline(info.id));
         Ok(forward)
@@ -82,7 +82,7 @@ impl Forward {
         let message = ShardMessage::ForwardPut {
             request: self.info.id,
             ring: ring.version,
-            order: self.order.clone(),
+            asked: self.request.clone(),
             remaining: self.info.deadline.remaining(turn.now.instant),
         };
         turn.send(self.at, message);
@@ -122,12 +122,12 @@ impl Forward {
     }
 
     fn may_mint_here(&self, ring: &Ring, turn: &Turn<'_>) -> bool {
-        let (me, partition) = (turn.view.me, ring.partition_of(self.order.key.token()));
-        let n = turn.view.bucket(self.order.key.bucket()).fixed.n;
+        let (me, partition) = (turn.view.me, ring.partition_of(self.request.key.token()));
+        let n = turn.view.bucket(self.request.key.bucket()).fixed.n;
         let second = turn.view.placement(ring, partition, None).second;
         second.is_some_and(|ring| ring.primaries(partition, n).contains(&me))
             || self.mode == QuorumMode::Sloppy
-                && fallbacks(&self.order.key, ring, turn).contains(&me)
+                && fallbacks(&self.request.key, ring, turn).contains(&me)
     }
 
     /// Remembers a refusal. "Not enough replicas" never replaces another reason, since it is only one node's
@@ -152,12 +152,12 @@ impl Forward {
 
     /// The request and what is known of it, to be started again later.
     pub(super) fn asked(&self) -> (&RequestInfo, PostponedRequest) {
-        (&self.info, PostponedRequest::Put(self.origin, self.order.clone()))
+        (&self.info, PostponedRequest::Put(self.origin, self.request.clone()))
     }
 
     /// Mints the put at this node. If that fails, the put is refused or tried again later.
     pub fn mint_here(&mut self, ring: &Ring, turn: &mut Turn<'_>) -> Result<Put, ForwardProgress> {
-        match Put::start(self.info, self.origin, self.order.clone(), ring, turn) {
+        match Put::start(self.info, self.origin, self.request.clone(), ring, turn) {
             Ok((put, Progress::Waiting)) => Ok(put),
             Ok((_, Progress::Finished)) => Err(ForwardProgress::Finished),
             Err(refused) => {
@@ -169,7 +169,7 @@ impl Forward {
 
     /// Sends the put, which nobody has minted, to a replica that was not tried. Returns `false` if there is none.
     fn try_another(&mut self, ring: &Ring, turn: &mut Turn<'_>) -> bool {
-        let next = next_replica(&self.order.key, self.mode, &self.tried, ring, turn);
+        let next = next_replica(&self.request.key, self.mode, &self.tried, ring, turn);
         let Some(next) = next else { return false };
         self.at = next;
         self.tried.push(next);
@@ -234,7 +234,7 @@ impl Forward {
         result: Result<PutReply, RequestError>,
         turn: &mut Turn<'_>,
     ) -> ForwardProgress {
-        self.origin.end(&self.info, &self.order.key, result, turn);
+        self.origin.end(&self.info, &self.request.key, result, turn);
         ForwardProgress::Finished
     }
 }
@@ -260,8 +260,8 @@ fn next_replica(
     let healthy =
         |node: &NodeId| *node != turn.view.me && turn.peers.healthy(turn.view, now, *node);
     let by_speed = |nodes| {
-        let by_turns = (nodes, TieBreak::from(key));
-        turn.peers.healthy_by_speed(turn.view, (now, RequestKind::Put), by_turns)
+        let candidates = (nodes, TieBreak::from(key));
+        turn.peers.healthy_by_speed(turn.view, (now, RequestKind::Put), candidates)
     };
     let healthy_owners = owners().flat_map(by_speed);
     let stand_ins = fallbacks.iter().copied().filter(healthy);

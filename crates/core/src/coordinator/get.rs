@@ -77,15 +77,17 @@ impl Get {
         ring: &Ring,
         turn: &mut Turn<'_>,
     ) -> Result<(Self, GetProgress), RequestError> {
-        Self::start_at((None, CollectRound::default()), info, (key, asked), ring, turn)
+        Self::start_at(None, CollectRound::default(), info, key, asked, ring, turn)
     }
 
     /// Like [`Self::start`], at the epoch that a replica requires if this node is not that far, and at a
     /// given collection round or later.
     fn start_at(
-        (required, at_least): (Option<Epoch>, CollectRound),
+        required: Option<Epoch>,
+        at_least: CollectRound,
         info: RequestInfo,
-        (key, asked): (ObjectKey, &QuorumOptions),
+        key: ObjectKey,
+        asked: &QuorumOptions,
         newest: &Ring,
         turn: &mut Turn<'_>,
     ) -> Result<(Self, GetProgress), RequestError> {
@@ -102,9 +104,9 @@ impl Get {
             QuorumMode::Sloppy => ring.fallbacks(partition, properties.fixed.n),
             QuorumMode::Strict => &[],
         };
-        let by_turns = (primaries, TieBreak::from(&key));
+        let candidates = (primaries, TieBreak::from(&key));
         let ReadTargets { first, spare } =
-            ReadTargets::choose(RequestKind::Read, by_turns, fallbacks, needs, turn)?;
+            ReadTargets::choose(RequestKind::Read, candidates, fallbacks, needs, turn)?;
         let mut get = Self {
             info,
             key,
@@ -125,7 +127,7 @@ impl Get {
         }
         turn.set_timer(info.deadline.at(), Timer::Deadline(info.id));
         get.set_hedge(turn);
-        let progress = get.settle(newest, turn);
+        let progress = get.advance(newest, turn);
         Ok((get, progress))
     }
 
@@ -235,7 +237,7 @@ impl Get {
             turn.peers.answered(now, (from, RequestKind::Read), now.since(asked));
         }
         self.hear(from, (round, answer));
-        self.settle(ring, turn)
+        self.advance(ring, turn)
     }
 
     /// A replica has become unreachable, or was not reached at all.
@@ -243,7 +245,7 @@ impl Get {
         if self.tally.awaits(peer) {
             self.fail(peer);
         }
-        self.settle(ring, turn)
+        self.advance(ring, turn)
     }
 
     /// The replicas that were asked are slower than usual, so one more is asked.
@@ -263,7 +265,7 @@ impl Get {
             self.ask(to, kind, turn);
         }
         self.set_hedge(turn);
-        self.settle(ring, turn)
+        self.advance(ring, turn)
     }
 
     fn set_hedge(&self, turn: &mut Turn<'_>) {
@@ -288,7 +290,7 @@ impl Get {
 
     /// Counts the answers, fetches states that differ, and replaces replicas that have failed. Ends the
     /// get if possible.
-    fn settle(&mut self, ring: &Ring, turn: &mut Turn<'_>) -> GetProgress {
+    fn advance(&mut self, ring: &Ring, turn: &mut Turn<'_>) -> GetProgress {
         if let Some(round) = self.crossed_round() {
             self.at_least = round;
             return GetProgress::AskAgain;

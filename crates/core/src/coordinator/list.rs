@@ -21,7 +21,7 @@ use crate::turn::{Event, Turn};
 #[derive(Clone, Debug)]
 pub struct List {
     info: RequestInfo,
-    order: ListRequest,
+    request: ListRequest,
     epoch: Epoch,
     tally: Tally,
     pages: Vec<ListPage>,
@@ -43,49 +43,49 @@ impl List {
     /// Asks as many replicas as the quorum needs.
     pub fn start(
         info: RequestInfo,
-        order: ListRequest,
+        request: ListRequest,
         ring: &Ring,
         turn: &mut Turn<'_>,
     ) -> Result<(Self, ListProgress), RequestError> {
-        let properties = turn.view.bucket(&order.bucket);
-        let place = turn.view.placement(ring, order.partition, None);
-        let primaries = place.reads.primaries(order.partition, properties.fixed.n);
-        let quorum = properties.read_quorum(primaries.len() as u8, &order.quorum)?;
+        let properties = turn.view.bucket(&request.bucket);
+        let place = turn.view.placement(ring, request.partition, None);
+        let primaries = place.reads.primaries(request.partition, properties.fixed.n);
+        let quorum = properties.read_quorum(primaries.len() as u8, &request.quorum)?;
         let needs = Needs::from(quorum);
-        let by_turns = (primaries, TieBreak::from(order.partition));
+        let candidates = (primaries, TieBreak::from(request.partition));
         let ReadTargets { first, spare } =
-            ReadTargets::choose(RequestKind::List, by_turns, &[], needs, turn)?;
+            ReadTargets::choose(RequestKind::List, candidates, &[], needs, turn)?;
         let (tally, pages, asked) = (Tally::new(needs), Vec::new(), Vec::new());
-        let mut list = Self { info, order, epoch: place.epoch, tally, pages, spare, asked };
+        let mut list = Self { info, request, epoch: place.epoch, tally, pages, spare, asked };
         for node in first {
             list.ask(node, ring, turn);
         }
         turn.set_timer(info.deadline.at(), Timer::Deadline(info.id));
         list.set_hedge(turn);
-        let progress = list.settle(ring, turn);
+        let progress = list.advance(ring, turn);
         Ok((list, progress))
     }
 
     /// The request and what is known of it, to be started again later.
     pub(super) fn asked(&self) -> (&RequestInfo, ListRequest) {
-        (&self.info, self.order.clone())
+        (&self.info, self.request.clone())
     }
 
     fn ask(&mut self, node: NodeId, ring: &Ring, turn: &mut Turn<'_>) {
         self.tally.expect(node, Role::Primary);
         if node != turn.view.me {
-            let (request, order) = (self.info.id, self.order.clone());
+            let (request, asked) = (self.info.id, self.request.clone());
             self.asked.push((node, turn.now.instant));
-            turn.send(node, ShardMessage::List { request, epoch: self.epoch, order });
+            turn.send(node, ShardMessage::List { request, epoch: self.epoch, asked });
             return;
         }
-        if let Some(members) = &self.order.members {
-            turn.replica.advance_round(self.order.partition, members.round, turn.out);
+        if let Some(members) = &self.request.members {
+            turn.replica.advance_round(self.request.partition, members.round, turn.out);
         }
-        if !turn.readable.contains(self.order.partition) {
+        if !turn.readable.contains(self.request.partition) {
             return self.tally.failed(node);
         }
-        match turn.replica.list(ring.partitions, &self.order, turn.store) {
+        match turn.replica.list(ring.partitions, &self.request, turn.store) {
             Ok(page) => self.take(node, page),
             Err(_) => self.tally.failed(node),
         }
@@ -119,7 +119,7 @@ impl List {
         let next = self.spare.remove(0);
         self.ask(next, ring, turn);
         self.set_hedge(turn);
-        self.settle(ring, turn)
+        self.advance(ring, turn)
     }
 
     fn set_hedge(&self, turn: &mut Turn<'_>) {
@@ -157,15 +157,15 @@ impl List {
             Some(page) => self.take(from, page),
             None => self.tally.failed(from),
         }
-        self.settle(ring, turn)
+        self.advance(ring, turn)
     }
 
     fn on_unreachable(&mut self, peer: NodeId, ring: &Ring, turn: &mut Turn<'_>) -> ListProgress {
         self.tally.failed(peer);
-        self.settle(ring, turn)
+        self.advance(ring, turn)
     }
 
-    fn settle(&mut self, ring: &Ring, turn: &mut Turn<'_>) -> ListProgress {
+    fn advance(&mut self, ring: &Ring, turn: &mut Turn<'_>) -> ListProgress {
         loop {
             match self.tally.verdict() {
                 Verdict::Enough => {
@@ -176,7 +176,7 @@ impl List {
                     if pages.iter().any(|page| page.round < latest) {
                         return ListProgress::Finished(Err(RequestError::LaterRound(latest)));
                     }
-                    return ListProgress::Finished(Ok(merge_pages(pages, self.order.limit)));
+                    return ListProgress::Finished(Ok(merge_pages(pages, self.request.limit)));
                 }
                 Verdict::Waiting => return ListProgress::Waiting,
                 Verdict::Impossible if self.spare.is_empty() => {

@@ -123,7 +123,7 @@ impl Machine {
 }
 
 fn postponed(info: RequestInfo, what: PostponedRequest, obstacle: RequestError) -> Step {
-    Step::Postponed(Box::new(Postponed { info, what, ring: RingVersion(0), obstacle }))
+    Step::Postponed(Box::new(Postponed { info, what, ring: RingVersion::NONE, obstacle }))
 }
 
 /// Restarts a read under a new id, at a later epoch or collection round (rules 17 and 13).
@@ -155,10 +155,10 @@ pub(super) fn end_get(
         GetProgress::Finished(result) => result,
     };
     let (request, reply) = match (origin, result) {
-        (GetOrigin::Delete(order), Ok(found)) => {
-            return Step::ReadForDelete(order.clone(), Box::new(found));
+        (GetOrigin::Delete(asked), Ok(found)) => {
+            return Step::ReadForDelete(asked.clone(), Box::new(found));
         }
-        (GetOrigin::Delete(order), Err(error)) => (order.client, Err(error)),
+        (GetOrigin::Delete(asked), Err(error)) => (asked.client, Err(error)),
         (GetOrigin::Client(client), Err(error)) => (*client, Err(error)),
         (GetOrigin::Client(client), Ok(found)) => {
             let repair = get.repair(&found, turn);
@@ -184,10 +184,10 @@ pub(super) fn end_list(
     let result = match progress {
         ListProgress::Waiting => return Step::Waiting,
         ListProgress::Postponed(obstacle) => {
-            let (info, order) = list.asked();
+            let (info, asked) = list.asked();
             return postponed(
                 *info,
-                PostponedRequest::Read(request, Operation::List(order)),
+                PostponedRequest::Read(request, Operation::List(asked)),
                 obstacle,
             );
         }

@@ -51,7 +51,7 @@ impl PostponedRequest {
     /// A client's request.
     pub fn by_client(request: ClientRequest) -> Self {
         match request.operation {
-            Operation::Put(order) => Self::Put(PutOrigin::Client(request.id), order),
+            Operation::Put(asked) => Self::Put(PutOrigin::Client(request.id), asked),
             read => Self::Read(request.id, read),
         }
     }
@@ -78,8 +78,8 @@ impl Postponed {
     /// Replies with the obstacle, which did not disappear in time.
     pub fn give_up(self, turn: &mut Turn<'_>) {
         match self.what {
-            PostponedRequest::Put(origin, order) => {
-                origin.end(&self.info, &order.key, Err(self.obstacle), turn);
+            PostponedRequest::Put(origin, asked) => {
+                origin.end(&self.info, &asked.key, Err(self.obstacle), turn);
             }
             PostponedRequest::Read(request, _) => {
                 turn.out.push(Effect::Reply { request, reply: Err(self.obstacle) });

@@ -1,7 +1,7 @@
 //! A put, coordinated by the node that mints it: a primary of its key, or a fallback if no primary can be reached.
 //!
 //! The paper, 4.5 and 4.6; rules 2, 4, 6, 8, 9 and 11. In the order in which a put happens: `plan_write` finds its
-//! replicas and checks every reason to refuse it; `mint` writes it here; `Put::send_to_all` sends it to the
+//! replicas; `mint` writes it here, and either of them may refuse it; `Put::send_to_all` sends it to the
 //! others, while this node still syncs its own batch (rule 6); `Put::on` counts the acknowledgements; and
 //! `Put::answer` replies. Once minted, a put is acknowledged or indeterminate, never refused.
 //!
@@ -32,7 +32,6 @@ use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
 use crate::token::Partition;
 use crate::turn::{Event, Turn};
-use crate::types::Seen;
 use crate::version::Dot;
 
 use super::tally::Verdict;
@@ -65,7 +64,7 @@ pub struct Put {
     /// The row that a typed change has made, for the reply.
     row: Option<Bytes>,
     /// The bucket's N.
-    wanted: u8,
+    n: u8,
 }
 
 impl Put {
@@ -73,31 +72,31 @@ impl Put {
     pub fn start(
         info: RequestInfo,
         origin: PutOrigin,
-        order: PutRequest,
+        request: PutRequest,
         ring: &Ring,
         turn: &mut Turn<'_>,
     ) -> Result<(Self, Progress), RequestError> {
-        let plan = plan_write(&order, ring, turn)?;
-        let minted = mint(&info, &order, &plan, turn)?;
-        if !turn.view.buckets.contains_key(order.key.bucket()) {
-            turn.out.push(Effect::BucketMade(order.key.bucket().clone()));
+        let plan = plan_write(&request, ring, turn)?;
+        let minted = mint(&info, &request, &plan, turn)?;
+        if !turn.view.buckets.contains_key(request.key.bucket()) {
+            turn.out.push(Effect::BucketCreated(request.key.bucket().clone()));
         }
         let mut put = Self {
             info,
             origin,
             partition: plan.partition,
-            quorum: plan.reads.quorum,
-            sets: WriteSets::new(turn.view.me, (&plan.reads, plan.second.as_ref()), plan.minter),
-            asked: order.quorum,
+            quorum: plan.serving.quorum,
+            sets: WriteSets::new(turn.view.me, (&plan.serving, plan.other.as_ref()), plan.minter),
+            asked: request.quorum,
             epoch: plan.epoch,
             required: None,
             unsent: Unsent::default(),
-            context: turn.sealer.seal(&order.key, &minted.context),
+            context: turn.sealer.seal(&request.key, &minted.context),
             versions: minted.versions,
-            row: matches!(order.value, NewValue::Typed(_))
+            row: matches!(request.value, NewValue::Typed(_))
                 .then(|| minted.encoded.as_bytes().clone()),
-            wanted: plan.wanted,
-            key: order.key,
+            n: plan.n,
+            key: request.key,
             state: minted.encoded,
             dot: minted.dot,
             round: turn.replica.rounds.of(plan.partition),
@@ -297,7 +296,7 @@ impl Put {
                 turn.suspect((peer, RequestKind::Put), waited, self.info.deadline);
             }
         }
-        self.answer(Err(self.sets.doubt(self.wanted)), turn)
+        self.answer(Err(self.sets.indeterminate(self.n)), turn)
     }
 
     /// Counts the acknowledgements, and replies once they are enough or can't become enough.
@@ -305,9 +304,9 @@ impl Put {
         match self.sets.verdict() {
             Verdict::Waiting => Progress::Waiting,
             Verdict::Impossible if self.awaits_ring() => Progress::Waiting,
-            Verdict::Impossible => self.answer(Err(self.sets.doubt(self.wanted)), turn),
+            Verdict::Impossible => self.answer(Err(self.sets.indeterminate(self.n)), turn),
             Verdict::Enough => {
-                let (context, answered) = (self.context.clone(), self.sets.answered(self.wanted));
+                let (context, answered) = (self.context.clone(), self.sets.answered(self.n));
                 let (versions, row) = (self.versions, self.row.clone());
                 self.answer(Ok(PutReply { context, answered, versions, row }), turn)
             }
@@ -333,25 +332,26 @@ enum CaughtUp {
 /// Mints the put as a primary, or into a hint for a primary.
 fn mint(
     info: &RequestInfo,
-    order: &PutRequest,
+    request: &PutRequest,
     plan: &WritePlan<'_>,
     turn: &mut Turn<'_>,
 ) -> Result<Minted, RequestError> {
-    let context = match &order.context {
-        Some(sealed) => turn.sealer.open(&order.key, sealed)?,
+    let context = match &request.context {
+        Some(sealed) => turn.sealer.open(&request.key, sealed)?,
         None => Context::default(),
     };
-    let properties = turn.view.bucket(order.key.bucket());
-    let (round, knows_round) =
-        (turn.replica.rounds.of(plan.partition), turn.replica.rounds.is_known(plan.partition));
-    let is_outdated = |seen: &Seen| !knows_round || seen.round < round.0;
+    let properties = turn.view.bucket(request.key.bucket());
+    let rounds = &turn.replica.rounds;
+    let round = rounds.of(plan.partition);
     let write = Write {
-        is_seen_outdated: matches!(&order.value, NewValue::Typed(it) if it.seen.as_ref().is_some_and(is_outdated)),
-        key: &order.key,
+        key: &request.key,
         partition: plan.partition,
         context,
-        value: order.value.clone(),
-        precedence: order.precedence,
+        value: request.value.clone(),
+        is_seen_outdated: request
+            .value
+            .was_read_before(rounds.is_known(plan.partition).then_some(round)),
+        precedence: request.precedence,
         rule: properties.fixed.conflicts,
         max_siblings: properties.mutable.max_siblings,
     };

@@ -28,8 +28,8 @@ impl ReadTargets {
     ) -> Result<Self, RequestError> {
         let me = turn.view.me;
         let now = turn.now.instant;
-        let by_turns = (primaries, tie_break);
-        let mut first = turn.peers.healthy_by_speed(turn.view, (now, kind), by_turns);
+        let candidates = (primaries, tie_break);
+        let mut first = turn.peers.healthy_by_speed(turn.view, (now, kind), candidates);
         if primaries.contains(&me) {
             first.insert(0, me);
         }

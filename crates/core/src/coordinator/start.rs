@@ -29,7 +29,7 @@ pub fn start_client(
 ) -> Result<(Machine, Step), RequestError> {
     let client = request.id;
     match request.operation {
-        Operation::Put(order) => start_put(info, PutOrigin::Client(client), order, ring, turn),
+        Operation::Put(asked) => start_put(info, PutOrigin::Client(client), asked, ring, turn),
         Operation::Get { key, quorum } => {
             let origin = GetOrigin::Client(client);
             let (get, progress) = Get::start(info, key, &quorum, ring, turn)?;
@@ -38,19 +38,19 @@ pub fn start_client(
         }
         Operation::Delete { key, quorum } => {
             let (get, progress) = Get::start(info, key.clone(), &quorum, ring, turn)?;
-            let order = DeleteRequest { client, key, quorum, deadline: info.deadline };
-            let origin = GetOrigin::Delete(order);
+            let asked = DeleteRequest { client, key, quorum, deadline: info.deadline };
+            let origin = GetOrigin::Delete(asked);
             let step = end_get(&get, progress, &origin, turn);
             Ok((Machine::Get(get, origin), step))
         }
         // Not reached: `Shard::begin_client` starts strong requests.
         Operation::Strong(_) => Err(RequestError::NotMember),
-        Operation::Changes(order) => {
-            let fetch = FetchChanges::start((info, client), order, turn)?;
+        Operation::Changes(asked) => {
+            let fetch = FetchChanges::start((info, client), asked, turn)?;
             Ok((Machine::Changes(fetch), Step::Waiting))
         }
-        Operation::List(order) => {
-            let (list, progress) = List::start(info, order, ring, turn)?;
+        Operation::List(asked) => {
+            let (list, progress) = List::start(info, asked, ring, turn)?;
             let step = end_list(&list, progress, client, turn);
             Ok((Machine::List(list, client), step))
         }
@@ -63,31 +63,31 @@ pub fn start_client(
 pub fn start_put(
     info: RequestInfo,
     origin: PutOrigin,
-    order: PutRequest,
+    request: PutRequest,
     ring: &Ring,
     turn: &mut Turn<'_>,
 ) -> Result<(Machine, Step), RequestError> {
-    if matches!(origin, PutOrigin::Client(_)) && is_better_minted_elsewhere(&order, ring, turn) {
-        let forward = Forward::start(info, origin, order, ring, turn)?;
+    if matches!(origin, PutOrigin::Client(_)) && is_better_minted_elsewhere(&request, ring, turn) {
+        let forward = Forward::start(info, origin, request, ring, turn)?;
         return Ok((Machine::Forward(forward), Step::Waiting));
     }
-    let (put, progress) = Put::start(info, origin, order, ring, turn)?;
+    let (put, progress) = Put::start(info, origin, request, ring, turn)?;
     Ok((Machine::Put(put), progress.into()))
 }
 
-fn is_better_minted_elsewhere(order: &PutRequest, ring: &Ring, turn: &Turn<'_>) -> bool {
-    let (me, partition) = (turn.view.me, ring.partition_of(order.key.token()));
-    let properties = turn.view.bucket(order.key.bucket());
+fn is_better_minted_elsewhere(request: &PutRequest, ring: &Ring, turn: &Turn<'_>) -> bool {
+    let (me, partition) = (turn.view.me, ring.partition_of(request.key.token()));
+    let properties = turn.view.bucket(request.key.bucket());
     let read_ring = turn.view.placement(ring, partition, None).reads;
     let primaries = read_ring.primaries(partition, properties.fixed.n);
     let healthy =
         |&node: &NodeId| node != me && turn.peers.healthy(turn.view, turn.now.instant, node);
     let any_other = primaries.iter().any(healthy);
     if primaries.contains(&me) {
-        let no_room = turn.disk != DiskRoom::Enough && order.value.needs_room();
+        let no_room = turn.disk != DiskRoom::Enough && request.value.needs_room();
         return no_room && any_other;
     }
-    let mode = order.quorum.mode.or(properties.mutable.quorum.mode).unwrap_or_default();
+    let mode = request.quorum.mode.or(properties.mutable.quorum.mode).unwrap_or_default();
     let may_stand_in = mode == QuorumMode::Sloppy
         && read_ring.fallbacks(partition, properties.fixed.n).contains(&me);
     any_other || !may_stand_in

@@ -209,9 +209,9 @@ impl Logs {
                     (log.state, log.asked_at) = (State::Asked, self.activity);
                     let Watched { bucket, prefix, may_resume } = watched.clone();
                     let after = log.offset;
-                    let order =
+                    let request =
                         ChangesRequest { node: id, shard, bucket, prefix, after, may_resume };
-                    asks.push((Asked::Page(Source::Log(id, shard)), Operation::Changes(order)));
+                    asks.push((Asked::Page(Source::Log(id, shard)), Operation::Changes(request)));
                 }
             }
         }

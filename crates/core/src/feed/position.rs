@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Watched;
 use crate::identity::{ClusterId, NodeId};
-use crate::object::codec::{DecodeError, Reader, put_bytes, put_number};
+use crate::object::fields::{DecodeError, Reader, put_bytes, put_number};
 use crate::protocol::changes::Offset;
 use crate::protocol::request::ListPosition;
 use crate::ring::RingVersion;

@@ -75,7 +75,7 @@ impl Scan {
         }
         let (partition, after) = self.at.current.clone()?;
         self.is_busy = true;
-        let order = ListRequest {
+        let request = ListRequest {
             bucket: watched.bucket.clone(),
             partition,
             after: Some(after).filter(|after| !after.0.is_empty()),
@@ -83,7 +83,7 @@ impl Scan {
             limit: PAGE,
             quorum: QuorumOptions::default(),
         };
-        Some((Asked::Page(Source::Scan), Operation::List(order)))
+        Some((Asked::Page(Source::Scan), Operation::List(request)))
     }
 
     /// The keys of a page that the client is to get.

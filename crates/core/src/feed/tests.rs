@@ -61,15 +61,15 @@ impl Cluster {
         (1..=3).for_each(|node| self.logs.entry(node).or_default().push(version));
     }
 
-    fn page(&mut self, order: &ChangesRequest) -> ClientReply {
-        let node = order.node.get();
+    fn page(&mut self, request: &ChangesRequest) -> ClientReply {
+        let node = request.node.get();
         if self.down.contains(&node) {
             return Err(RequestError::ReadTimeout { needed: 1, answered: 0 });
         }
         let log = self.logs.entry(node).or_default();
         let reached = Offset { boot: 1, micros: log.len() as u64 };
         let unread =
-            log.last().filter(|_| order.after < Some(reached)).map(|&version| ChangeEntry {
+            log.last().filter(|_| request.after < Some(reached)).map(|&version| ChangeEntry {
                 offset: reached,
                 key: key().key().clone(),
                 fingerprint: Fingerprint::of(&state(version)),
@@ -92,7 +92,7 @@ impl Cluster {
         for now in (0..1500).map(|step| Instant::from_micros(step * 10_000)) {
             for (asked, operation) in reader.step(now, &self.ring)? {
                 let reply = match operation {
-                    Operation::Changes(order) => self.page(&order),
+                    Operation::Changes(request) => self.page(&request),
                     Operation::List(_) => {
                         let position = ListPosition(Bytes::new());
                         let entries = vec![ListEntry {

@@ -14,7 +14,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::identity::NodeId;
 use crate::object::ObjectKey;
-use crate::object::codec::{DecodeError, Reader, put_name};
+use crate::object::fields::{DecodeError, Reader, put_name};
 use crate::protocol::message::EncodedState;
 use crate::protocol::store::KeyRange;
 use crate::time::WallTime;

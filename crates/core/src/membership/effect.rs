@@ -47,7 +47,7 @@ pub enum MembershipInput {
     /// A peer knows a newer ring.
     NewerRing { at: NodeId, version: RingVersion },
     /// The first write to a bucket has created it with default properties.
-    BucketMade(BucketName),
+    BucketCreated(BucketName),
     /// Everything that a shard has confirmed and handed over so far, as far as it is on disk.
     ShardMoved {
         shard: u8,

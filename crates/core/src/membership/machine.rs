@@ -202,7 +202,7 @@ impl Membership {
                 self.peers.suspect(node);
             }
             MembershipInput::NewerRing { at, version } => self.ask_for_ring(at, version),
-            MembershipInput::BucketMade(bucket) => self.bucket_made(&bucket),
+            MembershipInput::BucketCreated(bucket) => self.bucket_made(&bucket),
             MembershipInput::Expelled => self.expelled(),
             MembershipInput::ShardMoved { shard, progress } => self.shard_moved(shard, progress),
             MembershipInput::Saved(id) => self.saved(id),

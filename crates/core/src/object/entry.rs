@@ -9,7 +9,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::codec::{DecodeError, Reader, put_bytes, put_number};
+use super::fields::{DecodeError, Reader, put_bytes, put_number};
 use super::{Amount, Container, Sketch};
 use crate::identity::ActorId;
 use crate::time::{Stamp, WallTime};

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::codec::{DecodeError, Reader, put_number, put_value, take_value};
+use super::fields::{DecodeError, Reader, put_number, put_value, take_value};
 use super::state::{ConflictRule, Content, ObjectState, Sibling, Value};
 use crate::identity::ActorId;
 use crate::time::{Stamp, WallTime};

@@ -13,7 +13,8 @@
 //! - There is no preset threshold (the paper compares with 50 ms). The foreground is compared with its own
 //!   usual speed, since machines differ by orders of magnitude. The usual speed is learned only while there
 //!   is little background work, so that a long repair doesn't become the norm.
-//! - The allowance never falls below a floor, since replicas that are never repaired lose data.
+//! - The allowance never falls below a floor, since replicas that are never repaired lose data. Backups have a higher
+//!   floor of their own, since the next one is due in a day.
 //!
 //! The balance goes into debt rather than refuse something larger than itself. The next task then waits.
 
@@ -39,6 +40,8 @@ const LONGEST_DEBT: Duration = Duration::from_secs(10);
 /// A good window of one second raises the allowance by one such part of it, or by the floor if that is more. This
 /// is little where little is already too much, and 22 such windows lead from the floor to the usual ceiling.
 const STEP_PARTS: u64 = 4;
+/// A backup may always read one such part of the ceiling.
+const BACKUP_PARTS: u64 = 16;
 /// Microseconds in a second. The balance is kept in bytes times microseconds, so that no fraction of
 /// a byte is lost.
 const SECOND: i128 = 1_000_000;
@@ -83,6 +86,8 @@ pub struct Budget {
     awaited: bool,
     /// When the waiting tasks are woken.
     wakes: Option<Instant>,
+    /// When a backup may read its next page even without a balance.
+    backup_due: Instant,
 }
 
 /// What happened since the allowance was last adjusted.
@@ -114,6 +119,7 @@ impl Budget {
             dry: false,
             awaited: false,
             wakes: None,
+            backup_due: start,
         }
     }
 
@@ -159,6 +165,22 @@ impl Budget {
         self.window.spent = self.window.spent.saturating_add(bytes);
         let most = worth(self.allowance, LONGEST_DEBT);
         self.balance = (self.balance - i128::from(bytes) * SECOND).max(-most);
+    }
+
+    /// Whether a backup may read a page now.
+    pub fn allows_backup(&mut self, now: Instant) -> bool {
+        now >= self.backup_due || self.room(now) > 0
+    }
+
+    /// A backup has read a page. One that was due anyway leaves the balance to repairs.
+    pub fn spend_on_backup(&mut self, now: Instant, bytes: u64) {
+        if now < self.backup_due {
+            return self.spend(now, bytes);
+        }
+        let floor = (self.ceiling.0 / BACKUP_PARTS).max(1);
+        let micros = bytes.saturating_mul(1_000_000) / floor;
+        self.backup_due = now.after(Duration::from_micros(micros));
+        self.spent = self.spent.saturating_add(bytes);
     }
 
     /// When to set a timer for the waiting tasks. `None` if no task waits, or if the timer is already set.

@@ -8,9 +8,9 @@ use crate::identity::NodeId;
 use crate::object::{BucketName, ObjectKey};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::copy::{Copied, CopyRequest};
-use crate::protocol::message::{RequestId, ShardMessage};
+use crate::protocol::message::{Purpose, RequestId, ShardMessage};
 use crate::protocol::observe::Observation;
-use crate::protocol::request::{ClientReply, ClientRequest, ClientRequestId};
+use crate::protocol::request::{ClientReply, ClientRequest, ClientRequestId, Operation};
 use crate::protocol::status::{InspectId, OwnCopy, ShardStatus};
 use crate::protocol::store::Batch;
 use crate::protocol::stored::StoredPart;
@@ -90,6 +90,23 @@ pub enum Input {
     Stopping,
 }
 
+impl Input {
+    /// Whether it asks for work that a client waits for. Readers of the change feed don't count: they ask all the time.
+    pub const fn is_for_a_client(&self) -> bool {
+        match self {
+            Self::Client(request) => !matches!(request.operation, Operation::Changes(_)),
+            Self::Peer { message, .. } => matches!(
+                message,
+                ShardMessage::Read { .. }
+                    | ShardMessage::Replicate { purpose: Purpose::Write, .. }
+                    | ShardMessage::ForwardPut { .. }
+                    | ShardMessage::AskStrong { .. }
+            ),
+            _ => false,
+        }
+    }
+}
+
 /// How much free space a disk has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DiskRoom {
@@ -126,7 +143,7 @@ pub enum Effect {
     /// Tell membership that a peer knows a newer ring.
     NewerRing { at: NodeId, version: RingVersion },
     /// Tell membership that a first write has created a bucket with default properties.
-    BucketMade(BucketName),
+    BucketCreated(BucketName),
     /// Tell membership which moving partitions this shard has confirmed and handed over. The list is always
     /// complete and already on disk.
     Moved(MoveReport),

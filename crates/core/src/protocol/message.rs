@@ -229,11 +229,13 @@ pub struct LeafItem {
 /// Why a replica refused a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicateRefusal {
-    /// The sender knows only an older ring, and in the newer one the receiver is not a replica.
+    /// The sender knows only an older ring, and in the newer one the receiver is not a replica. Also the answer to a
+    /// sender that was declared dead, which learns that with the ring.
     StaleRing,
     /// The partition moves, and the sender's epoch is too old for the receiver (rule 17). The sender
     /// continues at this one.
     Behind(Epoch),
+    /// The state can't be merged: it is malformed, or its key is strong. Older nodes know no other refusal for that.
     Undecodable,
     /// The receiver's own copy of the object is damaged, so it can neither keep nor replace it.
     Damaged,
@@ -303,7 +305,7 @@ pub enum ShardMessage {
         request: RequestId,
         /// That node's ring.
         ring: RingVersion,
-        order: PutRequest,
+        asked: PutRequest,
         /// The time that is left until the deadline.
         remaining: Duration,
     },
@@ -318,7 +320,7 @@ pub enum ShardMessage {
         request: RequestId,
         /// The coordinator's epoch. Its level counts only for members.
         epoch: Epoch,
-        order: ListRequest,
+        asked: ListRequest,
     },
     /// The keys that a replica has.
     Listed {
@@ -327,7 +329,7 @@ pub enum ShardMessage {
         page: Option<ListPage>,
     },
     /// Read your change log. Answered by [`Self::ChangesAnswered`].
-    Changes { request: RequestId, order: ChangesRequest },
+    Changes { request: RequestId, asked: ChangesRequest },
     /// A page of a change log.
     ChangesAnswered {
         request: RequestId,
@@ -389,7 +391,7 @@ pub enum ShardMessage {
         request: RequestId,
         /// The sender's ring.
         ring: RingVersion,
-        order: StrongRequest,
+        asked: StrongRequest,
         /// The time that is left until the deadline.
         remaining: Duration,
     },

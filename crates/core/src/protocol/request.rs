@@ -124,6 +124,12 @@ impl NewValue {
         }
     }
 
+    /// Whether it is a typed change that rests on a read from before this collection round. An unknown round may be any.
+    pub fn was_read_before(&self, round: Option<CollectRound>) -> bool {
+        let Self::Typed(change) = self else { return false };
+        change.seen.as_ref().is_some_and(|seen| round.is_none_or(|round| seen.round < round.0))
+    }
+
     /// Whether it stores something, and does not only delete.
     pub fn needs_room(&self) -> bool {
         matches!(self, Self::Value(_)) || self.bytes() > 0

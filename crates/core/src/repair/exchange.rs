@@ -67,7 +67,7 @@ const MANY_ITEMS: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Aim {
     /// Both sides get everything.
-    Alike,
+    Sync,
     /// The peer gets everything that is here. What else it has doesn't matter to this node, which leaves
     /// the partition.
     HandOver,
@@ -91,7 +91,7 @@ pub struct Exchange {
     /// Leaves that differ and have not been compared in detail.
     leaves: VecDeque<LeafIndex>,
     leaves_at_once: usize,
-    moving: StateTransfer,
+    transfer: StateTransfer,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -164,7 +164,7 @@ impl Exchange {
             lost: false,
             leaves: VecDeque::new(),
             leaves_at_once: FIRST_LEAVES,
-            moving: StateTransfer::new(id, partition, peer),
+            transfer: StateTransfer::new(id, partition, peer),
         };
         exchange.ask(ExchangeAsk::Root(root), turn);
         turn.set_timer(exchange.until, Timer::Deadline(id));
@@ -194,20 +194,20 @@ impl Exchange {
             Event::Answered(from, message) if from == self.peer => self.on_answer(message, turn),
             Event::NotSent(peer) | Event::LinkDown(peer) if peer == self.peer => Course::Broken,
             Event::Synced => {
-                self.moving.synced();
-                self.came_on(turn)
+                self.transfer.synced();
+                self.made_progress(turn)
             }
             Event::Delivered => {
-                self.moving.delivered(turn);
-                self.came_on(turn)
+                self.transfer.delivered(turn);
+                self.made_progress(turn)
             }
             Event::Undelivered => {
-                self.moving.not_delivered();
-                self.came_on(turn)
+                self.transfer.not_delivered();
+                self.made_progress(turn)
             }
             Event::Decided(by_majority) => {
-                self.moving.decided(by_majority);
-                self.came_on(turn)
+                self.transfer.decided(by_majority);
+                self.made_progress(turn)
             }
             Event::Room => self.go_on(turn),
             Event::Deadline => self.on_deadline(turn),
@@ -259,9 +259,9 @@ impl Exchange {
             }
             (ExchangeAsk::States(tokens), ExchangeAnswer::States { answered, states }) => {
                 turn.budget.spend(turn.now.instant, bytes_of(&states));
-                match self.moving.take(tokens, answered, states, round, turn) {
+                match self.transfer.take(tokens, answered, states, round, turn) {
                     Ok(()) => self.go_on(turn),
-                    Err(states::Nonsense) => Course::Broken,
+                    Err(states::ProtocolError) => Course::Broken,
                 }
             }
             _ => Course::Broken,
@@ -309,41 +309,45 @@ impl Exchange {
             (self.leaves_at_once * 2).min(MOST_LEAVES)
         };
         let found = compare::differences(&ours, theirs);
-        self.moving.add(match self.aim {
-            Aim::Alike => found,
+        self.transfer.add(match self.aim {
+            Aim::Sync => found,
             Aim::HandOver => found.one_way(),
         });
         self.go_on(turn)
     }
 
     /// An expected event has happened, so the exchange gets more time.
-    fn came_on(&mut self, turn: &mut Turn<'_>) -> Course {
+    fn made_progress(&mut self, turn: &mut Turn<'_>) -> Course {
         self.until = turn.now.instant.after(PATIENCE);
         self.go_on(turn)
     }
 
     /// Does what is possible now: sends what there is room for, and requests the next part.
     fn go_on(&mut self, turn: &mut Turn<'_>) -> Course {
-        if self.moving.push(self.aim, turn) > 0 {
+        if self.transfer.push(self.aim, turn) > 0 {
             self.until = turn.now.instant.after(PATIENCE);
         }
-        if self.asked.is_some() || self.moving.is_waiting() {
+        if self.asked.is_some() || self.transfer.is_waiting() {
             return Course::Waiting;
         }
-        if !self.leaves.is_empty() && self.moving.wants_more() {
+        if !self.leaves.is_empty() && self.transfer.wants_more() {
             let count = self.leaves.len().min(self.leaves_at_once);
             let leaves = self.leaves.drain(..count).collect();
             self.ask(ExchangeAsk::Items(leaves), turn);
             return Course::Waiting;
         }
-        if let Some(tokens) = self.moving.next_to_pull() {
+        if let Some(tokens) = self.transfer.next_to_pull() {
             if !turn.budget.allows(turn.now.instant) {
                 return Course::Waiting;
             }
             self.ask(ExchangeAsk::States(tokens), turn);
             return Course::Waiting;
         }
-        if self.leaves.is_empty() && self.moving.is_over() { Course::Done } else { Course::Waiting }
+        if self.leaves.is_empty() && self.transfer.is_over() {
+            Course::Done
+        } else {
+            Course::Waiting
+        }
     }
 
     fn ask(&mut self, ask: ExchangeAsk, turn: &mut Turn<'_>) {
@@ -358,18 +362,19 @@ impl Exchange {
             turn.set_timer(self.until, Timer::Deadline(self.id));
             return Course::Waiting;
         }
-        if self.asked.is_some() || self.moving.is_waiting() || self.moving.under_way() > 0 {
+        if self.asked.is_some() || self.transfer.is_waiting() || self.transfer.under_way() > 0 {
             return Course::Broken;
         }
         // The exchange only waits for the budget, or for room to send more, since others send to the same peer.
-        let course = self.came_on(turn);
+        let course = self.made_progress(turn);
         turn.set_timer(self.until, Timer::Deadline(self.id));
         course
     }
 
     fn end(&self, compared: Compared, turn: &mut Turn<'_>) -> TaskStep<ExchangeEnded> {
-        let pulled = compared == Compared::Wholly && self.moving.pulled_all();
-        let transferred = (pulled && self.moving.pushed_all()).then(|| self.moving.transferred());
+        let pulled = compared == Compared::Wholly && self.transfer.pulled_all();
+        let transferred =
+            (pulled && self.transfer.pushed_all()).then(|| self.transfer.transferred());
         match (compared, transferred) {
             (Compared::NotAtAll, _) => {}
             (_, Some(_)) => turn.counts.exchanges += 1,

@@ -15,19 +15,19 @@ impl Replica {
     pub fn list(
         &self,
         partitions: PartitionCount,
-        order: &ListRequest,
+        request: &ListRequest,
         store: &dyn ReadStore,
     ) -> Result<ListPage, Unreadable> {
-        let after = order.after.as_ref().map(|ListPosition(after)| after);
-        let mut range = StoreKey::range_after(partitions, order.partition, after);
-        let limit = (order.limit.max(1)) as usize;
+        let after = request.after.as_ref().map(|ListPosition(after)| after);
+        let mut range = StoreKey::range_after(partitions, request.partition, after);
+        let limit = (request.limit.max(1)) as usize;
         let (mut page, mut rows) = (ListPage::default(), ROWS_PER_PAGE);
-        let of = order.members.as_ref().map(|members| &members.key);
+        let of = request.members.as_ref().map(|members| &members.key);
         if let Some(key) = of {
-            let (first, last) = Token::of(order.bucket.as_bytes(), key.as_bytes()).members();
+            let (first, last) = Token::of(request.bucket.as_bytes(), key.as_bytes()).members();
             let members = StoreKey::range(first, last);
             (range.from, range.to) = (range.from.max(members.from), members.to);
-            (page.round, rows) = (self.rounds.of(order.partition), rows.min(limit + 1));
+            (page.round, rows) = (self.rounds.of(request.partition), rows.min(limit + 1));
         }
         let found = self.page(&range, rows, store)?;
         // Members are a value, and a replica that lacks a part of one doesn't count in a read (rule 19).
@@ -42,7 +42,7 @@ impl Replica {
             let position = ListPosition(row.at.as_bytes().clone());
             // A damaged object must not end the listing. The other replicas that are asked have it.
             if let Ok((key, encoded)) = row.object
-                && key.bucket() == &order.bucket
+                && key.bucket() == &request.bucket
                 && key.is_member().then(|| key.key()) == of
             {
                 if page.entries.len() == limit {

@@ -15,7 +15,7 @@ use super::trees::Before;
 use super::{Cause, Durability, MergeError, Replica, StoreKey, Unreadable, Waiter, decode_record};
 use crate::merkle::LeafIndex;
 use crate::object::ObjectKey;
-use crate::object::codec::{Reader, put_bytes, put_name};
+use crate::object::fields::{Reader, put_bytes, put_name};
 use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::message::EncodedState;
 use crate::protocol::observe::Observation;

@@ -15,7 +15,7 @@ use std::fmt;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::object::ObjectKey;
-use crate::object::codec::{DecodeError, Reader, put_name};
+use crate::object::fields::{DecodeError, Reader, put_name};
 use crate::protocol::message::EncodedState;
 use crate::protocol::store::{KeyRange, MAX_STORE_KEY};
 use crate::token::{Partition, PartitionCount, Token};

@@ -189,7 +189,7 @@ impl Replica {
             Ok((key, state)) => {
                 if !self.scrub.told.contains(key.bucket()) {
                     self.scrub.told.insert(key.bucket().clone());
-                    out.push(Effect::BucketMade(key.bucket().clone()));
+                    out.push(Effect::BucketCreated(key.bucket().clone()));
                 }
                 let Some((_, leaf)) = self.trees.place_of(&key) else { return };
                 let bucket = self.trees.buckets.number_of(key.bucket());

@@ -76,7 +76,7 @@ pub(super) fn mint(replica: &mut Replica, disk: &mut Disk, key: &ObjectKey, text
 
 /// All pages of the bucket `carts`.
 fn list(replica: &Replica, limit: u32, disk: &Disk) -> Vec<ListPage> {
-    let mut order = ListRequest {
+    let mut request = ListRequest {
         bucket: BucketName::new("carts".into()).expect("a bucket"),
         partition: Partition::new(0),
         after: None,
@@ -86,10 +86,10 @@ fn list(replica: &Replica, limit: u32, disk: &Disk) -> Vec<ListPage> {
     };
     let mut pages = Vec::new();
     loop {
-        let page = replica.list(ONE, &order, disk).expect("a readable store");
-        order.after.clone_from(&page.next);
+        let page = replica.list(ONE, &request, disk).expect("a readable store");
+        request.after.clone_from(&page.next);
         pages.push(page);
-        if order.after.is_none() {
+        if request.after.is_none() {
             return pages;
         }
     }

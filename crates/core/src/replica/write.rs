@@ -117,21 +117,8 @@ impl Write<'_> {
             NewValue::Value(value) => Content::Value(value),
             NewValue::Tombstone => Content::Tombstone,
             NewValue::Typed(change) => {
-                if let Some(seen) = change.seen.as_ref().filter(|it| !state.supersedes(&it.state)) {
-                    if self.is_seen_outdated {
-                        return Err(MintError::Outdated);
-                    }
-                    state = state.merge(seen.state.clone());
-                }
-                let (dot, stamp) =
-                    (mint(), Stamp::mint(wall, [stamps.newest, state.newest_stamp()]).next());
-                stamps.newest = stamp;
-                state.begin_typed_write(self.rule, dot);
-                change
-                    .apply(&mut state, Minter { dot: mint, stamp, wall })
-                    .map_err(MintError::Type)?;
-                // The writer has not been shown the object.
-                return Ok((state, dot, Context::default()));
+                let state = with_seen(state, &change, self.is_seen_outdated)?;
+                return apply_typed(*change, self.rule, state, mint, wall, stamps);
             }
         };
         let stamp = match self.precedence {
@@ -151,6 +138,35 @@ impl Write<'_> {
         let context = self.context.after_put(dot, &state);
         Ok((state, dot, context))
     }
+}
+
+/// Merges what the writer of a typed change has read, since the change replaces only entries that are there (rule 24).
+fn with_seen(
+    state: ObjectState,
+    change: &Change,
+    is_outdated: bool,
+) -> Result<ObjectState, MintError> {
+    match change.seen.as_ref().filter(|seen| !state.supersedes(&seen.state)) {
+        None => Ok(state),
+        Some(_) if is_outdated => Err(MintError::Outdated),
+        Some(seen) => Ok(state.merge(seen.state.clone())),
+    }
+}
+
+fn apply_typed(
+    change: Change,
+    rule: ConflictRule,
+    mut state: ObjectState,
+    mint: &mut dyn FnMut() -> Dot,
+    wall: WallTime,
+    stamps: &mut Stamps,
+) -> Result<(ObjectState, Dot, Context), MintError> {
+    let (dot, stamp) = (mint(), Stamp::mint(wall, [stamps.newest, state.newest_stamp()]).next());
+    stamps.newest = stamp;
+    state.begin_typed_write(rule, dot);
+    change.apply(&mut state, Minter { dot: mint, stamp, wall }).map_err(MintError::Type)?;
+    // The writer has not been shown the object.
+    Ok((state, dot, Context::default()))
 }
 
 impl Replica {

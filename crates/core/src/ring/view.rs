@@ -46,6 +46,10 @@ pub struct View {
 }
 
 impl View {
+    pub fn ring_version(&self) -> RingVersion {
+        self.ring.as_ref().map_or(RingVersion::NONE, |ring| ring.version)
+    }
+
     /// The view of a node that knows no other node yet.
     pub fn alone(me: NodeId) -> Self {
         Self {
@@ -101,7 +105,7 @@ impl View {
 
     /// This node's epoch for a partition.
     pub fn epoch(&self, partition: Partition) -> Epoch {
-        let version = self.ring.as_ref().map_or(RingVersion(0), |ring| ring.version);
+        let version = self.ring_version();
         self.transition
             .as_ref()
             .map_or(Epoch::settled(version), |transition| transition.epoch(partition))

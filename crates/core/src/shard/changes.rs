@@ -10,23 +10,23 @@ use crate::turn::Env;
 impl Shard {
     pub(super) fn serve_changes(
         &mut self,
-        order: &ChangesRequest,
+        request: &ChangesRequest,
         env: &mut Env<'_>,
     ) -> Option<ChangesPage> {
         let ring = self.view.ring.clone().filter(|_| self.phase == Phase::Running)?;
-        if !self.replica.changes.is_watched(&order.bucket) {
+        if !self.replica.changes.is_watched(&request.bucket) {
             let (_, complete) = self.partitions_to_cover();
             self.replica.changes.start(
-                &order.bucket,
+                &request.bucket,
                 complete,
                 (&mut self.replica.commits, env.out),
             );
         }
-        let (view, n) = (&self.view, self.view.bucket(&order.bucket).fixed.n);
+        let (view, n) = (&self.view, self.view.bucket(&request.bucket).fixed.n);
         let is_primary = |partition| {
             !view.is_moving(partition) && ring.primaries(partition, n).contains(&view.me)
         };
-        self.replica.changes_page(order, is_primary, env.store, env.out)
+        self.replica.changes_page(request, is_primary, env.store, env.out)
     }
 
     /// Brings the logs up to date with the partitions that this node has.

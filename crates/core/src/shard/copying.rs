@@ -6,7 +6,6 @@ use crate::protocol::copy::{Copied, CopiedLeaves, CopyAnswer, CopyAsk, CopyReque
 use crate::protocol::effect::{Effect, Effects, Ticket};
 use crate::protocol::status::InspectId;
 use crate::ring::Ring;
-use crate::ring::RingVersion;
 use crate::ring::transfer::Epoch;
 use crate::shard::Shard;
 use crate::token::Partition;
@@ -21,7 +20,7 @@ impl Shard {
                 && self.view.keeps(ring, partition)
         };
         let Some(ring) = self.view.ring.clone().filter(|ring| keeps(ring)) else {
-            let version = self.view.ring.as_ref().map_or(RingVersion(0), |ring| ring.version);
+            let version = self.view.ring_version();
             let (epoch, round) = (Epoch::settled(version), CollectRound::default());
             return Copied { epoch, round, answer: CopyAnswer::Unready };
         };
@@ -32,12 +31,14 @@ impl Shard {
         let answer = match &asked.ask {
             _ if !is_whole => CopyAnswer::Unready,
             CopyAsk::Leaves => self.leaves_to_copy(&ring, partition),
-            CopyAsk::Objects { .. } if self.budget.room(env.now.instant) == 0 => CopyAnswer::Busy,
+            CopyAsk::Objects { .. } if !self.budget.allows_backup(env.now.instant) => {
+                CopyAnswer::Busy
+            }
             CopyAsk::Objects { leaves, from } => {
                 let place = (ring.partitions, partition);
                 match self.replica.copy(place, leaves, from.as_ref(), env.store) {
                     Ok(page) => {
-                        self.budget.spend(env.now.instant, page.bytes as u64);
+                        self.budget.spend_on_backup(env.now.instant, page.bytes as u64);
                         CopyAnswer::Objects { objects: page.objects, next: page.next }
                     }
                     Err(_) => CopyAnswer::Unready,

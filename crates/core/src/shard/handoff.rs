@@ -24,7 +24,7 @@ pub(super) const COUNTED_AT_ONCE: usize = 512;
 
 /// How far the search for one owner's hints has got.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Place {
+pub(super) struct Cursor {
     partition: Option<Partition>,
     after: Option<HintKey>,
 }
@@ -32,10 +32,10 @@ pub(super) struct Place {
 /// Why the search through a partition's hints ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Searched {
-    AtAll,
+    Done,
     /// There is no more room on the way to the owner. Completed deliveries make room.
-    UntilNoRoom,
-    Enough,
+    NoRoom,
+    StepLimit,
 }
 
 impl Shard {
@@ -86,21 +86,21 @@ impl Shard {
             self.hint_deliveries.entry(owner).or_default();
             return false;
         }
-        let mut place = self.hint_deliveries.remove(&owner).unwrap_or_default();
+        let mut cursor = self.hint_deliveries.remove(&owner).unwrap_or_default();
         let mut left = LOOKED_AT_ONCE;
         for partition in self.hints.index.partitions_for(owner) {
-            if place.partition.is_some_and(|reached| partition < reached) {
+            if cursor.partition.is_some_and(|reached| partition < reached) {
                 continue;
             }
-            if place.partition != Some(partition) {
-                place = Place { partition: Some(partition), after: None };
+            if cursor.partition != Some(partition) {
+                cursor = Cursor { partition: Some(partition), after: None };
             }
             let mut turn = self.turn(env);
             let searched =
-                send_partition((owner, partition), &ring, &mut place, &mut left, &mut turn);
-            if searched != Searched::AtAll {
-                self.hint_deliveries.insert(owner, place);
-                return searched == Searched::Enough;
+                send_partition((owner, partition), &ring, &mut cursor, &mut left, &mut turn);
+            if searched != Searched::Done {
+                self.hint_deliveries.insert(owner, cursor);
+                return searched == Searched::StepLimit;
             }
         }
         false
@@ -136,7 +136,7 @@ impl Shard {
 fn send_partition(
     (owner, partition): (NodeId, Partition),
     ring: &Ring,
-    place: &mut Place,
+    cursor: &mut Cursor,
     left: &mut usize,
     turn: &mut Turn<'_>,
 ) -> Searched {
@@ -144,7 +144,7 @@ fn send_partition(
     let keeps_its_place = turn.view.placement(ring, partition, None).owns(owner, partition)
         && !turn.view.dead.contains(&owner);
     if !healthy && keeps_its_place && turn.view.stands_in(partition) {
-        return Searched::AtAll;
+        return Searched::Done;
     }
     let range = ring.partitions.range_of(partition);
     while *left > 0 {
@@ -152,31 +152,36 @@ fn send_partition(
         let limit = PAGE.min(*left).min(usize::try_from(room).unwrap_or(PAGE).max(1));
         *left -= limit;
         // If the hints can't be read now, the next complete search tries again.
-        let Ok(page) = turn.hints.stored.page(range, place.after.as_ref(), limit, turn.store)
+        let Ok(page) = turn.hints.stored.page(range, cursor.after.as_ref(), limit, turn.store)
         else {
-            return Searched::AtAll;
+            return Searched::Done;
         };
         for (at, hint) in page.hints {
             if hint.owner != owner {
                 // It was only read on the way.
                 turn.budget.spend(turn.now.instant, hint.state.as_bytes().len() as u64);
-            } else if !move_on(&hint, partition, ring, turn) {
-                return Searched::UntilNoRoom;
+            } else if !deliver_or_readdress(&hint, partition, ring, turn) {
+                return Searched::NoRoom;
             }
-            place.after = Some(at);
+            cursor.after = Some(at);
         }
         if page.next.is_none() {
-            return Searched::AtAll;
+            return Searched::Done;
         }
-        place.after = page.next;
+        cursor.after = page.next;
     }
-    Searched::Enough
+    Searched::StepLimit
 }
 
 /// Sends a hint to its owner if that can be reached. If the owner has lost its place or is dead, the hint is
 /// changed into hints for the present primaries. If this node may no longer store the hint by the ring that
 /// it knows, the hint goes to a node that may. Returns whether there was room for it.
-fn move_on(hint: &Hint, partition: Partition, ring: &Ring, turn: &mut Turn<'_>) -> bool {
+fn deliver_or_readdress(
+    hint: &Hint,
+    partition: Partition,
+    ring: &Ring,
+    turn: &mut Turn<'_>,
+) -> bool {
     let owner = hint.owner;
     let n = turn.view.bucket(hint.key.bucket()).fixed.n;
     // While the partition moves, its old owners are still owners.
@@ -186,13 +191,13 @@ fn move_on(hint: &Hint, partition: Partition, ring: &Ring, turn: &mut Turn<'_>) 
     // A hint for a dead node is a copy like any other. It is stored by a node that may stand in, until a new
     // ring gives the dead node's place away. If this node may not stand in, all living owners of the
     // partition get the hint.
-    let is_forlorn = !lives(&owner) && !stands_in;
-    if !has_place || is_forlorn {
+    let is_orphaned = !lives(&owner) && !stands_in;
+    if !has_place || is_orphaned {
         let living = |nodes: &[NodeId]| nodes.iter().copied().filter(lives).collect::<Vec<_>>();
         let mut heirs = living(ring.primaries(partition, n));
         // In a bucket with fewer replicas than others have, all primaries may be dead while other owners live. If the
         // hint stayed here then, the change of the ring would never end, and the dead could never be removed.
-        if is_forlorn || heirs.is_empty() && !stands_in {
+        if is_orphaned || heirs.is_empty() && !stands_in {
             heirs = living(&ring.table[partition.index()]);
         }
         if !heirs.is_empty() {

@@ -38,7 +38,7 @@ impl Shard {
                 self.notice_ring(from, epoch.ring, env.out);
                 let partition = self.partition_of(&key);
                 let incoming = Incoming { from, request, epoch, round, purpose, acks, partition };
-                let stage = self.serve_write(&incoming, (&key, &state), env);
+                let stage = self.serve_write(&incoming, &key, &state, env);
                 if let Some(stage) = stage {
                     let round = self.replica.rounds.of(partition);
                     let kept_for = stage.ok().and_then(|_| self.kept_for(purpose, partition));
@@ -51,42 +51,41 @@ impl Shard {
             }
             ShardMessage::Read { request, epoch, round, key, kind } => {
                 self.notice_ring(from, epoch.ring, env.out);
-                let at = (epoch, round);
-                let (answer, round) = self.serve_read(at, (&key, kind), env);
+                let (answer, round) = self.serve_read(&key, kind, epoch, round, env);
                 let message = ShardMessage::ReadAnswered { request, round, answer };
                 env.out.push(Effect::Send { to: from, message });
             }
-            ShardMessage::List { request, epoch, order } => {
+            ShardMessage::List { request, epoch, asked } => {
                 self.notice_ring(from, epoch.ring, env.out);
-                let page = self.list_here(epoch, &order, env);
+                let page = self.list_here(epoch, &asked, env);
                 env.out.push(Effect::Send {
                     to: from,
                     message: ShardMessage::Listed { request, page },
                 });
             }
-            ShardMessage::Changes { request, order } => {
-                let page = self.serve_changes(&order, env);
+            ShardMessage::Changes { request, asked } => {
+                let page = self.serve_changes(&asked, env);
                 let message = ShardMessage::ChangesAnswered { request, page };
                 env.out.push(Effect::Send { to: from, message });
             }
-            ShardMessage::ForwardPut { request, ring, order, remaining } => {
+            ShardMessage::ForwardPut { request, ring, asked, remaining } => {
                 self.notice_ring(from, ring, env.out);
                 let deadline = Deadline::after(env.now.instant, remaining);
-                self.on_forwarded((from, request, ring), order, deadline, env);
+                self.on_forwarded((from, request, ring), asked, deadline, env);
             }
             ShardMessage::AskStrong { request, number, epoch, round, key, question } => {
                 self.notice_ring(from, epoch.ring, env.out);
-                let asked = Question { from, request, number, epoch, round, key, question };
-                self.on_strong_question(asked, env);
+                let question = Question { from, request, number, epoch, round, key, question };
+                self.on_strong_question(question, env);
             }
             ShardMessage::StrongAnswered { request, number, answer } => {
                 self.strong_answered(from, (request, number), answer, env);
             }
-            ShardMessage::ForwardStrong { request, ring, order, remaining } => {
+            ShardMessage::ForwardStrong { request, ring, asked, remaining } => {
                 self.notice_ring(from, ring, env.out);
                 let deadline = Deadline::after(env.now.instant, remaining);
                 let origin = Origin::Forwarded { node: from, request };
-                self.on_forwarded_strong(origin, order, deadline, env);
+                self.on_forwarded_strong(origin, asked, deadline, env);
             }
             ShardMessage::StrongReplied { request, result } => {
                 self.strong_replied(request, result, env);
@@ -138,7 +137,7 @@ impl Shard {
 
     /// Asks a peer for its ring if that is newer (rule 16).
     fn notice_ring(&self, from: NodeId, theirs: RingVersion, out: &mut Effects) {
-        let ours = self.view.ring.as_ref().map_or(RingVersion(0), |ring| ring.version);
+        let ours = self.view.ring_version();
         if theirs > ours {
             out.push(Effect::NewerRing { at: from, version: theirs });
         }

@@ -39,7 +39,7 @@ impl Shard {
 
     /// Whether this node has yet to learn of a ring.
     pub(super) fn is_behind(&self, ring: RingVersion) -> bool {
-        self.view.ring.as_ref().map_or(RingVersion(0), |known| known.version) < ring
+        self.view.ring_version() < ring
     }
 
     /// Lets a request start again after a pause, or when something has changed.
@@ -58,8 +58,8 @@ impl Shard {
         let Postponed { info, what, ring, .. } = *postponed;
         let info = RequestInfo { id: self.ids.next(), ..info };
         match what {
-            PostponedRequest::Put(origin, order) => {
-                self.begin_put(info, (origin, ring), order, env);
+            PostponedRequest::Put(origin, asked) => {
+                self.begin_put(info, (origin, ring), asked, env);
             }
             PostponedRequest::Read(id, operation) => {
                 let request = ClientRequest { id, operation, deadline: info.deadline };

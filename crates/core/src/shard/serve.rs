@@ -35,7 +35,8 @@ impl Shard {
     pub(super) fn serve_write(
         &mut self,
         incoming: &Incoming,
-        (key, state): (&ObjectKey, &EncodedState),
+        key: &ObjectKey,
+        state: &EncodedState,
         env: &mut Env<'_>,
     ) -> Option<Stage> {
         if let Some(epoch) = self.view.refuses_write(incoming.partition, incoming.epoch) {
@@ -147,8 +148,10 @@ impl Shard {
     /// Answers a peer's read.
     pub(super) fn serve_read(
         &mut self,
-        (epoch, at_least): (Epoch, CollectRound),
-        (key, kind): (&ObjectKey, ReadKind),
+        key: &ObjectKey,
+        kind: ReadKind,
+        epoch: Epoch,
+        at_least: CollectRound,
         env: &mut Env<'_>,
     ) -> (ReadAnswer, CollectRound) {
         if let Some(insists) = self.view.refuses_read(self.partition_of(key), epoch) {
@@ -179,27 +182,27 @@ impl Shard {
     pub(super) fn list_here(
         &mut self,
         theirs: Epoch,
-        order: &ListRequest,
+        request: &ListRequest,
         env: &mut Env<'_>,
     ) -> Option<ListPage> {
         let ring = self.view.ring.as_ref()?;
-        if order.partition.get() >= ring.partitions.get() {
+        if request.partition.get() >= ring.partitions.get() {
             return None;
         }
-        if self.sent_by_an_older_ring(theirs.ring, ring.partitions.range_of(order.partition).0) {
+        if self.sent_by_an_older_ring(theirs.ring, ring.partitions.range_of(request.partition).0) {
             return None;
         }
-        if !self.readable.contains(order.partition) {
+        if !self.readable.contains(request.partition) {
             return None;
         }
-        if let Some(members) = &order.members {
+        if let Some(members) = &request.members {
             // Members are the value of an object, so the rules of a get apply.
-            if self.view.refuses_read(order.partition, theirs).is_some() {
+            if self.view.refuses_read(request.partition, theirs).is_some() {
                 return None;
             }
-            self.replica.advance_round(order.partition, members.round, env.out);
+            self.replica.advance_round(request.partition, members.round, env.out);
         }
-        self.replica.list(ring.partitions, order, env.store).ok()
+        self.replica.list(ring.partitions, request, env.store).ok()
     }
 }
 

@@ -127,10 +127,10 @@ impl Shard {
         &mut self,
         info: RequestInfo,
         origin: Origin,
-        order: StrongRequest,
+        request: StrongRequest,
         env: &mut Env<'_>,
     ) {
-        let StrongRequest { key, mut work, .. } = order;
+        let StrongRequest { key, mut work, .. } = request;
         if let Work::Write(write) = &mut work {
             if write.id == WriteId::default() {
                 write.id = self.strong.draw_id();
@@ -167,7 +167,7 @@ impl Shard {
         let message = ShardMessage::ForwardStrong {
             request: info.id,
             ring: self.view.epoch(self.partition_of(&key)).ring,
-            order: StrongRequest { key: key.clone(), work: work.clone(), context: None },
+            asked: StrongRequest { key: key.clone(), work: work.clone(), context: None },
             remaining: info.deadline.remaining(env.now.instant),
         };
         let at = Place::At(node, work);
@@ -444,7 +444,7 @@ impl Shard {
     pub(super) fn on_forwarded_strong(
         &mut self,
         origin: Origin,
-        order: StrongRequest,
+        request: StrongRequest,
         deadline: Deadline,
         env: &mut Env<'_>,
     ) {
@@ -454,8 +454,8 @@ impl Shard {
             Admission::New => self.admit(env.now, deadline),
         };
         match admitted.and_then(|info| self.ring().map(|_| info)) {
-            Ok(info) => self.begin_strong(info, origin, order, env),
-            Err(error) => self.refuse_strong(origin, &order.key, error, env),
+            Ok(info) => self.begin_strong(info, origin, request, env),
+            Err(error) => self.refuse_strong(origin, &request.key, error, env),
         }
     }
 
@@ -465,8 +465,8 @@ impl Shard {
             let (began, id) = (env.now.instant, self.ids.next());
             let deadline = Deadline::after(began, Deadline::MAX_TIMEOUT / 4);
             let info = RequestInfo { id, began, deadline };
-            let order = StrongRequest { key, work: Work::Repair, context: None };
-            self.begin_strong(info, Origin::Task(task), order, env);
+            let request = StrongRequest { key, work: Work::Repair, context: None };
+            self.begin_strong(info, Origin::Task(task), request, env);
         }
     }
 

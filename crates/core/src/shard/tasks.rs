@@ -225,7 +225,7 @@ impl Shard {
                 continue;
             }
             let id = self.ids.next();
-            let aim = if self.outbound.wants(partition, peer) { Aim::HandOver } else { Aim::Alike };
+            let aim = if self.outbound.wants(partition, peer) { Aim::HandOver } else { Aim::Sync };
             match Exchange::begin(id, pair, aim, &mut self.turn(env)) {
                 Some(exchange) => drop(self.tasks.insert(id, Task::Exchange(exchange))),
                 None => self.schedule.after(env.now.instant, soon, pair),

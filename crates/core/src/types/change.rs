@@ -5,9 +5,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::row::{Row, base};
 use super::{Document, Head, Kind, MOST_ENTRIES, REMEMBERED, TypeError, Update};
-use crate::object::codec::{Reader, put_bytes, put_number};
 use crate::object::context::Context;
 use crate::object::entry::{put_slot, take_slot};
+use crate::object::fields::{Reader, put_bytes, put_number};
 use crate::object::{
     Amount, Cell, ConflictRule, Container, Content, DecodeError, Entry, ObjectState, Sibling, Slot,
     Step, Writer,

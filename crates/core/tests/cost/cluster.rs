@@ -186,14 +186,14 @@ impl<W: Watch> Cluster<W> {
         value: Bytes,
         context: Option<SealedContext>,
     ) -> PutReply {
-        let order = PutRequest {
+        let request = PutRequest {
             key: key.clone(),
             context,
             value: Content::Value(Value { bytes: value, metadata: Metadata::default() }).into(),
             quorum: QuorumOptions::default(),
             precedence: Precedence::Newest,
         };
-        match self.request(coordinator, Operation::Put(order)) {
+        match self.request(coordinator, Operation::Put(request)) {
             Done::Written(reply) => reply,
             other => panic!("a put was answered with {other:?}"),
         }

@@ -25,6 +25,7 @@ use super::{Node, Threads};
 use crate::clients::ClientListener;
 use crate::clock::Clock;
 use crate::config::{Engine, Founding, NodeConfig};
+use crate::copying::Copying;
 use crate::disk;
 use crate::error::StartError;
 use crate::failure::Failure;
@@ -303,7 +304,7 @@ impl Parts {
         // Before that, a member that was restarted would say that it is none. The sender only hangs up.
         let _ = remembered.recv();
         let top = Top::new(me.shards);
-        let copying = (0..me.shards).map(|_| tokio::sync::Mutex::new(())).collect();
+        let copying = (0..me.shards).map(|_| Copying::default()).collect();
         let handle = NodeHandle::new(Shared {
             me,
             shards: Arc::clone(&shards),

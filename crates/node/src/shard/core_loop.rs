@@ -273,6 +273,9 @@ impl CoreLoop {
         if let Input::Synced(ticket) = input {
             self.unsynced.synced(ticket);
         }
+        if input.is_for_a_client() {
+            self.setup.counters.serves(now.instant);
+        }
         self.tracer.takes(&input);
         let may_serve_now = !self.has_served
             && matches!(
@@ -376,7 +379,7 @@ impl CoreLoop {
             Effect::SetTimer { at, timer } => self.set_timer(at, timer),
             Effect::Suspect(peer) => membership.suspect(peer),
             Effect::NewerRing { at, version } => membership.newer_ring(at, version),
-            Effect::BucketMade(bucket) => membership.bucket_made(bucket),
+            Effect::BucketCreated(bucket) => membership.bucket_made(bucket),
             Effect::Moved(progress) => membership.shard_moved(self.setup.index.0, progress),
             Effect::Inspected { id, mut status } => {
                 self.traffic.tell(&mut status.upkeep);

@@ -22,10 +22,10 @@ pub(super) fn home(message: &ShardMessage, ring: Option<&Ring>, shards: u8) -> H
         ShardMessage::Replicate { key, .. }
         | ShardMessage::Read { key, .. }
         | ShardMessage::AskStrong { key, .. } => of_key(key, ring, shards),
-        ShardMessage::ForwardStrong { order, .. } => of_key(&order.key, ring, shards),
-        ShardMessage::ForwardPut { order, .. } => of_key(&order.key, ring, shards),
-        ShardMessage::Changes { order, .. } => Home::Shard(of_partition(order.partition(), shards)),
-        ShardMessage::List { order, .. } => Home::Shard(of_partition(order.partition, shards)),
+        ShardMessage::ForwardStrong { asked, .. } => of_key(&asked.key, ring, shards),
+        ShardMessage::ForwardPut { asked, .. } => of_key(&asked.key, ring, shards),
+        ShardMessage::Changes { asked, .. } => Home::Shard(of_partition(asked.partition(), shards)),
+        ShardMessage::List { asked, .. } => Home::Shard(of_partition(asked.partition, shards)),
         ShardMessage::Exchange { partition, .. } | ShardMessage::Collect { partition, .. } => {
             Home::Shard(of_partition(*partition, shards))
         }

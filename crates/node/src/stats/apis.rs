@@ -57,7 +57,7 @@ impl OperationKind {
             Operation::Put(_) => Self::Put,
             Operation::Delete { .. } => Self::Delete,
             Operation::List(_) | Operation::Changes(_) => Self::List,
-            Operation::Strong(order) => match order.work {
+            Operation::Strong(request) => match request.work {
                 Work::Read | Work::Repair => Self::Get,
                 Work::Write(_) => Self::Put,
             },
@@ -75,7 +75,7 @@ impl OperationKind {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Came {
+pub enum RequestOutcome {
     /// A value, a page or an acknowledgement.
     Done,
     /// A get found nothing: the object was never written, or was deleted, or has expired.
@@ -91,7 +91,7 @@ pub enum Came {
     Indeterminate,
 }
 
-impl Came {
+impl RequestOutcome {
     pub const ALL: [Self; 6] = [
         Self::Done,
         Self::NotFound,
@@ -152,14 +152,20 @@ struct OneApi {
 
 #[derive(Debug, Default)]
 struct OneKind {
-    came: [AtomicU64; Came::ALL.len()],
+    outcome: [AtomicU64; RequestOutcome::ALL.len()],
     took: Micros,
 }
 
 impl ApiCounters {
-    pub(crate) fn answered(&self, api: Api, asked: OperationKind, came: Came, took: Duration) {
+    pub(crate) fn answered(
+        &self,
+        api: Api,
+        asked: OperationKind,
+        outcome: RequestOutcome,
+        took: Duration,
+    ) {
         let kind = &self.0[api as usize].each[asked as usize];
-        kind.came[came as usize].fetch_add(1, Ordering::Relaxed);
+        kind.outcome[outcome as usize].fetch_add(1, Ordering::Relaxed);
         kind.took.add(micros(took));
     }
 
@@ -177,10 +183,10 @@ impl ApiCounters {
                 .zip(&counted.each)
                 .map(|(asked, kind)| RequestStats {
                     asked,
-                    came: Came::ALL
+                    outcome: RequestOutcome::ALL
                         .into_iter()
-                        .zip(&kind.came)
-                        .map(|(came, count)| (came, count.load(Ordering::Relaxed)))
+                        .zip(&kind.outcome)
+                        .map(|(outcome, count)| (outcome, count.load(Ordering::Relaxed)))
                         .collect(),
                     micros: kind.took.read(),
                 })
@@ -203,7 +209,7 @@ pub struct ApiStats {
 pub struct RequestStats {
     pub asked: OperationKind,
     /// How often each outcome occurred.
-    pub came: Vec<(Came, u64)>,
+    pub outcome: Vec<(RequestOutcome, u64)>,
     /// How long the requests took at this node, whatever their outcome, in microseconds.
     pub micros: Distribution,
 }

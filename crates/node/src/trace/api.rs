@@ -6,7 +6,7 @@ use crate::me::Me;
 use crate::request_tag::RequestTag;
 use crate::slow::Finished;
 use crate::span::{Span, SpanName, Traces};
-use crate::stats::Came;
+use crate::stats::RequestOutcome;
 
 impl Traces {
     /// Emits the spans of a client's request that was answered. If the request is traced, its span is
@@ -43,7 +43,7 @@ fn whole(
         .served()
         .text("stator.node", me.node.to_string())
         .text("stator.door", request.api.name())
-        .text("stator.outcome", request.came.name());
+        .text("stator.outcome", request.outcome.name());
     if let Some(tag) = tag {
         span = span.text("stator.request_id", tag.as_str().to_owned());
     }
@@ -53,8 +53,13 @@ fn whole(
             span = span.number("stator.partition", ring.partition_of(key.token()).get());
         }
     }
-    match request.came {
-        Came::Refused | Came::Indeterminate => span.failed(request.came.name()),
-        Came::Done | Came::NotFound | Came::Conflict | Came::Invalid => span,
+    match request.outcome {
+        RequestOutcome::Refused | RequestOutcome::Indeterminate => {
+            span.failed(request.outcome.name())
+        }
+        RequestOutcome::Done
+        | RequestOutcome::NotFound
+        | RequestOutcome::Conflict
+        | RequestOutcome::Invalid => span,
     }
 }

@@ -127,8 +127,8 @@ impl ShardTracer {
             }
             ShardMessage::Read { request, key, .. } => (*request, "read", Some(key), None),
             ShardMessage::List { request, .. } => (*request, "list keys", None, None),
-            ShardMessage::ForwardPut { request, order, .. } => {
-                self.serves(from, *request, "forwarded put", (Some(&order.key), None));
+            ShardMessage::ForwardPut { request, asked, .. } => {
+                self.serves(from, *request, "forwarded put", (Some(&asked.key), None));
                 // The coordination here has its own id and trace.
                 return Step::Begins(
                     Origin::Node(from, *request),

@@ -174,14 +174,14 @@ pub(crate) async fn put_with(
 ) -> Result<PutReply, RequestError> {
     let (bytes, metadata) = (Bytes::copy_from_slice(value), Metadata::default());
     let value = Content::Value(Value { bytes, metadata });
-    let order = PutRequest {
+    let request = PutRequest {
         key: key(name),
         context,
         value: value.into(),
         quorum,
         precedence: Precedence::Newest,
     };
-    match node.request(Operation::Put(order), TIMEOUT).await? {
+    match node.request(Operation::Put(request), TIMEOUT).await? {
         Done::Written(reply) => Ok(reply),
         other => panic!("a put was answered with {other:?}"),
     }

@@ -152,8 +152,8 @@ impl Audit {
             Operation::Get { .. } | Operation::List(_) | Operation::Changes(_) => return,
             Operation::Put(put) => ("put", &put.key),
             Operation::Delete { key, .. } => ("delete", key),
-            Operation::Strong(order) => match &order.work {
-                stator_core::strong::Work::Write(_) => ("change", &order.key),
+            Operation::Strong(request) => match &request.work {
+                stator_core::strong::Work::Write(_) => ("change", &request.key),
                 _ => return,
             },
         };

@@ -74,7 +74,7 @@ fn object(operation: &Operation) -> Option<&ObjectKey> {
     match operation {
         Operation::Get { key, .. } | Operation::Delete { key, .. } => Some(key),
         Operation::Put(put) => Some(&put.key),
-        Operation::Strong(order) => Some(&order.key),
+        Operation::Strong(request) => Some(&request.key),
         Operation::List(_) | Operation::Changes(_) => None,
     }
 }
@@ -182,9 +182,9 @@ impl Guarded {
     }
 
     fn may_carry_out(&self, operation: &Operation) -> Result<(), Denied> {
-        if let Operation::Changes(order) = operation {
+        if let Operation::Changes(request) = operation {
             // Limits count the gets of changed keys, not the waiting for them.
-            return self.may_watch(&order.bucket, &order.prefix);
+            return self.may_watch(&request.bucket, &request.prefix);
         }
         if let Operation::List(ListRequest { bucket, members: Some(members), .. }) = operation {
             // Limits count the get of the head.
@@ -198,7 +198,7 @@ impl Guarded {
         if access.is_enforced() {
             let on = match (object(operation), operation) {
                 (Some(key), _) => On::Key(key),
-                (None, Operation::List(order)) => On::Some(&order.bucket),
+                (None, Operation::List(request)) => On::Some(&request.bucket),
                 (None, _) => On::Cluster,
             };
             self.may_all(rights(operation), on)?;
@@ -224,7 +224,7 @@ impl Guarded {
         }
         let bucket = match (object(operation), operation) {
             (Some(key), _) => key.bucket(),
-            (None, Operation::List(order)) => &order.bucket,
+            (None, Operation::List(request)) => &request.bucket,
             (None, _) => return Ok(()),
         };
         let Some((limits, _)) = access.limits.get(bucket) else { return Ok(()) };
@@ -273,7 +273,7 @@ impl Guarded {
     }
 
     /// What an operator's request requires.
-    fn may_order(&self, request: &AdminRequest) -> Result<(), Denied> {
+    fn may_administer(&self, request: &AdminRequest) -> Result<(), Denied> {
         match request {
             AdminRequest::Status | AdminRequest::Plan => self.may(Needs::Cluster(Right::Monitor)),
             AdminRequest::Buckets | AdminRequest::UseTypes => self.may(Needs::User),
@@ -319,12 +319,12 @@ impl Backend for Guarded {
                 self.node.request(operation, timeout).await
             });
         }
-        let Operation::List(order @ ListRequest { members: None, .. }) = &operation else {
+        let Operation::List(request @ ListRequest { members: None, .. }) = &operation else {
             return self.node.request(operation, timeout);
         };
         let Some(access) = self.enforced() else { return self.node.request(operation, timeout) };
         let caller = self.caller();
-        if caller.may(&access, Right::List, On::All(&order.bucket)).is_ok() {
+        if caller.may(&access, Right::List, On::All(&request.bucket)).is_ok() {
             return self.node.request(operation, timeout);
         }
         Box::pin(async move {
@@ -347,7 +347,7 @@ impl Backend for Guarded {
     }
 
     fn admin(&self, request: AdminRequest, timeout: Duration) -> Reply<'_, AdminReply> {
-        if let Err(denied) = self.may_order(&request) {
+        if let Err(denied) = self.may_administer(&request) {
             return Box::pin(async move { Err(AdminError::Denied(Box::new(denied))) });
         }
         Box::pin(async move {

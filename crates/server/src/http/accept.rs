@@ -8,8 +8,8 @@ use http::header::ACCEPT;
 pub(super) type Wanted = (u16, u8);
 
 /// How much `Accept` prefers a type, by the most exact range that matches it.
-pub(super) fn wanted(asked: &HeaderMap, kind: &str, subkind: &str) -> Wanted {
-    let values = asked.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
+pub(super) fn wanted(headers: &HeaderMap, kind: &str, subkind: &str) -> Wanted {
+    let values = headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let taken = values.flat_map(|value| value.split(',')).filter_map(|range| {
         let mut pieces = range.split(';').map(str::trim);
         let (left, right) = pieces.next()?.split_once('/')?;

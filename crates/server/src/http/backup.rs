@@ -79,8 +79,8 @@ async fn restore(front: Shared, request: Request) -> Answer {
         return Err(Problem::new(kind::OVERLOADED, detail));
     }
     if let Some(users) = users {
-        let order = AdminRequest::AdoptAccess(Box::new(users));
-        let done = front.backend.admin(order, ADMIN_TIMEOUT).await;
+        let asked = AdminRequest::AdoptAccess(Box::new(users));
+        let done = front.backend.admin(asked, ADMIN_TIMEOUT).await;
         done.map_err(|error| Problem::of_admin(&error))?;
     }
     let mut response = Response::new(Body::empty());

@@ -47,8 +47,8 @@ impl std::ops::Deref for Front {
 
 /// What the requests of all clients share.
 pub(super) struct Common {
-    /// The node itself, for what a page has asked the client's rights for.
-    pub(super) node: Arc<dyn Backend>,
+    /// The node without checks of rights. Its caller has to check them first.
+    pub(super) unguarded: Arc<dyn Backend>,
     pub(super) config: HttpConfig,
     pub(super) memory: Memory,
     /// How long the next piece of a request's body may take.
@@ -74,7 +74,7 @@ impl Front {
             Guarded::new(Arc::clone(&node), config.access.clone(), (Caller::Operator, None));
         let common = Arc::new(Common {
             requests: Requests::numbered_from(first_id(&*node)),
-            node,
+            unguarded: node,
             memory,
             patience,
             history: History::default(),
@@ -94,18 +94,18 @@ impl Front {
 
     /// The API for a client at this address.
     pub(super) fn of(&self, caller: Caller, from: Option<IpAddr>) -> Shared {
-        let (node, access) = (Arc::clone(&self.node), self.config.access.clone());
+        let (node, access) = (Arc::clone(&self.unguarded), self.config.access.clone());
         Self::with(Guarded::new(node, access, (caller, from)), Arc::clone(&self.common))
     }
 
-    /// Asks a shard. An error is described in the terms of a read or of a write, as `intent` says.
+    /// Asks a shard, by way of `typed`, which leaves plain values as they are. An error is described in the terms of a read or of a write, as `intent` says.
     pub(super) async fn ask(
         &self,
         operation: Operation,
         timeout: Duration,
         intent: Intent,
     ) -> Result<Done, Problem> {
-        let reply = typed::Requests::new(&*self.backend, timeout).plainly(operation).await;
+        let reply = typed::Requests::new(&*self.backend, timeout).carry_out(operation).await;
         reply.map_err(|error| Problem::of_request(error, intent))
     }
 
@@ -116,7 +116,7 @@ impl Front {
 
     /// Runs long computations on the API's own runtime: a connection may be served by a shard's
     /// thread, which must not be held up. The work ends if nobody waits for it any more.
-    pub(super) async fn away(self: Arc<Self>, work: BoxFuture<'static, Answer>) -> Answer {
+    pub(super) async fn offload(self: Arc<Self>, work: BoxFuture<'static, Answer>) -> Answer {
         let mut task = JoinSet::new();
         match RequestTag::current() {
             Some(tag) => task.spawn_on(tag.scope(work), &self.runtime),

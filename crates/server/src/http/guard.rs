@@ -26,15 +26,15 @@ const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// The host that a proxy received the request for.
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 
-/// What a request may do from the place that it comes from.
+/// The kind of a request, which decides from where it may come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Right {
+pub(super) enum RouteClass {
     /// Asking whether the node is alive or ready. Monitoring may use any name of the node.
-    Watch,
+    Probe,
     /// Reading and writing data, and reading the cluster's state.
-    Use,
+    Data,
     /// Changing the cluster or a bucket's properties.
-    Administer,
+    Admin,
 }
 
 /// Refuses a request that does not name exactly one host (RFC 9112, 3.2): a node and a proxy in front
@@ -57,9 +57,9 @@ pub(super) fn check_one_host<B>(request: &Request<B>) -> Result<(), Problem> {
 pub(super) fn check<B>(
     config: &HttpConfig,
     request: &Request<B>,
-    (right, has_users): (Right, bool),
+    (class, has_users): (RouteClass, bool),
 ) -> Result<(), Problem> {
-    if right == Right::Watch {
+    if class == RouteClass::Probe {
         return Ok(());
     }
     let changes = Intent::of(request.method()) == Intent::Write;
@@ -74,7 +74,7 @@ pub(super) fn check<B>(
         check_page(request)?;
     }
     // With users, their rights decide.
-    if right == Right::Administer && !has_users {
+    if class == RouteClass::Admin && !has_users {
         let given = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
         return check_token(config, given);
     }

@@ -2,6 +2,7 @@
 
 pub(super) mod get;
 pub(super) mod headers;
+mod post;
 pub(super) mod put;
 mod siblings;
 pub(super) mod strong;
@@ -51,7 +52,7 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
             let params = QueryParams::parse(target.query, KEYED_PARAMS)?;
             put::delete(&front, key?, &params, request.headers()).await
         }
-        Method::POST => Box::pin(put::post(&front, key?, request)).await,
+        Method::POST => Box::pin(post::post(&front, key?, request)).await,
         _ => Err(Problem::method_not_allowed(request.method(), OBJECT_METHODS)),
     }
 }

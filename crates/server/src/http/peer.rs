@@ -19,7 +19,7 @@ pub(super) const AT_ONCE: usize = 16;
 
 /// The members, as this node sees them.
 pub(super) async fn cluster(front: &Front) -> Result<ClusterStatus, Problem> {
-    match front.node.admin(AdminRequest::Status, PATIENCE).await {
+    match front.unguarded.admin(AdminRequest::Status, PATIENCE).await {
         Ok(AdminDone::Status(found)) => Ok(found),
         Ok(_) => Err(Problem::mismatched(Intent::Read)),
         Err(error) => Err(Problem::of_admin(&error)),

@@ -15,7 +15,7 @@ use stator_core::access;
 
 use crate::access::{Caller, Needs};
 use crate::http::front::Shared;
-use crate::http::guard::{self, Right};
+use crate::http::guard::{self, RouteClass};
 use crate::http::problem::{Answer, Intent, Problem, kind};
 use crate::http::sign_in::Peer;
 use crate::http::{
@@ -32,44 +32,44 @@ pub(super) fn of(front: &Shared) -> Router {
         }
     }
     let everybody = front.of(Caller::Anonymous, None);
-    router.fallback(route(USE, here(no_such_path))).with_state(everybody)
+    router.fallback(route(USE, inline(no_such_path))).with_state(everybody)
 }
 
 /// The routes: patterns of paths, who may send requests, and what answers them. A test requires a description of
 /// each ([`crate::http::openapi`]).
 fn routes() -> Vec<(&'static [&'static str], Rule, Handler)> {
     vec![
-        (&["/v1/kv/", "/v1/kv/{*name}"], USE, here(kv::answer)),
-        (&["/v1/batch"], USE, away(batch::answer)),
-        (&["/v1/buckets"], USE, away(bucket::list::answer)),
-        (&["/v1/buckets/", "/v1/buckets/{*bucket}"], BUCKETS, away(bucket::answer)),
-        (&["/v1/changes/", "/v1/changes/{*bucket}"], USE, here(changes::answer)),
-        (&["/v1/stored"], USE, away(stored::buckets)),
-        (&["/v1/stored/", "/v1/stored/{*bucket}"], USE, away(stored::level)),
-        (&["/v1/locate/", "/v1/locate/{*name}"], USE, away(locate::answer)),
-        (&["/v1/members"], USE, away(cluster::members::answer)),
-        (&["/v1/users"], CLUSTER, away(users::all)),
-        (&["/v1/users/{name}"], CLUSTER, away(users::one)),
-        (&["/v1/backup"], CLUSTER, away(backup::settings)),
-        (&["/v1/backup/{partition}"], CLUSTER, away(backup::replica)),
-        (&["/v1/cluster"], MONITOR, away(cluster::status)),
-        (&["/v1/cluster/stage"], CLUSTER, away(cluster::stage)),
-        (&["/v1/cluster/plan"], MONITOR, away(cluster::plan)),
-        (&["/v1/cluster/commit"], CLUSTER, away(cluster::commit)),
-        (&["/v1/cluster/discard"], CLUSTER, away(cluster::discard)),
-        (&["/v1/cluster/recover"], CLUSTER, away(cluster::recover)),
-        (&["/v1/cluster/top"], CLUSTER, away(top::answer)),
-        (&["/v1/cluster/staleness"], MONITOR, away(staleness::answer)),
-        (&["/v1/node"], MONITOR, away(node::answer)),
-        (&["/v1/node/history"], MONITOR, away(node::history::answer)),
-        (&["/v1/node/stored"], USE, away(stored::part)),
-        (&["/v1/replica/", "/v1/replica/{*name}"], USE, away(replica::answer)),
-        (&["/livez"], ANYBODY, here(health::livez)),
-        (&["/readyz"], ANYBODY, here(health::readyz)),
-        (&["/metrics"], MONITOR, away(metrics::answer)),
-        (&["/openapi.json"], USE, away(openapi::answer)),
-        (&["/"], PAGES, away(console::home)),
-        (&["/console", "/console/", "/console/{*page}"], PAGES, away(console::answer)),
+        (&["/v1/kv/", "/v1/kv/{*name}"], USE, inline(kv::answer)),
+        (&["/v1/batch"], USE, offloaded(batch::answer)),
+        (&["/v1/buckets"], USE, offloaded(bucket::list::answer)),
+        (&["/v1/buckets/", "/v1/buckets/{*bucket}"], BUCKETS, offloaded(bucket::answer)),
+        (&["/v1/changes/", "/v1/changes/{*bucket}"], USE, inline(changes::answer)),
+        (&["/v1/stored"], USE, offloaded(stored::buckets)),
+        (&["/v1/stored/", "/v1/stored/{*bucket}"], USE, offloaded(stored::level)),
+        (&["/v1/locate/", "/v1/locate/{*name}"], USE, offloaded(locate::answer)),
+        (&["/v1/members"], USE, offloaded(cluster::members::answer)),
+        (&["/v1/users"], CLUSTER, offloaded(users::all)),
+        (&["/v1/users/{name}"], CLUSTER, offloaded(users::one)),
+        (&["/v1/backup"], CLUSTER, offloaded(backup::settings)),
+        (&["/v1/backup/{partition}"], CLUSTER, offloaded(backup::replica)),
+        (&["/v1/cluster"], MONITOR, offloaded(cluster::status)),
+        (&["/v1/cluster/stage"], CLUSTER, offloaded(cluster::stage)),
+        (&["/v1/cluster/plan"], MONITOR, offloaded(cluster::plan)),
+        (&["/v1/cluster/commit"], CLUSTER, offloaded(cluster::commit)),
+        (&["/v1/cluster/discard"], CLUSTER, offloaded(cluster::discard)),
+        (&["/v1/cluster/recover"], CLUSTER, offloaded(cluster::recover)),
+        (&["/v1/cluster/top"], CLUSTER, offloaded(top::answer)),
+        (&["/v1/cluster/staleness"], MONITOR, offloaded(staleness::answer)),
+        (&["/v1/node"], MONITOR, offloaded(node::answer)),
+        (&["/v1/node/history"], MONITOR, offloaded(node::history::answer)),
+        (&["/v1/node/stored"], USE, offloaded(stored::part)),
+        (&["/v1/replica/", "/v1/replica/{*name}"], USE, offloaded(replica::answer)),
+        (&["/livez"], ANYBODY, inline(health::livez)),
+        (&["/readyz"], ANYBODY, inline(health::readyz)),
+        (&["/metrics"], MONITOR, offloaded(metrics::answer)),
+        (&["/openapi.json"], USE, offloaded(openapi::answer)),
+        (&["/"], PAGES, offloaded(console::home)),
+        (&["/console", "/console/", "/console/{*page}"], PAGES, offloaded(console::answer)),
     ]
 }
 
@@ -77,17 +77,17 @@ fn routes() -> Vec<(&'static [&'static str], Rule, Handler)> {
 #[derive(Clone, Copy, Debug)]
 struct Rule {
     /// For a request that reads, and for one that changes something.
-    place: [Right; 2],
+    class: [RouteClass; 2],
     /// What users need. What depends on a key is checked where the key is known.
     needs: Needs,
 }
 
-const USE: Rule = Rule { place: [Right::Use, Right::Use], needs: Needs::User };
+const USE: Rule = Rule { class: [RouteClass::Data, RouteClass::Data], needs: Needs::User };
 /// Pages lead those who have not signed in to the page where they can.
 const PAGES: Rule = Rule { needs: Needs::Nothing, ..USE };
-const ANYBODY: Rule = Rule { place: [Right::Watch, Right::Watch], needs: Needs::Nothing };
+const ANYBODY: Rule = Rule { class: [RouteClass::Probe, RouteClass::Probe], needs: Needs::Nothing };
 /// Reading the cluster's state is ordinary use; changing the cluster is administration.
-const BUCKETS: Rule = Rule { place: [Right::Use, Right::Administer], needs: Needs::User };
+const BUCKETS: Rule = Rule { class: [RouteClass::Data, RouteClass::Admin], needs: Needs::User };
 const MONITOR: Rule = Rule { needs: Needs::Cluster(access::Right::Monitor), ..BUCKETS };
 const CLUSTER: Rule = Rule { needs: Needs::Cluster(access::Right::Cluster), ..BUCKETS };
 
@@ -96,7 +96,7 @@ const CLUSTER: Rule = Rule { needs: Needs::Cluster(access::Right::Cluster), ..BU
 type Handler = Arc<dyn Fn(Shared, Request) -> BoxFuture<'static, Answer> + Send + Sync>;
 
 /// Runs an answer on the thread of its connection.
-fn here<F>(answer: fn(Shared, Request) -> F) -> Handler
+fn inline<F>(answer: fn(Shared, Request) -> F) -> Handler
 where
     F: Future<Output = Answer> + Send + 'static,
 {
@@ -104,13 +104,13 @@ where
 }
 
 /// Runs an answer that may compute for long on the API's own runtime.
-fn away<F>(answer: fn(Shared, Request) -> F) -> Handler
+fn offloaded<F>(answer: fn(Shared, Request) -> F) -> Handler
 where
     F: Future<Output = Answer> + Send + 'static,
 {
     Arc::new(move |front, request| {
         let work = Box::pin(answer(Shared::clone(&front), request));
-        Box::pin(front.away(work))
+        Box::pin(front.offload(work))
     })
 }
 
@@ -122,15 +122,15 @@ fn route(rule: Rule, handler: Handler) -> MethodRouter<Shared> {
         let tag = everybody.requests.tag(request.headers());
         let answered = tag.scope(async {
             guard::check_one_host(&request)?;
-            let [reads, changes] = rule.place;
-            let place = if Intent::of(&method) == Intent::Read { reads } else { changes };
+            let [reads, changes] = rule.class;
+            let class = if Intent::of(&method) == Intent::Read { reads } else { changes };
             let is_enforced = everybody.backend.view().access.is_enforced();
-            guard::check(&everybody.config, &request, (place, is_enforced))?;
+            guard::check(&everybody.config, &request, (class, is_enforced))?;
             let peer = request.extensions().get::<Peer>().copied();
             let said = (request.uri().path(), request.headers());
             // A probe that still sends an old token must not report a healthy node as failed.
-            let front = match place {
-                Right::Watch => Shared::clone(&everybody),
+            let front = match class {
+                RouteClass::Probe => Shared::clone(&everybody),
                 _ => sign_in::front_of(&everybody, peer, said).await?,
             };
             front.client.may(rule.needs).map_err(|denied| Problem::from(&denied))?;

@@ -91,10 +91,10 @@ pub(super) async fn one(front: Shared, request: Request) -> Answer {
         Method::POST => change(front, name, true, request).await,
         Method::PATCH => change(front, name, false, request).await,
         Method::DELETE => {
-            let order = AdminRequest::RemoveUser(name.clone());
+            let asked = AdminRequest::RemoveUser(name.clone());
             let after = |access: &Access| access.without(&name, next(access, &front));
             somebody_can_administer(&front, after)?;
-            administer(&front, order).await?;
+            administer(&front, asked).await?;
             Ok(nothing())
         }
         _ => Err(Problem::method_not_allowed(request.method(), ONE)),

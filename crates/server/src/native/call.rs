@@ -74,9 +74,9 @@ impl Asking {
                 let reply = session::get(self, key, quorum, seen).await?;
                 Ok(Answer::Got(got(reply, clock::now())))
             }
-            Ask::Put { order, ttl } => {
-                let order = self.checked(order, ttl)?;
-                self.write(Operation::Put(order)).await
+            Ask::Put { asked: request, ttl } => {
+                let request = self.checked(request, ttl)?;
+                self.write(Operation::Put(request)).await
             }
             Ask::Delete { key, quorum } => {
                 self.check_key(&key)?;
@@ -120,7 +120,7 @@ impl Asking {
     pub(super) async fn ask(&self, operation: Operation) -> Result<Done, CallError> {
         let room = timeout(self.remaining(), self.front.under_way.acquire()).await;
         let _room = room.map_err(|_| RequestError::Overloaded)?;
-        Ok(Requests::new(&*self.node, self.remaining()).plainly(operation).await?)
+        Ok(Requests::new(&*self.node, self.remaining()).carry_out(operation).await?)
     }
 
     async fn write(&self, operation: Operation) -> Result<Answer, CallError> {
@@ -144,12 +144,12 @@ impl Asking {
     /// Checks a put against the limits, and sets when its value expires.
     fn checked(
         &self,
-        mut order: PutRequest,
+        mut request: PutRequest,
         ttl: Option<Duration>,
     ) -> Result<PutRequest, CallError> {
-        self.check_key(&order.key)?;
-        let usual = || self.front.backend.view().bucket(order.key.bucket()).mutable.ttl;
-        let NewValue::Value(value) = &mut order.value else { return Ok(order) };
+        self.check_key(&request.key)?;
+        let usual = || self.front.backend.view().bucket(request.key.bucket()).mutable.ttl;
+        let NewValue::Value(value) = &mut request.value else { return Ok(request) };
         let most = Largest::value(&*self.front.backend, self.front.config.max_object_bytes).bytes;
         if value.bytes.len() > most {
             let found = value.bytes.len();
@@ -165,7 +165,7 @@ impl Asking {
             return Err(CallError::TooLarge { what: Large::Metadata, text });
         }
         value.metadata.expires_at = ttl.or_else(usual).map(|ttl| clock::now().after(ttl));
-        Ok(order)
+        Ok(request)
     }
 
     /// Reserves memory for a large answer. If there is none, the call is refused.

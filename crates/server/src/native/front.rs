@@ -48,6 +48,6 @@ impl Front {
 
     /// The newest ring that the node knows.
     pub(super) fn ring(&self) -> RingVersion {
-        self.backend.view().ring.as_ref().map_or(RingVersion(0), |ring| ring.version)
+        self.backend.view().ring_version()
     }
 }

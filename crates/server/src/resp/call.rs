@@ -246,9 +246,9 @@ impl Call {
 
     /// Reads the state of a strong key.
     pub(super) async fn read_strong(&self, key: &ObjectKey) -> Result<StrongState, Failure> {
-        let order = StrongRequest { key: key.clone(), work: Work::Read, context: None };
+        let request = StrongRequest { key: key.clone(), work: Work::Read, context: None };
         let timeout = self.front.config.request_timeout;
-        match self.ask(Operation::Strong(order), timeout).await? {
+        match self.ask(Operation::Strong(request), timeout).await? {
             Done::Strong(StrongDone { reply: StrongReply::State(state), .. }) => Ok(state),
             _ => Err(Failure::mismatched()),
         }
@@ -305,14 +305,14 @@ impl Call {
         value: Content,
         precedence: Precedence,
     ) -> impl Future<Output = Result<(), Failure>> {
-        let order = PutRequest {
+        let request = PutRequest {
             key,
             context,
             value: value.into(),
             quorum: QuorumOptions::default(),
             precedence,
         };
-        self.put(Operation::Put(order), self.front.config.request_timeout).map_ok(drop)
+        self.put(Operation::Put(request), self.front.config.request_timeout).map_ok(drop)
     }
 
     /// Deletes what was read.

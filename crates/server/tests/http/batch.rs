@@ -151,7 +151,7 @@ async fn text_and_json_are_stored_as_they_stand() {
         .operations()
         .into_iter()
         .map(|operation| match operation {
-            Operation::Put(order) => match order.value {
+            Operation::Put(request) => match request.value {
                 NewValue::Value(value) => (value.bytes, value.metadata.content_type),
                 _ => panic!("a value"),
             },

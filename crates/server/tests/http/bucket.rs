@@ -137,7 +137,7 @@ async fn what_a_bucket_can_not_be_is_refused() {
         assert_eq!((answer.status, answer.slug().as_str()), (status, slug), "{body}");
         assert_eq!(answer.outcome().as_deref(), Some("refused"), "{body}");
     }
-    let set = |order: &AdminRequest| matches!(order, AdminRequest::SetBucket { .. });
+    let set = |request: &AdminRequest| matches!(request, AdminRequest::SetBucket { .. });
     assert!(!fake.orders().iter().any(set), "nothing was set");
 
     let unknown = api.put("/v1/buckets/carts", br#"{"copies":3}"#).await.detail();

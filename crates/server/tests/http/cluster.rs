@@ -126,7 +126,7 @@ async fn changes_are_staged_for_nodes_by_name_or_id() {
         let answer = api.post("/v1/cluster/stage", &body.to_string()).await;
         assert_eq!(answer.status, 200, "{body}: {}", answer.text());
         let orders = fake.orders().into_iter();
-        let staged = orders.filter_map(|order| match order {
+        let staged = orders.filter_map(|request| match request {
             AdminRequest::Stage { node, change } => Some((node, change)),
             _ => None,
         });

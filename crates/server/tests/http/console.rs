@@ -62,10 +62,10 @@ async fn send(api: &Api, page: &str, form: &str) -> Answer {
     api.send(&format!("POST /console/{page}"), &OWN, form.as_bytes()).await
 }
 
-fn put_order(fake: &Fake) -> PutRequest {
+fn put_request(fake: &Fake) -> PutRequest {
     let last = fake.operations().pop().expect("something was asked");
-    let Operation::Put(order) = last else { panic!("{last:?}") };
-    order
+    let Operation::Put(request) = last else { panic!("{last:?}") };
+    request
 }
 
 #[tokio::test]
@@ -157,10 +157,10 @@ async fn a_put_carries_the_context_that_was_shown_and_what_was_typed() {
         place,
         "/console/key?bucket=carts&key=a+b&acked=3&primaries=2&fallbacks=1&durable=3"
     );
-    let order = put_order(&fake);
-    assert_eq!(order.key, fake::key("carts", b"a b"));
-    assert_eq!((order.context, order.quorum.w), (Some(sealed()), Some(Level::All)));
-    let NewValue::Value(stored) = order.value else { panic!("a value") };
+    let request = put_request(&fake);
+    assert_eq!(request.key, fake::key("carts", b"a b"));
+    assert_eq!((request.context, request.quorum.w), (Some(sealed()), Some(Level::All)));
+    let NewValue::Value(stored) = request.value else { panic!("a value") };
     assert_eq!(stored.bytes, "one\ntwo & three", "line ends as they were typed");
     assert_eq!(stored.metadata.content_type, "text/plain");
     let told = api.get(&place).await;
@@ -197,7 +197,7 @@ async fn a_value_that_is_edited_keeps_its_metadata_and_its_expiry() {
     }
     let form = format!("{}action=put&content_type=text%2Fplain&value=tea", hidden(page.text()));
     assert_eq!(send(&api, "key", &form).await.status, 303, "{form}");
-    assert_eq!(put_order(&fake).value, stored("tea").into());
+    assert_eq!(put_request(&fake).value, stored("tea").into());
 
     let late = "bucket=carts&key=alice&action=put&value=tea&expires_at=784111777000";
     let answer = send(&api, "key", late).await;
@@ -217,10 +217,10 @@ async fn siblings_are_resolved_by_keeping_one_or_deleting_all() {
     let tag = tags[1].replace("&quot;", "%22");
     let form = format!("bucket=carts&key=alice&context=AAEC&action=keep&etag={tag}");
     assert_eq!(send(&api, "key", &form).await.status, 303);
-    let order = put_order(&fake);
+    let request = put_request(&fake);
     let shown = SealedContext(vec![0, 1, 2].into());
-    assert_eq!(order.context, Some(shown), "of what was shown, not of what is there now");
-    assert_eq!(order.value, value(b"\xff\x00tea").into(), "byte for byte, with its metadata");
+    assert_eq!(request.context, Some(shown), "of what was shown, not of what is there now");
+    assert_eq!(request.value, value(b"\xff\x00tea").into(), "byte for byte, with its metadata");
 
     let gone = format!("bucket=carts&key=alice&context={SEALED}&action=keep&etag=%22x%22");
     let answer = send(&api, "key", &gone).await;
@@ -229,8 +229,8 @@ async fn siblings_are_resolved_by_keeping_one_or_deleting_all() {
 
     let form = format!("bucket=carts&key=alice&context={SEALED}&action=delete");
     assert_eq!(send(&api, "key", &form).await.status, 303);
-    let order = put_order(&fake);
-    assert_eq!((order.value, order.context), (Content::Tombstone.into(), Some(sealed())));
+    let request = put_request(&fake);
+    assert_eq!((request.value, request.context), (Content::Tombstone.into(), Some(sealed())));
 }
 
 #[tokio::test]

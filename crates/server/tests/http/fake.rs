@@ -145,7 +145,7 @@ impl Fake {
     /// second.
     pub(crate) fn orders(&self) -> Vec<AdminRequest> {
         let asked = lock(&self.orders);
-        asked.iter().filter(|order| **order != AdminRequest::Status).cloned().collect()
+        asked.iter().filter(|request| **request != AdminRequest::Status).cloned().collect()
     }
 
     /// What the node counts.

@@ -88,6 +88,6 @@ fn shown(operation: &Operation) -> String {
         Operation::Put(put) => format!("put {}", name(&put.key)),
         Operation::Changes(_) => "changes".to_owned(),
         Operation::List(_) => "list".to_owned(),
-        Operation::Strong(order) => format!("strong {}", name(&order.key)),
+        Operation::Strong(request) => format!("strong {}", name(&request.key)),
     }
 }

@@ -42,14 +42,14 @@ fn entry(key: stator_core::object::ObjectKey, outline: ObjectState) -> ListEntry
 }
 
 /// A page as a shard would give it, of at most three keys.
-fn page(order: &ListRequest) -> ListPage {
+fn page(request: &ListRequest) -> ListPage {
     let partitions = PartitionCount::new(4).expect("a power of two");
     let behind = stored()
         .into_iter()
-        .filter(|entry| partitions.partition_of(entry.key.token()) == order.partition)
-        .filter(|entry| order.after.as_ref().is_none_or(|after| entry.position > *after));
+        .filter(|entry| partitions.partition_of(entry.key.token()) == request.partition)
+        .filter(|entry| request.after.as_ref().is_none_or(|after| entry.position > *after));
     let mut entries: Vec<ListEntry> = behind.collect();
-    let limit = (order.limit as usize).min(3);
+    let limit = (request.limit as usize).min(3);
     let next = entries.get(limit.saturating_sub(1)).map(|last| last.position.clone());
     let more = entries.len() > limit;
     entries.truncate(limit);
@@ -62,7 +62,7 @@ fn page(order: &ListRequest) -> ListPage {
 
 fn listing() -> std::sync::Arc<Fake> {
     Fake::answering(|operation| match operation {
-        Operation::List(order) => Ok(Done::Listed(page(order))),
+        Operation::List(request) => Ok(Done::Listed(page(request))),
         other => panic!("{other:?}"),
     })
 }
@@ -105,7 +105,7 @@ async fn keys_come_in_token_order_from_all_partitions() {
         .operations()
         .iter()
         .map(|operation| match operation {
-            Operation::List(order) => order.partition,
+            Operation::List(request) => request.partition,
             other => panic!("{other:?}"),
         })
         .collect();
@@ -149,7 +149,7 @@ async fn a_listing_goes_on_behind_any_cursor() {
 #[tokio::test]
 async fn a_listing_that_stops_half_way_can_not_be_taken_for_the_whole() {
     let fake = Fake::answering(|operation| match operation {
-        Operation::List(order) if order.partition.get() < 2 => Ok(Done::Listed(page(order))),
+        Operation::List(request) if request.partition.get() < 2 => Ok(Done::Listed(page(request))),
         _ => Err(RequestError::ReadTimeout { needed: 2, answered: 1 }),
     });
     let answer = Api::open(fake).await.get("/v1/kv/b").await;
@@ -186,7 +186,7 @@ async fn a_listed_key_can_stand_in_a_url() {
     ];
     for (name, listed) in names {
         let fake = Fake::answering(move |operation| match operation {
-            Operation::List(order) if order.partition == Partition::new(0) => {
+            Operation::List(request) if request.partition == Partition::new(0) => {
                 let entries = vec![entry(key("b", name), state([value(b"")]))];
                 Ok(Done::Listed(ListPage {
                     entries,

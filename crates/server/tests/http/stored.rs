@@ -63,7 +63,7 @@ fn having(objects: Vec<(Vec<u8>, Vec<Content>)>) -> Arc<Fake> {
         .collect();
     entries.sort_by(|a, b| a.position.cmp(&b.position));
     fake.set_answers(move |operation| match operation {
-        Operation::List(order) => Ok(Done::Listed(page(&entries, order))),
+        Operation::List(asked) => Ok(Done::Listed(page(&entries, asked))),
         other => panic!("{other:?}"),
     });
     fake
@@ -73,11 +73,11 @@ fn position(key: &ObjectKey) -> Bytes {
     [&key.token().to_be_bytes()[..], &key.key().as_bytes()[..]].concat().into()
 }
 
-fn page(entries: &[ListEntry], order: &ListRequest) -> ListPage {
+fn page(entries: &[ListEntry], request: &ListRequest) -> ListPage {
     let partitions = PartitionCount::new(4).expect("a power of two");
     let is_meant = |entry: &&ListEntry| {
-        partitions.partition_of(entry.key.token()) == order.partition
-            && order.after.as_ref().is_none_or(|after| entry.position > *after)
+        partitions.partition_of(entry.key.token()) == request.partition
+            && request.after.as_ref().is_none_or(|after| entry.position > *after)
     };
     ListPage {
         entries: entries.iter().filter(is_meant).cloned().collect(),
@@ -155,7 +155,7 @@ async fn what_can_not_be_read_in_time_is_estimated() {
         listed.map(entry).collect()
     };
     let first = PartitionCount::new(4).expect("a power of two").all().next().expect("four");
-    let order = |partition| ListRequest {
+    let request = |partition| ListRequest {
         bucket: key("b", b"k").bucket().clone(),
         partition,
         after: None,
@@ -163,11 +163,11 @@ async fn what_can_not_be_read_in_time_is_estimated() {
         quorum: stator_core::quorum::QuorumOptions::default(),
         members: None,
     };
-    let read = page(&entries, &order(first)).entries.len() as u64;
+    let read = page(&entries, &request(first)).entries.len() as u64;
     fake.set_answers(move |operation| match operation {
-        Operation::List(order) => {
+        Operation::List(request) => {
             std::thread::sleep(Duration::from_millis(5));
-            Ok(Done::Listed(page(&entries, order)))
+            Ok(Done::Listed(page(&entries, request)))
         }
         other => panic!("{other:?}"),
     });

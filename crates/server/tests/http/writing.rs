@@ -15,7 +15,7 @@ use crate::fake::{Fake, ME, SEALED, key, sealed, state};
 
 fn only_put(fake: &Fake) -> PutRequest {
     match &fake.operations()[..] {
-        [Operation::Put(order)] => order.clone(),
+        [Operation::Put(request)] => request.clone(),
         other => panic!("one put was expected: {other:?}"),
     }
 }
@@ -45,8 +45,8 @@ async fn a_put_stores_bytes_and_what_stands_beside_them() {
     let told = "acked=3; primaries=2; fallbacks=1; durable=3";
     assert_eq!(answer.header("stator-replicas"), Some(told));
 
-    let order = only_put(&fake);
-    assert_eq!((order.key, order.context), (key("carts", b"alice"), Some(sealed())));
+    let request = only_put(&fake);
+    assert_eq!((request.key, request.context), (key("carts", b"alice"), Some(sealed())));
     let quorum = QuorumOptions {
         w: Some(Level::Count(3)),
         dw: Some(Level::One),
@@ -54,7 +54,7 @@ async fn a_put_stores_bytes_and_what_stands_beside_them() {
         node_confirms: Some(Level::Quorum),
         ..QuorumOptions::default()
     };
-    assert_eq!(order.quorum, quorum);
+    assert_eq!(request.quorum, quorum);
     let value = stored(&fake);
     assert_eq!(value.bytes, &b"\0beans\xff"[..]);
     assert_eq!(value.metadata.content_type, &b"text/x-cart; v=2"[..]);
@@ -157,9 +157,9 @@ async fn a_delete_covers_its_context_or_what_is_read() {
     let api = Api::open(fake.clone()).await;
     let answer = api.send("DELETE /v1/kv/b/k?w=1", &[("Stator-Context", SEALED)], b"").await;
     assert_eq!((answer.status, answer.header("stator-context")), (204, Some(SEALED)));
-    let order = only_put(&fake);
-    assert_eq!((order.value, order.context), (Content::Tombstone.into(), Some(sealed())));
-    assert_eq!(order.quorum.w, Some(Level::Count(1)));
+    let request = only_put(&fake);
+    assert_eq!((request.value, request.context), (Content::Tombstone.into(), Some(sealed())));
+    assert_eq!(request.quorum.w, Some(Level::Count(1)));
 
     let fake = Fake::new();
     let answer = Api::open(fake.clone()).await.send("DELETE /v1/kv/b/k?r=1", &[], b"").await;

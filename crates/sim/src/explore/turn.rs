@@ -89,7 +89,7 @@ impl Cluster {
             // shard itself remembers its suspicions.
             Effect::Suspect(_)
             | Effect::NewerRing { .. }
-            | Effect::BucketMade(_)
+            | Effect::BucketCreated(_)
             | Effect::Moved(_)
             | Effect::Inspected { .. }
             | Effect::ObjectInspected { .. }

@@ -158,16 +158,16 @@ impl World {
                 }
             }
         }
-        for (asked, operation) in asks {
+        for (ask, operation) in asks {
             let partition = match &operation {
                 Operation::Get { key, .. } => ring.partition_of(key.token()),
-                Operation::List(order) => order.partition,
-                Operation::Changes(order) => order.partition(),
+                Operation::List(asked) => asked.partition,
+                Operation::Changes(asked) => asked.partition(),
                 _ => unreachable!("a reader only reads"),
             };
             self.consumers.requests += 1;
             let id = ClientRequestId(FIRST + self.consumers.requests);
-            connection.open.insert(id.0, asked);
+            connection.open.insert(id.0, ask);
             let request = ClientRequest { id, operation, deadline: Deadline::after(now, TIMEOUT) };
             let shard = node.shard_of(&self.layout, partition);
             let delay = consumer.draw.duration(Duration::ZERO, Duration::from_millis(2));

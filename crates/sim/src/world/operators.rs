@@ -187,7 +187,7 @@ impl World {
             Act::Recover => self.ask(through, AdminRequest::Recover),
             Act::Commit => {
                 let known = self.view_of(through).and_then(|view| view.ring.as_ref());
-                let next = known.map_or(RingVersion(0), |ring| ring.version.next());
+                let next = known.map_or(RingVersion::NONE, |ring| ring.version.next());
                 // Nothing can be recovered from nodes that are gone for good.
                 let gone = self.nodes.iter().filter(|node| node.is_away);
                 let give_up = gone.map(|node| self.layout.nodes[node.place].to_string()).collect();

@@ -154,8 +154,8 @@ impl World {
             Effect::NewerRing { at: peer, version } => {
                 self.tell_membership(at.node, MembershipInput::NewerRing { at: peer, version });
             }
-            Effect::BucketMade(bucket) => {
-                self.tell_membership(at.node, MembershipInput::BucketMade(bucket));
+            Effect::BucketCreated(bucket) => {
+                self.tell_membership(at.node, MembershipInput::BucketCreated(bucket));
             }
             Effect::Moved(progress) => {
                 self.tell_membership(at.node, MembershipInput::ShardMoved { shard, progress });
@@ -180,9 +180,9 @@ impl World {
         let peer = self.layout.place_of(to);
         let (request, asks) = message_request(&message);
         let call = call.or_else(|| match &message {
-            ShardMessage::ForwardPut { order, remaining, .. } => self
-                .delete_with_deadline(at, &order.key, *remaining)
-                .or_else(|| self.delete_that_read(at, &order.key)),
+            ShardMessage::ForwardPut { asked, remaining, .. } => self
+                .delete_with_deadline(at, &asked.key, *remaining)
+                .or_else(|| self.delete_that_read(at, &asked.key)),
             _ => None,
         });
         if matches!(message, ShardMessage::ForwardPut { .. }) {

@@ -75,7 +75,7 @@ struct GetMessage {
 #[derive(Clone, PartialEq, Message)]
 struct PutMessage {
     #[prost(message, optional, tag = "1")]
-    order: Option<PutRequestMessage>,
+    asked: Option<PutRequestMessage>,
     #[prost(message, optional, tag = "2")]
     ttl: Option<Span>,
 }
@@ -106,8 +106,8 @@ impl From<&Ask> for AskKind {
                     (Some(quorum.into()), seen.as_ref().map(|seen| seen.0.clone()));
                 Self::Get(GetMessage { bucket, key, quorum, seen })
             }
-            Ask::Put { order, ttl } => {
-                Self::Put(PutMessage { order: Some(order.into()), ttl: ttl.map(Span::from) })
+            Ask::Put { asked, ttl } => {
+                Self::Put(PutMessage { asked: Some(asked.into()), ttl: ttl.map(Span::from) })
             }
             Ask::Delete { key, quorum } => {
                 let (bucket, key) = from_object_key(key);
@@ -149,8 +149,8 @@ impl TryFrom<AskKind> for Ask {
                 quorum: required("call.get.quorum", quorum)?.try_into()?,
                 seen: seen.map(SealedContext),
             },
-            AskKind::Put(PutMessage { order, ttl }) => Self::Put {
-                order: required("call.put.order", order)?.try_into()?,
+            AskKind::Put(PutMessage { asked, ttl }) => Self::Put {
+                asked: required("call.put.asked", asked)?.try_into()?,
                 ttl: ttl.map(|ttl| ttl.duration("call.put.ttl")).transpose()?,
             },
             AskKind::Delete(DeleteMessage { bucket, key, quorum }) => Self::Delete {
@@ -165,12 +165,12 @@ impl TryFrom<AskKind> for Ask {
         match &ask {
             Self::Get { key, .. }
             | Self::Delete { key, .. }
-            | Self::Put { order: PutRequest { key, .. }, .. }
+            | Self::Put { asked: PutRequest { key, .. }, .. }
                 if key.is_member() =>
             {
                 Err(WireError::Missing { field: "call.bucket" })
             }
-            Self::Put { order: PutRequest { value: NewValue::Typed(_), .. }, .. } => {
+            Self::Put { asked: PutRequest { value: NewValue::Typed(_), .. }, .. } => {
                 Err(WireError::Missing { field: "call.put.value" })
             }
             _ => Ok(ask),

@@ -87,15 +87,15 @@ impl From<OffsetMessage> for Offset {
 }
 
 impl Changes {
-    pub(super) fn of(request: RequestId, order: &ChangesRequest) -> Self {
+    pub(super) fn of(request: RequestId, asked: &ChangesRequest) -> Self {
         Self {
             request: request.to_bits(),
-            node: order.node.get(),
-            shard: order.shard.into(),
-            bucket: order.bucket.as_bytes().clone(),
-            prefix: order.prefix.clone(),
-            after: order.after.map(Into::into),
-            may_resume: order.may_resume,
+            node: asked.node.get(),
+            shard: asked.shard.into(),
+            bucket: asked.bucket.as_bytes().clone(),
+            prefix: asked.prefix.clone(),
+            after: asked.after.map(Into::into),
+            may_resume: asked.may_resume,
         }
     }
 }
@@ -104,7 +104,7 @@ impl TryFrom<Changes> for ShardMessage {
     type Error = WireError;
 
     fn try_from(message: Changes) -> Result<Self, WireError> {
-        let order = ChangesRequest {
+        let asked = ChangesRequest {
             node: NodeId::new(message.node),
             shard: byte("changes.shard", message.shard)?,
             // A log keeps the name, which must not keep the whole frame.
@@ -113,7 +113,7 @@ impl TryFrom<Changes> for ShardMessage {
             after: message.after.map(Into::into),
             may_resume: message.may_resume,
         };
-        Ok(Self::Changes { request: RequestId::from_bits(message.request), order })
+        Ok(Self::Changes { request: RequestId::from_bits(message.request), asked })
     }
 }
 

@@ -33,15 +33,15 @@ pub(super) struct PutRequestMessage {
 }
 
 impl From<&PutRequest> for PutRequestMessage {
-    fn from(order: &PutRequest) -> Self {
-        let (bucket, key) = from_object_key(&order.key);
+    fn from(asked: &PutRequest) -> Self {
+        let (bucket, key) = from_object_key(&asked.key);
         Self {
             bucket,
             key,
-            context: order.context.as_ref().map(|sealed| sealed.0.clone()),
-            value: Some((&order.value).into()),
-            quorum: Some((&order.quorum).into()),
-            is_above_seen: order.precedence == Precedence::AboveSeen,
+            context: asked.context.as_ref().map(|sealed| sealed.0.clone()),
+            value: Some((&asked.value).into()),
+            quorum: Some((&asked.quorum).into()),
+            is_above_seen: asked.precedence == Precedence::AboveSeen,
         }
     }
 }
@@ -49,13 +49,13 @@ impl From<&PutRequest> for PutRequestMessage {
 impl TryFrom<PutRequestMessage> for PutRequest {
     type Error = WireError;
 
-    fn try_from(order: PutRequestMessage) -> Result<Self, WireError> {
+    fn try_from(asked: PutRequestMessage) -> Result<Self, WireError> {
         Ok(Self {
-            key: object_key("put_order.key", (order.bucket, order.key))?,
-            context: order.context.map(SealedContext),
-            value: required("put_order.value", order.value)?.try_into()?,
-            quorum: required("put_order.quorum", order.quorum)?.try_into()?,
-            precedence: if order.is_above_seen {
+            key: object_key("put_order.key", (asked.bucket, asked.key))?,
+            context: asked.context.map(SealedContext),
+            value: required("put_order.value", asked.value)?.try_into()?,
+            quorum: required("put_order.quorum", asked.quorum)?.try_into()?,
+            precedence: if asked.is_above_seen {
                 Precedence::AboveSeen
             } else {
                 Precedence::Newest
@@ -165,15 +165,15 @@ pub(super) struct ListRequestMessage {
 }
 
 impl From<&ListRequest> for ListRequestMessage {
-    fn from(order: &ListRequest) -> Self {
+    fn from(asked: &ListRequest) -> Self {
         Self {
-            bucket: order.bucket.as_bytes().clone(),
-            partition: order.partition.get(),
-            after: order.after.as_ref().map(|position| position.0.clone()),
-            limit: order.limit,
-            members: order.members.as_ref().map(|members| members.key.as_bytes().clone()),
-            round: order.members.as_ref().map_or(0, |members| members.round.0),
-            quorum: Some((&order.quorum).into()),
+            bucket: asked.bucket.as_bytes().clone(),
+            partition: asked.partition.get(),
+            after: asked.after.as_ref().map(|position| position.0.clone()),
+            limit: asked.limit,
+            members: asked.members.as_ref().map(|members| members.key.as_bytes().clone()),
+            round: asked.members.as_ref().map_or(0, |members| members.round.0),
+            quorum: Some((&asked.quorum).into()),
         }
     }
 }
@@ -181,15 +181,15 @@ impl From<&ListRequest> for ListRequestMessage {
 impl TryFrom<ListRequestMessage> for ListRequest {
     type Error = WireError;
 
-    fn try_from(order: ListRequestMessage) -> Result<Self, WireError> {
-        let of = order.members.map(|name| key("list_order.members", name)).transpose()?;
+    fn try_from(asked: ListRequestMessage) -> Result<Self, WireError> {
+        let of = asked.members.map(|name| key("list_order.members", name)).transpose()?;
         Ok(Self {
-            members: of.map(|key| MembersOf { key, round: CollectRound(order.round) }),
-            bucket: bucket("list_order.bucket", order.bucket)?,
-            partition: partition("list_order.partition", order.partition)?,
-            after: order.after.map(ListPosition),
-            limit: within("list_order.limit", order.limit, 1, u32::MAX)?,
-            quorum: required("list_order.quorum", order.quorum)?.try_into()?,
+            members: of.map(|key| MembersOf { key, round: CollectRound(asked.round) }),
+            bucket: bucket("list_order.bucket", asked.bucket)?,
+            partition: partition("list_order.partition", asked.partition)?,
+            after: asked.after.map(ListPosition),
+            limit: within("list_order.limit", asked.limit, 1, u32::MAX)?,
+            quorum: required("list_order.quorum", asked.quorum)?.try_into()?,
         })
     }
 }

@@ -188,7 +188,7 @@ pub(super) struct ForwardPut {
     #[prost(uint64, tag = "2")]
     ring: u64,
     #[prost(message, optional, tag = "3")]
-    order: Option<PutRequestMessage>,
+    asked: Option<PutRequestMessage>,
     #[prost(message, optional, tag = "4")]
     remaining: Option<Span>,
 }
@@ -216,7 +216,7 @@ pub(super) struct List {
     #[prost(uint64, tag = "2")]
     ring: u64,
     #[prost(message, optional, tag = "3")]
-    order: Option<ListRequestMessage>,
+    asked: Option<ListRequestMessage>,
     /// As in [`Replicate`].
     #[prost(uint32, tag = "4")]
     level: u32,
@@ -292,11 +292,11 @@ impl From<&ShardMessage> for ShardKind {
                     answer: Some(answer.into()),
                 })
             }
-            ShardMessage::ForwardPut { request, ring, order, remaining } => {
+            ShardMessage::ForwardPut { request, ring, asked, remaining } => {
                 Self::ForwardPut(ForwardPut {
                     request: request.to_bits(),
                     ring: ring.0,
-                    order: Some(order.into()),
+                    asked: Some(asked.into()),
                     remaining: Some((*remaining).into()),
                 })
             }
@@ -307,17 +307,17 @@ impl From<&ShardMessage> for ShardKind {
                     Err(error) => PutResult::Failed(error.into()),
                 }),
             }),
-            ShardMessage::List { request, epoch, order } => Self::List(List {
+            ShardMessage::List { request, epoch, asked } => Self::List(List {
                 request: request.to_bits(),
                 ring: epoch.ring.0,
                 level: epoch.level.code(),
-                order: Some(order.into()),
+                asked: Some(asked.into()),
             }),
             ShardMessage::Listed { request, page } => Self::Listed(Listed {
                 request: request.to_bits(),
                 page: page.as_ref().map(ListPageMessage::from),
             }),
-            ShardMessage::Changes { request, order } => Self::Changes(Changes::of(*request, order)),
+            ShardMessage::Changes { request, asked } => Self::Changes(Changes::of(*request, asked)),
             ShardMessage::ChangesAnswered { request, page } => {
                 Self::ChangesAnswered(ChangesAnswered::of(*request, page.as_ref()))
             }
@@ -338,8 +338,8 @@ impl From<&ShardMessage> for ShardKind {
             ShardMessage::StrongAnswered { request, number, answer } => {
                 Self::StrongAnswered(StrongAnswered::of(*request, *number, answer))
             }
-            ShardMessage::ForwardStrong { request, ring, order, remaining } => {
-                Self::ForwardStrong(ForwardStrong::of(*request, *ring, order, *remaining))
+            ShardMessage::ForwardStrong { request, ring, asked, remaining } => {
+                Self::ForwardStrong(ForwardStrong::of(*request, *ring, asked, *remaining))
             }
             ShardMessage::StrongReplied { request, result } => {
                 Self::StrongReplied(StrongReplied::of(*request, result))

@@ -203,7 +203,7 @@ fn take_up(outgoing: Outgoing, next_id: &mut u64, plain: &mut BytesMut, pending:
     let call = ClientCall { id, timeout, ask };
     if let Err(error) = append_frame(plain, |out| proto::encode_call(&call, out)) {
         let (ring, outcome) =
-            (RingVersion(0), Err(CallError::NotUnderstood { text: error.to_string() }));
+            (RingVersion::NONE, Err(CallError::NotUnderstood { text: error.to_string() }));
         let _ = reply.send(Ok(NodeAnswer { id, ring, outcome }));
         return;
     }

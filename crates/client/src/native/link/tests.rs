@@ -105,7 +105,7 @@ async fn a_large_value_may_take_longer_than_the_deadline() {
     });
     let link = linked(&fake).await;
     let value = Value { bytes: Bytes::from(vec![0; 2 << 20]), metadata: Metadata::default() };
-    let order = PutRequest {
+    let asked = PutRequest {
         key: object("b", "k"),
         context: None,
         value: NewValue::Value(value),
@@ -114,7 +114,7 @@ async fn a_large_value_may_take_longer_than_the_deadline() {
     };
     // A machine that stands still may pass any deadline.
     for _ in 0..TRIES {
-        let put = Ask::Put { order: order.clone(), ttl: None };
+        let put = Ask::Put { asked: asked.clone(), ttl: None };
         let answer = link.call(put, Instant::now() + DEADLINE, Duration::ZERO).await;
         if answer.is_ok_and(|answer| answer.outcome.is_ok()) {
             return;

@@ -25,13 +25,7 @@ impl Get {
     ) -> Result<(Self, GetProgress), RequestError> {
         let info = RequestInfo { id, ..self.info };
         let required = self.required.filter(|required| required.ring <= ring.version);
-        Self::start_at(
-            (required, self.at_least),
-            info,
-            (self.key.clone(), &self.quorum),
-            ring,
-            turn,
-        )
+        Self::start_at(required, self.at_least, info, self.key.clone(), &self.quorum, ring, turn)
     }
 
     /// The view has changed: restarts the get if the ring that it waits for is known now.
@@ -52,7 +46,7 @@ impl Get {
     ) -> GetProgress {
         if required <= self.epoch {
             self.fail(from);
-            return self.settle(ring, turn);
+            return self.advance(ring, turn);
         }
         self.required = self.required.max(Some(required));
         if required.ring > ring.version {

@@ -1,5 +1,6 @@
 //! Where a put goes: the replicas of one ring, or of two while its partition moves (rule 17, moving partitions).
-//! All reasons to refuse a put are checked here, before anything is written (rule 9, three outcomes).
+//! Quorum, ownership and disk space are checked here; `mint` checks the object. Nothing is written before both have
+//! passed (rule 9, three outcomes).
 
 use crate::coordinator::tally::Needs;
 use crate::identity::NodeId;
@@ -17,12 +18,12 @@ use crate::turn::Turn;
 pub(super) struct WritePlan<'a> {
     pub(super) partition: Partition,
     pub(super) epoch: Epoch,
-    /// The replicas in the ring that reads go to. They are all that the put needs, unless the partition moves.
-    pub(super) reads: Replicas<'a>,
+    /// The replicas in the ring that serves reads. They are all that the put needs, unless the partition moves.
+    pub(super) serving: Replicas<'a>,
     /// The replicas in the other ring, while the partition moves.
-    pub(super) second: Option<Replicas<'a>>,
+    pub(super) other: Option<Replicas<'a>>,
     pub(super) minter: MintersCopy,
-    pub(super) wanted: u8,
+    pub(super) n: u8,
 }
 
 /// The replicas of a partition in one ring, and the quorum that the put needs among them.
@@ -41,67 +42,67 @@ pub(super) struct MintersCopy {
     /// The owner of its hint, if the node is a primary of neither ring.
     pub(super) hint_for: Option<NodeId>,
     /// The primary of the other ring for which its copy counts there, if the node is a fallback in that ring.
-    pub(super) second_for: Option<NodeId>,
+    pub(super) other_for: Option<NodeId>,
 }
 
 impl MintersCopy {
     /// A hint is delivered to a single node, so it is stored for a primary of both rings if there is one. A
     /// copy of the node's own counts in the other ring in place of the first primary there: the two count as
     /// one copy, so that a read that asks only the new owners finds the write.
-    pub(super) fn by(me: NodeId, reads: &Replicas<'_>, second: Option<&Replicas<'_>>) -> Self {
-        let others = second.map_or(&[][..], |second| second.primaries);
-        let is_primary = reads.primaries.contains(&me) || others.contains(&me);
-        let shared = reads.primaries.iter().find(|node| others.contains(node));
-        let first = shared.or(reads.primaries.first()).copied();
+    pub(super) fn by(me: NodeId, serving: &Replicas<'_>, other: Option<&Replicas<'_>>) -> Self {
+        let others = other.map_or(&[][..], |other| other.primaries);
+        let is_primary = serving.primaries.contains(&me) || others.contains(&me);
+        let shared = serving.primaries.iter().find(|node| others.contains(node));
+        let first = shared.or(serving.primaries.first()).copied();
         let hint_for = if is_primary { None } else { first };
-        let is_fallback_also = second.is_some_and(|second| second.fallbacks.contains(&me));
+        let is_fallback_also = other.is_some_and(|other| other.fallbacks.contains(&me));
         let same = hint_for.filter(|owner| others.contains(owner));
-        let second_for = same.or(others.first().copied()).filter(|_| is_fallback_also);
-        Self { hint_for, second_for }
+        let other_for = same.or(others.first().copied()).filter(|_| is_fallback_also);
+        Self { hint_for, other_for }
     }
 }
 
 /// Determines where the put goes, or why it can't be started.
 pub(super) fn plan_write<'r>(
-    order: &PutRequest,
+    request: &PutRequest,
     ring: &'r Ring,
     turn: &Turn<'r>,
 ) -> Result<WritePlan<'r>, RequestError> {
     let view: &'r View = turn.view;
-    let partition = ring.partition_of(order.key.token());
+    let partition = ring.partition_of(request.key.token());
     let place = view.placement(ring, partition, None);
-    let bucket = (order.key.bucket(), &order.quorum);
-    let mut reads = Replicas::of(place.reads, partition, bucket, view)?;
-    let second = place.second.map(|ring| Replicas::of(ring, partition, bucket, view));
-    let mut second = second.transpose()?;
-    if let Some(second) = &mut second {
+    let bucket = (request.key.bucket(), &request.quorum);
+    let mut serving = Replicas::of(place.reads, partition, bucket, view)?;
+    let other = place.second.map(|ring| Replicas::of(ring, partition, bucket, view));
+    let mut other = other.transpose()?;
+    if let Some(other) = &mut other {
         // While a cluster grows, one of the two rings may have fewer nodes than the put needs.
-        let (mine, others) = (reads.primaries.len(), second.primaries.len());
+        let (mine, others) = (serving.primaries.len(), other.primaries.len());
         if mine != others {
-            let smaller = if mine < others { &mut reads } else { second };
+            let smaller = if mine < others { &mut serving } else { other };
             let existing = smaller.primaries.len() as u8;
-            let asked = order.quorum.lowered_to(existing);
+            let asked = request.quorum.lowered_to(existing);
             smaller.quorum = view.bucket(bucket.0).write_quorum(existing, &asked)?;
         }
     }
-    if turn.disk != DiskRoom::Enough && order.value.needs_room() {
+    if turn.disk != DiskRoom::Enough && request.value.needs_room() {
         return Err(RequestError::DiskReserve);
     }
     let me = view.me;
-    let is_primary = std::iter::once(&reads).chain(&second).any(|set| set.primaries.contains(&me));
-    if !is_primary && !reads.fallbacks.contains(&me) {
+    let is_primary = std::iter::once(&serving).chain(&other).any(|set| set.primaries.contains(&me));
+    if !is_primary && !serving.fallbacks.contains(&me) {
         return Err(RequestError::Moving { partition });
     }
     // While a partition moves, this node may stand in for a primary in each ring, and its copy counts once in
     // each.
-    let minter = MintersCopy::by(me, &reads, second.as_ref());
+    let minter = MintersCopy::by(me, &serving, other.as_ref());
     let may_answer = |node: NodeId| node != me && turn.peers.reachable(view, node);
-    reads.check_reachable(me, may_answer, usize::from(!is_primary))?;
-    if let Some(second) = &mut second {
-        second.check_reachable(me, may_answer, usize::from(minter.second_for.is_some()))?;
+    serving.check_reachable(me, may_answer, usize::from(!is_primary))?;
+    if let Some(other) = &mut other {
+        other.check_reachable(me, may_answer, usize::from(minter.other_for.is_some()))?;
     }
-    let wanted = view.bucket(order.key.bucket()).fixed.n;
-    Ok(WritePlan { partition, epoch: place.epoch, reads, second, minter, wanted })
+    let n = view.bucket(request.key.bucket()).fixed.n;
+    Ok(WritePlan { partition, epoch: place.epoch, serving, other, minter, n })
 }
 
 impl<'a> Replicas<'a> {

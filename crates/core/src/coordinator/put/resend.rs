@@ -152,14 +152,14 @@ impl Put {
             replicas.fallbacks.retain(|&node| node != me);
             Ok::<_, RequestError>(replicas)
         };
-        let (Ok(reads), Ok(second)) =
+        let (Ok(serving), Ok(other)) =
             (others_in(place.reads), place.second.map(others_in).transpose())
         else {
-            return self.answer(Err(self.sets.doubt(self.wanted)), turn);
+            return self.answer(Err(self.sets.indeterminate(self.n)), turn);
         };
         let is_hedged = self.sets.any_fallback_left();
         self.epoch = place.epoch.max(required);
-        self.sets.move_to(&reads, second.as_ref());
+        self.sets.move_to(&serving, other.as_ref());
         for node in self.sets.silent() {
             if node == me {
                 continue;

@@ -20,17 +20,17 @@ pub(super) struct HeldCopy {
 
 #[derive(Clone, Debug)]
 pub(super) struct WriteSets {
-    /// The replicas in the ring that reads go to. This is the only set, unless the partition moves.
-    reads: WriteSet,
+    /// The replicas in the ring that serves reads. This is the only set, unless the partition moves.
+    serving: WriteSet,
     /// The replicas in the other ring, while the partition moves. Boxed, since few puts have it.
-    second: Option<Box<WriteSet>>,
+    other: Option<Box<WriteSet>>,
 }
 
 impl WriteSets {
     /// Sets in which only `me`, which mints the put, has been asked.
     pub(super) fn new(
         me: NodeId,
-        (reads, second): (&Replicas<'_>, Option<&Replicas<'_>>),
+        (serving, other): (&Replicas<'_>, Option<&Replicas<'_>>),
         copy: MintersCopy,
     ) -> Self {
         let stands_in = |owner: Option<NodeId>| owner.map(|owner| Fallback { node: me, owner });
@@ -40,14 +40,14 @@ impl WriteSets {
             set
         };
         Self {
-            reads: set(reads, copy.hint_for),
-            second: second.map(|second| Box::new(set(second, copy.second_for))),
+            serving: set(serving, copy.hint_for),
+            other: other.map(|other| Box::new(set(other, copy.other_for))),
         }
     }
 
     /// Continues in the rings of a later epoch. The set of a ring that was in use stays as it is. In a new one,
     /// acknowledgements count if their nodes are primaries there too.
-    pub(super) fn move_to(&mut self, reads: &Replicas<'_>, second: Option<&Replicas<'_>>) {
+    pub(super) fn move_to(&mut self, serving: &Replicas<'_>, other: Option<&Replicas<'_>>) {
         let set = |replicas: &Replicas<'_>| {
             let known = self.all().find(|set| set.ring == replicas.ring);
             known.cloned().unwrap_or_else(|| {
@@ -56,25 +56,25 @@ impl WriteSets {
                 set
             })
         };
-        *self = Self { reads: set(reads), second: second.map(|second| Box::new(set(second))) };
+        *self = Self { serving: set(serving), other: other.map(|other| Box::new(set(other))) };
     }
 
     fn all(&self) -> impl Iterator<Item = &WriteSet> {
-        std::iter::once(&self.reads).chain(self.second.as_deref())
+        std::iter::once(&self.serving).chain(self.other.as_deref())
     }
 
     fn all_mut(&mut self) -> impl Iterator<Item = &mut WriteSet> {
-        std::iter::once(&mut self.reads).chain(self.second.as_deref_mut())
+        std::iter::once(&mut self.serving).chain(self.other.as_deref_mut())
     }
 
     /// Whether the put needs its quorum in two rings.
     pub(super) const fn is_moving(&self) -> bool {
-        self.second.is_some()
+        self.other.is_some()
     }
 
     /// Whether a node is a primary of the ring that is read from.
     pub(super) fn reads_from(&self, node: NodeId) -> bool {
-        self.reads.primaries().contains(&node)
+        self.serving.primaries().contains(&node)
     }
 
     /// The primaries of all sets for which `so` is true.
@@ -149,8 +149,8 @@ impl WriteSets {
     }
 
     pub(super) fn verdict(&self) -> Verdict {
-        let second = self.second.as_ref().map_or(Verdict::Enough, |second| second.tally.verdict());
-        self.reads.tally.verdict().and(second)
+        let other = self.other.as_ref().map_or(Verdict::Enough, |other| other.tally.verdict());
+        self.serving.tally.verdict().and(other)
     }
 
     /// How many replicas have answered. With two sets, this describes the one in which more primaries are
@@ -166,12 +166,12 @@ impl WriteSets {
     /// The error of a put that has too few acknowledgements. The put was minted, so at least one node may
     /// have it: the outcome is indeterminate, never refused (rule 9, three outcomes). With two sets, the error
     /// describes the one in which more answers are missing.
-    pub(super) fn doubt(&self, wanted: u8) -> RequestError {
+    pub(super) fn indeterminate(&self, wanted: u8) -> RequestError {
         let count = |set: &WriteSet| (set.tally.needs().total, set.answered(wanted).total());
         let missing = |(needed, acked): (u8, u8)| needed.saturating_sub(acked);
-        let (reads, second) = (count(&self.reads), self.second.as_deref().map(count));
-        let worse = second.filter(|&second| missing(second) > missing(reads));
-        let (needed, acked) = worse.unwrap_or(reads);
+        let (serving, other) = (count(&self.serving), self.other.as_deref().map(count));
+        let worse = other.filter(|&other| missing(other) > missing(serving));
+        let (needed, acked) = worse.unwrap_or(serving);
         RequestError::Indeterminate { needed, acked }
     }
 }

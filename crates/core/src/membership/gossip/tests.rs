@@ -46,7 +46,7 @@ fn node_fact(boot: u64, sequence: u64) -> NodeFact {
         name: format!("{boot}.{sequence}"),
         zone: String::new(),
         addresses: Addresses::default(),
-        ring: RingVersion(0),
+        ring: RingVersion::NONE,
         votes: 0,
         progress: progress(boot, sequence),
     }

@@ -86,7 +86,7 @@ impl Disk {
 
     /// The version of the newest durable ring; 0 if there is none.
     pub(super) fn ring_version(&self) -> RingVersion {
-        self.facts.ring.as_ref().map_or(RingVersion(0), |ring| ring.version)
+        self.facts.ring.as_ref().map_or(RingVersion::NONE, |ring| ring.version)
     }
 
     fn next_id(&mut self) -> SaveId {

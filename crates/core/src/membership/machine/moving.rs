@@ -59,10 +59,10 @@ impl Membership {
             own.reads_new = transition.reads_new();
         }
         let mut in_place = 0;
-        for said in self.moving.shards.values().filter(|said| said.ring == ring) {
-            own.confirmed.extend(&said.confirmed);
-            own.handed_over.extend(&said.handed_over);
-            in_place += usize::from(said.hints_in_place);
+        for report in self.moving.shards.values().filter(|report| report.ring == ring) {
+            own.confirmed.extend(&report.confirmed);
+            own.handed_over.extend(&report.handed_over);
+            in_place += usize::from(report.hints_in_place);
         }
         own.hints_in_place = in_place == usize::from(self.config.shards);
         own
@@ -109,14 +109,14 @@ impl Membership {
             return;
         }
         let facts = self.facts.facts();
-        let Some((ring, left)) = facts.change_under_way() else { return };
+        let Some((ring, previous)) = facts.change_under_way() else { return };
         let (version, dead) = (ring.version, facts.dead());
         let has_moved = match &self.moving.transition {
             Some(transition) if transition.to().version == version => {
-                transition.is_settled(&said(facts, &dead))
+                transition.is_settled(&reports(facts, &dead))
             }
             // The levels for a ring that has just been learned are not known yet.
-            _ if ring.table != left.table => return,
+            _ if ring.table != previous.table => return,
             _ => true,
         };
         let settled = has_moved && self.leavers_with_hints().next().is_none();
@@ -144,9 +144,9 @@ impl Membership {
     fn leavers_with_hints(&self) -> impl Iterator<Item = NodeId> {
         let facts = self.facts.facts();
         let (dead, change) = (facts.dead(), facts.change_under_way());
-        change.into_iter().flat_map(move |(ring, left)| {
+        change.into_iter().flat_map(move |(ring, previous)| {
             let dead = dead.clone();
-            let leavers = left.members.keys().copied();
+            let leavers = previous.members.keys().copied();
             leavers.filter(move |node| {
                 !ring.members.contains_key(node)
                     && !dead.contains(node)
@@ -158,7 +158,8 @@ impl Membership {
     /// Whether partitions are moving, or hints of leaving members, as far as this node knows.
     pub(super) fn is_change_under_way(&self) -> bool {
         let facts = self.facts.facts();
-        let moves = facts.change_under_way().is_some_and(|(ring, left)| ring.table != left.table);
+        let moves =
+            facts.change_under_way().is_some_and(|(ring, previous)| ring.table != previous.table);
         moves || self.leavers_with_hints().next().is_some()
     }
 
@@ -167,7 +168,7 @@ impl Membership {
         let facts = self.facts.facts();
         let dead = facts.dead();
         let transition = self.moving.transition.as_ref().filter(|_| self.is_change_under_way());
-        transition.map_or(0, |transition| transition.unfinished(&said(facts, &dead)))
+        transition.map_or(0, |transition| transition.unfinished(&reports(facts, &dead)))
     }
 
     /// How many replicas the new owners have yet to pull.
@@ -175,7 +176,7 @@ impl Membership {
         let facts = self.facts.facts();
         let dead = facts.dead();
         let transition = self.moving.transition.as_ref();
-        transition.map_or(0, |transition| transition.to_pull(&said(facts, &dead)))
+        transition.map_or(0, |transition| transition.to_pull(&reports(facts, &dead)))
     }
 
     /// The change in progress, for operators.
@@ -199,7 +200,7 @@ impl Membership {
         let facts = self.facts.facts();
         let dead = facts.dead();
         let transition = self.moving.transition.as_ref().filter(|_| self.is_change_under_way());
-        let waits = transition.map(|transition| transition.waits_for(&said(facts, &dead)));
+        let waits = transition.map(|transition| transition.waits_for(&reports(facts, &dead)));
         let mut waits = waits.unwrap_or_default();
         waits.extend(self.leavers_with_hints());
         waits
@@ -214,7 +215,7 @@ fn keeps_hints_in_place(facts: &Facts, ring: &Ring, node: NodeId) -> bool {
         .is_some_and(|fact| fact.progress.ring == ring.version && fact.progress.hints_in_place)
 }
 
-fn said<'a>(facts: &'a Facts, dead: &'a BTreeSet<NodeId>) -> Report<'a> {
+fn reports<'a>(facts: &'a Facts, dead: &'a BTreeSet<NodeId>) -> Report<'a> {
     let progress = facts.nodes.iter().map(|(&node, fact)| (node, &fact.progress)).collect();
     Report { progress, dead }
 }
@@ -226,12 +227,12 @@ fn transition_of(
     known: Option<Arc<Transition>>,
     me: NodeId,
 ) -> Option<Arc<Transition>> {
-    let (ring, left) = (facts.ring.as_ref()?, facts.change.previous.as_ref()?);
+    let (ring, previous) = (facts.ring.as_ref()?, facts.change.previous.as_ref()?);
     let known = known.filter(|known| known.to().version == ring.version);
     let mut transition = if let Some(known) = &known {
         (**known).clone()
     } else {
-        let mut begun = Transition::begin(Arc::clone(left), Arc::clone(ring))?;
+        let mut begun = Transition::begin(Arc::clone(previous), Arc::clone(ring))?;
         if let Some(own) = facts.nodes.get(&me) {
             begun.resume(&own.progress);
         }
@@ -240,7 +241,7 @@ fn transition_of(
     let changed = if facts.is_settled(ring.version) {
         transition.settle()
     } else {
-        transition.raise(&said(facts, &facts.dead()))
+        transition.raise(&reports(facts, &facts.dead()))
     };
     known.filter(|_| !changed).or_else(|| Some(Arc::new(transition)))
 }

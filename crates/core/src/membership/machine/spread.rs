@@ -144,7 +144,7 @@ impl Membership {
 
     /// Asks a peer that knows a newer ring for it.
     pub(super) fn ask_for_ring(&mut self, peer: NodeId, version: RingVersion) {
-        let known = self.facts.ring().map_or(RingVersion(0), |ring| ring.version);
+        let known = self.facts.ring().map_or(RingVersion::NONE, |ring| ring.version);
         if self.disk.knows_cluster && !self.peers.foreign.contains(&peer) && version > known {
             self.level_with(peer);
         }

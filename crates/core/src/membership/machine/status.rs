@@ -105,7 +105,7 @@ impl Membership {
             state,
             phi: detector.map_or(0.0, |detector| detector.phi(self.now.instant)),
             share: self.facts.ring().map_or(0.0, |ring| ring.share(id)),
-            ring: fact.map_or(RingVersion(0), |fact| fact.ring),
+            ring: fact.map_or(RingVersion::NONE, |fact| fact.ring),
             silent_for: if own {
                 Some(std::time::Duration::ZERO)
             } else {

@@ -1,4 +1,6 @@
 use super::*;
+use crate::object::{Metadata, Value};
+use crate::version::VersionVector;
 use proptest::prelude::*;
 
 fn number(bytes: &[u8]) -> Result<u64, DecodeError> {

@@ -13,7 +13,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{Context, ContextError, SealedContext};
 use crate::identity::{ActorId, ClusterId};
 use crate::object::ObjectKey;
-use crate::object::codec::{Reader, put_number, put_vector};
+use crate::object::fields::{Reader, put_number, put_vector};
 use crate::time::Stamp;
 use crate::version::Dot;
 

@@ -30,6 +30,21 @@ fn second(budget: &mut Budget, from: u64, requests: u64, took: Duration) -> Opti
     change.or(budget.adjust(at(from + 1000)))
 }
 
+#[test]
+fn a_backup_gets_a_sixteenth_of_the_ceiling_however_slow_requests_are() {
+    let mut budget = Budget::new(rate(64 * MIB));
+    let mut read = 0;
+    for now in (0..10_000).map(at) {
+        if budget.allows_backup(now) {
+            budget.spend_on_backup(now, MIB / 4);
+            read += MIB / 4;
+        }
+    }
+    // The allowance has stayed at its floor, which adds 2.5 MiB.
+    assert!((40 * MIB..44 * MIB).contains(&read), "{read}");
+    assert_eq!(budget.spent(), read);
+}
+
 #[derive(Clone, Debug)]
 enum Act {
     Pass(u64),

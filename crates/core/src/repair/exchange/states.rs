@@ -47,7 +47,7 @@ pub(super) struct StateTransfer {
 
 /// An answer that a correct peer never gives.
 #[derive(Debug)]
-pub(super) struct Nonsense;
+pub(super) struct ProtocolError;
 
 impl StateTransfer {
     pub(super) fn new(id: RequestId, partition: Partition, peer: NodeId) -> Self {
@@ -92,14 +92,14 @@ impl StateTransfer {
         states: Vec<(ObjectKey, EncodedState)>,
         round: CollectRound,
         turn: &mut Turn<'_>,
-    ) -> Result<(), Nonsense> {
+    ) -> Result<(), ProtocolError> {
         let answered = answered as usize;
         if answered == 0 || answered > asked.len() {
-            return Err(Nonsense);
+            return Err(ProtocolError);
         }
         let tokens: BTreeSet<Token> = asked[..answered].iter().copied().collect();
         if states.iter().any(|(key, _)| !tokens.contains(&key.token())) {
-            return Err(Nonsense);
+            return Err(ProtocolError);
         }
         // A node that has lost its data takes what others have. Any other one must not be told what to have of a
         // strong key by a single owner.

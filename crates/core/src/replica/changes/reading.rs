@@ -23,16 +23,16 @@ impl Replica {
     /// partitions gets ask this node.
     pub fn changes_page(
         &mut self,
-        order: &ChangesRequest,
+        request: &ChangesRequest,
         is_primary: impl Fn(Partition) -> bool,
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Option<ChangesPage> {
         let logs = &mut self.changes;
         let durable = logs.durable();
-        let head = logs.logs.get_mut(&order.bucket)?;
+        let head = logs.logs.get_mut(&request.bucket)?;
         head.read_at = logs.now.wall;
-        let pause = if order.may_resume { logs.settings.retention } else { Duration::ZERO };
+        let pause = if request.may_resume { logs.settings.retention } else { Duration::ZERO };
         let needed_until = logs.now.wall.after(pause.max(LEASE));
         if head.until < needed_until {
             head.until = needed_until.after(LEASE);
@@ -42,7 +42,7 @@ impl Replica {
         }
         let (shards, reached) = (logs.settings.shards, durable.max(head.trimmed));
         let mut page = ChangesPage { shards, reached, ..ChangesPage::default() };
-        if let Some(after) = order.after.filter(|at| (head.trimmed..=logs.last).contains(at)) {
+        if let Some(after) = request.after.filter(|at| (head.trimmed..=logs.last).contains(at)) {
             let (mut entries, has_more) = head.id.entries(after, PAGE_ENTRIES, store).ok()?;
             if entries.iter().all(|(_, entry)| entry.is_some()) {
                 let has_more = keep_one_kind(&mut entries) || has_more;
@@ -50,8 +50,8 @@ impl Replica {
                 let last = last.filter(|last| has_more && *last < durable);
                 (page.reached, page.has_more) = (last.unwrap_or(reached), last.is_some());
                 entries.retain(|(offset, _)| *offset <= durable);
-                let entries = latest(entries, &order.prefix, &mut page.partitions);
-                self.fill(&mut page, (order, entries), is_primary, store, out);
+                let entries = latest(entries, &request.prefix, &mut page.partitions);
+                self.fill(&mut page, (request, entries), is_primary, store, out);
                 return Some(page);
             }
         }
@@ -65,7 +65,7 @@ impl Replica {
     fn fill(
         &mut self,
         page: &mut ChangesPage,
-        (order, entries): (&ChangesRequest, Vec<ChangeEntry>),
+        (request, entries): (&ChangesRequest, Vec<ChangeEntry>),
         is_primary: impl Fn(Partition) -> bool,
         store: &dyn ReadStore,
         out: &mut Effects,
@@ -76,8 +76,8 @@ impl Replica {
                 (page.reached, page.has_more) = (entry.offset.previous(), true);
                 return;
             }
-            let key = ObjectKey::new(order.bucket.clone(), entry.key.clone());
-            let covered = &self.changes.logs[&order.bucket].covered;
+            let key = ObjectKey::new(request.bucket.clone(), entry.key.clone());
+            let covered = &self.changes.logs[&request.bucket].covered;
             let place = self.trees.place_of(&key).filter(|(it, _)| covered.contains(it));
             if let Some((partition, _)) = place
                 && entry.fingerprint != Fingerprint::MEMBER
@@ -89,7 +89,7 @@ impl Replica {
                     continue;
                 }
                 // What one owner has of a strong key may never be chosen.
-                entry.is_current = is_primary(partition) && !order.bucket.is_strong();
+                entry.is_current = is_primary(partition) && !request.bucket.is_strong();
             }
             page.entries.push(entry);
         }

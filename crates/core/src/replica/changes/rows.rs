@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::object::codec::{DecodeError, Reader, put_bytes, put_number};
+use crate::object::fields::{DecodeError, Reader, put_bytes, put_number};
 use crate::object::{BucketName, Key};
 use crate::protocol::changes::{Fingerprint, Offset};
 use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError, scan_page};

@@ -57,8 +57,8 @@ impl Rig {
             );
         }
         let (node, prefix, after) = (NodeId::new(1), Bytes::new(), self.offset);
-        let order = ChangesRequest { node, shard: 0, bucket, prefix, after, may_resume: true };
-        let page = self.replica.changes_page(&order, |_| true, &self.disk, &mut self.out);
+        let request = ChangesRequest { node, shard: 0, bucket, prefix, after, may_resume: true };
+        let page = self.replica.changes_page(&request, |_| true, &self.disk, &mut self.out);
         self.sync();
         page.expect("there is a log")
     }

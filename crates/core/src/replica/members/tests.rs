@@ -54,7 +54,7 @@ impl Set {
     }
 
     fn can_list(&self) -> bool {
-        let order = ListRequest {
+        let request = ListRequest {
             bucket: self.head.bucket().clone(),
             partition: Partition::new(0),
             after: None,
@@ -65,7 +65,7 @@ impl Set {
                 round: CollectRound::default(),
             }),
         };
-        self.replica.list(ONE, &order, &self.disk).is_ok()
+        self.replica.list(ONE, &request, &self.disk).is_ok()
     }
 }
 

@@ -381,7 +381,7 @@ fn a_look_tells_each_bucket_once() {
     for _ in 0..2 {
         while bench.scrub() != Scrubbed::Nothing {}
         told.extend(bench.out.drain().filter_map(|effect| match effect {
-            Effect::BucketMade(bucket) => Some(bucket.to_string()),
+            Effect::BucketCreated(bucket) => Some(bucket.to_string()),
             _ => None,
         }));
         bench.now = bench.now.after(2 * HOUR);

@@ -84,48 +84,51 @@ impl Shard {
         operation: &Operation,
     ) -> Option<Result<(Form, StrongRequest), RequestError>> {
         Some(match operation {
-            Operation::Strong(order) => {
-                self.with_context(order.clone()).map(|it| (Form::Strong, it))
+            Operation::Strong(request) => {
+                self.with_context(request.clone()).map(|it| (Form::Strong, it))
             }
             Operation::Get { key, quorum } if key.bucket().is_strong() => {
-                let order = StrongRequest { key: key.clone(), work: Work::Read, context: None };
-                is_plain(quorum).map(|()| (Form::Get, order))
+                let request = StrongRequest { key: key.clone(), work: Work::Read, context: None };
+                is_plain(quorum).map(|()| (Form::Get, request))
             }
             Operation::Delete { key, quorum } if key.bucket().is_strong() => {
-                let order =
+                let request =
                     is_plain(quorum).and_then(|()| write(now, key, None, &NewValue::Tombstone));
-                order.map(|order| (Form::Put, order))
+                request.map(|request| (Form::Put, request))
             }
-            Operation::Put(order) if order.key.bucket().is_strong() => {
-                let PutRequest { key, context, value, quorum, .. } = order;
-                let order = is_plain(quorum).and_then(|()| write(now, key, context.clone(), value));
-                order.and_then(|order| self.with_context(order)).map(|order| (Form::Put, order))
+            Operation::Put(request) if request.key.bucket().is_strong() => {
+                let PutRequest { key, context, value, quorum, .. } = request;
+                let request =
+                    is_plain(quorum).and_then(|()| write(now, key, context.clone(), value));
+                request
+                    .and_then(|request| self.with_context(request))
+                    .map(|request| (Form::Put, request))
             }
             _ => return None,
         })
     }
 
     /// Turns the context of a write into a condition.
-    fn with_context(&self, mut order: StrongRequest) -> Result<StrongRequest, RequestError> {
-        if let (Work::Write(write), Some(context)) = (&mut order.work, order.context.take()) {
-            let seen = self.config.sealer.open(&order.key, &context)?;
+    fn with_context(&self, mut request: StrongRequest) -> Result<StrongRequest, RequestError> {
+        if let (Work::Write(write), Some(context)) = (&mut request.work, request.context.take()) {
+            let seen = self.config.sealer.open(&request.key, &context)?;
             write.condition = Condition::version(seen.vector.get(VERSION));
         }
-        Ok(order)
+        Ok(request)
     }
 
     /// A put that a node of an earlier release has received and forwards here.
     pub(in crate::shard) fn on_forwarded_put_of_strong(
         &mut self,
         (node, request): (NodeId, RequestId),
-        order: PutRequest,
+        asked: PutRequest,
         deadline: Deadline,
         env: &mut Env<'_>,
     ) {
         let origin = Origin::ForwardedPut { node, request };
-        let key = order.key.clone();
-        match self.as_strong(env.now, &Operation::Put(order)) {
-            Some(Ok((_, order))) => self.on_forwarded_strong(origin, order, deadline, env),
+        let key = asked.key.clone();
+        match self.as_strong(env.now, &Operation::Put(asked)) {
+            Some(Ok((_, asked))) => self.on_forwarded_strong(origin, asked, deadline, env),
             Some(Err(error)) => self.refuse_strong(origin, &key, error, env),
             None => {}
         }
@@ -182,7 +185,7 @@ impl Shard {
         env: &mut Env<'_>,
     ) {
         if may_exist(&result) && !self.view.buckets.contains_key(key.bucket()) {
-            env.out.push(Effect::BucketMade(key.bucket().clone()));
+            env.out.push(Effect::BucketCreated(key.bucket().clone()));
         }
         let (request, form) = match origin {
             Origin::Client(request, form) => (request, form),

@@ -142,7 +142,7 @@ impl Rig {
             }
             ["list", at, bucket, options @ ..] => {
                 let bucket = BucketName::new(Bytes::copy_from_slice(bucket.as_bytes()));
-                let order = ListRequest {
+                let asked = ListRequest {
                     bucket: bucket.expect("a bucket"),
                     partition: Partition::new(0),
                     after: None,
@@ -150,7 +150,7 @@ impl Rig {
                     quorum: quorum(options),
                     members: None,
                 };
-                self.ask(node(at), Operation::List(order), options);
+                self.ask(node(at), Operation::List(asked), options);
             }
             ["deliver", link @ ..] => self.deliver(link.first().copied()),
             ["drop", link] => {
@@ -301,14 +301,14 @@ impl Rig {
         let context = options.iter().find_map(|o| o.strip_prefix("ctx=")).map(|name| {
             self.contexts.get(name).unwrap_or_else(|| panic!("no context {name}")).clone()
         });
-        let order = PutRequest {
+        let request = PutRequest {
             key: object(key),
             context,
             value: value.into(),
             quorum: quorum(options),
             precedence: Precedence::Newest,
         };
-        self.ask(at, Operation::Put(order), options);
+        self.ask(at, Operation::Put(request), options);
     }
 
     fn ask(&mut self, at: NodeId, operation: Operation, options: &[&str]) {
@@ -377,7 +377,7 @@ impl Rig {
                 let partition = partition.get();
                 self.trace.push(format!("{} counts again in partition {partition}", name(id)));
             }
-            Effect::BucketMade(_)
+            Effect::BucketCreated(_)
             | Effect::Moved(_)
             | Effect::Copied { .. }
             | Effect::RoundsRaised(_)

@@ -36,37 +36,60 @@ fn got(versions: impl IntoIterator<Item = Content>) -> GetReply {
 
 #[test]
 fn what_a_get_found_is_told_as_clients_see_it() {
-    let of = |reply| Came::of(&Ok(Done::Got(reply)), NOW);
-    assert_eq!(of(got([])), Came::NotFound);
-    assert_eq!(of(got([Content::Tombstone])), Came::NotFound);
-    assert_eq!(of(got([value("milk", Some(NOW))])), Came::NotFound, "it has expired");
-    assert_eq!(of(got([value("milk", None), Content::Tombstone])), Came::Done);
-    assert_eq!(of(got([value("milk", None), value("milk", None)])), Came::Done, "a repeated put");
-    assert_eq!(of(got([value("milk", None), value("eggs", None)])), Came::Conflict);
+    let of = |reply| RequestOutcome::of(&Ok(Done::Got(reply)), NOW);
+    assert_eq!(of(got([])), RequestOutcome::NotFound);
+    assert_eq!(of(got([Content::Tombstone])), RequestOutcome::NotFound);
+    assert_eq!(of(got([value("milk", Some(NOW))])), RequestOutcome::NotFound, "it has expired");
+    assert_eq!(of(got([value("milk", None), Content::Tombstone])), RequestOutcome::Done);
+    assert_eq!(
+        of(got([value("milk", None), value("milk", None)])),
+        RequestOutcome::Done,
+        "a repeated put"
+    );
+    assert_eq!(of(got([value("milk", None), value("eggs", None)])), RequestOutcome::Conflict);
 }
 
 #[test]
 fn doubt_is_never_told_as_a_refusal_and_a_clients_fault_not_as_the_clusters() {
-    let of = |error| Came::of(&Err(error), NOW);
-    assert_eq!(of(RequestError::Indeterminate { needed: 2, acked: 1 }), Came::Indeterminate);
-    assert_eq!(of(RequestError::ReadTimeout { needed: 2, answered: 1 }), Came::Indeterminate);
-    assert_eq!(of(RequestError::Overloaded), Came::Refused);
-    assert_eq!(of(RequestError::NotEnoughReplicas { needed: 2, reachable: 1 }), Came::Refused);
-    assert_eq!(of(RequestError::TooManySiblings { siblings: 9, max: 8 }), Came::Invalid);
+    let of = |error| RequestOutcome::of(&Err(error), NOW);
+    assert_eq!(
+        of(RequestError::Indeterminate { needed: 2, acked: 1 }),
+        RequestOutcome::Indeterminate
+    );
+    assert_eq!(
+        of(RequestError::ReadTimeout { needed: 2, answered: 1 }),
+        RequestOutcome::Indeterminate
+    );
+    assert_eq!(of(RequestError::Overloaded), RequestOutcome::Refused);
+    assert_eq!(
+        of(RequestError::NotEnoughReplicas { needed: 2, reachable: 1 }),
+        RequestOutcome::Refused
+    );
+    assert_eq!(of(RequestError::TooManySiblings { siblings: 9, max: 8 }), RequestOutcome::Invalid);
 }
 
 #[test]
 fn each_api_counts_for_itself() {
     let counters = ApiCounters::default();
-    counters.answered(Api::Resp, OperationKind::Put, Came::Done, Duration::from_micros(300));
-    counters.answered(Api::Resp, OperationKind::Put, Came::Refused, Duration::from_micros(30));
+    counters.answered(
+        Api::Resp,
+        OperationKind::Put,
+        RequestOutcome::Done,
+        Duration::from_micros(300),
+    );
+    counters.answered(
+        Api::Resp,
+        OperationKind::Put,
+        RequestOutcome::Refused,
+        Duration::from_micros(30),
+    );
     counters.slow(Api::Http);
     let read = counters.read();
     let at = |api: Api| read.iter().find(|each| each.api == api).expect("each API is counted");
     let puts = &at(Api::Resp).requests[OperationKind::Put as usize];
     assert_eq!(puts.asked, OperationKind::Put);
-    assert_eq!(puts.came[Came::Done as usize], (Came::Done, 1));
-    assert_eq!(puts.came[Came::Refused as usize], (Came::Refused, 1));
+    assert_eq!(puts.outcome[RequestOutcome::Done as usize], (RequestOutcome::Done, 1));
+    assert_eq!(puts.outcome[RequestOutcome::Refused as usize], (RequestOutcome::Refused, 1));
     assert_eq!((puts.micros.count(), puts.micros.sum), (2, 330));
     assert_eq!((at(Api::Http).slow, at(Api::Resp).slow), (1, 0));
     let of_http: u64 = at(Api::Http).requests.iter().map(|kind| kind.micros.count()).sum();

@@ -290,8 +290,8 @@ impl Written<'_> {
 }
 
 fn check_size(operation: &Operation, front: &Front) -> Result<(), Problem> {
-    let Operation::Put(order) = operation else { return Ok(()) };
-    let stator_core::protocol::request::NewValue::Value(value) = &order.value else {
+    let Operation::Put(request) = operation else { return Ok(()) };
+    let stator_core::protocol::request::NewValue::Value(value) = &request.value else {
         return Ok(());
     };
     let Largest { bytes, what } = Largest::value(&*front.backend, front.config.max_object_bytes);

@@ -54,7 +54,7 @@ pub(in crate::http) async fn answer(front: Shared, request: Request) -> Answer {
     super::only(&request, &[Method::GET, Method::HEAD], "GET, HEAD")?;
     let timeout = super::timeout(&request)?;
     // The cluster's whole state requires a right.
-    let status = front.node.admin(AdminRequest::Status, timeout).await;
+    let status = front.unguarded.admin(AdminRequest::Status, timeout).await;
     let AdminDone::Status(status) = status.map_err(|error| Problem::of_admin(&error))? else {
         return Err(Problem::mismatched(Intent::Read));
     };

@@ -9,7 +9,7 @@ fn request(headers: &[(&str, &str)]) -> Request<()> {
 }
 
 fn loopback(headers: &[(&str, &str)]) -> bool {
-    check(&HttpConfig::default(), &request(headers), (Right::Administer, false)).is_ok()
+    check(&HttpConfig::default(), &request(headers), (RouteClass::Admin, false)).is_ok()
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn a_second_host_header_does_not_hide_the_first() {
 #[test]
 fn the_authority_of_the_target_counts_as_a_host() {
     let foreign = Request::builder().uri("http://evil.example/livez").body(()).expect("a request");
-    assert!(check(&HttpConfig::default(), &foreign, (Right::Use, false)).is_err());
+    assert!(check(&HttpConfig::default(), &foreign, (RouteClass::Data, false)).is_err());
 }
 
 #[test]
@@ -51,17 +51,17 @@ fn off_loopback_administration_wants_the_token() {
         ..HttpConfig::default()
     };
     let ask =
-        |headers: &[(&str, &str)], right| check(&config, &request(headers), (right, false)).is_ok();
-    assert!(ask(&[("host", "n1.example")], Right::Use));
-    assert!(!ask(&[], Right::Administer));
+        |headers: &[(&str, &str)], class| check(&config, &request(headers), (class, false)).is_ok();
+    assert!(ask(&[("host", "n1.example")], RouteClass::Data));
+    assert!(!ask(&[], RouteClass::Admin));
     for wrong in ["Bearer s3cres", "Bearer s3cre", "Bearer s3crett", "Basic s3cret", "Bearer", ""] {
-        assert!(!ask(&[("authorization", wrong)], Right::Administer), "{wrong}");
+        assert!(!ask(&[("authorization", wrong)], RouteClass::Admin), "{wrong}");
     }
-    assert!(ask(&[("authorization", "bearer s3cret")], Right::Administer));
+    assert!(ask(&[("authorization", "bearer s3cret")], RouteClass::Admin));
 
     let none = HttpConfig { is_loopback: false, ..HttpConfig::default() };
     let tried = request(&[("authorization", "Bearer ")]);
-    assert!(check(&none, &tried, (Right::Administer, false)).is_err());
+    assert!(check(&none, &tried, (RouteClass::Admin, false)).is_err());
 }
 
 /// The headers of a browser or a proxy, and whether a node that is not on loopback accepts a change
@@ -72,7 +72,7 @@ fn off_loopback_only_pages_of_the_same_host_change_something() {
     let ask = |method: &str, headers: &[(&str, &str)]| {
         let mut asked = request(&[&[("host", "n1.example:7411")], headers].concat());
         *asked.method_mut() = method.parse().expect("a method");
-        check(&config, &asked, (Right::Use, false)).is_ok()
+        check(&config, &asked, (RouteClass::Data, false)).is_ok()
     };
     let site = |site| ("sec-fetch-site", site);
     let origin = |origin| ("origin", origin);
@@ -110,7 +110,7 @@ fn on_loopback_a_page_that_hides_its_origin_changes_nothing() {
     let ask = |method: &str, site: &str| {
         let mut asked = request(&[("host", "localhost"), ("sec-fetch-site", site)]);
         *asked.method_mut() = method.parse().expect("a method");
-        check(&HttpConfig::default(), &asked, (Right::Use, false)).is_ok()
+        check(&HttpConfig::default(), &asked, (RouteClass::Data, false)).is_ok()
     };
     assert!(!ask("POST", "cross-site"));
     assert!(ask("GET", "cross-site") && ask("POST", "same-origin"));

@@ -24,32 +24,32 @@ pub(super) async fn get(
     front: &Front,
     key: ObjectKey,
     params: &QueryParams,
-    asked: &HeaderMap,
+    headers: &HeaderMap,
 ) -> Answer {
-    no_conditions(asked, &[IF_MATCH, IF_UNMODIFIED_SINCE])?;
+    no_conditions(headers, &[IF_MATCH, IF_UNMODIFIED_SINCE])?;
     let (quorum, timeout) = (params.quorum()?, params.timeout(front.config.request_timeout)?);
     let operation = Operation::Get { key: key.clone(), quorum };
     let Done::Got(reply) = front.ask(operation, timeout, Intent::Read).await? else {
         return Err(Problem::mismatched(Intent::Read));
     };
-    respond(&key, &reply, asked, clock::now())
+    respond(&key, &reply, headers, clock::now())
 }
 
 /// The answer: one value, all versions if there are several values, or why there is nothing.
-fn respond(key: &ObjectKey, reply: &GetReply, asked: &HeaderMap, at: WallTime) -> Answer {
+fn respond(key: &ObjectKey, reply: &GetReply, headers: &HeaderMap, at: WallTime) -> Answer {
     let mut common = common(reply);
     let shown = reply.state.shown(at);
     if shown.versions().values == 0 {
         return Err(nothing(key, reply).extend_headers(&common));
     }
     common.extend(headers::versions(shown.versions()));
-    let form = Form::preferred(asked);
+    let form = Form::preferred(headers);
     let tag = if key.bucket().is_strong() {
         strong::tag_of(&reply.digest)
     } else {
         headers::etag(&shown.digest(&reply.digest, form.name()))
     };
-    if none_match(asked, &tag) {
+    if none_match(headers, &tag) {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::NOT_MODIFIED;
         response.headers_mut().extend(common);
@@ -114,9 +114,9 @@ fn shortened(key: &ObjectKey) -> String {
 }
 
 /// Whether `If-None-Match` contains the entity tag. This is a weak comparison, as RFC 9110 requires.
-fn none_match(asked: &HeaderMap, tag: &HeaderValue) -> bool {
+fn none_match(headers: &HeaderMap, tag: &HeaderValue) -> bool {
     let tag = tag.as_bytes();
-    asked.get_all(IF_NONE_MATCH).iter().any(|value| {
+    headers.get_all(IF_NONE_MATCH).iter().any(|value| {
         let mut listed = value.as_bytes().split(|&byte| byte == b',').map(<[u8]>::trim_ascii);
         listed.any(|given| given == b"*" || given.strip_prefix(b"W/").unwrap_or(given) == tag)
     })

@@ -51,8 +51,8 @@ pub(super) async fn change(
         fence,
         change,
     };
-    let order = StrongRequest { key, work: Work::Write(write), context };
-    let done = front.ask(Operation::Strong(order), timeout, Intent::Write).await?;
+    let request = StrongRequest { key, work: Work::Write(write), context };
+    let done = front.ask(Operation::Strong(request), timeout, Intent::Write).await?;
     let Done::Strong(done) = done else { return Err(Problem::mismatched(Intent::Write)) };
     respond(&done, is_sum)
 }
@@ -131,10 +131,11 @@ pub(in crate::http) fn tag_of(digest: &ObjectDigest) -> HeaderValue {
 }
 
 /// The condition in `If-Match` or `If-None-Match` (RFC 9110, 13.1).
-pub(super) fn condition(asked: &HeaderMap) -> Result<Condition, Problem> {
-    let (matches, differs) = (listed(asked, &IF_MATCH), listed(asked, &IF_NONE_MATCH));
+pub(super) fn condition(headers: &HeaderMap) -> Result<Condition, Problem> {
+    let (matches, differs) = (listed(headers, &IF_MATCH), listed(headers, &IF_NONE_MATCH));
     // An empty variable in a script must not make a write unconditional.
-    let is_empty = |name: &HeaderName, tags: &[&[u8]]| asked.contains_key(name) && tags.is_empty();
+    let is_empty =
+        |name: &HeaderName, tags: &[&[u8]]| headers.contains_key(name) && tags.is_empty();
     if is_empty(&IF_MATCH, &matches) || is_empty(&IF_NONE_MATCH, &differs) {
         let detail =
             "If-Match or If-None-Match is empty: send the ETag of an answer, or leave it out";
@@ -175,16 +176,16 @@ fn version(tag: &[u8]) -> Option<u64> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
-fn fence(asked: &HeaderMap) -> Result<Option<u64>, Problem> {
-    let Some(value) = asked.get(FENCE) else { return Ok(None) };
+fn fence(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
+    let Some(value) = headers.get(FENCE) else { return Ok(None) };
     let token = value.to_str().ok().and_then(|text| text.parse().ok());
     let detail = "Stator-Fence is a fencing token: the version that a lock had when it was taken";
     token.map(Some).ok_or_else(|| Problem::new(kind::CONDITION_INVALID, detail))
 }
 
 /// The id of a request that may be repeated, and when it was first sent. A `UUIDv7` has both.
-pub(super) fn idempotency_key(asked: &HeaderMap) -> Result<Option<(u128, WallTime)>, Problem> {
-    let Some(value) = asked.get(ONCE) else { return Ok(None) };
+pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<(u128, WallTime)>, Problem> {
+    let Some(value) = headers.get(ONCE) else { return Ok(None) };
     let text: String = value.to_str().unwrap_or_default().replace(['-', '"'], "");
     let id = u128::from_str_radix(&text, 16).ok().filter(|_| text.len() == 32);
     let id = id.filter(|id| id >> 76 & 0xf == 7).ok_or_else(|| {

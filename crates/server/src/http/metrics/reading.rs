@@ -71,7 +71,7 @@ impl Reading {
             view: backend.view(),
             staleness: estimates::told(front).await,
             // The sums say nothing of a single bucket.
-            stored: front.node.stored(away.collect()).await,
+            stored: front.unguarded.stored(away.collect()).await,
             cluster,
             responses: front.requests.responses(),
             certificate_expires: front.config.tls.expires(),

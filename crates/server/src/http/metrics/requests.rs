@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use stator_node::{ApiStats, Came, RequestStats};
+use stator_node::{ApiStats, RequestOutcome, RequestStats};
 
 use super::page::{Labels, MICROS_IN_A_SECOND, Page, by};
 use super::reading::Reading;
@@ -18,9 +18,9 @@ fn labels(api: &ApiStats, kind: &RequestStats) -> Labels {
 }
 
 /// Whether an operation can have this result: only gets find nothing, or several versions.
-fn can_be(kind: &RequestStats, came: Came) -> bool {
+fn can_be(kind: &RequestStats, outcome: RequestOutcome) -> bool {
     kind.asked == stator_node::OperationKind::Get
-        || !matches!(came, Came::NotFound | Came::Conflict)
+        || !matches!(outcome, RequestOutcome::NotFound | RequestOutcome::Conflict)
 }
 
 fn asked(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
@@ -30,11 +30,13 @@ fn asked(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
         "stator_requests",
         "Operations that clients requested from this node, by API and outcome.",
         kinds().flat_map(|(api, kind)| {
-            kind.came.iter().filter(|(came, _)| can_be(kind, *came)).map(move |&(came, count)| {
-                let mut labels = labels(api, kind);
-                labels.push(("outcome", came.name().to_owned()));
-                (labels, count as f64)
-            })
+            kind.outcome.iter().filter(|(outcome, _)| can_be(kind, *outcome)).map(
+                move |&(outcome, count)| {
+                    let mut labels = labels(api, kind);
+                    labels.push(("outcome", outcome.name().to_owned()));
+                    (labels, count as f64)
+                },
+            )
         }),
     )?;
     page.histograms(

@@ -63,7 +63,7 @@ async fn ask(
     let asked: Vec<MemberStatus> = asked.collect();
     let answers = stream::iter(asked).map(async |member: MemberStatus| {
         if member.id == front.backend.me() {
-            return (member.id, Some(front.node.stored(without.clone()).await));
+            return (member.id, Some(front.unguarded.stored(without.clone()).await));
         }
         let said = peer::ask(front, &member, Shown::Stored, async |client| {
             let said = client.stored_part(&ids).await?;

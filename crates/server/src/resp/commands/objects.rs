@@ -84,14 +84,14 @@ pub(crate) fn put(call: Call) -> UnderWay {
         };
         let context = given_context(&call.argument(3))?;
         let value = plain(bytes, expires_at).into();
-        let order = PutRequest {
+        let request = PutRequest {
             key,
             context,
             value,
             quorum: options.quorum,
             precedence: Precedence::Newest,
         };
-        written(&call, Operation::Put(order), &options).await
+        written(&call, Operation::Put(request), &options).await
     })
 }
 

@@ -154,8 +154,8 @@ async fn write(
         fence: None,
         change,
     };
-    let order = Operation::Strong(StrongRequest { key, work: Work::Write(write), context: None });
-    match call.ask(order, call.front.config.request_timeout).await? {
+    let request = Operation::Strong(StrongRequest { key, work: Work::Write(write), context: None });
+    match call.ask(request, call.front.config.request_timeout).await? {
         Done::Strong(done) => Ok(done.reply),
         _ => Err(Failure::mismatched()),
     }

@@ -20,10 +20,10 @@ pub(super) fn get(name: &str) -> Ask {
 }
 
 pub(super) fn put(name: &str, content: Content) -> Ask {
-    Ask::Put { order: order(name, content), ttl: None }
+    Ask::Put { asked: request(name, content), ttl: None }
 }
 
-fn order(name: &str, value: Content) -> PutRequest {
+fn request(name: &str, value: Content) -> PutRequest {
     PutRequest {
         key: key("carts", name.as_bytes()),
         context: Some(sealed()),
@@ -78,14 +78,14 @@ async fn writes_come_to_the_node_as_they_are_and_values_expire_as_they_should() 
     client.ask(3, delete).await.outcome.expect("acknowledged");
     let ttl = Some(Duration::from_secs(90));
     client
-        .ask(4, Ask::Put { order: order("alice", value(b"pear")), ttl })
+        .ask(4, Ask::Put { asked: request("alice", value(b"pear")), ttl })
         .await
         .outcome
         .expect("acknowledged");
 
     let operations = fake.operations();
     assert!(
-        matches!(&operations[0], Operation::Put(put) if *put == order("alice", value(b"apple")))
+        matches!(&operations[0], Operation::Put(put) if *put == request("alice", value(b"apple")))
     );
     assert!(
         matches!(&operations[1], Operation::Put(put) if put.value == Content::Tombstone.into())

@@ -134,12 +134,12 @@ async fn a_new_expiry_keeps_what_stands_beside_the_value() {
     let api = Api::open(fake.clone()).await;
     assert!(api.connect().await.say("EXPIRE k 100").await.starts_with("-REFUSED "));
     let asked = fake.operations();
-    let [_, Operation::Put(order)] = &asked[..] else { panic!("{asked:?}") };
-    let NewValue::Value(value) = &order.value else { panic!("{order:?}") };
+    let [_, Operation::Put(request)] = &asked[..] else { panic!("{asked:?}") };
+    let NewValue::Value(value) = &request.value else { panic!("{request:?}") };
     assert_eq!(
         (&value.bytes[..], &value.metadata.content_type[..]),
         (&b"v"[..], &b"text/x-cart"[..])
     );
-    assert!(value.metadata.expires_at.is_some() && order.context.is_some());
-    assert_eq!(order.precedence, Precedence::AboveSeen, "a value set meanwhile stays");
+    assert!(value.metadata.expires_at.is_some() && request.context.is_some());
+    assert_eq!(request.precedence, Precedence::AboveSeen, "a value set meanwhile stays");
 }

@@ -58,7 +58,9 @@ async fn a_read_that_fails_is_no_absent_value() {
 #[tokio::test]
 async fn a_command_of_which_a_part_was_written_is_not_called_refused() {
     let refuses_b = |operation: &Operation| match operation {
-        Operation::Put(order) if order.key == key("redis.0", b"b") => Err(RequestError::Overloaded),
+        Operation::Put(request) if request.key == key("redis.0", b"b") => {
+            Err(RequestError::Overloaded)
+        }
         Operation::Put(_) => Ok(stator_core::protocol::request::Done::Written(
             stator_core::protocol::request::PutReply {
                 context: crate::fake::sealed(),

@@ -68,11 +68,11 @@ async fn a_delete_covers_its_context_or_what_is_read() {
     assert_eq!(talk.ask(&["STATOR.DEL", "carts", "alice", "", "R", "1"]).await, SEALED);
     assert_eq!(talk.say(&format!("STATOR.DEL carts alice {SEALED} W 1")).await, SEALED);
     let asked = fake.operations();
-    let [Operation::Delete { key: deleted, quorum }, Operation::Put(order)] = &asked[..] else {
+    let [Operation::Delete { key: deleted, quorum }, Operation::Put(request)] = &asked[..] else {
         panic!("{asked:?}")
     };
     assert_eq!((deleted, quorum.r), (&key("carts", b"alice"), Some(Level::Count(1))));
-    assert_eq!((&order.value, &order.context), (&Content::Tombstone.into(), &Some(sealed())));
+    assert_eq!((&request.value, &request.context), (&Content::Tombstone.into(), &Some(sealed())));
 }
 
 #[tokio::test]

@@ -56,12 +56,12 @@ impl Shelf {
                     round: stator_core::protocol::collect::CollectRound(0),
                 })
             }
-            Operation::Put(order) => match &order.value {
-                NewValue::Value(value) => self.write(&order.key, Content::Value(value.clone())),
-                _ => self.write(&order.key, Content::Tombstone),
+            Operation::Put(request) => match &request.value {
+                NewValue::Value(value) => self.write(&request.key, Content::Value(value.clone())),
+                _ => self.write(&request.key, Content::Tombstone),
             },
             Operation::Delete { key, .. } => self.write(key, Content::Tombstone),
-            Operation::List(order) => Done::Listed(self.list(order)),
+            Operation::List(request) => Done::Listed(self.list(request)),
             Operation::Strong(_) | Operation::Changes(_) => {
                 panic!("these are tested with real nodes")
             }
@@ -88,13 +88,13 @@ impl Shelf {
         })
     }
 
-    fn list(&self, order: &ListRequest) -> ListPage {
+    fn list(&self, request: &ListRequest) -> ListPage {
         let partitions = PartitionCount::new(4).expect("a power of two");
         let mut entries: Vec<ListEntry> = self
             .objects
             .iter()
-            .filter(|(key, _)| *key.bucket() == order.bucket)
-            .filter(|(key, _)| partitions.partition_of(key.token()) == order.partition)
+            .filter(|(key, _)| *key.bucket() == request.bucket)
+            .filter(|(key, _)| partitions.partition_of(key.token()) == request.partition)
             .map(|(key, state)| ListEntry {
                 position: position(key),
                 key: key.clone(),
@@ -102,10 +102,10 @@ impl Shelf {
                 bytes: state.encode().len() as u64,
                 is_emptied: false,
             })
-            .filter(|entry| order.after.as_ref().is_none_or(|after| entry.position > *after))
+            .filter(|entry| request.after.as_ref().is_none_or(|after| entry.position > *after))
             .collect();
         entries.sort_by(|a, b| a.position.cmp(&b.position));
-        let limit = order.limit as usize;
+        let limit = request.limit as usize;
         let next = (entries.len() > limit).then(|| entries[limit - 1].position.clone());
         entries.truncate(limit);
         ListPage { entries, next, round: stator_core::protocol::collect::CollectRound(0) }

@@ -101,9 +101,9 @@ async fn a_database_is_a_bucket_and_a_set_carries_no_context() {
         .operations()
         .into_iter()
         .filter_map(|operation| match operation {
-            Operation::Put(order) => {
-                assert_eq!(order.context, None);
-                Some(order.key)
+            Operation::Put(request) => {
+                assert_eq!(request.context, None);
+                Some(request.key)
             }
             _ => None,
         })
@@ -172,7 +172,7 @@ async fn values_of_a_bucket_that_expires_expire() {
         .operations()
         .into_iter()
         .map(|operation| match operation {
-            Operation::Put(order) => match order.value {
+            Operation::Put(request) => match request.value {
                 NewValue::Value(value) => value.metadata.expires_at.is_some(),
                 _ => panic!("a value was set"),
             },

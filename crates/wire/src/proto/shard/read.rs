@@ -64,7 +64,7 @@ impl TryFrom<ShardFrame> for ShardMessage {
             ShardKind::ForwardPut(message) => Self::ForwardPut {
                 request: RequestId::from_bits(message.request),
                 ring: RingVersion(message.ring),
-                order: required("forward_put.order", message.order)?.try_into()?,
+                asked: required("forward_put.asked", message.asked)?.try_into()?,
                 remaining: required("forward_put.remaining", message.remaining)?
                     .duration("forward_put.remaining")?,
             },
@@ -78,7 +78,7 @@ impl TryFrom<ShardFrame> for ShardMessage {
             ShardKind::List(message) => Self::List {
                 request: RequestId::from_bits(message.request),
                 epoch: epoch(message.ring, message.level)?,
-                order: required("list.order", message.order)?.try_into()?,
+                asked: required("list.asked", message.asked)?.try_into()?,
             },
             ShardKind::Listed(message) => Self::Listed {
                 request: RequestId::from_bits(message.request),

@@ -435,11 +435,11 @@ impl ForwardStrong {
     pub(super) fn of(
         request: RequestId,
         ring: RingVersion,
-        order: &StrongRequest,
+        asked: &StrongRequest,
         remaining: Duration,
     ) -> Self {
-        let (bucket, key) = from_object_key(&order.key);
-        let write = match &order.work {
+        let (bucket, key) = from_object_key(&asked.key);
+        let write = match &asked.work {
             Work::Read | Work::Repair => None,
             Work::Write(write) => Some(write.into()),
         };
@@ -457,7 +457,7 @@ impl TryFrom<ForwardStrong> for ShardMessage {
         Ok(Self::ForwardStrong {
             request: RequestId::from_bits(message.request),
             ring: RingVersion(message.ring),
-            order: StrongRequest {
+            asked: StrongRequest {
                 key,
                 work: write.map_or(Work::Read, Work::Write),
                 context: None,

@@ -22,15 +22,15 @@ use crate::client::{Ask, CallError, Got, GotSibling, Large, NodeAddresses, RingP
 fn ask() -> BoxedStrategy<Ask> {
     let get = (values::object_key(), values::quorum(), option::of(values::sealed()));
     // Clients send typed updates over HTTP.
-    let is_plain = |order: &PutRequest| !matches!(order.value, NewValue::Typed(_));
+    let is_plain = |asked: &PutRequest| !matches!(asked.value, NewValue::Typed(_));
     let put = (
-        values::put_order().prop_filter("a plain value", is_plain),
+        values::put_request().prop_filter("a plain value", is_plain),
         option::of(values::duration()),
     );
     let delete = (values::object_key(), values::quorum());
     prop_oneof![
         get.prop_map(|(key, quorum, seen)| Ask::Get { key, quorum, seen }),
-        put.prop_map(|(order, ttl)| Ask::Put { order, ttl }),
+        put.prop_map(|(asked, ttl)| Ask::Put { asked, ttl }),
         delete.prop_map(|(key, quorum)| Ask::Delete { key, quorum }),
         values::bucket().prop_map(Ask::Bucket),
         Just(Ask::Ring),

@@ -106,12 +106,12 @@ fn answers_of_a_wrong_shape() {
 /// A put of a value with these metadata names and a deadline in `nanos`.
 fn forward(names: &[&[u8]], nanos: u64) -> Proto {
     let value = names.iter().fold(proto(), |value, name| value.message(3, proto().bytes(1, name)));
-    let order = proto()
+    let request = proto()
         .bytes(1, b"b")
         .bytes(2, b"k")
         .message(4, proto().message(1, value))
         .message(5, proto());
-    proto().message(5, proto().message(3, order).message(4, proto().number(2, nanos)))
+    proto().message(5, proto().message(3, request).message(4, proto().number(2, nanos)))
 }
 
 #[test]
@@ -123,15 +123,15 @@ fn puts_that_would_mint_what_nobody_can_decode() {
     }
     assert_eq!(named(&forward(&[], 1_000_000_000).shard()), "forward_put.remaining");
     let empty = proto().message(5, proto().message(4, proto())).shard();
-    assert_eq!(empty, WireError::Missing { field: "forward_put.order" });
+    assert_eq!(empty, WireError::Missing { field: "forward_put.asked" });
 }
 
 #[test]
 fn listings_out_of_bounds() {
     let list = |partition, limit| {
-        let order =
+        let request =
             proto().bytes(1, b"b").number(2, partition).number(4, limit).message(5, proto());
-        proto().message(7, proto().message(3, order))
+        proto().message(7, proto().message(3, request))
     };
     let most = u64::from(PartitionCount::MAX);
     assert!(decode_shard(list(most - 1, 1).0.freeze()).is_ok());

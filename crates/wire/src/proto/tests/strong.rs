@@ -121,12 +121,12 @@ fn reply() -> BoxedStrategy<StrongReply> {
 
 pub(super) fn message() -> BoxedStrategy<ShardMessage> {
     let request = || any::<u64>().prop_map(RequestId::from_bits);
-    let asked = (request(), any::<u64>(), values::epoch(), any::<u64>());
+    let heading = (request(), any::<u64>(), values::epoch(), any::<u64>());
     let answered = prop_oneof![answer().prop_map(Ok), values::epoch().prop_map(Err)];
     let work = prop_oneof![Just(Work::Read), write().prop_map(Work::Write)];
     let result = prop_oneof![reply().prop_map(Ok), values::request_error().prop_map(Err)];
     prop_oneof![
-        (asked, values::object_key(), question()).prop_map(
+        (heading, values::object_key(), question()).prop_map(
             |((request, number, epoch, round), key, question)| {
                 let round = CollectRound(round);
                 ShardMessage::AskStrong { request, number, epoch, round, key, question }
@@ -137,8 +137,8 @@ pub(super) fn message() -> BoxedStrategy<ShardMessage> {
         }),
         (request(), values::ring_version(), values::object_key(), work, values::duration())
             .prop_map(|(request, ring, key, work, remaining)| {
-                let order = StrongRequest { key, work, context: None };
-                ShardMessage::ForwardStrong { request, ring, order, remaining }
+                let asked = StrongRequest { key, work, context: None };
+                ShardMessage::ForwardStrong { request, ring, asked, remaining }
             }),
         (request(), result)
             .prop_map(|(request, result)| ShardMessage::StrongReplied { request, result }),

@@ -139,7 +139,7 @@ pub(super) fn sealed() -> impl Strategy<Value = SealedContext> {
     bytes(60).prop_map(SealedContext)
 }
 
-pub(super) fn put_order() -> impl Strategy<Value = PutRequest> {
+pub(super) fn put_request() -> impl Strategy<Value = PutRequest> {
     let precedence = prop_oneof![Just(Precedence::Newest), Just(Precedence::AboveSeen)];
     let typed = (bytes(20), any::<i64>()).prop_map(|(field, number)| {
         let mut change = Change::default();
@@ -162,7 +162,7 @@ fn position() -> impl Strategy<Value = ListPosition> {
     bytes(80).prop_map(ListPosition)
 }
 
-fn list_order() -> impl Strategy<Value = ListRequest> {
+fn list_request() -> impl Strategy<Value = ListRequest> {
     let members =
         option::of((object_key(), any::<u64>()).prop_map(|(of, round)| MembersOf {
             key: of.key().clone(),
@@ -433,21 +433,18 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
                 answer,
             }
         ),
-        (request(), ring(), put_order(), duration()).prop_map(
-            |(request, ring, order, remaining)| ShardMessage::ForwardPut {
+        (request(), ring(), put_request(), duration()).prop_map(
+            |(request, ring, asked, remaining)| ShardMessage::ForwardPut {
                 request,
                 ring,
-                order,
+                asked,
                 remaining,
             }
         ),
         (request(), put_result)
             .prop_map(|(request, result)| ShardMessage::PutAnswered { request, result }),
-        (request(), epoch(), list_order()).prop_map(|(request, epoch, order)| ShardMessage::List {
-            request,
-            epoch,
-            order
-        }),
+        (request(), epoch(), list_request())
+            .prop_map(|(request, epoch, asked)| ShardMessage::List { request, epoch, asked }),
         (request(), option::of(list_page()))
             .prop_map(|(request, page)| ShardMessage::Listed { request, page }),
         super::strong::message(),
@@ -459,7 +456,7 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
 fn changes_message() -> BoxedStrategy<ShardMessage> {
     let request = || any::<u64>().prop_map(RequestId::from_bits);
     let offset = || any::<(u64, u64)>().prop_map(|(boot, micros)| Offset { boot, micros });
-    let order = (any::<(u64, u8, bool)>(), object_key(), option::of(offset())).prop_map(
+    let asked = (any::<(u64, u8, bool)>(), object_key(), option::of(offset())).prop_map(
         |((node, shard, may_resume), key, after)| {
             let (bucket, prefix) = (key.bucket().clone(), key.key().as_bytes().clone());
             ChangesRequest { node: NodeId::new(node), shard, bucket, prefix, after, may_resume }
@@ -479,7 +476,7 @@ fn changes_message() -> BoxedStrategy<ShardMessage> {
                 ChangesPage { shards, entries, partitions, reached, has_more, may_lack_deletions }
             });
     prop_oneof![
-        (request(), order).prop_map(|(request, order)| ShardMessage::Changes { request, order }),
+        (request(), asked).prop_map(|(request, asked)| ShardMessage::Changes { request, asked }),
         (request(), option::of(page))
             .prop_map(|(request, page)| ShardMessage::ChangesAnswered { request, page }),
     ]

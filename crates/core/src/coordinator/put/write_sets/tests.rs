@@ -43,11 +43,11 @@ impl Moving {
             return None;
         }
         let copy = MintersCopy::by(me, &rings[0], Some(&rings[1]));
-        let [reads, second] = rings.clone().map(|mut ring| {
+        let [serving, other] = rings.clone().map(|mut ring| {
             ring.fallbacks.retain(|&node| node != me && !down.contains(&node));
             ring
         });
-        let mut sets = WriteSets::new(me, (&reads, Some(&second)), copy);
+        let mut sets = WriteSets::new(me, (&serving, Some(&other)), copy);
         let asked = sets.primaries(|node| node != me && !down.contains(&node));
         sets.expect(&asked);
         let mut coming = vec![HeldCopy { holder: me, kept_for: copy.hint_for }];

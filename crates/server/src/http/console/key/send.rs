@@ -106,11 +106,12 @@ fn written(
     quorum: QuorumOptions,
 ) -> Result<PutRequest, Problem> {
     let text = form.raw("value").unwrap_or_default().replace("\r\n", "\n");
-    let mut order = put::put_request(front, key.clone(), &said(form)?, quorum, Bytes::from(text))?;
-    if let (NewValue::Value(value), Some(expiry)) = (&mut order.value, expiry(form)?) {
+    let mut request =
+        put::put_request(front, key.clone(), &said(form)?, quorum, Bytes::from(text))?;
+    if let (NewValue::Value(value), Some(expiry)) = (&mut request.value, expiry(form)?) {
         value.metadata.expires_at = Some(expiry);
     }
-    Ok(order)
+    Ok(request)
 }
 
 /// A put of one sibling, which replaces everything that the form's context covers.

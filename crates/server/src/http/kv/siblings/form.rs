@@ -12,9 +12,9 @@ pub(in super::super) enum Form {
 
 impl Form {
     /// The form that the request prefers; multipart by default.
-    pub(in super::super) fn preferred(asked: &HeaderMap) -> Self {
-        let json = accept::wanted(asked, "application", "json");
-        let multipart = accept::wanted(asked, "multipart", "mixed");
+    pub(in super::super) fn preferred(headers: &HeaderMap) -> Self {
+        let json = accept::wanted(headers, "application", "json");
+        let multipart = accept::wanted(headers, "multipart", "mixed");
         if json.0 > 0 && json > multipart { Self::Json } else { Self::Multipart }
     }
 
