@@ -14,6 +14,7 @@ import http.client
 import itertools
 import os
 import random
+import signal
 import socket
 import statistics
 import subprocess
@@ -24,6 +25,8 @@ from argparse import Namespace
 
 from servers import ROOT, Cluster, Row, cpu_seconds, figures, median, on_disk, say, table
 
+# The seconds of a round beside a large backup. It would give up on its requests if it stood still for five.
+ROUND = 3
 STOLEN = "% stolen by the host"
 
 
@@ -115,32 +118,48 @@ def stolen_seconds() -> float:
 def large(options: Namespace) -> None:
     with Cluster(options.stator, 3, "--cache-bytes", "512MiB") as cluster:
         fill(cluster.resps[0], options.objects)
-        load = ["--dbnum", "1", "--keys", "1000", "--rate", "1000", "--duration", f"{options.seconds}s"]
+        load = ["--dbnum", "1", "--keys", "1000", "--rate", "1000", "--duration", f"{ROUND}s"]
 
         def p99() -> Row:
             stolen = stolen_seconds()
             found = cluster.bench(*load)
             row = {f"{kind} p99 ms": found[kind]["p99_us"] / 1e3 for kind in ("get", "put")}
-            row[STOLEN] = 100 * (stolen_seconds() - stolen) / options.seconds / (os.cpu_count() or 1)
+            row[STOLEN] = 100 * (stolen_seconds() - stolen) / ROUND / (os.cpu_count() or 1)
             say(f"  {row}")
             return row
 
-        def back_up(what: str) -> None:
+        def beside(backup: subprocess.Popen[bytes]) -> float:
+            """Measures until the backup ends. It stands still in every fourth round, so that the rounds with and without
+            it meet the same host. Returns for how long."""
+            paused = 0.0
+            for number in itertools.count(1):
+                if os.waitid(os.P_PID, backup.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+                    break
+                if number % 4:
+                    during.append(p99())
+                    continue
+                began = time.monotonic()
+                os.kill(backup.pid, signal.SIGSTOP)
+                without.append(p99())
+                os.kill(backup.pid, signal.SIGCONT)
+                paused += time.monotonic() - began
+            return paused
+
+        def back_up(what: str, has_load: bool = False) -> None:
             began, nodes, size = time.monotonic(), cpu_seconds(cluster.pids()), on_disk(options.target)
             backup = subprocess.Popen(cluster.command("backup", options.target), env=cluster.env())
+            paused = beside(backup) if has_load else 0
             _, status, used = os.wait4(backup.pid, 0)
-            backups.append({"backup": what, "exit status": status, "seconds": time.monotonic() - began,
+            backups.append({"backup": what, "exit status": status, "seconds": time.monotonic() - began - paused,
                             "CPU s, command": used.ru_utime + used.ru_stime,
                             "CPU s, nodes": cpu_seconds(cluster.pids()) - nodes,
                             "MB added": (on_disk(options.target) - size) / 1e6})
 
         backups: list[Row] = []
+        during: list[Row] = []
         cluster.cli("verify", "--timeout", "120s")
-        without, during = [p99() for _ in range(options.rounds)], []
-        first = threading.Thread(target=back_up, args=("first, beside the load",))
-        first.start()
-        while first.is_alive():
-            during.append(p99())
+        without = [p99() for _ in range(options.rounds)]
+        back_up("first, beside the load", has_load=True)
         without += [p99() for _ in range(options.rounds)]
         back_up("1,000 objects have changed")
         back_up("nothing has changed")

@@ -21,8 +21,8 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const FOR_BUDGET: Duration = Duration::from_millis(5);
 /// The pause after a page is so many times as long as the page took ...
 const PAUSE_PER_WORK: u32 = 20;
-/// ... but no longer than this.
-const LONGEST_PAUSE: Duration = Duration::from_millis(100);
+/// ... but no longer than this: a slow page has mostly waited, which holds up nobody.
+const LONGEST_PAUSE: Duration = Duration::from_millis(30);
 
 /// Where a page comes from.
 pub(crate) struct Source<'a> {
@@ -113,8 +113,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pages_take_turns_with_pauses_but_none_waits_for_long() {
-        assert_eq!(beginnings(2).await, [0, 42, 84]);
-        assert_eq!(beginnings(50).await, [0, 150, 300]);
+        assert_eq!(beginnings(1).await, [0, 21, 42]);
+        assert_eq!(beginnings(50).await, [0, 80, 160]);
         assert_eq!(beginnings(3_000).await, [0, 1_000, 1_000]);
     }
 }
