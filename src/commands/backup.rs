@@ -8,7 +8,7 @@ use serde_json::Value;
 use stator_client::Client;
 use stator_client::human::counted;
 use stator_core::merkle::{LeafIndex, TreeSum};
-use stator_core::object::{ObjectDigest, ObjectKey};
+use stator_core::object::ObjectDigest;
 use stator_core::token::Partition;
 
 use crate::backup::{Backup, Saving, Settings, Target, Time, place_of, prune, save};
@@ -197,7 +197,7 @@ async fn verify(place: &str, only: Option<Time>, key: &KeyArgs) -> Ended {
     }
     Err(Failure::new(format!("{} can't be restored as a whole", counted(broken, "backup")))
         .try_next(
-            "delete the damaged files in packs/ and make a new backup, which copies their objects again; \
+            "move the damaged files out of packs/ and make a new backup, which copies their objects again; \
              use another folder if the disk fails",
         ))
 }
@@ -224,7 +224,7 @@ async fn damage(target: &Target, backup: &Backup) -> Vec<String> {
         };
         for stored in pack.objects {
             let Some(left) = leaves.get_mut(&place_of(partitions, &stored)) else { continue };
-            let Ok(key) = ObjectKey::named(stored.bucket, stored.key) else { continue };
+            let Ok(key) = stored.name() else { continue };
             let digest = ObjectDigest::of_encoded(&stored.state);
             *left = left.minus(TreeSum::of(&key, digest));
         }

@@ -129,6 +129,31 @@ fn a_backup_without_enough_nodes_fails_and_names_them() {
     assert!(stderr(&none).contains("there is no complete backup"), "{}", stderr(&none));
 }
 
+#[test]
+fn sets_and_maps_are_verified_and_come_back_with_exact_scores() {
+    let (dir, node) = Node::alone(&[]);
+    let target = dir.path().join("target").to_str().expect("plain").to_owned();
+    let values = [
+        ("set", r#"["a","b"]"#),
+        ("map", r#"{"name":"mia","visits":3}"#),
+        ("scores", r#"{"$scores":{"a":1798237233.6659575,"b":98.70497179280261}}"#),
+    ];
+    for (key, value) in values {
+        let typed = Request::put(format!("/v1/kv/b/{key}"), value);
+        assert!(
+            node.send(&typed.header("Content-Type", "application/vnd.stator+json")).status < 300
+        );
+    }
+    succeeds(&node.cli(&["backup", &target]));
+    succeeds(&node.cli(&["backup", "verify", &target]));
+    let (_dir, other) = Node::alone(&[]);
+    succeeds(&other.cli(&["restore", &target]));
+    for (key, value) in values {
+        let found = other.send(&Request::get(format!("/v1/kv/b/{key}")));
+        assert_eq!(String::from_utf8_lossy(&found.body), value);
+    }
+}
+
 fn largest(folder: &Path) -> std::path::PathBuf {
     let files = std::fs::read_dir(folder).expect("a folder").map(|file| file.expect("a file"));
     let largest = files.max_by_key(|file| file.metadata().map_or(0, |about| about.len()));
