@@ -13,7 +13,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::failure::Failure;
-use crate::survey::ask_all;
+use crate::survey::{Survey as Answers, ask_all};
 
 /// How old a look at the cluster may be while something is amiss.
 const RECENT: Duration = Duration::from_secs(1);
@@ -23,7 +23,6 @@ const OLDEST: Duration = Duration::from_secs(30);
 const PATIENCE: Duration = Duration::from_secs(5);
 
 pub(super) struct Cluster {
-    first: Client,
     look: Mutex<Look>,
 }
 
@@ -31,6 +30,10 @@ pub(super) struct Cluster {
 #[derive(Clone)]
 pub(super) struct Look {
     at: Option<Instant>,
+    /// The node that has listed the members. It may be another than the one that the command names.
+    pub(super) first: Client,
+    /// The other members, for when that one dies.
+    others: Vec<Client>,
     pub(super) survey: Arc<Survey>,
     pub(super) nodes: Arc<BTreeMap<NodeId, Reached>>,
     pub(super) names: Arc<BTreeMap<NodeId, String>>,
@@ -43,9 +46,9 @@ pub(super) struct Reached {
 
 impl Cluster {
     pub(super) fn new(first: Client) -> Self {
-        let look =
-            Look { at: None, survey: Arc::default(), nodes: Arc::default(), names: Arc::default() };
-        Self { first, look: Mutex::new(look) }
+        let (survey, nodes, names) = Default::default();
+        let look = Look { at: None, first, others: Vec::new(), survey, nodes, names };
+        Self { look: Mutex::new(look) }
     }
 
     /// A recent look at the cluster.
@@ -63,27 +66,26 @@ impl Cluster {
         if last.at.is_some_and(|at| at.elapsed() < age) {
             return Ok(last.clone());
         }
-        let own = self.first.node(Detail::Sums).await?.id;
-        let found = ask_all(&self.first, Detail::Partitions).await?;
+        let (first, own, found) = last.ask_any().await?;
+        let mut others = Vec::new();
         let (mut reports, mut nodes, mut names) =
             (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for node in found.nodes.into_iter().filter(|node| node.member.state != "joining") {
             let Some(member) = id(&node.member.id) else { continue };
             names.insert(member, node.member.name.clone());
             reports.insert(member, node.said.as_ref().ok().map(report));
-            let Ok(document) = node.said else { continue };
             // The address that the first node advertises may not be reachable from this machine.
-            let endpoint = self.first.endpoint().of_member(&node.member.http).ok();
-            let client = match endpoint.filter(|_| document.id != own) {
-                Some(endpoint) => Client::new(endpoint),
-                None => self.first.clone(),
-            };
+            let endpoint = first.endpoint().of_member(&node.member.http).ok();
+            let other = endpoint.filter(|_| node.member.id != own).map(Client::new);
+            others.extend(other.clone());
+            let Ok(document) = node.said else { continue };
+            let client = other.unwrap_or_else(|| first.clone());
             nodes.insert(member, Reached { client, document });
         }
         let mut survey = Survey::clone(&last.survey);
         survey.look(&reports);
         let (survey, nodes, names) = (Arc::new(survey), Arc::new(nodes), Arc::new(names));
-        *last = Look { at: Some(Instant::now()), survey, nodes, names };
+        *last = Look { at: Some(Instant::now()), first, others, survey, nodes, names };
         Ok(last.clone())
     }
 
@@ -116,6 +118,24 @@ fn report(document: &NodeDocument) -> HintsReport {
 }
 
 impl Look {
+    /// Asks all members about themselves. Returns the node that has listed them, with its id.
+    async fn ask_any(&self) -> Result<(Client, String, Answers), ClientError> {
+        let ask = async |client: &Client| {
+            let own = client.node(Detail::Sums).await?.id;
+            Ok((client.clone(), own, ask_all(client, Detail::Partitions).await?))
+        };
+        let error = match ask(&self.first).await {
+            Ok(found) => return Ok(found),
+            Err(error) => error,
+        };
+        for other in &self.others {
+            if let Ok(found) = ask(other).await {
+                return Ok(found);
+            }
+        }
+        Err(error)
+    }
+
     /// The nodes that report a replica of a partition.
     pub(super) fn owners(&self, partition: u32) -> Vec<NodeId> {
         let has_it = |node: &Reached| {

@@ -86,7 +86,7 @@ struct Open {
 pub(crate) async fn save(
     saving: &Saving,
     progress: impl Fn(u32, u32),
-    settings: impl AsyncFnOnce() -> Result<Settings, Failure>,
+    settings: impl AsyncFnOnce(&Client) -> Result<Settings, Failure>,
 ) -> Result<(Backup, Contents), Failure> {
     let Saving { cluster, state, .. } = saving;
     let look = cluster.settle(SETTLING).await?;
@@ -118,7 +118,7 @@ pub(crate) async fn save(
         saving.suspend().await?;
         return Err(incomplete(&missing, &look));
     }
-    let settings = settings().await?;
+    let settings = settings(&look.first).await?;
     let mut state = state.lock().await;
     let State { backup, contents, copied, .. } = &mut *state;
     backup.gaps = settings.gaps;

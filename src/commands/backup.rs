@@ -79,13 +79,13 @@ async fn make(args: BackupArgs) -> Ended {
         );
         shown.suspend(|| anstream::eprintln!("{note}"));
     };
-    let saving = Saving::new(client.clone(), target, args.wait, waits_for);
+    let saving = Saving::new(client, target, args.wait, waits_for);
     let progress = |done: u32, all: u32| {
         bar.set_length(all.into());
         bar.set_position(done.into());
     };
     let saved = tokio::select! {
-        saved = save(&saving, progress, async || settings(&client).await) => saved,
+        saved = save(&saving, progress, settings) => saved,
         Ok(signal) = stop => Err(Failure::new(format!("{signal}: the backup is not complete"))
             .try_next("run it again: what was copied is kept")),
     };

@@ -1,8 +1,11 @@
 //! Backups of a cluster that is used, and what comes back of them.
 
 use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader};
 use std::path::Path;
+use std::process::Stdio;
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::harness::{Cluster, Node, Request, json, stderr, stdout, succeeds};
@@ -127,6 +130,32 @@ fn a_backup_without_enough_nodes_fails_and_names_them() {
     assert!(said.contains("n2, n3") && said.contains("partitions 0-255"), "{said}");
     let none = cluster.nodes[0].cli(&["restore", target]);
     assert!(stderr(&none).contains("there is no complete backup"), "{}", stderr(&none));
+}
+
+#[test]
+fn a_backup_outlives_the_node_that_it_began_with() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let target = dir.path().join("target").to_str().expect("plain").to_owned();
+    let mut cluster = Cluster::three();
+    put(&cluster.nodes[0], path(1) + "?w=all", "1");
+    cluster.nodes[1].kill();
+    cluster.nodes[2].kill();
+    let mut backup = cluster.nodes[0].client(&["backup", &target, "--wait", "90s", "--json"]);
+    let mut backup =
+        backup.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary was built");
+    let mut notes = BufReader::new(backup.stderr.take().expect("it is piped")).lines();
+    assert!(notes.any(|note| note.expect("text").contains("waiting")));
+    // Otherwise it would end before its first node dies.
+    let pid = Pid::from_child(&backup);
+    kill_process(pid, Signal::STOP).expect("the process is ours");
+    cluster.nodes[1].start(&[]);
+    cluster.nodes[2].start(&[]);
+    cluster.wait_ready();
+    cluster.nodes[0].kill();
+    kill_process(pid, Signal::CONT).expect("the process is ours");
+    let ended = backup.wait_with_output().expect("it ends");
+    assert!(ended.status.success(), "{:?}", notes.collect::<Vec<_>>());
+    assert_eq!(json(&ended)["objects"], 1);
 }
 
 #[test]
