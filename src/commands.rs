@@ -30,7 +30,7 @@ mod watch;
 use crate::cli::{Cli, ClusterCommand, Command};
 use crate::config::misspelt_variables;
 use crate::failure::{Ended, Failure};
-use crate::{bench, demo};
+use crate::{bench, demo, output};
 
 pub(crate) fn run(cli: Cli) -> Ended {
     // `serve` reports them in the node's log.
@@ -38,6 +38,18 @@ pub(crate) fn run(cli: Cli) -> Ended {
         for (name, meant) in misspelt_variables() {
             anstream::eprintln!("warning: unknown variable {name} (did you mean {meant}?)");
         }
+    }
+    // An export to stdout has a writer of its own.
+    if matches!(
+        cli.command,
+        Command::Import(_)
+            | Command::Export(_)
+            | Command::Backup(_)
+            | Command::Restore(_)
+            | Command::Verify(_)
+            | Command::Cluster(ClusterCommand::SafeToStop { .. })
+    ) {
+        output::is_only_a_report();
     }
     #[cfg(target_os = "linux")]
     if matches!(cli.command, Command::Backup(_)) {

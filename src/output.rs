@@ -1,6 +1,7 @@
 //! Output for people (tables, sizes, percentages) and for scripts (JSON).
 
 use std::io::{self, ErrorKind, IsTerminal, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
@@ -9,6 +10,13 @@ use crate::failure::Failure;
 
 /// How many partitions, or ranges of them, are listed for people.
 const NAMED: usize = 8;
+
+static IS_ONLY_A_REPORT: AtomicBool = AtomicBool::new(false);
+
+/// Lets this command go on if nobody reads its output any more: its result is its exit status.
+pub(crate) fn is_only_a_report() {
+    IS_ONLY_A_REPORT.store(true, Ordering::Relaxed);
+}
 
 /// A table without lines, with these column headers.
 pub(crate) fn table(head: impl IntoIterator<Item = impl AsRef<str>>) -> Table {
@@ -36,7 +44,13 @@ pub(crate) fn line(text: &str) -> Result<(), Failure> {
 pub(crate) fn bytes(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(Failure::reader_gone()),
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => {
+            if IS_ONLY_A_REPORT.load(Ordering::Relaxed) {
+                Ok(())
+            } else {
+                Err(Failure::reader_gone())
+            }
+        }
         Err(error) => Err(Failure::new(format!("can't write to stdout: {error}"))),
         Ok(()) => Ok(()),
     }

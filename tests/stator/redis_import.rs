@@ -45,6 +45,16 @@ fn keys_of_a_file_keep_their_type_and_expiry_and_lists_are_counted() {
 }
 
 #[test]
+fn an_import_fails_although_nobody_reads_its_output() {
+    let (_dir, node) = Node::alone(&[]);
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    drop(reader);
+    let mut import = node.client(&["import", "redis.0", &file()]);
+    let ended = import.stdout(writer).output().expect("the binary was built");
+    assert_eq!(ended.status.code(), Some(1), "its lists are left out: {}", stderr(&ended));
+}
+
+#[test]
 fn what_comes_before_the_damage_in_a_file_is_stored() {
     let (dir, node) = Node::alone(&[]);
     let whole = std::fs::read(file()).expect("it is there");
