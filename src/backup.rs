@@ -23,4 +23,4 @@ mod target;
 pub(crate) use format::{Backup, Stored, Time, place_of};
 pub(crate) use prune::prune;
 pub(crate) use save::{Saving, Settings, save};
-pub(crate) use target::Target;
+pub(crate) use target::{MARK, Target};

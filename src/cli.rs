@@ -90,7 +90,7 @@ pub(crate) enum Command {
     /// Show a bucket's objects, and then its changes as they happen
     ///
     /// Each line has the newest state of a key. Changes that follow each other closely may appear as one, and
-    /// after failures some appear twice. If a node fails, the command continues on another. Long and binary
+    /// some appear twice. If a node fails, the command continues on another. Long and binary
     /// values are shown only with --json.
     Watch(WatchArgs),
     /// Show how much is stored in each bucket, or below each prefix of a bucket's keys

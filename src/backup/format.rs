@@ -37,10 +37,12 @@ impl fmt::Display for Time {
 }
 
 impl FromStr for Time {
-    type Err = humantime::TimestampError;
+    type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let time = humantime::parse_rfc3339_weak(text)?;
+        let time = humantime::parse_rfc3339_weak(text).map_err(
+            |_| "write a time that `stator backup list` shows, such as 2026-12-23T08:05:49Z",
+        )?;
         Ok(Self(time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())))
     }
 }

@@ -1,5 +1,6 @@
 //! Where backups are: a folder, or a bucket of an S3-compatible store.
 
+use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -21,7 +22,7 @@ use super::s3;
 use super::seal::{SALT, Seal};
 use crate::failure::Failure;
 
-const MARK: &str = "stator-backup.json";
+pub(crate) const MARK: &str = "stator-backup.json";
 const UNFINISHED: &str = "unfinished";
 const S3: &str = "s3://";
 const FORMAT: u32 = 1;
@@ -145,8 +146,10 @@ impl Target {
                     "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and what this key may do",
                 );
         }
+        let causes = std::iter::successors(Some(error as &dyn Error), |&error| error.source());
+        let of_the_disk = causes.filter(|cause| cause.is::<std::io::Error>()).last();
         // The rest may be a whole document.
-        let text = error.to_string();
+        let text = of_the_disk.filter(|_| !place.starts_with(S3)).unwrap_or(error).to_string();
         let line = text.lines().next().unwrap_or_default();
         Failure::new(format!("can't {what} in {place}: {line}"))
     }

@@ -21,8 +21,8 @@ const COMMANDS: &[(&str, &str, &str)] = &[
     ("stator", "usage size count dbsize df", "du"),
     ("stator", "server run", "serve"),
     ("stator", "benchmark", "bench"),
-    ("stator", "backup dump save", "export"),
-    ("stator", "restore load", "import"),
+    ("stator", "dump save", "export"),
+    ("stator", "load", "import"),
     ("bucket", "create add put update edit", "set"),
     ("bucket", "show describe info", "get"),
     ("cluster", "info health nodes members list ls", "status"),
@@ -68,6 +68,23 @@ pub(super) fn with_advice(mut error: Error, arguments: &[OsString]) -> Error {
             let meant = ContextValue::Strings(vec![(*meant).to_owned()]);
             error.insert(ContextKind::SuggestedSubcommand, meant);
         }
+    }
+    let tip = match error.kind() {
+        ErrorKind::ArgumentConflict | ErrorKind::UnknownArgument
+            if command.get_name() == "backup" && arguments.iter().any(|word| word == "restore") =>
+        {
+            Some("to restore, use `stator restore TARGET`")
+        }
+        ErrorKind::ArgumentConflict if command.get_name() == "backup" => {
+            Some("write the subcommand first, as in `stator backup list TARGET --key-file FILE`")
+        }
+        ErrorKind::ValueValidation if error.to_string().contains("would be zero") => {
+            Some("it must be at least 1")
+        }
+        _ => None,
+    };
+    if let Some(tip) = tip {
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     if error.kind() != ErrorKind::UnknownArgument {
         return error;
@@ -129,6 +146,17 @@ mod tests {
         ] {
             let told = told(line);
             assert!(told.contains(&format!("exists: {meant}\n")), "{line}: {told}");
+        }
+    }
+
+    #[test]
+    fn slips_with_backups_get_a_tip() {
+        for (line, tip) in [
+            ("backup --key-file k list there", "subcommand first"),
+            ("backup restore there", "`stator restore TARGET`"),
+            ("backup prune there --keep 0", "at least 1"),
+        ] {
+            assert!(told(line).contains(tip), "{line}: {}", told(line));
         }
     }
 

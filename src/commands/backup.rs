@@ -18,6 +18,10 @@ use crate::failure::{Ended, Exit, Failure};
 use crate::output;
 use crate::signals::StopSignals;
 
+/// Words that are more likely meant as subcommands than as folders.
+const COMMAND_LIKE: [&str; 10] =
+    ["status", "show", "info", "create", "start", "run", "save", "check", "delete", "restore"];
+
 /// One backup, as it is listed.
 #[derive(Serialize)]
 struct Listed {
@@ -67,8 +71,13 @@ pub(super) async fn run(args: BackupArgs) -> Ended {
 
 async fn make(args: BackupArgs) -> Ended {
     let started = Instant::now();
-    let client = args.connection.administrator()?;
     let place = args.target.unwrap_or_default();
+    if COMMAND_LIKE.contains(&&*place) && !std::path::Path::new(&place).exists() {
+        return Err(Failure::usage(format!("`stator backup {place}` is no command")).try_next(format!(
+            "see `stator backup --help` and `stator restore --help`; for a new folder of that name, write ./{place}"
+        )));
+    }
+    let client = args.connection.administrator()?;
     let target = Target::create(&place, args.key.key_file.as_deref()).await?;
     let stop = StopSignals::listen()?.first();
     let bar = files::progress_bar(Some(1));

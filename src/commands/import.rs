@@ -20,6 +20,7 @@ use bytes::Bytes;
 
 use self::intake::Intake;
 use self::redis::Address;
+use crate::backup::MARK;
 use crate::cli::{Format, ImportArgs};
 use crate::commands::files;
 use crate::failure::{Ended, Failure};
@@ -40,6 +41,14 @@ pub(super) async fn run(args: ImportArgs) -> Ended {
     let source = Source::of(&args)?;
     check_flags(&source, &args)?;
     let bucket = args.bucket.as_ref().map(|bucket| Bytes::copy_from_slice(bucket.as_bytes()));
+    if let (Source::Rdb(_) | Source::Redis(_), Some(bucket)) = (&source, &bucket)
+        && !is_a_database(bucket)
+    {
+        anstream::eprintln!(
+            "note: Redis clients don't see this bucket. Databases 0 to 15 are redis.0 to redis.15, and 16 to 31 are \
+             strong.redis.0 to strong.redis.15"
+        );
+    }
     let (source, bucket) = match (source, bucket) {
         (Source::Folder, Some(bucket)) => return folder::run(args, bucket).await,
         (source, bucket) => (source, bucket),
@@ -67,6 +76,9 @@ impl Source {
         let path = &args.source;
         if let Some(address) = path.to_str().and_then(|text| Address::read(text, args.db)) {
             return address.map(Self::Redis);
+        }
+        if args.format.is_none() {
+            check_meant(path)?;
         }
         let is_lines = args.format == Some(Format::Jsonl) || files::is_lines(path);
         let is_known = is_lines || path.extension() == Some(OsStr::new("rdb"));
@@ -111,6 +123,27 @@ impl Source {
             Self::Redis(_) => "Redis",
         }
     }
+}
+
+fn is_a_database(bucket: &[u8]) -> bool {
+    let name = bucket.strip_prefix(b"strong.").unwrap_or(bucket);
+    (0..16).any(|number| name == format!("redis.{number}").as_bytes())
+}
+
+/// Refuses a path that is meant as something else than a folder of files.
+fn check_meant(path: &Path) -> Result<(), Failure> {
+    let shown = path.display().to_string();
+    if path.join(MARK).exists() {
+        return Err(Failure::usage(format!("{shown} holds backups")).try_next(format!(
+            "use `stator restore {shown}`, or add --format files to store its files as objects"
+        )));
+    }
+    let has_port = shown.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    if has_port && !path.exists() {
+        return Err(Failure::usage(format!("the folder {shown} does not exist"))
+            .try_next(format!("for a Redis, write redis://{shown}")));
+    }
+    Ok(())
 }
 
 /// The program that unpacks a file which begins like this, if it is compressed.

@@ -114,8 +114,6 @@ impl Totals {
         let (kinds, named) = (kinds.collect::<Vec<_>>().join(", "), self.named.join(", "));
         let more = if count > NAMED as u64 { ", …" } else { "" };
         let keys = counted(count, "key");
-        format!(
-            "{keys} left out, as only strings can be stored as they are ({kinds}): {named}{more}"
-        )
+        format!("{keys} left out, since Stator has no such types ({kinds}): {named}{more}")
     }
 }

@@ -231,6 +231,9 @@ fn refusal(command: &Command, failure: Failure) -> Failure {
         "HINCRBYFLOAT" if failure == Failure::not_an_integer() => {
             Failure::err("hash value is not a float")
         }
+        "ZINCRBY" | "ZADD" if failure == Failure::not_an_integer() => {
+            Failure::err("only a score below 2^63 can be incremented: set the new one with ZADD")
+        }
         _ => failure,
     }
 }
