@@ -11,9 +11,9 @@
 //! ([`stator_core::backup`]), and refers to the packs of earlier ones for the rest. All files but the first are compressed,
 //! and encrypted if there is a key. Their names are the hashes of their contents, or are checked with the contents.
 
+mod background;
 mod cluster;
 mod format;
-mod pieces;
 mod prune;
 mod s3;
 mod save;

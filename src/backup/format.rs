@@ -54,22 +54,6 @@ pub(crate) struct Pack {
     pub(crate) objects: Vec<Stored>,
 }
 
-impl Pack {
-    /// The encoding, in parts of about so many bytes. Encoded lists can be joined, and are then one list.
-    pub(super) fn into_parts(self, bytes: usize) -> impl Iterator<Item = Vec<u8>> {
-        let mut objects = self.objects.into_iter().peekable();
-        std::iter::from_fn(move || {
-            let mut part = Self { objects: vec![objects.next()?] };
-            let mut size = part.encoded_len();
-            while let Some(object) = objects.next_if(|next| size + next.encoded_len() <= bytes) {
-                size += object.encoded_len();
-                part.objects.push(object);
-            }
-            Some(part.encode_to_vec())
-        })
-    }
-}
-
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Stored {
     #[prost(bytes = "bytes", tag = "1")]

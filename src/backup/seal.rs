@@ -1,11 +1,9 @@
 //! Compresses files, and encrypts them if there is a key.
 
-use std::io::{self, Write};
+use std::io;
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
-
-use super::pieces;
 
 /// The cost of a guess at the key: memory in KiB, and the number of passes over it.
 const GUESS: (u32, u32) = (64 << 10, 3);
@@ -37,23 +35,7 @@ impl Seal {
 
     /// The contents of a file. `name` is what the file must be opened as.
     pub(super) fn close(&self, name: &str, plain: &[u8]) -> io::Result<Vec<u8>> {
-        self.close_parts(name, std::iter::once(plain), plain.len())
-    }
-
-    /// The same for parts that are made one after the other, and have about `size` bytes together.
-    pub(super) fn close_parts(
-        &self,
-        name: &str,
-        parts: impl Iterator<Item = impl AsRef<[u8]>>,
-        size: usize,
-    ) -> io::Result<Vec<u8>> {
-        // A vector that grows would be copied in one go.
-        let room = Vec::with_capacity(zstd::zstd_safe::compress_bound(size));
-        let mut compressed = zstd::Encoder::new(room, LEVEL)?;
-        for part in parts {
-            pieces::of(part.as_ref()).try_for_each(|piece| compressed.write_all(piece))?;
-        }
-        let mut bytes = compressed.finish()?;
+        let mut bytes = zstd::bulk::compress(plain, LEVEL)?;
         let Some(key) = &self.0 else { return Ok(bytes) };
         let nonce = key
             .seal_in_place_append_tag(Aad::from(name), &mut bytes)

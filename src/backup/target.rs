@@ -16,8 +16,8 @@ use rand::TryRngCore;
 use rand::rngs::OsRng;
 use serde::{Deserialize, Serialize};
 
+use super::background::{Background, write_file};
 use super::format::{Backup, Pack, Time};
-use super::pieces::{self, PIECE};
 use super::s3;
 use super::seal::{SALT, Seal};
 use crate::failure::Failure;
@@ -45,13 +45,18 @@ pub(crate) struct Target {
     /// As it was typed.
     place: String,
     seal: Arc<Seal>,
+    background: Background,
 }
 
 impl Target {
+    fn at(place: &str, creates: bool) -> Result<Self, Failure> {
+        let ((store, prefix), seal) = (store(place, creates)?, Arc::new(Seal::plain()));
+        Ok(Self { store, prefix, place: place.to_owned(), seal, background: Background::default() })
+    }
+
     /// Opens a target that has backups.
     pub(crate) async fn open(place: &str, key: Option<&Path>) -> Result<Self, Failure> {
-        let (store, prefix) = store(place, false)?;
-        let target = Self { store, prefix, place: place.to_owned(), seal: Arc::new(Seal::plain()) };
+        let target = Self::at(place, false)?;
         let Some(mark) = target.mark().await? else {
             return Err(Failure::usage(format!("there are no backups in {place}"))
                 .try_next("make one with `stator backup`, or name the folder that has them"));
@@ -61,8 +66,7 @@ impl Target {
 
     /// Opens a target, or prepares a new one. Its backups will be encrypted if there is a key.
     pub(crate) async fn create(place: &str, key: Option<&Path>) -> Result<Self, Failure> {
-        let (store, prefix) = store(place, true)?;
-        let target = Self { store, prefix, place: place.to_owned(), seal: Arc::new(Seal::plain()) };
+        let target = Self::at(place, true)?;
         if let Some(mark) = target.mark().await? {
             return target.with_key(&mark, key);
         }
@@ -178,21 +182,15 @@ impl Target {
     pub(super) async fn write_pack(&self, pack: Pack) -> Result<(String, u64), Failure> {
         let (seal, is_folder) = (Arc::clone(&self.seal), !self.place.starts_with(S3));
         let folder = is_folder.then(|| Path::new(&self.place).join("packs"));
-        let closed = tokio::task::spawn_blocking(move || {
-            let size = pack.encoded_len();
-            let bytes = seal.close_parts("pack", pack.into_parts(PIECE), size)?;
-            let mut hash = blake3::Hasher::new();
-            for piece in pieces::of(&bytes) {
-                hash.update(piece);
-            }
-            let name = hash.finalize().to_hex().to_string();
+        let closed = self.background.run(pack.encoded_len(), move || {
+            let bytes = seal.close("pack", &pack.encode_to_vec())?;
+            let name = blake3::hash(&bytes).to_hex().to_string();
             if let Some(folder) = folder {
-                pieces::write_file(&folder, &name, &bytes)?;
+                write_file(&folder, &name, &bytes)?;
             }
-            Ok::<_, std::io::Error>((name, bytes))
+            Ok((name, bytes))
         });
-        let closed = closed.await.map_err(|error| Failure::new(error.to_string()))?;
-        let (name, bytes) = closed.map_err(|error| {
+        let (name, bytes) = closed.await.map_err(|error| {
             Failure::new(format!("can't write a pack in {}: {error}", self.place))
         })?;
         let size = bytes.len() as u64;

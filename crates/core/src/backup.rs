@@ -128,7 +128,7 @@ impl PartitionCopy {
         }
         let (partition, round) = (self.place.1, self.round);
         if let Some(&node) = self.unasked.last() {
-            return Next::Ask(node, CopyRequest { partition, round, ask: CopyAsk::Leaves });
+            return Next::Ask(node, CopyRequest::new(partition, round, CopyAsk::Leaves));
         }
         let lacks_sources = self.sources.as_ref().is_none_or(Vec::is_empty);
         if lacks_sources || self.missing.len() > self.spare {
@@ -140,7 +140,7 @@ impl PartitionCopy {
         let Some(batch) = &self.batch else { return Next::Done };
         let Some(&node) = batch.readers.last() else { return Next::Done };
         let ask = CopyAsk::Objects { leaves: batch.leaves.clone(), from: batch.from.clone() };
-        Next::Ask(node, CopyRequest { partition, round, ask })
+        Next::Ask(node, CopyRequest::new(partition, round, ask))
     }
 
     /// Takes the answer of the node that was to be asked; none if it did not answer.

@@ -1,7 +1,7 @@
 //! Reads pages for a backup without holding up clients.
 //!
 //! The background budget counts bytes, and reacts only once requests have become slower. This limits time as well: while
-//! the node has clients, a shard's pages are read one at a time, with a pause after each.
+//! the node has clients, a shard's pages are small, and read one at a time with a pause after each.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +19,12 @@ use crate::mail::{ShardEvent, ShardMailbox};
 const PATIENCE: Duration = Duration::from_secs(1);
 /// How long a page waits before it asks for the budget again.
 const FOR_BUDGET: Duration = Duration::from_millis(5);
+/// The size of a page while there are clients, whose requests wait for it.
+const SMALL_PAGE: usize = 64 << 10;
 /// The pause after a page is so many times as long as the page took ...
-const PAUSE_PER_WORK: u32 = 20;
+const PAUSE_PER_WORK: u32 = 6;
 /// ... but no longer than this: a slow page has mostly waited, which holds up nobody.
-const LONGEST_PAUSE: Duration = Duration::from_millis(30);
+const LONGEST_PAUSE: Duration = Duration::from_millis(8);
 
 /// Where a page comes from.
 pub(crate) struct Source<'a> {
@@ -46,8 +48,11 @@ impl Copying {
         has_clients: bool,
     ) -> Option<Copied> {
         let until = Instant::now() + PATIENCE;
-        let read = source.read(asked, until);
-        if has_clients { self.in_turn(read, until).await } else { read.await.map(|(page, _)| page) }
+        if !has_clients {
+            return source.read(asked, until).await.map(|(page, _)| page);
+        }
+        self.in_turn(source.read(CopyRequest { page_bytes: SMALL_PAGE, ..asked }, until), until)
+            .await
     }
 
     /// Does work that says how long it took. Its turn comes at `until` at the latest, so that no backup gives up on a
@@ -113,8 +118,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pages_take_turns_with_pauses_but_none_waits_for_long() {
-        assert_eq!(beginnings(1).await, [0, 21, 42]);
-        assert_eq!(beginnings(50).await, [0, 80, 160]);
+        assert_eq!(beginnings(1).await, [0, 7, 14]);
+        assert_eq!(beginnings(50).await, [0, 58, 116]);
         assert_eq!(beginnings(3_000).await, [0, 1_000, 1_000]);
     }
 }

@@ -24,6 +24,14 @@ pub struct CopyRequest {
     /// A collection round at which another owner has answered. This node advances to it first (rule 13, collection).
     pub round: CollectRound,
     pub ask: CopyAsk,
+    /// A page is full with this many bytes. Requests wait while the shard reads it.
+    pub page_bytes: usize,
+}
+
+impl CopyRequest {
+    pub const fn new(partition: Partition, round: CollectRound, ask: CopyAsk) -> Self {
+        Self { partition, round, ask, page_bytes: 256 << 10 }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

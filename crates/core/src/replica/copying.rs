@@ -15,8 +15,6 @@ use crate::token::{Partition, PartitionCount};
 
 /// The most objects in a page.
 const MOST_OBJECTS: usize = 256;
-/// A page is full with this many bytes. Requests wait while the shard reads it.
-const FULL: usize = 256 << 10;
 
 /// Some of the requested objects.
 #[derive(Debug, Default)]
@@ -34,6 +32,7 @@ impl Replica {
         (partitions, partition): (PartitionCount, Partition),
         leaves: &BTreeSet<LeafIndex>,
         from: Option<&Bytes>,
+        page_bytes: usize,
         store: &dyn ReadStore,
     ) -> Result<CopiedPage, Unreadable> {
         let start = partitions.range_of(partition).0;
@@ -48,11 +47,11 @@ impl Replica {
                 range.from = range.from.max(from.clone());
             }
             let room = MOST_OBJECTS.saturating_sub(page.objects.len());
-            if room == 0 || page.bytes >= FULL {
+            if room == 0 || page.bytes >= page_bytes {
                 page.next = Some(range.from);
                 return Ok(page);
             }
-            let found = self.page_within(&range, (room, FULL - page.bytes), store)?;
+            let found = self.page_within(&range, (room, page_bytes - page.bytes), store)?;
             for row in found.rows {
                 let (key, state) = row.object.map_err(|damaged| Unreadable(damaged.0))?;
                 page.bytes += state.as_bytes().len();
@@ -75,7 +74,13 @@ pub fn read_ahead(partitions: PartitionCount, asked: &CopyRequest, store: &dyn R
     {
         let without_memory = Replica::new(Random::from_seed([0; 32]), 0);
         // The shard meets the same error, and reports it.
-        let _ = without_memory.copy((partitions, asked.partition), leaves, from.as_ref(), store);
+        let _ = without_memory.copy(
+            (partitions, asked.partition),
+            leaves,
+            from.as_ref(),
+            asked.page_bytes,
+            store,
+        );
     }
 }
 

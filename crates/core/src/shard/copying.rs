@@ -36,7 +36,7 @@ impl Shard {
             }
             CopyAsk::Objects { leaves, from } => {
                 let place = (ring.partitions, partition);
-                match self.replica.copy(place, leaves, from.as_ref(), env.store) {
+                match self.replica.copy(place, leaves, from.as_ref(), asked.page_bytes, env.store) {
                     Ok(page) => {
                         self.budget.spend_on_backup(env.now.instant, page.bytes as u64);
                         CopyAnswer::Objects { objects: page.objects, next: page.next }

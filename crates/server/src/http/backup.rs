@@ -112,7 +112,7 @@ pub(super) async fn replica(front: Shared, request: Request) -> Answer {
     let round = CollectRound(
         params.number("round", 0..=CollectRound::HIGHEST_REQUESTED.0)?.unwrap_or_default(),
     );
-    let Some(copied) = front.backend.copy(CopyRequest { partition, round, ask }).await else {
+    let Some(copied) = front.backend.copy(CopyRequest::new(partition, round, ask)).await else {
         let detail = "the node was too busy to answer: try again shortly";
         return Err(Problem::new(kind::OVERLOADED, detail));
     };
