@@ -8,7 +8,7 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 /// The cost of a guess at the key: memory in KiB, and the number of passes over it.
 const GUESS: (u32, u32) = (64 << 10, 3);
 /// The level of compression: more takes much longer, and saves little.
-const LEVEL: i32 = 3;
+const LEVEL: i32 = 1;
 
 /// The length of a salt.
 pub(super) const SALT: usize = 16;
