@@ -232,10 +232,7 @@ impl Target {
     /// Writes a complete backup.
     pub(super) async fn finish(&self, backup: &Backup) -> Result<(), Failure> {
         self.write_backup(&format!("backups/{}", backup.began()), backup).await?;
-        match self.store.delete(&self.name(UNFINISHED)).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.failed("delete unfinished", &error)),
-        }
+        self.delete(UNFINISHED).await
     }
 
     /// Writes what a backup has copied so far, for the next one.
@@ -272,9 +269,14 @@ impl Target {
         })
     }
 
+    /// Deletes a file, if it is there.
     pub(super) async fn delete(&self, name: &str) -> Result<(), Failure> {
-        let deleted = self.store.delete(&self.name(name)).await;
-        deleted.map_err(|error| self.failed(&format!("delete {name}"), &error))
+        let Err(error) = self.store.delete(&self.name(name)).await else { return Ok(()) };
+        // Stores differ in how they report a missing file here: Garage 2.2 has an error of its own.
+        match self.store.head(&self.name(name)).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(()),
+            _ => Err(self.failed(&format!("delete {name}"), &error)),
+        }
     }
 
     /// The packs, with their sizes and ages.
