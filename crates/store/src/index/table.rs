@@ -101,12 +101,14 @@ impl Table {
         let blocks = (first..self.blocks.len()).map(move |number| {
             let block = table.block(number)?;
             let start = if number == first { block.first_from(&from) } else { 0 };
-            let entries = (start..block.len()).map(|at| block.entry(at));
-            entries.collect::<Option<Vec<_>>>().ok_or_else(|| damaged(table.number))
+            // One at a time, since a short scan takes few entries of each table.
+            let name = table.number;
+            Ok((start..block.len()).map(move |at| block.entry(at).ok_or_else(|| damaged(name))))
         });
-        Box::new(blocks.flat_map(|entries| match entries {
-            Ok(entries) => entries.into_iter().map(Ok).collect(),
-            Err(error) => vec![Err(error)],
+        Box::new(blocks.flat_map(|block: io::Result<_>| {
+            let (entries, error) = block
+                .map_or_else(|error| (None, Some(Err(error))), |entries| (Some(entries), None));
+            entries.into_iter().flatten().chain(error)
         }))
     }
 
