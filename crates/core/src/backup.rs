@@ -30,10 +30,13 @@ use crate::protocol::message::EncodedState;
 use crate::ring::transfer::Epoch;
 use crate::token::{Partition, PartitionCount};
 
-/// How many bytes of objects a batch of leaves should have. They are in memory until all of its owners were read.
-const BATCH_BYTES: usize = 8 << 20;
+/// How many bytes of objects a batch of leaves should have. They are hashed in one go once all of its owners were read,
+/// which keeps a processor from a node on the same machine.
+const BATCH_BYTES: usize = 1 << 20;
 /// How many leaves the first batch has, whose size is not known yet.
-const FIRST_LEAVES: usize = 64;
+const FIRST_LEAVES: usize = 8;
+/// The most leaves in a batch. This leaves room in a request for the empty ones between them.
+const MOST_LEAVES: usize = MAX_LEAVES_COPIED / 2;
 
 /// Copies what has changed in one partition. Its caller asks the nodes.
 #[derive(Debug)]
@@ -56,6 +59,8 @@ pub struct PartitionCopy {
     /// Leaves that all sources have alike, and those in which they differ.
     alike: BTreeMap<LeafIndex, TreeSum>,
     differing: BTreeSet<LeafIndex>,
+    /// Leaves in which no source had anything.
+    empty: BTreeSet<LeafIndex>,
     batch: Option<Batch>,
     leaves_at_once: usize,
     copied: Vec<CopiedLeaf>,
@@ -65,6 +70,8 @@ pub struct PartitionCopy {
 #[derive(Debug)]
 struct Batch {
     leaves: BTreeSet<LeafIndex>,
+    /// The same, and empty leaves between them.
+    requested: BTreeSet<LeafIndex>,
     /// Whether all sources are read and merged. Otherwise one is enough.
     is_merged: bool,
     /// The sources that are left to read, the present one last.
@@ -116,6 +123,7 @@ impl PartitionCopy {
             missing: BTreeSet::new(),
             alike: BTreeMap::new(),
             differing: BTreeSet::new(),
+            empty: BTreeSet::new(),
             batch: None,
             leaves_at_once: FIRST_LEAVES,
             copied: Vec::new(),
@@ -139,7 +147,7 @@ impl PartitionCopy {
         }
         let Some(batch) = &self.batch else { return Next::Done };
         let Some(&node) = batch.readers.last() else { return Next::Done };
-        let ask = CopyAsk::Objects { leaves: batch.leaves.clone(), from: batch.from.clone() };
+        let ask = CopyAsk::Objects { leaves: batch.requested.clone(), from: batch.from.clone() };
         Next::Ask(node, CopyRequest::new(partition, round, ask))
     }
 
@@ -210,8 +218,11 @@ impl PartitionCopy {
             let Some(first) = theirs.next() else { break };
             if !theirs.all(|other| other == first) {
                 self.differing.insert(leaf);
-            } else if first != own && first == TreeSum::default() {
-                self.copied.push(CopiedLeaf { leaf, sum: first, objects: Vec::new() });
+            } else if first == TreeSum::default() {
+                self.empty.insert(leaf);
+                if first != own {
+                    self.copied.push(CopiedLeaf { leaf, sum: first, objects: Vec::new() });
+                }
             } else if first != own {
                 self.alike.insert(leaf, first);
             }
@@ -238,8 +249,21 @@ impl PartitionCopy {
             let place = self.place.1.index() % readers.len();
             readers = vec![readers[place]];
         }
-        let (objects, bytes) = (BTreeMap::new(), 0);
-        Batch { leaves, is_merged, readers, from: None, objects, bytes }
+        let (requested, objects, bytes) = (self.without_gaps(&leaves), BTreeMap::new(), 0);
+        Batch { leaves, requested, is_merged, readers, from: None, objects, bytes }
+    }
+
+    /// Adds the empty leaves between two of these, since a node searches its store once for each run of leaves.
+    fn without_gaps(&self, leaves: &BTreeSet<LeafIndex>) -> BTreeSet<LeafIndex> {
+        let mut requested = leaves.clone();
+        for (before, after) in leaves.iter().zip(leaves.iter().skip(1)) {
+            let gap = (before.get() + 1..after.get()).filter_map(LeafIndex::new);
+            let fits = requested.len() + gap.clone().count() <= MAX_LEAVES_COPIED;
+            if fits && gap.clone().all(|leaf| self.empty.contains(&leaf)) {
+                requested.extend(gap);
+            }
+        }
+        requested
     }
 
     fn take_objects(
@@ -276,7 +300,7 @@ impl PartitionCopy {
 
     fn finish(&mut self, batch: Batch) {
         let bytes_each = batch.bytes / batch.leaves.len().max(1);
-        self.leaves_at_once = (BATCH_BYTES / bytes_each.max(1)).clamp(1, MAX_LEAVES_COPIED);
+        self.leaves_at_once = (BATCH_BYTES / bytes_each.max(1)).clamp(1, MOST_LEAVES);
         let mut found: BTreeMap<LeafIndex, CopiedLeaf> = BTreeMap::new();
         for leaf in batch.leaves {
             let (sum, objects) = (TreeSum::default(), Vec::new());

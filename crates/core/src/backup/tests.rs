@@ -7,7 +7,9 @@ use crate::merkle::{LEAVES, LeafIndex, Tree, TreeSum};
 use crate::object::context::Context;
 use crate::object::{ConflictRule, Content, Metadata, ObjectKey, ObjectState, Sibling, Value};
 use crate::protocol::collect::CollectRound;
-use crate::protocol::copy::{Copied, CopiedLeaves, CopyAnswer, CopyAsk, CopyRequest};
+use crate::protocol::copy::{
+    Copied, CopiedLeaves, CopyAnswer, CopyAsk, CopyRequest, MAX_LEAVES_COPIED,
+};
 use crate::protocol::message::EncodedState;
 use crate::ring::RingVersion;
 use crate::ring::transfer::Epoch;
@@ -149,6 +151,48 @@ fn a_second_copy_reads_only_what_has_changed() {
     let second = owners.copy(sums(&first), |_, _| {}).expect("all are up");
     assert_eq!(second.len(), 2);
     assert_eq!(objects(&second), [(object("a"), written(2, Some("new")))].into());
+}
+
+/// Owners with about one object in each leaf, which leaves a third of the leaves empty.
+fn with_gaps() -> Owners {
+    let names: Vec<String> = (0..LEAVES).map(|number| number.to_string()).collect();
+    Owners::alike(&names.iter().map(String::as_str).collect::<Vec<_>>())
+}
+
+#[test]
+fn empty_leaves_do_not_split_a_request() {
+    let mut owners = with_gaps();
+    let copied = owners.copy(Vec::new(), |_, asked| {
+        let CopyAsk::Objects { leaves, .. } = &asked.ask else { return };
+        let numbers: Vec<u16> = leaves.iter().map(|leaf| leaf.get()).collect();
+        assert!(numbers.windows(2).all(|pair| pair[0] + 1 == pair[1]), "{numbers:?}");
+    });
+    assert_eq!(objects(&copied.expect("all are up")), owners.has[&node(1)]);
+}
+
+#[test]
+fn no_request_has_too_many_leaves() {
+    let copied = Owners::alike(&NAMES).copy(Vec::new(), |_, asked| {
+        let CopyAsk::Objects { leaves, .. } = &asked.ask else { return };
+        assert!(leaves.len() <= MAX_LEAVES_COPIED, "{}", leaves.len());
+    });
+    assert!(copied.is_ok());
+}
+
+#[test]
+fn unchanged_objects_between_changed_ones_are_not_read() {
+    let mut owners = with_gaps();
+    let first = owners.copy(Vec::new(), |_, _| {}).expect("all are up");
+    let changed = [&first[10], &first[20]].map(|leaf| leaf.leaf);
+    let mut own = sums(&first);
+    for leaf in changed {
+        own[usize::from(leaf.get())] = TreeSum::default();
+    }
+    let second = owners.copy(own, |_, asked| {
+        let CopyAsk::Objects { leaves, .. } = &asked.ask else { return };
+        assert_eq!(*leaves, changed.into());
+    });
+    assert_eq!(second.expect("all are up").len(), 2);
 }
 
 #[test]

@@ -136,7 +136,7 @@ pub struct ScanItem {
 }
 
 impl ScanItem {
-    fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
     }
 }

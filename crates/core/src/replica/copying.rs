@@ -9,8 +9,7 @@ use crate::merkle::LeafIndex;
 use crate::object::ObjectKey;
 use crate::protocol::copy::{CopyAsk, CopyRequest};
 use crate::protocol::message::EncodedState;
-use crate::protocol::store::ReadStore;
-use crate::random::Random;
+use crate::protocol::store::{KeyRange, Keyspace, ReadStore, ScanItem, scan_within};
 use crate::token::{Partition, PartitionCount};
 
 /// The most objects in a page.
@@ -29,23 +28,14 @@ impl Replica {
     /// The objects of these leaves from a position on. A damaged object is an error: the copy would lack it.
     pub fn copy(
         &self,
-        (partitions, partition): (PartitionCount, Partition),
+        place: (PartitionCount, Partition),
         leaves: &BTreeSet<LeafIndex>,
         from: Option<&Bytes>,
         page_bytes: usize,
         store: &dyn ReadStore,
     ) -> Result<CopiedPage, Unreadable> {
-        let start = partitions.range_of(partition).0;
         let mut page = CopiedPage::default();
-        for (first, last) in runs(leaves) {
-            let (first, last) = (first.range(partitions, start).0, last.range(partitions, start).1);
-            let mut range = StoreKey::range(first, last);
-            if let Some(from) = from {
-                if *from > range.to && !from.starts_with(&range.to) {
-                    continue;
-                }
-                range.from = range.from.max(from.clone());
-            }
+        for range in ranges(place, leaves, from) {
             let room = MOST_OBJECTS.saturating_sub(page.objects.len());
             if room == 0 || page.bytes >= page_bytes {
                 page.next = Some(range.from);
@@ -69,19 +59,37 @@ impl Replica {
 /// Reads what the page for a request will have, and drops it. Done on another thread, this spares the shard the wait
 /// for the disk.
 pub fn read_ahead(partitions: PartitionCount, asked: &CopyRequest, store: &dyn ReadStore) {
-    if let CopyAsk::Objects { leaves, from } = &asked.ask
-        && asked.partition.get() < partitions.get()
-    {
-        let without_memory = Replica::new(Random::from_seed([0; 32]), 0);
-        // The shard meets the same error, and reports it.
-        let _ = without_memory.copy(
-            (partitions, asked.partition),
-            leaves,
-            from.as_ref(),
-            asked.page_bytes,
-            store,
-        );
+    let CopyAsk::Objects { leaves, from } = &asked.ask else { return };
+    if asked.partition.get() >= partitions.get() {
+        return;
     }
+    let (mut objects, mut bytes) = (MOST_OBJECTS, asked.page_bytes);
+    for range in ranges((partitions, asked.partition), leaves, from.as_ref()) {
+        // The shard meets the same error, and reports it.
+        let found = scan_within(store, Keyspace::Objects, &range, (objects, bytes));
+        let Ok((found, has_more)) = found else { return };
+        objects -= found.len();
+        bytes = bytes.saturating_sub(found.iter().map(ScanItem::bytes).sum());
+        if has_more || objects == 0 || bytes == 0 {
+            return;
+        }
+    }
+}
+
+/// The keys of these leaves from a position on.
+fn ranges(
+    (partitions, partition): (PartitionCount, Partition),
+    leaves: &BTreeSet<LeafIndex>,
+    from: Option<&Bytes>,
+) -> impl Iterator<Item = KeyRange> {
+    let start = partitions.range_of(partition).0;
+    runs(leaves).into_iter().filter_map(move |(first, last)| {
+        let (first, last) = (first.range(partitions, start).0, last.range(partitions, start).1);
+        let range = StoreKey::range(first, last);
+        let Some(from) = from else { return Some(range) };
+        let is_past = *from > range.to && !from.starts_with(&range.to);
+        (!is_past).then(|| KeyRange { from: range.from.max(from.clone()), to: range.to })
+    })
 }
 
 /// The first and the last of each run of consecutive leaves.
