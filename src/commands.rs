@@ -56,7 +56,14 @@ pub(crate) fn run(cli: Cli) -> Ended {
         // Clearing a huge page keeps a processor from a node on this machine, on a virtual one for milliseconds.
         let _ = rustix::thread::disable_transparent_huge_pages(true);
     }
-    let runtime = tokio::runtime::Runtime::new()
+    let mut runtime = match cli.command {
+        // Handing each page from thread to thread would cost a backup more than its work on it.
+        Command::Backup(_) => tokio::runtime::Builder::new_current_thread(),
+        _ => tokio::runtime::Builder::new_multi_thread(),
+    };
+    let runtime = runtime
+        .enable_all()
+        .build()
         .map_err(|error| Failure::new(format!("can't start threads: {error}")))?;
     let ended = runtime.block_on(carry_out(cli.command));
     // A write to a disk that hangs must not keep the process.

@@ -8,14 +8,17 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-/// So many bytes take well under a millisecond to write.
-const PIECE: usize = 128 << 10;
+/// So many bytes take well under a millisecond to compress, hash or write.
+pub(super) const PIECE: usize = 128 << 10;
 /// The most pieces that are written between two syncs.
 const MOST_PER_SYNC: usize = 64;
 /// Work on fewer bytes holds up nobody.
 const LITTLE: usize = 1 << 20;
 /// Work that takes longer shows that the machine has no idle time.
 const STARVED: Duration = Duration::from_secs(10);
+
+/// For how long work gives way between its pieces. On a busy machine, it would wait for a second each time.
+const GIVES_WAY: Duration = Duration::from_secs(1);
 
 /// Runs work in the time that processors would be idle, as long as there is such time.
 #[derive(Debug, Default)]
@@ -25,10 +28,13 @@ pub(super) struct Background {
 
 impl Background {
     /// Does work on so many bytes. It gets a new thread, since only root can raise a thread's priority again.
+    ///
+    /// Between its pieces, the work calls a function that gives way: Linux sometimes runs an idle thread while another
+    /// waits, until the next tick.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         bytes: usize,
-        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&dyn Fn()) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let yields = bytes >= LITTLE && !self.is_starved.load(Ordering::Relaxed);
         let (began, (done, result)) = (Instant::now(), oneshot::channel());
@@ -37,7 +43,11 @@ impl Background {
                 yield_to_all();
             }
             // Nobody waits if the backup was interrupted.
-            let _ = done.send(work());
+            let _ = done.send(work(&|| {
+                if yields && began.elapsed() < GIVES_WAY {
+                    std::thread::yield_now();
+                }
+            }));
         })?;
         let result = result.await.map_err(io::Error::other)?;
         self.is_starved.fetch_or(began.elapsed() > STARVED, Ordering::Relaxed);
@@ -102,9 +112,9 @@ mod tests {
         use thread_priority::{
             NormalThreadSchedulePolicy, ThreadSchedulePolicy, thread_schedule_policy,
         };
-        let policy = || thread_schedule_policy().map_err(io::Error::other);
+        let policy = |_: &dyn Fn()| thread_schedule_policy().map_err(io::Error::other);
         let (usual, idle) =
-            (policy().ok(), ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Idle));
+            (policy(&|| ()).ok(), ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Idle));
         assert_eq!(Background::default().run(LITTLE, policy).await.ok(), Some(idle));
         assert_eq!(Background::default().run(LITTLE - 1, policy).await.ok(), usual);
         let starved = Background { is_starved: true.into() };

@@ -54,6 +54,22 @@ pub(crate) struct Pack {
     pub(crate) objects: Vec<Stored>,
 }
 
+impl Pack {
+    /// The encoding, in pieces of about so many bytes. Encoded packs add up to one with all their objects.
+    pub(super) fn into_pieces(self, bytes: usize) -> impl Iterator<Item = Vec<u8>> {
+        let mut objects = self.objects.into_iter();
+        std::iter::from_fn(move || {
+            let mut piece = Vec::new();
+            while piece.len() < bytes
+                && let Some(object) = objects.next()
+            {
+                Self { objects: vec![object] }.encode_raw(&mut piece);
+            }
+            (!piece.is_empty()).then_some(piece)
+        })
+    }
+}
+
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Stored {
     #[prost(bytes = "bytes", tag = "1")]
@@ -262,6 +278,18 @@ impl Stored {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_pieces_of_a_pack_add_up_to_its_encoding() {
+        let object = |size: usize| Stored {
+            bucket: "b".into(),
+            key: size.to_string().into(),
+            state: vec![7; size].into(),
+        };
+        let pack = Pack { objects: [0, 60, 60, 500, 1].map(object).into() };
+        let pieces: Vec<Vec<u8>> = pack.clone().into_pieces(100).collect();
+        assert_eq!((pieces.len(), pieces.concat()), (3, pack.encode_to_vec()));
+    }
 
     #[test]
     fn a_backup_comes_back_from_its_file_without_unused_packs() {

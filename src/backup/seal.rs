@@ -1,6 +1,6 @@
 //! Compresses files, and encrypts them if there is a key.
 
-use std::io;
+use std::io::{self, Write};
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
@@ -35,7 +35,20 @@ impl Seal {
 
     /// The contents of a file. `name` is what the file must be opened as.
     pub(super) fn close(&self, name: &str, plain: &[u8]) -> io::Result<Vec<u8>> {
-        let mut bytes = zstd::bulk::compress(plain, LEVEL)?;
+        self.close_pieces(name, plain.len(), [plain])
+    }
+
+    /// The same, for so many bytes that come in pieces.
+    pub(super) fn close_pieces(
+        &self,
+        name: &str,
+        length: usize,
+        pieces: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> io::Result<Vec<u8>> {
+        let room = Vec::with_capacity(zstd::zstd_safe::compress_bound(length));
+        let mut compressed = zstd::Encoder::new(room, LEVEL)?;
+        pieces.into_iter().try_for_each(|piece| compressed.write_all(piece.as_ref()))?;
+        let mut bytes = compressed.finish()?;
         let Some(key) = &self.0 else { return Ok(bytes) };
         let nonce = key
             .seal_in_place_append_tag(Aad::from(name), &mut bytes)

@@ -16,7 +16,7 @@ use rand::TryRngCore;
 use rand::rngs::OsRng;
 use serde::{Deserialize, Serialize};
 
-use super::background::{Background, write_file};
+use super::background::{Background, PIECE, write_file};
 use super::format::{Backup, Pack, Time};
 use super::s3;
 use super::seal::{SALT, Seal};
@@ -182,9 +182,16 @@ impl Target {
     pub(super) async fn write_pack(&self, pack: Pack) -> Result<(String, u64), Failure> {
         let (seal, is_folder) = (Arc::clone(&self.seal), !self.place.starts_with(S3));
         let folder = is_folder.then(|| Path::new(&self.place).join("packs"));
-        let closed = self.background.run(pack.encoded_len(), move || {
-            let bytes = seal.close("pack", &pack.encode_to_vec())?;
-            let name = blake3::hash(&bytes).to_hex().to_string();
+        let length = pack.encoded_len();
+        let closed = self.background.run(length, move |give_way| {
+            let pieces = pack.into_pieces(PIECE).inspect(|_| give_way());
+            let bytes = seal.close_pieces("pack", length, pieces)?;
+            let mut hash = blake3::Hasher::new();
+            for piece in bytes.chunks(PIECE) {
+                give_way();
+                hash.update(piece);
+            }
+            let name = hash.finalize().to_hex().to_string();
             if let Some(folder) = folder {
                 write_file(&folder, &name, &bytes)?;
             }
