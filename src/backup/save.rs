@@ -23,8 +23,10 @@ use super::target::Target;
 use crate::failure::Failure;
 use crate::output;
 
-/// How many partitions are copied at a time.
-const AT_ONCE: usize = 8;
+/// How many partitions are copied at a time for each shard of the cluster, since each shard pauses between its pages ...
+const PER_SHARD: usize = 2;
+/// ... but at least and at most so many.
+const AT_ONCE: (usize, usize) = (8, 128);
 /// A pack is written when it has this many bytes.
 const PACK_BYTES: u64 = 16 << 20;
 /// How many packs may be on their way to the target.
@@ -102,7 +104,9 @@ pub(crate) async fn save(
     let copies = partitions.all().map(|partition| async move {
         (partition.get(), saving.copy((partitions, partition)).await)
     });
-    let mut copies = std::pin::pin!(stream::iter(copies).buffer_unordered(AT_ONCE));
+    let shards: usize = look.nodes.values().map(|node| node.document.shards as usize).sum();
+    let at_once = (PER_SHARD * shards).clamp(AT_ONCE.0, AT_ONCE.1);
+    let mut copies = std::pin::pin!(stream::iter(copies).buffer_unordered(at_once));
     let mut done = 0;
     while let Some((partition, copied)) = copies.next().await {
         match copied? {

@@ -22,9 +22,9 @@ const FOR_BUDGET: Duration = Duration::from_millis(5);
 /// The size of a page while there are clients, whose requests wait for it.
 const SMALL_PAGE: usize = 64 << 10;
 /// The pause after a page is so many times as long as the page took ...
-const PAUSE_PER_WORK: u32 = 6;
+const PAUSE_PER_WORK: u32 = 15;
 /// ... but no longer than this: a slow page has mostly waited, which holds up nobody.
-const LONGEST_PAUSE: Duration = Duration::from_millis(8);
+const LONGEST_PAUSE: Duration = Duration::from_millis(20);
 
 /// Where a page comes from.
 pub(crate) struct Source<'a> {
@@ -118,8 +118,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pages_take_turns_with_pauses_but_none_waits_for_long() {
-        assert_eq!(beginnings(1).await, [0, 7, 14]);
-        assert_eq!(beginnings(50).await, [0, 58, 116]);
+        assert_eq!(beginnings(1).await, [0, 16, 32]);
+        assert_eq!(beginnings(50).await, [0, 70, 140]);
         assert_eq!(beginnings(3_000).await, [0, 1_000, 1_000]);
     }
 }
