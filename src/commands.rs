@@ -57,7 +57,7 @@ pub(crate) fn run(cli: Cli) -> Ended {
         let _ = rustix::thread::disable_transparent_huge_pages(true);
     }
     let mut runtime = match cli.command {
-        // Handing each page from thread to thread would cost a backup more than its work on it.
+        // One thread saves a backup two hand-overs for each page.
         Command::Backup(_) => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),
     };

@@ -17,7 +17,7 @@ const LITTLE: usize = 1 << 20;
 /// Work that takes longer shows that the machine has no idle time.
 const STARVED: Duration = Duration::from_secs(10);
 
-/// For how long work gives way between its pieces. On a busy machine, it would wait for a second each time.
+/// For how long work gives way between its pieces. On a busy machine, each time is a long wait.
 const GIVES_WAY: Duration = Duration::from_secs(1);
 
 /// Runs work in the time that processors would be idle, as long as there is such time.

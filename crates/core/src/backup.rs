@@ -30,8 +30,8 @@ use crate::protocol::message::EncodedState;
 use crate::ring::transfer::Epoch;
 use crate::token::{Partition, PartitionCount};
 
-/// How many bytes of objects a batch of leaves should have. They are hashed in one go once all of its owners were read,
-/// which keeps a processor from a node on the same machine.
+/// How many bytes of objects a batch of leaves should have. They are in memory until all of its owners were read, and are
+/// then hashed in one go, while a node on the same machine may wait for the processor.
 const BATCH_BYTES: usize = 1 << 20;
 /// How many leaves the first batch has, whose size is not known yet.
 const FIRST_LEAVES: usize = 8;
