@@ -22,12 +22,14 @@ import tempfile
 import threading
 import time
 from argparse import Namespace
+from collections import Counter
 
 from servers import ROOT, Cluster, Row, cpu_seconds, figures, median, on_disk, say, table
 
 # The seconds of a round beside a large backup. It would give up on its requests if it stood still for five.
 ROUND = 3
 STOLEN = "% stolen by the host"
+KINDS = ("get", "put")
 
 
 class Client:
@@ -115,18 +117,28 @@ def stolen_seconds() -> float:
         return int(stat.readline().split()[8]) / os.sysconf("SC_CLK_TCK")
 
 
+def percentile(rounds: list[Row], kind: str, part: float) -> float:
+    """The milliseconds within which this part of all requests of the rounds were answered."""
+    counts: Counter[int] = Counter()
+    for each in rounds:
+        counts.update(each[kind])
+    latencies = sorted(counts)
+    needed, answered = part * counts.total(), itertools.accumulate(counts[micros] for micros in latencies)
+    return next(micros for micros, count in zip(latencies, answered) if count >= needed) / 1e3
+
+
 def large(options: Namespace) -> None:
     with Cluster(options.stator, 3, "--cache-bytes", "512MiB") as cluster:
         fill(cluster.resps[0], options.objects)
-        load = ["--dbnum", "1", "--keys", "1000", "--rate", "1000", "--duration", f"{ROUND}s"]
+        load = ["--dbnum", "1", "--keys", "1000", "--rate", "1000", "--duration", f"{ROUND}s", "--histogram"]
 
-        def p99() -> Row:
+        def measure() -> Row:
             stolen = stolen_seconds()
             found = cluster.bench(*load)
-            row = {f"{kind} p99 ms": found[kind]["p99_us"] / 1e3 for kind in ("get", "put")}
+            row = {f"{kind} p99 ms": found[kind]["p99_us"] / 1e3 for kind in KINDS}
             row[STOLEN] = 100 * (stolen_seconds() - stolen) / ROUND / (os.cpu_count() or 1)
             say(f"  {row}")
-            return row
+            return row | {kind: dict(found[kind]["histogram"]) for kind in KINDS} | {"errors": sum(found["errors"].values())}
 
         def beside(backup: subprocess.Popen[bytes]) -> float:
             """Measures until the backup ends. It stands still in every fourth round, so that the rounds with and without
@@ -136,11 +148,11 @@ def large(options: Namespace) -> None:
                 if os.waitid(os.P_PID, backup.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
                     break
                 if number % 4:
-                    during.append(p99())
+                    during.append(measure())
                     continue
                 began = time.monotonic()
                 os.kill(backup.pid, signal.SIGSTOP)
-                without.append(p99())
+                without.append(measure())
                 os.kill(backup.pid, signal.SIGCONT)
                 paused += time.monotonic() - began
             return paused
@@ -158,17 +170,18 @@ def large(options: Namespace) -> None:
         backups: list[Row] = []
         during: list[Row] = []
         cluster.cli("verify", "--timeout", "120s")
-        without = [p99() for _ in range(options.rounds)]
+        without = [measure() for _ in range(options.rounds)]
         back_up("first, beside the load", has_load=True)
-        without += [p99() for _ in range(options.rounds)]
+        without += [measure() for _ in range(options.rounds)]
         back_up("1,000 objects have changed")
         back_up("nothing has changed")
     table(backups)
     print()
     groups = {"without a backup": without, "during the first": during[:-1] or during}
     groups |= {f"{what}, quiet host": [each for each in rounds if each[STOLEN] < 2] for what, rounds in groups.items()}
-    table([{"1,000 requests a second": what, "rounds": len(rounds), **median(rounds),
-            "worst round, ms": max(max(each["get p99 ms"], each["put p99 ms"]) for each in rounds)}
+    table([{"1,000 requests a second": what, "rounds": len(rounds),
+            **{f"{kind} p{100 * part:g} ms": percentile(rounds, kind, part) for kind in KINDS for part in (0.5, 0.99, 0.999)},
+            "errors": sum(each["errors"] for each in rounds), STOLEN: statistics.mean(each[STOLEN] for each in rounds)}
            for what, rounds in groups.items() if rounds])
 
 

@@ -59,7 +59,7 @@ pub(crate) async fn run(args: BenchArgs) -> Ended {
         draw(path, &args, &measured)?;
     }
     if args.json {
-        output::json(&report::document(&measured, told, args.slot.as_secs_f64()))?;
+        output::json(&report::document(&measured, told, &args))?;
     } else {
         report::print(&measured)?;
     }

@@ -1,15 +1,17 @@
 //! Prints the results as JSON, and as tables for people.
 
 use hdrhistogram::Histogram;
+use hdrhistogram::iterators::IterationValue;
 use serde_json::{Map, Value, json};
 
 use crate::bench::load::Measured;
 use crate::bench::servers::Used;
+use crate::cli::BenchArgs;
 use crate::failure::Failure;
 use crate::output;
 
 /// The JSON document that `--json` prints.
-pub(super) fn document(measured: &Measured, plan: Value, slot_seconds: f64) -> Value {
+pub(super) fn document(measured: &Measured, plan: Value, args: &BenchArgs) -> Value {
     let tally = &measured.tally;
     let seconds = measured.elapsed.as_secs_f64();
     let operations = tally.operations();
@@ -22,10 +24,16 @@ pub(super) fn document(measured: &Measured, plan: Value, slot_seconds: f64) -> V
         "server_cpu_us_per_operation":
             measured.cpu_per_operation(),
         "servers": servers(&measured.used, operations),
-        "over_time": over_time(measured, slot_seconds),
+        "over_time": over_time(measured, args.slot.as_secs_f64()),
     });
     for (name, histogram) in tally.parts() {
         document[name] = latencies(histogram);
+        if args.histogram {
+            let counts = histogram.iter_recorded();
+            let count =
+                |at: IterationValue<u64>| json!([at.value_iterated_to(), at.count_at_value()]);
+            document[name]["histogram"] = counts.map(count).collect();
+        }
     }
     document
 }

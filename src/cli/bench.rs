@@ -51,6 +51,7 @@ pub(crate) enum Distribution {
     stator bench --protocol resp --resp 127.0.0.1:7412 --pipeline 16 --mix load --keys 1000000\n  \
     stator bench --target redis --resp 127.0.0.1:6379 --wait 1 --mix put\n\
     docs/benchmarking.md explains each figure.")]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct BenchArgs {
     /// The protocol to use
     #[arg(long, value_enum, default_value = "http", help_heading = "Target")]
@@ -139,4 +140,7 @@ pub(crate) struct BenchArgs {
     /// Print one JSON document
     #[arg(long, help_heading = "Measurement")]
     pub(crate) json: bool,
+    /// With --json: add the number of operations at each latency, so that runs can be added up
+    #[arg(long, requires = "json", help_heading = "Measurement")]
+    pub(crate) histogram: bool,
 }

@@ -98,10 +98,14 @@ fn an_open_loop_sends_what_is_due_and_tells_what_the_servers_used() {
     let (dir, node) = Node::alone(&[]);
     let (pid, plot) = (node.pid().to_string(), dir.path().join("plot.svg"));
     let mut arguments = vec!["--mix", "put", "--keys", "100", "--rate", "200", "--slot", "100ms"];
-    arguments.extend(["--pid", &pid, "--plot", plot.to_str().expect("text")]);
+    arguments.extend(["--pid", &pid, "--plot", plot.to_str().expect("text"), "--histogram"]);
     let document = measured(&node, &arguments);
     // Two hundred a second for 400 ms, whether or not this machine keeps up.
     assert_eq!(count(&document, "put") + errors(&document), 80, "{document}");
+    let counts: Vec<(u64, u64)> =
+        serde_json::from_value(document["put"]["histogram"].clone()).expect("pairs");
+    assert_eq!(counts.iter().map(|(_, count)| count).sum::<u64>(), count(&document, "put"));
+    assert_eq!(counts.last().map(|(micros, _)| *micros), document["put"]["max_us"].as_u64());
     assert_eq!(document["load"]["loop"], "open");
     assert_eq!(document["seconds"], 0.4);
     let servers = &document["servers"];
