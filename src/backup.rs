@@ -14,6 +14,7 @@
 mod background;
 mod cluster;
 mod format;
+mod paced;
 mod prune;
 mod s3;
 mod save;

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::cluster::{Cluster, Look};
 use super::format::{Backup, Contents, Leaf, Pack, PackEntry, Stored, Time};
+use super::paced::Pace;
 use super::target::Target;
 use crate::failure::Failure;
 use crate::output;
@@ -73,6 +74,8 @@ struct State {
     /// Objects for the next pack, and the leaves that they make up.
     open: Open,
     writing: JoinSet<Result<(Open, String, u64), Failure>>,
+    /// Follows the speed at which the last full pack was filled.
+    pace: Pace,
     noted: Instant,
     copied: u64,
 }
@@ -82,6 +85,8 @@ struct Open {
     objects: Vec<Stored>,
     leaves: BTreeMap<(u32, u16), Leaf>,
     bytes: u64,
+    /// When the first object arrived.
+    since: Option<Instant>,
 }
 
 /// Backs up a cluster. Calls `progress` with the number of partitions that are done, and that of all.
@@ -167,6 +172,7 @@ impl Saving {
             contents: Contents::default(),
             open: Open::default(),
             writing: JoinSet::new(),
+            pace: Pace::default(),
             noted: Instant::now(),
             copied: 0,
         };
@@ -292,16 +298,18 @@ impl Saving {
         let mut state = self.state.lock().await;
         for leaf in leaves {
             state.keep(partition, round, leaf);
+            let since = *state.open.since.get_or_insert_with(Instant::now);
             if state.open.bytes >= PACK_BYTES {
+                state.pace = Pace::for_arrivals(state.open.bytes, since.elapsed());
                 state.write(&self.target).await?;
             }
         }
         if state.noted.elapsed() >= NOTED_EVERY {
             state.noted = Instant::now();
-            state.write_all(&self.target).await?;
-            let backup = state.unfinished();
+            // Without the packs on their way, since all partitions would have to wait for them.
+            let (backup, pace) = (state.unfinished(), state.pace);
             drop(state);
-            self.target.suspend(&backup).await?;
+            self.target.suspend(backup, pace).await?;
         }
         Ok(())
     }
@@ -313,7 +321,7 @@ impl Saving {
         if state.copied == 0 {
             return Ok(());
         }
-        self.target.suspend(&state.unfinished()).await
+        self.target.suspend(state.unfinished(), Pace::default()).await
     }
 }
 
@@ -355,10 +363,10 @@ impl State {
         if open.objects.is_empty() {
             return Ok(());
         }
-        let target = Arc::clone(target);
+        let (target, pace) = (Arc::clone(target), self.pace);
         self.writing.spawn(async move {
             let objects = std::mem::take(&mut open.objects);
-            let (name, size) = target.write_pack(Pack { objects }).await?;
+            let (name, size) = target.write_pack(Pack { objects }, pace).await?;
             Ok((open, name, size))
         });
         Ok(())

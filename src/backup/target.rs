@@ -1,7 +1,7 @@
 //! Where backups are: a folder, or a bucket of an S3-compatible store.
 
 use std::error::Error;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -16,8 +16,9 @@ use rand::TryRngCore;
 use rand::rngs::OsRng;
 use serde::{Deserialize, Serialize};
 
-use super::background::{Background, PIECE, write_file};
+use super::background::{Background, PIECE};
 use super::format::{Backup, Pack, Time};
+use super::paced::{Pace, write_file};
 use super::s3;
 use super::seal::{SALT, Seal};
 use crate::failure::Failure;
@@ -178,10 +179,19 @@ impl Target {
             .try_next("`stator backup verify` finds all damaged files; use an earlier backup")
     }
 
+    /// The path of a file, if the target is a folder.
+    fn path(&self, name: &str) -> Option<PathBuf> {
+        (!self.place.starts_with(S3)).then(|| Path::new(&self.place).join(name))
+    }
+
     /// Writes a pack. Returns its name and its size.
-    pub(super) async fn write_pack(&self, pack: Pack) -> Result<(String, u64), Failure> {
-        let (seal, is_folder) = (Arc::clone(&self.seal), !self.place.starts_with(S3));
-        let folder = is_folder.then(|| Path::new(&self.place).join("packs"));
+    pub(super) async fn write_pack(
+        &self,
+        pack: Pack,
+        pace: Pace,
+    ) -> Result<(String, u64), Failure> {
+        let (seal, folder) = (Arc::clone(&self.seal), self.path("packs"));
+        let is_folder = folder.is_some();
         let length = pack.encoded_len();
         let closed = self.background.run(length, move |give_way| {
             let pieces = pack.into_pieces(PIECE).inspect(|_| give_way());
@@ -193,7 +203,7 @@ impl Target {
             }
             let name = hash.finalize().to_hex().to_string();
             if let Some(folder) = folder {
-                write_file(&folder, &name, &bytes)?;
+                write_file(&folder, &folder.join(&name), &bytes, pace)?;
             }
             Ok((name, bytes))
         });
@@ -225,11 +235,6 @@ impl Target {
         opened.map_err(|why| self.damaged(&file, why))
     }
 
-    async fn write_backup(&self, name: &str, backup: &Backup) -> Result<(), Failure> {
-        let bytes = self.seal.close(name, &backup.encode_to_vec());
-        self.put(name, bytes.map_err(|error| Failure::new(error.to_string()))?).await
-    }
-
     async fn read_backup(&self, name: &str) -> Result<Option<Backup>, Failure> {
         let Some(bytes) = self.read(name).await? else { return Ok(None) };
         let plain = self.seal.open(name, bytes).map_err(|error| self.damaged(name, error))?;
@@ -238,13 +243,29 @@ impl Target {
 
     /// Writes a complete backup.
     pub(super) async fn finish(&self, backup: &Backup) -> Result<(), Failure> {
-        self.write_backup(&format!("backups/{}", backup.began()), backup).await?;
+        let name = format!("backups/{}", backup.began());
+        let bytes = self.seal.close(&name, &backup.encode_to_vec());
+        self.put(&name, bytes.map_err(|error| Failure::new(error.to_string()))?).await?;
         self.delete(UNFINISHED).await
     }
 
     /// Writes what a backup has copied so far, for the next one.
-    pub(super) async fn suspend(&self, backup: &Backup) -> Result<(), Failure> {
-        self.write_backup(UNFINISHED, backup).await
+    pub(super) async fn suspend(&self, backup: Backup, pace: Pace) -> Result<(), Failure> {
+        let (seal, paths) = (Arc::clone(&self.seal), self.path("packs").zip(self.path(UNFINISHED)));
+        let (length, is_folder) = (backup.encoded_len(), paths.is_some());
+        let closed = self.background.run(length, move |give_way| {
+            let plain = backup.encode_to_vec();
+            let pieces = plain.chunks(PIECE).inspect(|_| give_way());
+            let bytes = seal.close_pieces(UNFINISHED, length, pieces)?;
+            if let Some((packs, file)) = paths {
+                write_file(&packs, &file, &bytes, pace)?;
+            }
+            Ok(bytes)
+        });
+        let bytes = closed.await.map_err(|error| {
+            Failure::new(format!("can't write {UNFINISHED} in {}: {error}", self.place))
+        })?;
+        if is_folder { Ok(()) } else { self.put(UNFINISHED, bytes).await }
     }
 
     pub(super) async fn unfinished(&self) -> Option<Backup> {
