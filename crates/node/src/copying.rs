@@ -3,16 +3,19 @@
 //! The background budget counts bytes, and reacts only once requests have become slower. This limits time as well: while
 //! the node has clients, a shard's pages are small, and read one at a time with a pause after each.
 
+mod pauses;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use stator_core::protocol::copy::{Copied, CopyAnswer, CopyRequest};
+use stator_core::protocol::copy::{Copied, CopyAnswer, CopyAsk, CopyRequest};
 use stator_core::protocol::store::Store;
 use stator_core::replica::read_ahead;
 use stator_core::ring::view::View;
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use self::pauses::{Pauses, Took};
 use crate::mail::{ShardEvent, ShardMailbox};
 
 /// How long a page waits for its turn, for the budget, or for the shard.
@@ -21,10 +24,6 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const FOR_BUDGET: Duration = Duration::from_millis(5);
 /// The size of a page while there are clients, whose requests wait for it.
 const SMALL_PAGE: usize = 64 << 10;
-/// The pause after a page is so many times as long as the page took ...
-const PAUSE_PER_WORK: u32 = 15;
-/// ... but no longer than this: a slow page has mostly waited, which holds up nobody.
-const LONGEST_PAUSE: Duration = Duration::from_millis(20);
 
 /// Where a page comes from.
 pub(crate) struct Source<'a> {
@@ -36,8 +35,8 @@ pub(crate) struct Source<'a> {
 /// The pages of one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Copying {
-    /// When the pause after the last page ends. The page whose turn it is holds the lock.
-    pause_ends: Mutex<Option<Instant>>,
+    /// The page whose turn it is holds the lock.
+    pauses: Mutex<Pauses>,
 }
 
 impl Copying {
@@ -48,35 +47,40 @@ impl Copying {
         has_clients: bool,
     ) -> Option<Copied> {
         let until = Instant::now() + PATIENCE;
-        if !has_clients {
+        // Leaves are in memory.
+        if !has_clients || asked.ask == CopyAsk::Leaves {
             return source.read(asked, until).await.map(|(page, _)| page);
         }
-        self.in_turn(source.read(CopyRequest { page_bytes: SMALL_PAGE, ..asked }, until), until)
-            .await
+        let (epoch, round) = (source.view.epoch(asked.partition), asked.round);
+        let page = source.read(CopyRequest { page_bytes: SMALL_PAGE, ..asked }, until);
+        self.in_turn(page, until, Copied { epoch, round, answer: CopyAnswer::Busy }).await
     }
 
-    /// Does work that says how long it took. Its turn comes at `until` at the latest, so that no backup gives up on a
-    /// node with a slow disk.
+    /// Does work that says how long it took. The result is `busy` if its turn has not come at `until`, so that no backup
+    /// gives up on a node that pauses.
     async fn in_turn<T>(
         &self,
-        work: impl Future<Output = Option<(T, Duration)>>,
+        work: impl Future<Output = Option<(T, Took)>>,
         until: Instant,
+        busy: T,
     ) -> Option<T> {
-        let mut turn = timeout_at(until, self.pause_ends.lock()).await.ok();
-        if let Some(ends) = turn.as_ref().and_then(|ends| **ends) {
-            sleep_until(ends).await;
-        }
+        let turn = timeout_at(until, async {
+            let pauses = self.pauses.lock().await;
+            if let Some(ends) = pauses.ends() {
+                sleep_until(ends).await;
+            }
+            pauses
+        });
+        let Ok(mut pauses) = turn.await else { return Some(busy) };
         let (done, took) = work.await?;
-        if let Some(ends) = &mut turn {
-            **ends = Some(Instant::now() + (took * PAUSE_PER_WORK).min(LONGEST_PAUSE));
-        }
+        pauses.begin(Instant::now(), took);
         Some(done)
     }
 }
 
 impl Source<'_> {
     /// The shard's answer, and how long it took without the wait for the budget.
-    async fn read(self, asked: CopyRequest, until: Instant) -> Option<(Copied, Duration)> {
+    async fn read(self, asked: CopyRequest, until: Instant) -> Option<(Copied, Took)> {
         let Self { mailbox, store, view } = self;
         let began = Instant::now();
         if let Some(ring) = &view.ring {
@@ -85,13 +89,13 @@ impl Source<'_> {
                 .await
                 .ok()?;
         }
-        let ahead = began.elapsed();
+        let disk = began.elapsed();
         loop {
             let (began, (reply, answer)) = (Instant::now(), oneshot::channel());
             mailbox.events.try_send(ShardEvent::Copy(Box::new(asked.clone()), reply)).ok()?;
             let copied = timeout(PATIENCE, answer).await.ok()?.ok()?;
             if copied.answer != CopyAnswer::Busy || Instant::now() >= until {
-                return Some((copied, ahead + began.elapsed()));
+                return Some((copied, Took { disk, shard: began.elapsed() }));
             }
             sleep(FOR_BUDGET).await;
         }
@@ -102,24 +106,24 @@ impl Source<'_> {
 mod tests {
     use super::*;
 
-    /// When three pages that arrive together begin, in milliseconds, if each takes so many.
-    async fn beginnings(millis: u64) -> [u128; 3] {
+    /// When three pages that arrive together begin, in milliseconds, if each takes so many; none if it is refused.
+    async fn beginnings(millis: u64) -> [Option<u128>; 3] {
         let (copying, arrived) = (Copying::default(), Instant::now());
         let page = async || {
             let work = async {
                 let (began, took) = (arrived.elapsed().as_millis(), Duration::from_millis(millis));
                 sleep(took).await;
-                Some((began, took))
+                Some((Some(began), Took { disk: took, shard: Duration::ZERO }))
             };
-            copying.in_turn(work, arrived + PATIENCE).await.expect("the work is done")
+            copying.in_turn(work, arrived + PATIENCE, None).await.expect("an answer")
         };
         tokio::join!(biased; page(), page(), page()).into()
     }
 
     #[tokio::test(start_paused = true)]
     async fn pages_take_turns_with_pauses_but_none_waits_for_long() {
-        assert_eq!(beginnings(1).await, [0, 16, 32]);
-        assert_eq!(beginnings(50).await, [0, 70, 140]);
-        assert_eq!(beginnings(3_000).await, [0, 1_000, 1_000]);
+        assert_eq!(beginnings(1).await, [0, 16, 32].map(Some));
+        assert_eq!(beginnings(50).await, [0, 70, 140].map(Some));
+        assert_eq!(beginnings(3_000).await, [Some(0), None, None]);
     }
 }
