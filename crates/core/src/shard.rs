@@ -11,6 +11,7 @@ mod copying;
 mod handoff;
 mod messages;
 mod postpone;
+mod read_ahead;
 mod serve;
 mod status;
 mod strong;
@@ -24,6 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::read_ahead::ReadAhead;
 use self::unsent::WaitingAnswers;
 use crate::coordinator::changes::page_reply;
 use crate::coordinator::forwarded::{Admission, ForwardedPuts, REMEMBER_FORWARDED};
@@ -80,6 +82,8 @@ pub struct ShardConfig {
     pub scrub_interval: Duration,
     /// How many bytes of objects one step of the scrub reads at most. The first object is read whatever its size.
     pub scrub_at_most: u64,
+    /// Whether scans ask for [`Effect::ReadAhead`] before each page, which is of use only with a disk.
+    pub reads_ahead: bool,
     /// How often a partition is searched for data to collect (rule 13, collection).
     pub collect_every: Duration,
     /// How long change logs keep their entries (rule 23, the change feed).
@@ -104,6 +108,7 @@ impl ShardConfig {
             cache_bytes: 1 << 20,
             scrub_interval: Duration::from_hours(1),
             scrub_at_most: SCRUB_AT_MOST,
+            reads_ahead: false,
             collect_every: COLLECT_EVERY,
             change_retention: CHANGE_RETENTION,
             background: BytesPerSecond::DEFAULT_CEILING,
@@ -149,6 +154,7 @@ pub struct Shard {
     answers: WaitingAnswers,
     budget: Budget,
     fairness: background::Fairness,
+    read_ahead: ReadAhead,
     ids: RequestIds,
     disk: DiskRoom,
     tasks: BTreeMap<RequestId, Task>,
@@ -200,6 +206,7 @@ impl Shard {
             answers: WaitingAnswers::default(),
             budget: Budget::new(config.background),
             fairness: background::Fairness::default(),
+            read_ahead: ReadAhead::new(config.reads_ahead),
             ids: RequestIds::new(config.shard, random.child("request ids").bits()),
             disk: DiskRoom::default(),
             phase: Phase::Starting,
@@ -289,6 +296,7 @@ impl Shard {
                 self.obstacles_changed(env);
             }
             Input::Synced(ticket) => self.on_synced(ticket, env),
+            Input::ReadAhead(scan) => self.on_read_ahead(scan, env),
             Input::Timer(timer) => self.on_timer(timer, env),
             Input::View(view) => self.on_view(view, env),
         }

@@ -159,6 +159,7 @@ impl Node {
                 cache_bytes: pace.cache_bytes,
                 scrub_interval: pace.look_every,
                 scrub_at_most: pace.scrub_at_most,
+                reads_ahead: pace.read_ahead.is_some(),
                 collect_every: pace.collect_every,
                 change_retention: CHANGE_RETENTION,
                 background: BytesPerSecond::DEFAULT_CEILING,

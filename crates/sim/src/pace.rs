@@ -25,6 +25,8 @@ pub struct Pace {
     pub look_every: Duration,
     /// The most bytes that one step of that reads, since partitions are small in a short run.
     pub scrub_at_most: u64,
+    /// How long a scan waits for each page to be read ahead; none if it does not.
+    pub read_ahead: Option<Duration>,
     /// A shard's cache in bytes. The smaller it is, the more is read from disks, damaged or not.
     pub cache_bytes: u64,
     /// The faults that are meant to hit rounds, if any.
@@ -46,16 +48,19 @@ impl Pace {
         collect_every: COLLECT_EVERY,
         look_every: Duration::from_mins(1),
         scrub_at_most: SCRUB_AT_MOST,
+        read_ahead: None,
         cache_bytes: ENOUGH,
         pressure: None,
     };
 
     /// Draws the pace of a seed.
     pub fn drawn(draw: &mut Draw) -> Self {
-        // Drawn from a child of its own, so that all other draws of a seed stay the same.
+        // Drawn from children of their own, so that all other draws of a seed stay the same.
         let cache_bytes = *draw.child("cache").pick(&[0, 8 << 10, ENOUGH]);
+        let millis = *draw.child("read ahead").pick(&[None, Some(0), Some(2), Some(30)]);
+        let read_ahead = millis.map(Duration::from_millis);
         if draw.happens(Chance::percent(40)) {
-            return Self { cache_bytes, ..Self::USUAL };
+            return Self { read_ahead, cache_bytes, ..Self::USUAL };
         }
         let pressure = Pressure {
             late_double: Chance::percent(*draw.pick(&[1, 5, 20])),
@@ -65,6 +70,7 @@ impl Pace {
             collect_every: Duration::from_secs(*draw.pick(&[1, 3, 10])),
             look_every: Duration::from_secs(*draw.pick(&[3, 10])),
             scrub_at_most: *draw.pick(&[1, SCRUB_AT_MOST]),
+            read_ahead,
             cache_bytes,
             pressure: Some(pressure),
         }

@@ -12,7 +12,7 @@ use crate::protocol::message::{Purpose, RequestId, ShardMessage};
 use crate::protocol::observe::Observation;
 use crate::protocol::request::{ClientReply, ClientRequest, ClientRequestId, Operation};
 use crate::protocol::status::{InspectId, OwnCopy, ShardStatus};
-use crate::protocol::store::Batch;
+use crate::protocol::store::{Batch, NextPage};
 use crate::protocol::stored::StoredPart;
 use crate::ring::RingVersion;
 use crate::ring::transfer::MoveReport;
@@ -52,6 +52,8 @@ pub enum Input {
     Unreachable(NodeId),
     /// All batches up to this ticket are on disk.
     Synced(Ticket),
+    /// The page of [`Effect::ReadAhead`] was read, or can't be.
+    ReadAhead(Scan),
     /// A timer has fired.
     Timer(Timer),
     /// The view of the cluster has changed to this one.
@@ -107,6 +109,14 @@ impl Input {
     }
 }
 
+/// Background work that reads all objects of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Scan {
+    Scrub,
+    /// The search for what can be collected.
+    Search,
+}
+
 /// How much free space a disk has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DiskRoom {
@@ -135,6 +145,8 @@ pub enum Effect {
         /// The batch's position in the order.
         ticket: Ticket,
     },
+    /// Read a page on another thread, so that the shard finds it in memory. Then report [`Input::ReadAhead`].
+    ReadAhead { scan: Scan, page: Box<NextPage> },
     /// Return this timer at this time with [`Input::Timer`]. A timer can't be cancelled: a shard ignores
     /// the ones that it no longer needs.
     SetTimer { at: Instant, timer: Timer },

@@ -236,6 +236,22 @@ pub(crate) fn scan_within(
     }
 }
 
+/// A page of objects that background work reads next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NextPage {
+    pub(crate) range: KeyRange,
+    /// The most objects in it.
+    pub(crate) limit: usize,
+}
+
+impl NextPage {
+    /// Reads the page and drops it. Done on another thread, this spares the shard the wait for the disk.
+    pub fn read_ahead(&self, store: &dyn ReadStore) {
+        // The shard meets the same error, and reports it.
+        let _ = scan_page(store, Keyspace::Objects, &self.range, self.limit);
+    }
+}
+
 /// A local persistence engine. All threads of a node share it, but only the store writer calls `write`,
 /// `sync` and `drop_range`.
 pub trait Store: ReadStore + Send + Sync {

@@ -13,7 +13,7 @@ use crate::object::{Cell, Content, ObjectKey, ObjectState, StrongState};
 use crate::protocol::collect::{Candidate, CollectRound, Dropped, LONG_VECTOR, MAX_CANDIDATES};
 use crate::protocol::effect::{Effects, Ticket};
 use crate::protocol::message::EncodedState;
-use crate::protocol::store::ReadStore;
+use crate::protocol::store::{NextPage, ReadStore};
 use crate::strong::MEMORY;
 use crate::time::WallTime;
 use crate::token::{Partition, PartitionCount, Token};
@@ -72,22 +72,27 @@ impl Candidates {
 }
 
 impl Replica {
-    /// Searches for objects that consist only of tombstones and expired values, or whose version vectors
-    /// may be pruned. It does nothing if the last scrub, or a whole search since then, has found no such
-    /// objects.
+    /// What the search for candidates reads next; none if the last scrub, or a whole search since then, has found none.
+    pub fn next_to_search(
+        &self,
+        (partitions, partition): (PartitionCount, Partition),
+        after: Option<&StoreKey>,
+    ) -> Option<NextPage> {
+        self.is_worth_a_search(partition).then(|| NextPage {
+            range: StoreKey::range_after(partitions, partition, after.map(StoreKey::as_bytes)),
+            limit: ROWS_AT_ONCE,
+        })
+    }
+
+    /// Searches a page for objects that consist only of tombstones and expired values, or whose version vectors
+    /// may be pruned.
     pub fn candidates(
         &self,
         wall: WallTime,
-        partitions: PartitionCount,
-        partition: Partition,
-        after: Option<&StoreKey>,
+        (partition, page): (Partition, &NextPage),
         store: &dyn ReadStore,
     ) -> Result<Candidates, Unreadable> {
-        if !self.is_worth_a_search(partition) {
-            return Ok(Candidates::default());
-        }
-        let range = StoreKey::range_after(partitions, partition, after.map(StoreKey::as_bytes));
-        let page = self.page(&range, ROWS_AT_ONCE, store)?;
+        let page = self.page(&page.range, page.limit, store)?;
         let bytes = page.rows.iter().map(Row::bytes).sum();
         let mut found = Candidates { next: page.more_after, bytes, ..Candidates::default() };
         let live = self.actors.of(&partition);

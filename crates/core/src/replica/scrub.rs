@@ -19,7 +19,7 @@ use crate::merkle::LeafIndex;
 use crate::object::{BucketName, ObjectKey, ObjectState};
 use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::message::EncodedState;
-use crate::protocol::store::ReadStore;
+use crate::protocol::store::{NextPage, ReadStore};
 use crate::protocol::stored::Stored;
 use crate::time::{Instant, Now, WallTime};
 use crate::token::Partition;
@@ -52,8 +52,6 @@ struct UnderWay {
 /// The result of one step of a scrub.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scrubbed {
-    /// No scrub was due.
-    Nothing,
     /// There is more to read.
     Partly,
     /// The scrub of this partition is finished, and its tree was correct, or there was none.
@@ -127,33 +125,43 @@ impl Replica {
         self.scrub.finished.get(&partition).copied()
     }
 
-    /// Continues the scrub, or begins with the partition that needs it most: one without a tree, one that
-    /// lacks counts, or one that was not scrubbed for `interval`. Reads about `room` bytes, but at least one
-    /// object. Returns the result and the number of bytes read.
-    pub fn scrub(
-        &mut self,
-        now: Now,
+    /// Whether a partition is partly scrubbed.
+    pub const fn is_scrubbing(&self) -> bool {
+        self.scrub.under_way.is_some()
+    }
+
+    /// What the scrub reads next: about `room` bytes, but at least one object. It continues, or begins with the partition
+    /// that needs it most: one without a tree, one that lacks counts, or one that was not scrubbed for `interval`.
+    pub fn next_to_scrub(
+        &self,
+        now: Instant,
         interval: Duration,
         room: u64,
+    ) -> Option<(Partition, NextPage)> {
+        let (partition, reached) = match &self.scrub.under_way {
+            Some(scrub) => (scrub.partition, scrub.reached.as_ref().map(StoreKey::as_bytes)),
+            None => (self.next_to_look_at(now, interval)?, None),
+        };
+        let range = StoreKey::range_after(self.trees.partitions?, partition, reached);
+        let usual = self.scrub.usual_bytes.unwrap_or(GUESSED_BYTES).max(1);
+        let limit = (room / usual).clamp(1, ROWS_AT_ONCE as u64) as usize;
+        Some((partition, NextPage { range, limit }))
+    }
+
+    /// Scrubs what [`Self::next_to_scrub`] has just named. Returns the result and the number of bytes read.
+    pub fn scrub_page(
+        &mut self,
+        now: Now,
+        (partition, page): (Partition, &NextPage),
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<(Scrubbed, u64), Unreadable> {
-        let next = match self.scrub.under_way.take() {
-            Some(scrub) => Some(scrub),
-            None => self.next_to_look_at(now.instant, interval).map(|partition| UnderWay {
-                partition,
-                reached: None,
-                kept: Kept { buckets: self.trees.buckets.begin(), ..Kept::default() },
-            }),
-        };
-        let (Some(mut scrub), Some(partitions)) = (next, self.trees.partitions) else {
-            return Ok((Scrubbed::Nothing, 0));
-        };
-        let reached = scrub.reached.as_ref().map(StoreKey::as_bytes);
-        let range = StoreKey::range_after(partitions, scrub.partition, reached);
-        let usual = self.scrub.usual_bytes.unwrap_or(GUESSED_BYTES).max(1);
-        let limit = (room / usual).clamp(1, ROWS_AT_ONCE as u64) as usize;
-        let page = self.rows(&range, limit, store)?;
+        let mut scrub = self.scrub.under_way.take().unwrap_or_else(|| UnderWay {
+            partition,
+            reached: None,
+            kept: Kept { buckets: self.trees.buckets.begin(), ..Kept::default() },
+        });
+        let page = self.page(&page.range, page.limit, store)?;
         let bytes = page.rows.iter().map(Row::bytes).sum::<u64>();
         if let Some(mean) = bytes.checked_div(page.rows.len() as u64) {
             self.scrub.usual_bytes = Some(mean);
@@ -167,6 +175,20 @@ impl Replica {
             return Ok((Scrubbed::Partly, bytes));
         }
         Ok((self.finish_look(now.instant, scrub), bytes))
+    }
+
+    /// Takes the scrub's next step; none if no scrub is due.
+    #[cfg(test)]
+    pub(super) fn scrub(
+        &mut self,
+        now: Now,
+        interval: Duration,
+        room: u64,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Option<Scrubbed> {
+        let (partition, page) = self.next_to_scrub(now.instant, interval, room)?;
+        Some(self.scrub_page(now, (partition, &page), store, out).expect("readable").0)
     }
 
     fn next_to_look_at(&self, now: Instant, interval: Duration) -> Option<Partition> {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::identity::NodeId;
 use crate::peers::budget::Change;
 use crate::peers::delivery::{Delivery, Reason};
-use crate::protocol::effect::{Effect, Effects, Timer};
+use crate::protocol::effect::{Effect, Effects, Scan, Timer};
 use crate::protocol::message::{ReplicateRefusal, ShardMessage};
 use crate::protocol::observe::Observation;
 use crate::protocol::store::ReadStore;
@@ -113,18 +113,39 @@ impl Shard {
             return false;
         }
         let room = self.budget.room(env.now.instant).min(self.config.scrub_at_most);
-        let scrubbed = self.replica.scrub(env.now, interval, room, env.store, env.out);
+        let Some((partition, page)) = self.replica.next_to_scrub(env.now.instant, interval, room)
+        else {
+            return false;
+        };
+        let Some(page) = self.read_ahead.take(Scan::Scrub, page, env.out) else {
+            return self.replica.is_scrubbing() || self.replica.lacks_counts();
+        };
+        let scrubbed = self.replica.scrub_page(env.now, (partition, &page), env.store, env.out);
         match scrubbed.map(|(scrubbed, bytes)| {
             self.budget.spend(env.now.instant, bytes);
             scrubbed
         }) {
-            Ok(Scrubbed::Nothing) | Err(_) => false,
+            Err(_) => false,
             Ok(Scrubbed::Partly) => true,
             Ok(Scrubbed::Finished(_)) => self.replica.lacks_counts(),
             Ok(Scrubbed::Drifted(partition)) => {
                 self.counts.tree_drifts += 1;
                 env.out.push(Effect::Observe(Observation::TreeDrifted(partition)));
                 self.replica.lacks_counts()
+            }
+        }
+    }
+
+    pub(super) fn on_read_ahead(&mut self, scan: Scan, env: &mut Env<'_>) {
+        self.read_ahead.done(scan);
+        match scan {
+            // The trees were saved when the shard stopped, and must stay correct.
+            _ if self.phase == Phase::Stopping => {}
+            Scan::Search => self.begin_collection(env),
+            Scan::Scrub => {
+                if self.scrub(env) {
+                    self.budget.wait();
+                }
             }
         }
     }

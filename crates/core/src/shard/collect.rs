@@ -7,14 +7,15 @@ use std::time::Duration;
 use super::{Phase, Shard};
 use crate::identity::NodeId;
 use crate::protocol::collect::{Candidate, CollectAnswer, CollectAsk, CollectRound};
-use crate::protocol::effect::{Effect, Effects, Ticket};
+use crate::protocol::effect::{Effect, Effects, Scan, Ticket};
 use crate::protocol::message::{RequestId, ShardMessage};
+use crate::protocol::store::NextPage;
 use crate::repair::collect::{Collection, CollectionEnded};
 use crate::replica::{Candidates, StoreKey};
 use crate::ring::Ring;
 use crate::shard::tasks::Task;
 use crate::time::{Instant, Now};
-use crate::token::{Partition, PartitionCount};
+use crate::token::Partition;
 use crate::turn::Env;
 
 /// The pause before a failed round is repeated or an unfinished search continues, unless
@@ -57,7 +58,13 @@ impl Shard {
             if !Collection::is_possible(partition, &ring, &self.turn(env)) {
                 continue;
             }
-            let (candidates, highest) = self.search((ring.partitions, partition), env);
+            let after = self.collections.after.get(&partition);
+            let page = self.replica.next_to_search((ring.partitions, partition), after);
+            let page = match page.map(|page| self.read_ahead.take(Scan::Search, page, env.out)) {
+                Some(None) => return,
+                page => page.flatten(),
+            };
+            let (candidates, highest) = self.search(partition, page.as_ref(), env);
             if candidates.is_empty() {
                 continue;
             }
@@ -89,19 +96,21 @@ impl Shard {
         due.into_iter().map(|(_, partition)| partition).collect()
     }
 
-    /// Begins or continues the search through a partition.
+    /// Begins or continues the search through a partition. It has no page if nothing is worth a search.
     fn search(
         &mut self,
-        (partitions, partition): (PartitionCount, Partition),
+        partition: Partition,
+        page: Option<&NextPage>,
         env: &mut Env<'_>,
     ) -> (Vec<Candidate>, u64) {
         let (every, soon) = (self.config.collect_every, self.again());
         let collections = &mut self.collections;
         collections.last_rounds.remove(&partition);
-        let after = collections.after.remove(&partition);
+        collections.after.remove(&partition);
         // If the partition can't be read now, the search is repeated later.
-        let found =
-            self.replica.candidates(env.now.wall, partitions, partition, after.as_ref(), env.store);
+        let found = page.and_then(|page| {
+            self.replica.candidates(env.now.wall, (partition, page), env.store).ok()
+        });
         let Candidates { found, next, bytes, highest, expired } = found.unwrap_or_default();
         // Nobody waits for these.
         let nobody = self.ids.next();

@@ -10,11 +10,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use stator_core::protocol::copy::Copied;
-use stator_core::protocol::effect::{Effect, Effects, Input, Ticket, Timer};
+use stator_core::protocol::effect::{Effect, Effects, Input, Scan, Ticket, Timer};
 use stator_core::protocol::message::ShardMessage;
 use stator_core::protocol::request::{ClientReply, ClientRequest, ClientRequestId, RequestError};
 use stator_core::protocol::status::{InspectId, OwnCopy, ShardStatus};
-use stator_core::protocol::store::Batch;
+use stator_core::protocol::store::{Batch, NextPage};
 use stator_core::protocol::stored::StoredPart;
 use stator_core::shard::Shard;
 use stator_core::time::{Instant, Now};
@@ -376,6 +376,7 @@ impl CoreLoop {
                 self.batches.push(batch);
                 self.ticket = ticket;
             }
+            Effect::ReadAhead { scan, page } => self.read_ahead(scan, page),
             Effect::SetTimer { at, timer } => self.set_timer(at, timer),
             Effect::Suspect(peer) => membership.suspect(peer),
             Effect::NewerRing { at, version } => membership.newer_ring(at, version),
@@ -413,6 +414,16 @@ impl CoreLoop {
                 setup.counters.observe(&observation, |node| setup.me.name_of(node));
             }
         }
+    }
+
+    fn read_ahead(&self, scan: Scan, page: Box<NextPage>) {
+        let (store, inbox) = (Arc::clone(&self.setup.parts.store), Arc::clone(&self.inbox));
+        let read = tokio::task::spawn_blocking(move || page.read_ahead(&store));
+        tokio::spawn(async move {
+            // After a panic there, the shard meets the same one.
+            let _ = read.await;
+            inbox.push(Input::ReadAhead(scan));
+        });
     }
 
     fn set_timer(&mut self, at: Instant, timer: Timer) {

@@ -51,6 +51,7 @@ impl Setup {
             scrub_interval: node.scrub_interval,
             change_retention: node.change_retention,
             scrub_at_most: SCRUB_AT_MOST,
+            reads_ahead: matches!(node.engine, Engine::Disk(_)),
             collect_every: COLLECT_EVERY,
             background: node.background.of_one_shard(parts.me.shards),
             max_requests: node.max_requests,

@@ -91,6 +91,7 @@ impl Cluster {
             | Effect::NewerRing { .. }
             | Effect::BucketCreated(_)
             | Effect::Moved(_)
+            | Effect::ReadAhead { .. }
             | Effect::Inspected { .. }
             | Effect::ObjectInspected { .. }
             | Effect::Copied { .. }

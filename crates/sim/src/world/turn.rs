@@ -140,6 +140,10 @@ impl World {
                 let turn = Event::turn(at, shard, Input::Timer(timer));
                 self.queue.push(when, turn);
             }
+            Effect::ReadAhead { scan, .. } => {
+                let takes = self.pace.read_ahead.unwrap_or_default();
+                self.after(takes, Event::turn(at, shard, Input::ReadAhead(scan)));
+            }
             Effect::Suspect(peer) => {
                 let peer = self.layout.place_of(peer);
                 self.doubt(at.node, peer);

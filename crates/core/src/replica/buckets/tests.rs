@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use super::super::tests::{Disk, ONE, WAITER, object, write};
-use super::super::{Replica, Scrubbed, Write};
+use super::super::{Replica, Write};
 use super::*;
 use crate::identity::BootNumber;
 use crate::object::context::Context;
@@ -57,11 +57,10 @@ impl Bench {
         let mut scrub = || {
             let interval = Duration::from_hours(1);
             let now = Now::default();
-            let scrubbed = self.replica.scrub(now, interval, u64::MAX, &self.disk, &mut self.out);
-            scrubbed.expect("readable").0
+            self.replica.scrub(now, interval, u64::MAX, &self.disk, &mut self.out)
         };
-        let was_due = scrub() != Scrubbed::Nothing;
-        while scrub() != Scrubbed::Nothing {}
+        let was_due = scrub().is_some();
+        while scrub().is_some() {}
         was_due
     }
 

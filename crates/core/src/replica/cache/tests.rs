@@ -63,7 +63,7 @@ impl Side {
         let (mut replica, disk, mut out) =
             (replica_with_cache(seed, CACHE_BYTES), Disk::default(), Effects::new());
         let scrubbed = replica.scrub(Now::default(), Duration::MAX, 1, &disk, &mut out);
-        assert_eq!(scrubbed.expect("readable").0, Scrubbed::Finished(WHOLE));
+        assert_eq!(scrubbed, Some(Scrubbed::Finished(WHOLE)));
         Self { replica, disk, out, remembers }
     }
 

@@ -69,17 +69,15 @@ impl Held {
     fn scrub(&mut self) {
         let instant = Instant::default().after(Duration::from_hours(1));
         let (now, interval) = (Now { instant, wall: self.wall }, Duration::ZERO);
-        while self
-            .replica
-            .scrub(now, interval, u64::MAX, &self.disk, &mut self.out)
-            .expect("looked")
-            .0
-            != Scrubbed::Finished(WHOLE)
+        while self.replica.scrub(now, interval, u64::MAX, &self.disk, &mut self.out)
+            != Some(Scrubbed::Finished(WHOLE))
         {}
     }
 
     fn search(&self, after: Option<&StoreKey>) -> Candidates {
-        self.replica.candidates(self.wall, ONE, WHOLE, after, &self.disk).expect("readable")
+        let page = self.replica.next_to_search((ONE, WHOLE), after);
+        let found = page.map(|page| self.replica.candidates(self.wall, (WHOLE, &page), &self.disk));
+        found.transpose().expect("readable").unwrap_or_default()
     }
 
     fn agree(&mut self, round: CollectRound, candidates: &[Candidate]) -> Option<Agreement> {

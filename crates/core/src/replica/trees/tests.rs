@@ -111,12 +111,12 @@ impl Bench {
         }
     }
 
-    fn scrub(&mut self) -> Scrubbed {
+    fn scrub(&mut self) -> Option<Scrubbed> {
         self.replica.clean_leaves(&self.disk);
         self.now = self.now.after(Duration::from_millis(1));
         let room = u64::MAX;
         let now = Now { instant: self.now, wall: WallTime::default() };
-        self.replica.scrub(now, HOUR, room, &self.disk, &mut self.out).expect("readable").0
+        self.replica.scrub(now, HOUR, room, &self.disk, &mut self.out)
     }
 
     /// Ends the process, with everything that was not synced, and starts it again.
@@ -206,7 +206,7 @@ proptest! {
             }
         }
         bench.now = bench.now.after(HOUR);
-        while bench.scrub() == Scrubbed::Partly {}
+        while bench.scrub() == Some(Scrubbed::Partly) {}
         bench.scrub();
         let tree = bench.replica.tree(WHOLE).map(Tree::root);
         prop_assert_eq!(tree, Some(bench.truth(WHOLE).root()));
@@ -226,7 +226,7 @@ fn a_look_goes_through_many_objects_in_steps_while_they_change() {
     bench.sync();
     assert!(bench.replica.tree(WHOLE).is_none());
     let mut steps = 0;
-    while bench.scrub() == Scrubbed::Partly {
+    while bench.scrub() == Some(Scrubbed::Partly) {
         steps += 1;
         assert!(bench.replica.tree(WHOLE).is_none(), "half a tree says nothing");
         bench.put(steps);
@@ -241,7 +241,7 @@ fn a_snapshot_is_read_after_a_clean_stop_and_ignored_after_a_crash() {
     let mut bench = Bench::new();
     bench.put(1);
     bench.sync();
-    while bench.scrub() == Scrubbed::Partly {}
+    while bench.scrub() == Some(Scrubbed::Partly) {}
     bench.stop();
     assert_eq!(bench.replica.tree(WHOLE), Some(&bench.truth(WHOLE)), "no look was needed");
     bench.put(2);
@@ -257,7 +257,7 @@ fn each_partition_is_saved_and_given_up_apart_from_the_others() {
     let mut bench = Bench::of(two);
     (0..10).for_each(|number| bench.put(number));
     bench.sync();
-    while bench.scrub() != Scrubbed::Nothing {}
+    while bench.scrub().is_some() {}
     bench.stop();
     for partition in two.all() {
         assert_eq!(bench.replica.tree(partition), Some(&bench.truth(partition)));
@@ -274,13 +274,13 @@ fn each_partition_is_saved_and_given_up_apart_from_the_others() {
 fn a_tree_that_has_drifted_is_put_right_and_told_of() {
     let mut bench = Bench::new();
     bench.put(1);
-    assert_eq!(bench.scrub(), Scrubbed::Finished(WHOLE));
-    assert_eq!(bench.scrub(), Scrubbed::Nothing, "it was looked at just now");
+    assert_eq!(bench.scrub(), Some(Scrubbed::Finished(WHOLE)));
+    assert_eq!(bench.scrub(), None, "it was looked at just now");
     let kept = bench.replica.trees.kept.get_mut(&WHOLE).expect("a tree");
     let leaf = LeafIndex::new(5).expect("a leaf");
     kept.tree.replace(leaf, TreeSum::default(), TreeSum::from_bits(1));
     bench.now = bench.now.after(HOUR);
-    assert_eq!(bench.scrub(), Scrubbed::Drifted(WHOLE));
+    assert_eq!(bench.scrub(), Some(Scrubbed::Drifted(WHOLE)));
     assert_eq!(bench.replica.tree(WHOLE), Some(&bench.truth(WHOLE)));
 }
 
@@ -295,7 +295,7 @@ fn where_a_look_at_all_takes_longer_than_the_interval_every_partition_has_its_tu
         let interval = Duration::from_secs(2);
         let now = Now { instant: bench.now, wall: WallTime::default() };
         let scrubbed = bench.replica.scrub(now, interval, u64::MAX, &bench.disk, &mut bench.out);
-        let Ok((Scrubbed::Finished(partition), _)) = scrubbed else { continue };
+        let Some(Scrubbed::Finished(partition)) = scrubbed else { continue };
         scrubbed_at.push(partition.get());
     }
     assert_eq!(scrubbed_at, [0, 1, 2, 3, 0, 1, 2, 3, 0, 1, 2, 3]);
@@ -307,17 +307,17 @@ fn a_look_finds_damage_and_leaves_it_out_of_the_tree() {
     let mut bench = Bench::new();
     (0..10).for_each(|number| bench.put(number));
     bench.sync();
-    assert_eq!(bench.scrub(), Scrubbed::Finished(WHOLE));
+    assert_eq!(bench.scrub(), Some(Scrubbed::Finished(WHOLE)));
     let whole = bench.replica.tree(WHOLE).expect("a tree").root();
     bench.do_it(&Act::Damage(3));
     for _ in 0..2 {
         bench.now = bench.now.after(HOUR);
-        assert_eq!(bench.scrub(), Scrubbed::Finished(WHOLE), "damage is no drift");
+        assert_eq!(bench.scrub(), Some(Scrubbed::Finished(WHOLE)), "damage is no drift");
         bench.scrub();
     }
     bench.sync();
     bench.now = bench.now.after(HOUR);
-    assert_eq!(bench.scrub(), Scrubbed::Finished(WHOLE));
+    assert_eq!(bench.scrub(), Some(Scrubbed::Finished(WHOLE)));
     assert!(bench.out.drain().next().is_none(), "it is known, and nothing is to be written");
     assert_eq!(bench.replica.damage(), (1, 0));
     assert_eq!(bench.replica.quarantined_count(WHOLE), 1);
@@ -330,10 +330,10 @@ fn damage_that_a_reader_meets_behind_a_look_is_left_out_of_its_tree() {
     let mut bench = Bench::new();
     (0..=255).for_each(|number| bench.put(number));
     bench.sync();
-    assert_eq!(bench.scrub(), Scrubbed::Partly, "all of them are behind it");
+    assert_eq!(bench.scrub(), Some(Scrubbed::Partly), "all of them are behind it");
     bench.do_it(&Act::Damage(7));
     assert!(bench.replica.read(&key(7), &bench.disk, &mut bench.out).is_err());
-    assert_eq!(bench.scrub(), Scrubbed::Finished(WHOLE));
+    assert_eq!(bench.scrub(), Some(Scrubbed::Finished(WHOLE)));
     assert_eq!(bench.replica.tree(WHOLE), None, "one leaf is to be looked at again");
     bench.replica.clean_leaves(&bench.disk);
     assert_eq!(bench.replica.tree(WHOLE), Some(&bench.truth(WHOLE)));
@@ -354,7 +354,7 @@ fn what_a_look_has_found_is_told_while_the_partition_is_owned() {
         bench.replica.mint(wall, gone, WAITER, &bench.disk, &mut bench.out).expect("minted");
     }
     bench.sync();
-    assert_eq!(bench.scrub(), Scrubbed::Finished(WHOLE));
+    assert_eq!(bench.scrub(), Some(Scrubbed::Finished(WHOLE)));
     assert!(!bench.replica.lacks_trees());
     let oldest_tombstone = Some(WallTime::from_millis(3_000));
     let found = Found { tombstones: 2, oldest_tombstone, longest_vector: 2 };
@@ -379,7 +379,7 @@ fn a_look_tells_each_bucket_once() {
     bench.restart();
     let mut told = Vec::new();
     for _ in 0..2 {
-        while bench.scrub() != Scrubbed::Nothing {}
+        while bench.scrub().is_some() {}
         told.extend(bench.out.drain().filter_map(|effect| match effect {
             Effect::BucketCreated(bucket) => Some(bucket.to_string()),
             _ => None,

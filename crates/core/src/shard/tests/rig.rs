@@ -357,6 +357,7 @@ impl Rig {
             Effect::SetTimer { at, timer } => {
                 self.nodes.get_mut(&id).expect("a node of the script").timers.push((at, timer));
             }
+            Effect::ReadAhead { scan, .. } => self.step(id, Input::ReadAhead(scan)),
             Effect::ObjectInspected { copy, .. } => self.on_copy(id, &copy.expect("a ring")),
             Effect::Inspected { status, .. } => {
                 let hints: Vec<String> = status
