@@ -3,6 +3,7 @@
 
 mod handoff;
 mod healing;
+mod read_ahead;
 mod rig;
 mod script;
 

@@ -17,6 +17,8 @@ pub(crate) struct Disk {
     pub(crate) damaged: Vec<Bytes>,
     /// How many hints scans have read.
     pub(crate) hints_read: Cell<usize>,
+    /// How many objects they have read.
+    pub(crate) objects_read: Cell<usize>,
 }
 
 impl Disk {
@@ -96,6 +98,9 @@ impl ReadStore for Disk {
         let found: Vec<ScanItem> = rows.take(limit).map(item).collect();
         if keyspace == Keyspace::Hints {
             self.hints_read.set(self.hints_read.get() + found.len());
+        }
+        if keyspace == Keyspace::Objects {
+            self.objects_read.set(self.objects_read.get() + found.len());
         }
         Ok(found)
     }
