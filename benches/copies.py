@@ -162,6 +162,7 @@ def large(options: Namespace) -> None:
             backup = subprocess.Popen(cluster.command("backup", options.target), env=cluster.env())
             paused = beside(backup) if has_load else 0
             _, status, used = os.wait4(backup.pid, 0)
+            status = os.waitstatus_to_exitcode(status)
             backups.append({"backup": what, "exit status": status, "seconds": time.monotonic() - began - paused,
                             "CPU s, command": used.ru_utime + used.ru_stime,
                             "CPU s, nodes": cpu_seconds(cluster.pids()) - nodes,

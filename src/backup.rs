@@ -15,6 +15,7 @@ mod background;
 mod cluster;
 mod format;
 mod paced;
+mod patience;
 mod prune;
 mod s3;
 mod save;

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 use super::cluster::{Cluster, Look};
 use super::format::{Backup, Contents, Leaf, Pack, PackEntry, Stored, Time};
 use super::paced::Pace;
+use super::patience::Patience;
 use super::target::Target;
 use crate::failure::Failure;
 use crate::output;
@@ -61,8 +62,7 @@ pub(crate) struct Saving {
     target: Arc<Target>,
     cluster: Cluster,
     state: Mutex<State>,
-    /// Until when partitions that can't be read are tried again.
-    until: Instant,
+    patience: Mutex<Patience>,
     /// Called once, with the names of the nodes for which the backup waits.
     waits_for: Box<dyn Fn(&str) + Send + Sync>,
     is_waiting: AtomicBool,
@@ -180,7 +180,7 @@ impl Saving {
             target: Arc::new(target),
             cluster: Cluster::new(client),
             state: Mutex::new(state),
-            until: Instant::now() + patience,
+            patience: Mutex::new(Patience::new(patience)),
             waits_for: Box::new(waits_for),
             is_waiting: AtomicBool::new(false),
         }
@@ -227,7 +227,7 @@ impl Saving {
     ) -> Result<Result<BTreeSet<NodeId>, BTreeSet<NodeId>>, Failure> {
         let partition = place.1.get();
         let mut look = self.cluster.last_look().await?;
-        let mut is_first = true;
+        let (mut is_first, mut has_waited) = (true, false);
         loop {
             let own = {
                 let state = self.state.lock().await;
@@ -240,6 +240,7 @@ impl Saving {
             let own = own.unwrap_or_default();
             let root = own.iter().fold(TreeSum::default(), |root, &leaf| root.plus(leaf));
             if look.all_have(partition, &root.to_string()) {
+                self.end_wait(&mut has_waited).await;
                 return Ok(Ok(BTreeSet::new()));
             }
             let owners = look.owners(partition);
@@ -249,15 +250,21 @@ impl Saving {
                 match copy.step() {
                     Next::Ask(node, asked) => {
                         let answer = look.ask(node, &asked).await?;
-                        let is_busy =
-                            answer.as_ref().is_some_and(|copied| copied.answer == CopyAnswer::Busy);
+                        let said = answer.as_ref().map(|copied| &copied.answer);
+                        let is_busy = said == Some(&CopyAnswer::Busy);
+                        let has_objects = matches!(said, Some(CopyAnswer::Objects { .. }));
                         copy.answered(node, answer);
-                        self.keep(partition, copy.round().0, copy.take()).await?;
+                        let leaves = copy.take();
+                        if has_objects && !leaves.is_empty() {
+                            self.end_wait(&mut has_waited).await;
+                        }
+                        self.keep(partition, copy.round().0, leaves).await?;
                         if is_busy {
                             sleep(BUSY).await;
                         }
                     }
                     Next::Done => {
+                        self.end_wait(&mut has_waited).await;
                         if !copy.missing().is_empty() {
                             // The next partitions need not wait for a node that is gone, nor lack one that is back.
                             self.cluster.look().await?;
@@ -274,14 +281,22 @@ impl Saving {
                 look = self.cluster.look().await?;
                 continue;
             }
-            if Instant::now() >= self.until {
+            if !self.patience.lock().await.lasts(Instant::now()) {
                 return Ok(Err(missing));
             }
+            has_waited = true;
             if !self.is_waiting.swap(true, Ordering::Relaxed) {
                 (self.waits_for)(&look.named(&missing));
             }
             sleep(AGAIN).await;
             look = self.cluster.look().await?;
+        }
+    }
+
+    /// Ends the wait for nodes, if this partition was part of it.
+    async fn end_wait(&self, has_waited: &mut bool) {
+        if std::mem::take(has_waited) {
+            self.patience.lock().await.renew();
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -130,6 +131,24 @@ fn a_backup_without_enough_nodes_fails_and_names_them() {
     assert!(said.contains("n2, n3") && said.contains("partitions 0-255"), "{said}");
     let none = cluster.nodes[0].cli(&["restore", target]);
     assert!(stderr(&none).contains("there is no complete backup"), "{}", stderr(&none));
+}
+
+#[test]
+fn a_backup_that_is_older_than_its_wait_still_waits_for_nodes() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut cluster = Cluster::of_all_with(3, &["--background-bytes-per-second", "100KB"]);
+    // Enough for minutes at that speed.
+    (0..100).for_each(|key| put(&cluster.nodes[0], path(key) + "?w=all", vec![1; 400_000]));
+    let target = dir.path().to_str().expect("plain");
+    let mut backup = cluster.nodes[0].client(&["backup", target, "--wait", "3s"]);
+    let mut backup = backup.stderr(Stdio::piped()).spawn().expect("the binary was built");
+    std::thread::sleep(Duration::from_secs(4));
+    cluster.nodes[1].kill();
+    cluster.nodes[2].kill();
+    let said = BufReader::new(backup.stderr.take().expect("it is piped")).lines().next();
+    backup.kill().and_then(|()| backup.wait()).expect("the process is ours");
+    let said = said.expect("a line").expect("text");
+    assert!(said.starts_with("note: waiting up to 3s"), "{said}");
 }
 
 #[test]
