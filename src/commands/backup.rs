@@ -182,6 +182,10 @@ async fn verify(place: &str, only: Option<Time>, key: &KeyArgs) -> Ended {
         Some(time) => vec![time],
         None => target.backups().await?,
     };
+    if times.is_empty() {
+        return Err(Failure::usage(format!("there is no complete backup in {place}"))
+            .try_next("make one with `stator backup`, which continues one that was interrupted"));
+    }
     let mut broken = 0;
     for time in times {
         let (damage, gaps) = match target.backup(time).await {

@@ -129,8 +129,11 @@ fn a_backup_without_enough_nodes_fails_and_names_them() {
     assert_eq!(failed.status.code(), Some(1), "{}", stdout(&failed));
     let said = stderr(&failed);
     assert!(said.contains("n2, n3") && said.contains("partitions 0-255"), "{said}");
-    let none = cluster.nodes[0].cli(&["restore", target]);
-    assert!(stderr(&none).contains("there is no complete backup"), "{}", stderr(&none));
+    for command in [&["restore", target][..], &["backup", "verify", target]] {
+        let none = cluster.nodes[0].cli(command);
+        assert_eq!(none.status.code(), Some(2), "{command:?}");
+        assert!(stderr(&none).contains("there is no complete backup"), "{}", stderr(&none));
+    }
 }
 
 #[test]
