@@ -6,7 +6,7 @@
     benches/copies.py large [--objects 1000000]             # time and CPU of backups, and what clients notice
     benches/copies.py feed                                  # what a reader of the change feed costs, and its delay
 
-The exit status is 1 if a restored cluster differs. `large` needs five times its data on the disk of TMPDIR.
+The exit status is 1 if a backup fails or a restored cluster differs. `large` needs five times its data on the disk of TMPDIR.
 """
 
 import argparse
@@ -184,6 +184,8 @@ def large(options: Namespace) -> None:
             **{f"{kind} p{100 * part:g} ms": percentile(rounds, kind, part) for kind in KINDS for part in (0.5, 0.99, 0.999)},
             "errors": sum(each["errors"] for each in rounds), STOLEN: statistics.mean(each[STOLEN] for each in rounds)}
            for what, rounds in groups.items() if rounds])
+    if any(each["exit status"] for each in backups):
+        raise SystemExit("a backup failed")
 
 
 def feed(options: Namespace) -> None:

@@ -72,7 +72,7 @@ impl Candidates {
 }
 
 impl Replica {
-    /// What the search for candidates reads next; none if the last scrub, or a whole search since then, has found none.
+    /// The next page to search for candidates; none if the last scrub or a later complete search found no candidate.
     pub fn next_to_search(
         &self,
         (partitions, partition): (PartitionCount, Partition),
