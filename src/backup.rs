@@ -23,6 +23,7 @@ mod seal;
 mod target;
 
 pub(crate) use format::{Backup, Stored, Time, place_of};
+pub(crate) use patience::Outage;
 pub(crate) use prune::prune;
 pub(crate) use save::{Saving, Settings, save};
 pub(crate) use target::{MARK, Target};

@@ -51,19 +51,16 @@ impl Cluster {
         Self { look: Mutex::new(look) }
     }
 
+    /// The last look at the cluster, unless it is old.
+    pub(super) async fn last_look(&self) -> Option<Look> {
+        let last = self.look.lock().await;
+        last.is_younger_than(OLDEST).then(|| last.clone())
+    }
+
     /// A recent look at the cluster.
     pub(super) async fn look(&self) -> Result<Look, ClientError> {
-        self.look_within(RECENT).await
-    }
-
-    /// The last look at the cluster, unless it is old.
-    pub(super) async fn last_look(&self) -> Result<Look, ClientError> {
-        self.look_within(OLDEST).await
-    }
-
-    async fn look_within(&self, age: Duration) -> Result<Look, ClientError> {
         let mut last = self.look.lock().await;
-        if last.at.is_some_and(|at| at.elapsed() < age) {
+        if last.is_younger_than(RECENT) {
             return Ok(last.clone());
         }
         let (first, own, found) = last.ask_any().await?;
@@ -104,6 +101,11 @@ impl Cluster {
     }
 }
 
+/// Whether the token is refused, which asking again can't change.
+pub(super) const fn is_denied(error: &ClientError) -> bool {
+    matches!(error, ClientError::Problem(problem) if matches!(problem.status, 401 | 403))
+}
+
 fn id(text: &str) -> Option<NodeId> {
     u64::from_str_radix(text, 16).ok().map(NodeId::new)
 }
@@ -118,6 +120,10 @@ fn report(document: &NodeDocument) -> HintsReport {
 }
 
 impl Look {
+    fn is_younger_than(&self, age: Duration) -> bool {
+        self.at.is_some_and(|at| at.elapsed() < age)
+    }
+
     /// Asks all members about themselves. Returns the node that has listed them, with its id.
     async fn ask_any(&self) -> Result<(Client, String, Answers), ClientError> {
         let ask = async |client: &Client| {
@@ -165,6 +171,22 @@ impl Look {
         names.join(", ")
     }
 
+    /// Says why these nodes could not be read. There are none if no owner of a partition has answered.
+    pub(super) fn why_missing(&self, nodes: &BTreeSet<NodeId>) -> String {
+        if nodes.is_empty() {
+            return "no owner of some partitions can be reached".to_owned();
+        }
+        let (behind, down): (BTreeSet<NodeId>, _) =
+            nodes.iter().partition(|node| self.nodes.contains_key(node));
+        let verb = if behind.len() == 1 { "is" } else { "are" };
+        let causes = [
+            (!down.is_empty()).then(|| format!("{} can't be reached", self.named(&down))),
+            (!behind.is_empty())
+                .then(|| format!("{} {verb} not in sync or too slow", self.named(&behind))),
+        ];
+        causes.into_iter().flatten().collect::<Vec<_>>().join(", and ")
+    }
+
     /// Asks a node; none if it does not answer. An error is one that asking again can't change.
     pub(super) async fn ask(
         &self,
@@ -178,9 +200,7 @@ impl Look {
                 let what = format!("{} runs a version that can't be backed up", document.name);
                 Err(Failure::new(what).try_next("upgrade all nodes first"))
             }
-            Ok(Err(ClientError::Problem(problem))) if matches!(problem.status, 401 | 403) => {
-                Err(ClientError::Problem(problem).into())
-            }
+            Ok(Err(error)) if is_denied(&error) => Err(error.into()),
             Ok(Err(_)) | Err(_) => Ok(None),
         }
     }

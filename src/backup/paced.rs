@@ -53,6 +53,12 @@ pub(super) fn write_file(packs: &Path, file: &Path, bytes: &[u8], pace: Pace) ->
     File::open(file.parent().unwrap_or(packs))?.sync_all()
 }
 
+/// Whether [`write_file`] gives this name to a file that is not whole yet.
+pub(super) fn is_partial(name: &str) -> bool {
+    let number = name.strip_suffix(".part");
+    number.is_some_and(|number| number.len() == 16 && u64::from_str_radix(number, 16).is_ok())
+}
+
 /// Syncs often, since a node's sync on the same disk waits for all that is being written. A disk with slow syncs gets
 /// more bytes for each.
 fn write_synced(mut file: File, bytes: &[u8], pace: Pace) -> io::Result<()> {

@@ -36,9 +36,9 @@ pub(crate) async fn prune(
     for time in all.iter().filter(|time| !old.contains(time)) {
         needed.extend(target.backup(*time).await?.packs.into_iter().map(|pack| pack.name));
     }
-    needed.extend(
-        target.unfinished().await.into_iter().flat_map(|backup| backup.packs).map(|pack| pack.name),
-    );
+    // An overtaken backup may still be under way.
+    let unfinished = target.unfinished(None).await;
+    needed.extend(unfinished.into_iter().flat_map(|backup| backup.packs).map(|pack| pack.name));
     let mut pruned = Pruned { kept: (all.len() - old.len()) as u64, ..Pruned::default() };
     for time in old {
         target.delete(&format!("backups/{time}")).await?;

@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use stator_client::Client;
+use stator_client::{Client, ClientError};
 use stator_core::backup::{CopiedLeaf, Next, PartitionCopy};
 use stator_core::identity::NodeId;
 use stator_core::merkle::TreeSum;
@@ -17,10 +16,10 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::cluster::{Cluster, Look};
+use super::cluster::{Cluster, Look, is_denied};
 use super::format::{Backup, Contents, Leaf, Pack, PackEntry, Stored, Time};
 use super::paced::Pace;
-use super::patience::Patience;
+use super::patience::{Outage, Patience, Reader};
 use super::target::Target;
 use crate::failure::Failure;
 use crate::output;
@@ -63,9 +62,6 @@ pub(crate) struct Saving {
     cluster: Cluster,
     state: Mutex<State>,
     patience: Mutex<Patience>,
-    /// Called once, with the names of the nodes for which the backup waits.
-    waits_for: Box<dyn Fn(&str) + Send + Sync>,
-    is_waiting: AtomicBool,
 }
 
 struct State {
@@ -122,11 +118,12 @@ pub(crate) async fn save(
         progress(done, partitions.get());
     }
     state.lock().await.write_all(&saving.target).await?;
-    let look = cluster.look().await?;
+    let look = saving.look(Reader::Settings).await?;
     if !missing.is_empty() {
         saving.suspend().await?;
         return Err(incomplete(&missing, &look));
     }
+    saving.patience.lock().await.renew(Reader::Settings);
     let settings = settings(&look.first).await?;
     let mut state = state.lock().await;
     let State { backup, contents, copied, .. } = &mut *state;
@@ -151,8 +148,8 @@ fn incomplete(missing: &BTreeMap<u32, BTreeSet<NodeId>>, look: &Look) -> Failure
     let nodes: BTreeSet<NodeId> = missing.values().flatten().copied().collect();
     let which = if missing.len() == 1 { "partition" } else { "partitions" };
     Failure::new(format!(
-        "too few copies could be read of {which} {numbers}: {} can't be reached, or are not in sync",
-        look.named(&nodes)
+        "too few copies could be read of {which} {numbers}: {}",
+        look.why_missing(&nodes)
     ))
     .try_next(
         "start these nodes, or remove them from the cluster, and run the backup again: what was copied is kept",
@@ -160,12 +157,12 @@ fn incomplete(missing: &BTreeMap<u32, BTreeSet<NodeId>>, look: &Look) -> Failure
 }
 
 impl Saving {
-    /// Prepares a backup, which waits so long for nodes that are needed, and names them to `waits_for`.
+    /// Prepares a backup, which waits so long for nodes that are needed, and reports why.
     pub(crate) fn new(
         client: Client,
         target: Target,
         patience: Duration,
-        waits_for: impl Fn(&str) + Send + Sync + 'static,
+        report: impl Fn(Outage<'_>) + Send + 'static,
     ) -> Self {
         let state = State {
             backup: Backup::new(Time::now(), 1),
@@ -180,9 +177,7 @@ impl Saving {
             target: Arc::new(target),
             cluster: Cluster::new(client),
             state: Mutex::new(state),
-            patience: Mutex::new(Patience::new(patience)),
-            waits_for: Box::new(waits_for),
-            is_waiting: AtomicBool::new(false),
+            patience: Mutex::new(Patience::new(patience, report)),
         }
     }
 
@@ -193,10 +188,7 @@ impl Saving {
             Some(time) => Some(self.target.backup(time).await?),
             None => None,
         };
-        let unfinished = self.target.unfinished().await;
-        let unfinished = unfinished.filter(|backup| {
-            last.as_ref().is_none_or(|last: &Backup| last.began() < backup.began())
-        });
+        let unfinished = self.target.unfinished(time).await;
         let mut state = self.state.lock().await;
         state.backup = Backup::new(Time::after(time), partitions.get());
         let base = unfinished.or(last).filter(|base| base.partitions() == Some(partitions));
@@ -226,8 +218,12 @@ impl Saving {
         place: (PartitionCount, Partition),
     ) -> Result<Result<BTreeSet<NodeId>, BTreeSet<NodeId>>, Failure> {
         let partition = place.1.get();
-        let mut look = self.cluster.last_look().await?;
-        let (mut is_first, mut has_waited) = (true, false);
+        let reader = Reader::Partition(partition);
+        let mut look = match self.cluster.last_look().await {
+            Some(look) => look,
+            None => self.look(reader).await?,
+        };
+        let mut is_first = true;
         loop {
             let own = {
                 let state = self.state.lock().await;
@@ -240,12 +236,13 @@ impl Saving {
             let own = own.unwrap_or_default();
             let root = own.iter().fold(TreeSum::default(), |root, &leaf| root.plus(leaf));
             if look.all_have(partition, &root.to_string()) {
-                self.end_wait(&mut has_waited).await;
+                self.patience.lock().await.renew(reader);
                 return Ok(Ok(BTreeSet::new()));
             }
             let owners = look.owners(partition);
             let survey = Arc::clone(&look.survey);
             let mut copy = PartitionCopy::new(place, owners, survey, SPARE, own);
+            let mut has_kept = false;
             let missing = loop {
                 match copy.step() {
                     Next::Ask(node, asked) => {
@@ -256,48 +253,56 @@ impl Saving {
                         copy.answered(node, answer);
                         let leaves = copy.take();
                         if has_objects && !leaves.is_empty() {
-                            self.end_wait(&mut has_waited).await;
+                            self.patience.lock().await.renew(reader);
                         }
+                        has_kept |= !leaves.is_empty();
                         self.keep(partition, copy.round().0, leaves).await?;
                         if is_busy {
                             sleep(BUSY).await;
                         }
                     }
                     Next::Done => {
-                        self.end_wait(&mut has_waited).await;
                         if !copy.missing().is_empty() {
                             // The next partitions need not wait for a node that is gone, nor lack one that is back.
-                            self.cluster.look().await?;
+                            self.look(reader).await?;
                         }
+                        self.patience.lock().await.renew(reader);
                         return Ok(Ok(copy.missing().clone()));
                     }
                     Next::Missing(missing) => break missing,
                 }
             };
-            // What is read again must not be overtaken by its pack.
-            self.state.lock().await.write_all(&self.target).await?;
-            if std::mem::take(&mut is_first) {
-                // The look may only have been out of date.
-                look = self.cluster.look().await?;
-                continue;
+            if has_kept {
+                // What is read again must not be overtaken by its pack.
+                self.state.lock().await.write_all(&self.target).await?;
             }
-            if !self.patience.lock().await.lasts(Instant::now()) {
+            // The first look may only have been out of date.
+            if !std::mem::take(&mut is_first)
+                && !self.wait(reader, &look.why_missing(&missing)).await
+            {
                 return Ok(Err(missing));
             }
-            has_waited = true;
-            if !self.is_waiting.swap(true, Ordering::Relaxed) {
-                (self.waits_for)(&look.named(&missing));
-            }
-            sleep(AGAIN).await;
-            look = self.cluster.look().await?;
+            look = self.look(reader).await?;
         }
     }
 
-    /// Ends the wait for nodes, if this partition was part of it.
-    async fn end_wait(&self, has_waited: &mut bool) {
-        if std::mem::take(has_waited) {
-            self.patience.lock().await.renew();
+    /// A recent look at the cluster. Waits if no node answers.
+    async fn look(&self, reader: Reader) -> Result<Look, ClientError> {
+        loop {
+            match self.cluster.look().await {
+                Err(error) if !is_denied(&error) && self.wait(reader, "no node answers").await => {}
+                looked => return looked,
+            }
         }
+    }
+
+    /// Pauses before another attempt. Returns false if the backup has waited long enough.
+    async fn wait(&self, reader: Reader, cause: &str) -> bool {
+        let lasts = self.patience.lock().await.lasts(reader, cause, Instant::now());
+        if lasts {
+            sleep(AGAIN).await;
+        }
+        lasts
     }
 
     /// Takes the new contents of leaves.

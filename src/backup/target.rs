@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::background::{Background, PIECE};
 use super::format::{Backup, Pack, Time};
-use super::paced::{Pace, write_file};
+use super::paced::{Pace, is_partial, write_file};
 use super::s3;
 use super::seal::{SALT, Seal};
 use crate::failure::Failure;
@@ -268,9 +268,11 @@ impl Target {
         if is_folder { Ok(()) } else { self.put(UNFINISHED, bytes).await }
     }
 
-    pub(super) async fn unfinished(&self) -> Option<Backup> {
+    /// The backup that is under way or was interrupted, unless the last complete one has overtaken it.
+    pub(crate) async fn unfinished(&self, last: Option<Time>) -> Option<Backup> {
         // It only saves work. If it is damaged, the next backup copies more.
-        self.read_backup(UNFINISHED).await.ok().flatten()
+        let found = self.read_backup(UNFINISHED).await.ok().flatten();
+        found.filter(|backup| last < Some(backup.began()))
     }
 
     /// When the backups began, the oldest first.
@@ -307,7 +309,7 @@ impl Target {
         }
     }
 
-    /// The packs, with their sizes and ages.
+    /// The packs and the remains of killed processes, with their sizes and ages. The folder may have other people's files too.
     pub(super) async fn packs(&self) -> Result<Vec<(String, u64, Duration)>, Failure> {
         let prefix = self.name("packs");
         let all: Vec<_> = self
@@ -319,7 +321,9 @@ impl Target {
         let pack = |found: object_store::ObjectMeta| {
             let written = SystemTime::from(found.last_modified);
             let age = SystemTime::now().duration_since(written).unwrap_or_default();
-            Some((found.location.filename()?.to_owned(), found.size, age))
+            let name = found.location.filename()?;
+            let is_pack = blake3::Hash::from_hex(name).is_ok() || is_partial(name);
+            is_pack.then(|| (name.to_owned(), found.size, age))
         };
         Ok(all.into_iter().filter_map(pack).collect())
     }

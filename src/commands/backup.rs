@@ -11,7 +11,7 @@ use stator_core::merkle::{LeafIndex, TreeSum};
 use stator_core::object::ObjectDigest;
 use stator_core::token::Partition;
 
-use crate::backup::{Backup, Saving, Settings, Target, Time, place_of, prune, save};
+use crate::backup::{Backup, Outage, Saving, Settings, Target, Time, place_of, prune, save};
 use crate::cli::{BackupArgs, BackupCommand, KeyArgs};
 use crate::commands::{files, properties};
 use crate::failure::{Ended, Exit, Failure};
@@ -82,13 +82,13 @@ async fn make(args: BackupArgs) -> Ended {
     let stop = StopSignals::listen()?.first();
     let bar = files::progress_bar(Some(1));
     let (shown, patience) = (bar.clone(), humantime::format_duration(args.wait));
-    let waits_for = move |nodes: &str| {
-        let note = format!(
-            "note: waiting up to {patience} for {nodes}, which can't be reached or are not in sync"
-        );
-        shown.suspend(|| anstream::eprintln!("{note}"));
+    let report = move |outage: Outage<'_>| {
+        shown.suspend(|| match outage {
+            Outage::Cause(cause) => anstream::eprintln!("note: waiting up to {patience}: {cause}"),
+            Outage::Over => anstream::eprintln!("note: the backup continues"),
+        });
     };
-    let saving = Saving::new(client, target, args.wait, waits_for);
+    let saving = Saving::new(client, target, args.wait, report);
     let progress = |done: u32, all: u32| {
         bar.set_length(all.into());
         bar.set_position(done.into());
@@ -158,7 +158,8 @@ async fn settings(client: &Client) -> Result<Settings, Failure> {
 async fn list(place: &str, key: &KeyArgs, json: bool) -> Ended {
     let target = Target::open(place, key.key_file.as_deref()).await?;
     let mut table = output::table(["time", "objects", "size", "written", ""]);
-    for time in target.backups().await? {
+    let times = target.backups().await?;
+    for &time in &times {
         let told = Listed::of(&target.backup(time).await?);
         if json {
             output::json(&told)?;
@@ -171,6 +172,12 @@ async fn list(place: &str, key: &KeyArgs, json: bool) -> Ended {
     }
     if !json {
         output::print_table(&table)?;
+    }
+    if let Some(backup) = target.unfinished(times.last().copied()).await {
+        let time = backup.began();
+        anstream::eprintln!(
+            "note: the backup of {time} is under way or was interrupted; `stator backup` continues it"
+        );
     }
     Ok(Exit::Done)
 }

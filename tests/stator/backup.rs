@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::harness::{Cluster, Node, Request, json, stderr, stdout, succeeds};
+use crate::harness::{Cluster, Node, Request, json, stderr, stdout, succeeds, until};
 
 const KEYS: u32 = 300;
 
@@ -128,7 +128,10 @@ fn a_backup_without_enough_nodes_fails_and_names_them() {
     let failed = cluster.nodes[0].cli(&["backup", target, "--wait", "1s"]);
     assert_eq!(failed.status.code(), Some(1), "{}", stdout(&failed));
     let said = stderr(&failed);
-    assert!(said.contains("n2, n3") && said.contains("partitions 0-255"), "{said}");
+    assert!(
+        said.contains("n2, n3 can't be reached\n") && said.contains("partitions 0-255"),
+        "{said}"
+    );
     for command in [&["restore", target][..], &["backup", "verify", target]] {
         let none = cluster.nodes[0].cli(command);
         assert_eq!(none.status.code(), Some(2), "{command:?}");
@@ -152,6 +155,54 @@ fn a_backup_that_is_older_than_its_wait_still_waits_for_nodes() {
     backup.kill().and_then(|()| backup.wait()).expect("the process is ours");
     let said = said.expect("a line").expect("text");
     assert!(said.starts_with("note: waiting up to 3s"), "{said}");
+}
+
+#[test]
+fn an_interrupted_backup_is_listed_and_the_next_waits_while_no_node_answers() {
+    let (dir, mut node) = Node::alone(&["--background-bytes-per-second", "100KB"]);
+    // Enough for minutes at that speed.
+    (0..KEYS).for_each(|key| put(&node, path(key), vec![1; 100_000]));
+    let target = dir.path().join("target").to_str().expect("plain").to_owned();
+    let begin = |node: &Node| {
+        let mut backup = node.client(&["backup", &target, "--json"]);
+        let backup = backup.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+        std::thread::sleep(Duration::from_secs(4));
+        backup.expect("the binary was built")
+    };
+    let is_listed =
+        |node: &Node| stderr(&node.cli(&["backup", "list", &target])).contains("interrupted");
+    until("an interrupted backup is listed", || {
+        let mut backup = begin(&node);
+        kill_process(Pid::from_child(&backup), Signal::TERM).expect("the process is ours");
+        backup.wait().expect("it ends");
+        is_listed(&node).then_some(())
+    });
+
+    let mut backup = begin(&node);
+    let mut notes = BufReader::new(backup.stderr.take().expect("it is piped")).lines();
+    node.kill();
+    assert!(notes.any(|note| note.expect("text") == "note: waiting up to 5m: no node answers"));
+    node.start(&[]);
+    assert!(notes.any(|note| note.expect("text") == "note: the backup continues"));
+    assert_eq!(json(&backup.wait_with_output().expect("it ends"))["objects"], KEYS);
+    assert!(!is_listed(&node));
+}
+
+#[test]
+fn prune_deletes_only_what_backups_have_written() {
+    let (dir, node) = Node::alone(&[]);
+    let target = dir.path().join("target").to_str().expect("plain").to_owned();
+    put(&node, path(1), "1");
+    succeeds(&node.cli(&["backup", &target]));
+    let names = ["holiday.zip", "download.part", "0123456789abcdef.part", &"ab".repeat(32)];
+    let files = names.map(|name| dir.path().join("target/packs").join(name));
+    for file in &files {
+        let file = std::fs::File::create(file).expect("writable");
+        file.set_modified(SystemTime::now() - Duration::from_hours(48)).expect("it is ours");
+    }
+    succeeds(&node.cli(&["backup", "prune", &target, "--keep", "1"]));
+    assert_eq!(files.map(|file| file.exists()), [true, true, false, false]);
+    succeeds(&node.cli(&["backup", "verify", &target]));
 }
 
 #[test]
