@@ -51,6 +51,12 @@ impl Cluster {
         Self { look: Mutex::new(look) }
     }
 
+    /// Fails without the right that a backup requires. A look would name a lesser one.
+    pub(super) async fn check_rights(&self) -> Result<(), ClientError> {
+        let first = self.look.lock().await.first.clone();
+        first.backup_settings().await.err().filter(is_denied).map_or(Ok(()), Err)
+    }
+
     /// The last look at the cluster, unless it is old.
     pub(super) async fn last_look(&self) -> Option<Look> {
         let last = self.look.lock().await;

@@ -117,6 +117,9 @@ pub(crate) struct Backup {
     /// How many bytes this backup has added to the target.
     #[prost(uint64, tag = "8")]
     pub(crate) added_bytes: u64,
+    /// The ids of the cluster's members.
+    #[prost(fixed64, repeated, tag = "9")]
+    pub(super) members: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -198,6 +201,10 @@ impl Backup {
 
     pub(crate) fn began(&self) -> Time {
         Time(self.began)
+    }
+
+    pub(super) fn is_of_another_cluster(&self, other: &Self) -> bool {
+        !self.members.is_empty() && !self.members.iter().any(|id| other.members.contains(id))
     }
 
     /// The number of partitions; none if the file is damaged.

@@ -74,6 +74,8 @@ struct State {
     pace: Pace,
     noted: Instant,
     copied: u64,
+    /// The last backup of the target, if it has no member in common with this one.
+    of_another_cluster: Option<Time>,
 }
 
 #[derive(Default)]
@@ -92,6 +94,7 @@ pub(crate) async fn save(
     settings: impl AsyncFnOnce(&Client) -> Result<Settings, Failure>,
 ) -> Result<(Backup, Contents), Failure> {
     let Saving { cluster, state, .. } = saving;
+    cluster.check_rights().await?;
     let look = cluster.settle(SETTLING).await?;
     let count = look.nodes.values().map(|node| node.document.ring_partitions).max();
     let count = count.and_then(|count| PartitionCount::new(u32::try_from(count).ok()?).ok());
@@ -99,7 +102,7 @@ pub(crate) async fn save(
         return Err(Failure::new("the node is not a member of a cluster yet")
             .try_next("see `stator cluster status`"));
     };
-    saving.begin_with_the_last(partitions).await?;
+    saving.begin_with_the_last(partitions, &look).await?;
     let mut missing: BTreeMap<u32, BTreeSet<NodeId>> = BTreeMap::new();
     let mut gaps = BTreeSet::new();
     let copies = partitions.all().map(|partition| async move {
@@ -172,6 +175,7 @@ impl Saving {
             pace: Pace::default(),
             noted: Instant::now(),
             copied: 0,
+            of_another_cluster: None,
         };
         Self {
             target: Arc::new(target),
@@ -182,7 +186,11 @@ impl Saving {
     }
 
     /// Begins with what the last backup has, or the one that was interrupted.
-    async fn begin_with_the_last(&self, partitions: PartitionCount) -> Result<(), Failure> {
+    async fn begin_with_the_last(
+        &self,
+        partitions: PartitionCount,
+        look: &Look,
+    ) -> Result<(), Failure> {
         let time = self.target.backups().await?.last().copied();
         let last = match time {
             Some(time) => Some(self.target.backup(time).await?),
@@ -191,6 +199,9 @@ impl Saving {
         let unfinished = self.target.unfinished(time).await;
         let mut state = self.state.lock().await;
         state.backup = Backup::new(Time::after(time), partitions.get());
+        state.backup.members = look.names.keys().map(|node| node.get()).collect();
+        let is_foreign = |last: &&Backup| last.is_of_another_cluster(&state.backup);
+        state.of_another_cluster = last.as_ref().filter(is_foreign).map(Backup::began);
         let base = unfinished.or(last).filter(|base| base.partitions() == Some(partitions));
         let Some(base) = base else { return Ok(()) };
         let Some(mut contents) = base.contents() else { return Ok(()) };
@@ -247,19 +258,19 @@ impl Saving {
                 match copy.step() {
                     Next::Ask(node, asked) => {
                         let answer = look.ask(node, &asked).await?;
-                        let said = answer.as_ref().map(|copied| &copied.answer);
-                        let is_busy = said == Some(&CopyAnswer::Busy);
-                        let has_objects = matches!(said, Some(CopyAnswer::Objects { .. }));
+                        let is_busy =
+                            answer.as_ref().is_some_and(|it| it.answer == CopyAnswer::Busy);
                         copy.answered(node, answer);
-                        let leaves = copy.take();
-                        if has_objects && !leaves.is_empty() {
-                            self.patience.lock().await.renew(reader);
-                        }
-                        has_kept |= !leaves.is_empty();
-                        self.keep(partition, copy.round().0, leaves).await?;
                         if is_busy {
                             sleep(BUSY).await;
                         }
+                    }
+                    Next::Keep(leaves) => {
+                        if leaves.iter().any(|leaf| !leaf.objects.is_empty()) {
+                            self.patience.lock().await.renew(reader);
+                        }
+                        has_kept = true;
+                        self.keep(partition, copy.round().0, leaves).await?;
                     }
                     Next::Done => {
                         if !copy.missing().is_empty() {
@@ -312,9 +323,6 @@ impl Saving {
         round: u64,
         leaves: Vec<CopiedLeaf>,
     ) -> Result<(), Failure> {
-        if leaves.is_empty() {
-            return Ok(());
-        }
         let mut state = self.state.lock().await;
         for leaf in leaves {
             state.keep(partition, round, leaf);
@@ -332,6 +340,11 @@ impl Saving {
             self.target.suspend(backup, pace).await?;
         }
         Ok(())
+    }
+
+    /// The backup before this one, if it is of another cluster.
+    pub(crate) async fn of_another_cluster(&self) -> Option<Time> {
+        self.state.lock().await.of_another_cluster
     }
 
     /// Notes what was copied, for the next backup. If that is nothing, the next one begins where this one did.

@@ -75,9 +75,9 @@ pub(super) fn with_advice(mut error: Error, arguments: &[OsString]) -> Error {
         {
             Some("to restore, use `stator restore TARGET`")
         }
-        ErrorKind::ArgumentConflict if command.get_name() == "backup" => {
-            Some("write the subcommand first, as in `stator backup list TARGET --key-file FILE`")
-        }
+        ErrorKind::ArgumentConflict if command.get_name() == "backup" => Some(
+            "write the subcommand first (list, verify or prune), as in `stator backup list TARGET`",
+        ),
         ErrorKind::ValueValidation if error.to_string().contains("would be zero") => {
             Some("it must be at least 1")
         }
@@ -153,6 +153,7 @@ mod tests {
     fn slips_with_backups_get_a_tip() {
         for (line, tip) in [
             ("backup --key-file k list there", "subcommand first"),
+            ("backup verfy there", "list, verify or prune"),
             ("backup restore there", "`stator restore TARGET`"),
             ("backup prune there --keep 0", "at least 1"),
         ] {

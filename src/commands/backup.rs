@@ -121,6 +121,12 @@ async fn make(args: BackupArgs) -> Ended {
         ))?;
     }
     note_gaps(&backup);
+    if let Some(time) = saving.of_another_cluster().await {
+        anstream::eprintln!(
+            "warning: the backup of {time} in {place} is of another cluster. To restore that one, add \
+             --at {time}; `stator backup prune` deletes it like any other"
+        );
+    }
     Ok(Exit::Done)
 }
 

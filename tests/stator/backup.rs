@@ -116,6 +116,22 @@ fn a_cluster_comes_back_as_it_was_when_one_node_was_missing() {
     assert_eq!(carts(&other)[&5], before[&5]);
 }
 
+/// A leaf becomes empty when its last tombstone is collected, and is empty in another cluster.
+#[test]
+fn a_backup_takes_over_nothing_that_the_cluster_lacks() {
+    let (dir, node) = Node::alone(&[]);
+    let target = dir.path().join("target").to_str().expect("plain").to_owned();
+    (0..20).for_each(|key| put(&node, path(key), "old"));
+    for _ in 0..2 {
+        assert_eq!(stderr(&node.cli(&["backup", &target])), "");
+    }
+    let (_dir, other) = Node::alone(&[]);
+    put(&other, path(20), "new");
+    let made = other.cli(&["backup", &target, "--json"]);
+    assert_eq!(json(&made)["objects"], 1);
+    assert!(stderr(&made).contains("another cluster"), "{}", stderr(&made));
+}
+
 /// Two of three owners may have the only copies of a write.
 #[test]
 fn a_backup_without_enough_nodes_fails_and_names_them() {

@@ -95,6 +95,8 @@ pub struct CopiedLeaf {
 pub enum Next {
     /// Ask this node, and pass on its answer.
     Ask(NodeId, CopyRequest),
+    /// Store these leaves in place of those that the backup has. Some may have become empty.
+    Keep(Vec<CopiedLeaf>),
     /// Everything that has changed was copied.
     Done,
     /// Too many copies are missing, on these nodes. The copy can be begun again later.
@@ -142,6 +144,9 @@ impl PartitionCopy {
         if lacks_sources || self.missing.len() > self.spare {
             return Next::Missing(self.missing.clone());
         }
+        if !self.copied.is_empty() {
+            return Next::Keep(std::mem::take(&mut self.copied));
+        }
         if self.batch.is_none() {
             self.batch = self.next_batch();
         }
@@ -171,11 +176,6 @@ impl PartitionCopy {
             }
             _ => self.lose(from),
         }
-    }
-
-    /// The leaves that were copied since the last call.
-    pub fn take(&mut self) -> Vec<CopiedLeaf> {
-        std::mem::take(&mut self.copied)
     }
 
     /// The latest collection round at which an owner has answered.

@@ -98,12 +98,9 @@ impl Owners {
                 Next::Ask(to, asked) => {
                     meanwhile(self, &asked);
                     copy.answered(to, self.answer(to, &asked));
-                    copied.extend(copy.take());
                 }
-                Next::Done => {
-                    copied.extend(copy.take());
-                    return Ok(copied);
-                }
+                Next::Keep(leaves) => copied.extend(leaves),
+                Next::Done => return Ok(copied),
                 Next::Missing(nodes) => return Err(nodes),
             }
         }
@@ -151,6 +148,13 @@ fn a_second_copy_reads_only_what_has_changed() {
     let second = owners.copy(sums(&first), |_, _| {}).expect("all are up");
     assert_eq!(second.len(), 2);
     assert_eq!(objects(&second), [(object("a"), written(2, Some("new")))].into());
+}
+
+#[test]
+fn leaves_that_have_become_empty_are_handed_over_although_nothing_is_read() {
+    let first = Owners::alike(&NAMES).copy(Vec::new(), |_, _| {}).expect("all are up");
+    let second = Owners::alike(&[]).copy(sums(&first), |_, _| {}).expect("all are up");
+    assert_eq!((second.len(), objects(&second)), (first.len(), Objects::new()));
 }
 
 /// Owners with about one object in each leaf, which leaves a third of the leaves empty.

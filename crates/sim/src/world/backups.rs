@@ -101,10 +101,11 @@ impl World {
             under_way.copy = Some(PartitionCopy::new(place, nodes, survey, SPARE, own));
         }
         if let (Some(copy), Some(&partition)) = (&mut under_way.copy, under_way.left.last()) {
-            let next = copy.step();
             let kept = backups.kept.entry(partition).or_default();
-            kept.leaves.extend(copy.take().into_iter().map(|leaf| (leaf.leaf, leaf)));
-            match next {
+            match copy.step() {
+                Next::Keep(leaves) => {
+                    kept.leaves.extend(leaves.into_iter().map(|leaf| (leaf.leaf, leaf)));
+                }
                 Next::Ask(node, asked) => {
                     let is_lost = backups.draw.happens(Chance::percent(2));
                     self.backups = Some(backups);
