@@ -138,6 +138,8 @@ fn subscribers_hear_what_happens_to_keys_on_other_nodes() {
             ("SET a 1", "set"),
             ("EXPIRE a 999", "expire"),
             ("DEL a", "del"),
+            ("SADD a b", "set"),
+            ("SREM a b", "del"),
             ("SET a 2 EX 5", "expired"),
         ] {
             writer.say(command);

@@ -163,7 +163,8 @@ impl<N: Node + Sync> TypedObject<N> {
         Err(TypeError::WrongType { found, asked }.into())
     }
 
-    async fn is_emptied(&self, head: &Head) -> Result<bool, RequestError> {
+    /// Whether the object is a set or a map without members.
+    pub async fn is_emptied(&self, head: &Head) -> Result<bool, RequestError> {
         Ok(head.container(self.node.wall()).is_some() && self.count(head, 1).await? == 0)
     }
 

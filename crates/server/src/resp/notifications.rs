@@ -9,7 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use stator_core::feed::{FeedError, FeedEvent, Since, Watched};
 use stator_core::object::{BucketName, Content, ObjectKey, ObjectState};
+use stator_core::quorum::QuorumOptions;
 use stator_core::time::WallTime;
+use stator_core::types::Head;
 use tokio::runtime::Handle;
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
@@ -148,7 +150,8 @@ impl Database {
                 stage.send_if_modified(|stage| stage.advance_to(Stage::Following));
                 match event {
                     Ok(FeedEvent::Changed(key, reply)) => {
-                        self.changed(&key, &typed::outline(reply.state, false));
+                        let is_emptied = self.is_emptied(&key, &reply.state).await;
+                        self.changed(&key, &typed::outline(reply.state, is_emptied));
                     }
                     Ok(FeedEvent::Position { position, .. }) => since = Since::Position(position),
                     Err(error) => break error,
@@ -159,6 +162,15 @@ impl Database {
             }
             sleep(PAUSE).await;
         }
+    }
+
+    /// Whether a set or a map has lost its last member, which its head does not show.
+    async fn is_emptied(&self, key: &ObjectKey, head: &ObjectState) -> bool {
+        let requests = typed::Requests::new(&*self.backend, self.timeout);
+        let Ok(object) = requests.object(key.clone(), QuorumOptions::default()) else {
+            return false;
+        };
+        object.is_emptied(&Head::of(head)).await == Ok(true)
     }
 
     fn changed(&self, key: &ObjectKey, state: &ObjectState) {
