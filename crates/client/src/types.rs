@@ -126,6 +126,20 @@ impl TypedObject {
         (answer.body() != "null").then(|| self.document(answer.body(), Effect::Write)).transpose()
     }
 
+    /// Sets when the object expires; none stands for never. Returns whether there is such an object.
+    pub async fn expire(&self, at: Option<SystemTime>) -> Result<bool, ClientError> {
+        let at =
+            at.map_or("never".to_owned(), |at| humantime::format_rfc3339_millis(at).to_string());
+        let path = Query::default().with("renew", Some(at)).after(&self.path);
+        let call = Call::write(Method::POST, path, Bytes::new());
+        let answer = self.route.send(call, Repeat::Always, self.patience).await?;
+        match answer.status() {
+            StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED => Ok(false),
+            status if status.is_success() => Ok(true),
+            _ => Err(problem(&answer, Effect::Write)),
+        }
+    }
+
     /// Deletes the object.
     pub async fn delete(&self) -> Result<(), ClientError> {
         let call = Call::write(Method::DELETE, self.path.clone(), Bytes::new());

@@ -12,11 +12,11 @@ use stator_core::strong::Change;
 use super::put::{CONDITIONS, PARTS, expiry};
 use super::{no_conditions, strong, typed};
 use crate::clock;
-use crate::http::body;
 use crate::http::front::Front;
 use crate::http::path::Target;
 use crate::http::problem::{Answer, Intent, Problem, kind};
 use crate::http::query::{POST_PARAMS, QueryParams};
+use crate::http::{body, when};
 
 /// `POST …?add=N` adds to a number, `POST …?renew=SECONDS` lets a value expire later, and a body updates a typed object.
 pub(super) async fn post(front: &Front, key: ObjectKey, request: Request) -> Answer {
@@ -56,11 +56,16 @@ pub(super) async fn post(front: &Front, key: ObjectKey, request: Request) -> Ans
         }
         (None, Some(text)) => {
             let time = human::duration(text, Duration::from_secs).filter(|time| !time.is_zero());
-            let time = time.ok_or_else(|| wrong("renew takes a time above 0, such as 30 or 5m"))?;
-            if !is_strong {
-                return typed::renew(front, key, &params, time).await;
+            let at = time.map(|time| clock::now().after(time)).or_else(|| when::parse(text));
+            if at.is_none() && text != "never" {
+                return Err(wrong(
+                    "renew takes a time above 0, such as 30 or 5m, a date such as 2030-01-31T12:00:00Z, or never",
+                ));
             }
-            Change::Expire(Some(clock::now().after(time)))
+            if !is_strong {
+                return typed::renew(front, key, &params, at).await;
+            }
+            Change::Expire(at)
         }
         _ => return typed::update(front, key, asked, &held.bytes).await,
     };

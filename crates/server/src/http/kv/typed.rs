@@ -1,7 +1,5 @@
 //! Updates typed objects, and reads single members.
 
-use std::time::Duration;
-
 use axum::body::Body;
 use axum::response::Response;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
@@ -102,7 +100,7 @@ pub(super) async fn renew(
     front: &Front,
     key: ObjectKey,
     params: &QueryParams,
-    time: Duration,
+    at: Option<WallTime>,
 ) -> Answer {
     let object = requests(front, params)?.object(key, params.quorum()?).map_err(of_write)?;
     let found = object.get().await.map_err(of_write)?;
@@ -117,7 +115,7 @@ pub(super) async fn renew(
                       Stator-TTL";
         return Err(Problem::new(kind::WRONG_TYPE, detail));
     }
-    written(Done::Written(object.expire(Some(clock::now().after(time))).await.map_err(of_write)?))
+    written(Done::Written(object.expire(at).await.map_err(of_write)?))
 }
 
 /// `GET …?member=NAME`: one field of a map, or `true` for a member of a set.

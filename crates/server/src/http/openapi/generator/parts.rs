@@ -243,9 +243,10 @@ fn word_of(word: &str) -> (Schema, &'static str, Value) {
             json!("city"),
         ),
         "renew" => (
-            plain(integer(1)),
-            "Lets the value expire in so many seconds instead. Its version stays.",
-            json!(30),
+            plain(text()),
+            "Lets the value expire in so many seconds instead, or at a date in RFC 3339, or `never`. Its \
+             version stays.",
+            json!("30"),
         ),
         "limit" => (
             plain(integer(1)),
