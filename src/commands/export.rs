@@ -107,6 +107,7 @@ pub(super) async fn run(args: ExportArgs) -> Ended {
     if lines::are_wanted(&args) {
         return lines::run(args).await;
     }
+    note_if_named_like_a_file(&args);
     let started = Instant::now();
     let client = args.connection.client()?;
     let owners = Arc::new(Owners::find(&client).await?);
@@ -152,6 +153,17 @@ pub(super) async fn run(args: ExportArgs) -> Ended {
     match list.filter(|list| !list.complete) {
         Some(list) if ended.is_ok() => Err(incomplete(&list.not_asked)),
         _ => ended,
+    }
+}
+
+fn note_if_named_like_a_file(args: &ExportArgs) {
+    let extension = args.target.extension().unwrap_or_default();
+    let is_file_like = ["json", "csv", "gz", "zst", "zip", "tar"].iter().any(|it| extension == *it);
+    if is_file_like && args.format.is_none() && !args.target.exists() {
+        let target = args.target.display();
+        anstream::eprintln!(
+            "note: {target} will be a folder. For one file, export to FILE.jsonl, or to - and into a pipe"
+        );
     }
 }
 

@@ -135,6 +135,8 @@ fn an_export_leaves_the_file_before_it_until_it_is_complete() {
     let export = ["export", "b", file.to_str().expect("plain")];
     succeeds(&node.cli(&export));
     let before = std::fs::read(&file).expect("it was written");
+    let misspelt = node.cli(&["export", "bb", export[2]]);
+    assert!(stderr(&misspelt).contains("there is no bucket bb"), "{}", stderr(&misspelt));
     node.kill();
     assert_eq!(node.cli(&export).status.code(), Some(1));
     assert_eq!(std::fs::read(&file).expect("it is still there"), before);

@@ -92,13 +92,22 @@ pub(super) async fn run(args: ExportArgs) -> Ended {
     }
     let Export { target, bar, mut totals, .. } = export;
     let is_stdout = matches!(target, Target::Stdout(_));
-    target.close(&args.target)?;
     bar.finish_and_clear();
-    totals.seconds = started.elapsed().as_secs_f64();
     if let Some(bucket) = args.bucket.filter(|_| totals.objects + totals.gone + totals.failed == 0)
     {
+        let is_unknown = buckets.iter().all(|(_, it)| it.get("made") == Some(&Value::Bool(false)));
+        let has_lines = args.target.metadata().is_ok_and(|file| file.is_file() && file.len() > 0);
+        if is_unknown && has_lines && !is_stdout {
+            let (bucket, file) = (bucket.display(), args.target.display());
+            return Err(Failure::usage(format!(
+                "there is no bucket {bucket}, so {file} was left as it is"
+            ))
+            .try_next("`stator bucket list` shows all buckets"));
+        }
         note_empty(&bucket);
     }
+    target.close(&args.target)?;
+    totals.seconds = started.elapsed().as_secs_f64();
     for (bucket, properties) in &buckets {
         note_properties(bucket, properties, &defaults);
     }

@@ -41,7 +41,7 @@ pub(super) async fn read(
     intake: Intake,
 ) -> Result<(), Failure> {
     let mut copy = Copy { redis: Connection::open(address, tls).await?, bucket, as_json };
-    let mut cursor = Bytes::from_static(b"0");
+    let (mut cursor, mut has_keys) = (Bytes::from_static(b"0"), false);
     loop {
         let found = copy.redis.ask(&[b"SCAN", &cursor, b"COUNT", STEP]).await?;
         let (next, found) = scanned(found).ok_or_else(|| copy.redis.not_understood("SCAN"))?;
@@ -52,7 +52,13 @@ pub(super) async fn read(
                 }
             }
         }
+        has_keys |= !found.is_empty();
         if next == "0" {
+            if !has_keys {
+                anstream::eprintln!(
+                    "note: this database is empty; `redis-cli info keyspace` shows which have keys"
+                );
+            }
             return Ok(());
         }
         cursor = next;
