@@ -21,6 +21,7 @@ mod owners;
 mod properties;
 mod put;
 mod restore;
+mod same;
 mod secret;
 mod serve;
 mod user;

@@ -14,6 +14,7 @@ use stator_client::{
     Client, ClientError, Fetched, KeyEntry, KeyStream, ObjectName, RequestOptions,
 };
 
+use crate::failure::Failure;
 use crate::output;
 
 /// The content type that servers report for a value without one.
@@ -57,6 +58,17 @@ pub(super) fn key_of(folder: &Path, file: &Path) -> Option<Vec<u8>> {
 pub(super) fn is_lines(path: &Path) -> bool {
     let extension = path.extension().unwrap_or_default();
     ["jsonl", "ndjson"].iter().any(|known| extension.eq_ignore_ascii_case(known))
+}
+
+/// Reports the objects that have lost siblings, if there are any.
+pub(super) fn report_newest_only(objects: u64) -> Result<(), Failure> {
+    if objects == 0 {
+        return Ok(());
+    }
+    let several = counted(objects, "object");
+    output::line(&format!(
+        "{several} with several values: the bucket keeps one, so the newest was stored"
+    ))
 }
 
 /// The digest of a file's content, as manifests have it.

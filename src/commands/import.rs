@@ -6,7 +6,6 @@ mod keys;
 mod lines;
 mod rdb;
 mod redis;
-mod same;
 mod store;
 mod totals;
 

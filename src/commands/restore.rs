@@ -3,6 +3,7 @@
 //! Everything is written anew, so what was deleted before the backup stays deleted, and what was written since is newer.
 //! Strong keys get versions above all that the backup knows, with room for those that were given afterwards.
 
+mod object;
 mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,9 +19,9 @@ use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use serde_json::Value;
 use stator_client::human::counted;
-use stator_client::{BackupSettings, BucketSettings, Client, Detail};
+use stator_client::{BackupSettings, BucketSettings, Client, ClientError, Detail};
 
-use self::store::{Restore, Restored};
+use self::store::{NotRestored, Restore, Restored};
 use crate::backup::{Backup, Stored, Target, place_of};
 use crate::cli::RestoreArgs;
 use crate::commands::files;
@@ -43,8 +44,10 @@ struct Totals {
     /// Objects that were written since, and stay as they are.
     kept: u64,
     expired: u64,
+    /// Objects with several values, in buckets that keep one: the newest was stored.
+    newest_only: u64,
     failed: u64,
-    /// Objects in files that can't be read.
+    /// Objects in files that can't be read, whether or not they were to be restored.
     damaged: u64,
     seconds: f64,
 }
@@ -98,12 +101,11 @@ pub(super) async fn run(args: RestoreArgs) -> Ended {
     check_buckets(&backup, &parts)?;
     let client = args.connection.administrator()?;
     client.ready().await?;
-    let is_empty = prepare(&client, &backup, &parts).await?;
+    prepare(&client, &backup, &parts).await?;
     let restore = Arc::new(Restore {
         client: client.clone(),
-        strong: args.connection.ring_client()?,
+        ring: args.connection.ring_client()?,
         replaces: args.replace,
-        is_empty,
     });
     let stop = StopSignals::listen()?.first();
     let mut totals = Totals::default();
@@ -122,15 +124,20 @@ pub(super) async fn run(args: RestoreArgs) -> Ended {
         client.set_backup_settings(&settings).await?;
     }
     totals.seconds = started.elapsed().as_secs_f64();
-    let ended = report(&totals, &failures, (&time.to_string(), args.replace, args.connection.json));
+    let ended = report(&totals, &failures, &time.to_string(), &args);
     if restores_users {
-        anstream::eprintln!("note: the users of the backup and their rights count from now on");
+        anstream::eprintln!(
+            "note: the users of the backup and their rights count from now on, unless they were changed or \
+             removed since"
+        );
     }
     let is_absent = |part: &&Part| !part.is_found.load(Ordering::Relaxed);
     let absent: Vec<String> = parts.iter().filter(is_absent).map(Part::to_string).collect();
     if !absent.is_empty() && ended.is_ok() {
         let what = format!("the backup of {time} has nothing of {}", absent.join(", "));
-        return Err(Failure::usage(what).try_next(format!("it has {}", buckets_of(&backup))));
+        let has_star = parts.iter().any(|part| part.to_string().ends_with('*'));
+        let hint = if has_star { "write a prefix without *; " } else { "" };
+        return Err(Failure::usage(what).try_next(format!("{hint}it has {}", buckets_of(&backup))));
     }
     ended
 }
@@ -164,8 +171,8 @@ fn buckets_of(backup: &Backup) -> String {
     }
 }
 
-/// Creates buckets with their properties, and raises the versions of strong keys. Returns whether the cluster is empty.
-async fn prepare(client: &Client, backup: &Backup, parts: &[Part]) -> Result<bool, Failure> {
+/// Creates buckets with their properties, and raises the versions of strong keys.
+async fn prepare(client: &Client, backup: &Backup, parts: &[Part]) -> Result<(), Failure> {
     let mut has_strong = false;
     for text in backup.buckets.iter().filter(|text| !text.is_empty()) {
         let mut chosen: BucketSettings = serde_json::from_str(text)
@@ -182,9 +189,8 @@ async fn prepare(client: &Client, backup: &Backup, parts: &[Part]) -> Result<boo
             files::retried(|| client.set_bucket(&name, &chosen)).await?;
         }
     }
-    let found = ask_all(client, Detail::Sums).await?;
-    let objects: u64 = found.answers().map(|node| node.approximate_objects).sum();
     if has_strong {
+        let found = ask_all(client, Detail::Sums).await?;
         let highest = backup.contents().unwrap_or_default().highest();
         let above = Some(highest.saturating_add(VERSIONS_SINCE));
         let settings = BackupSettings { users: None, versions_above: above };
@@ -200,7 +206,7 @@ async fn prepare(client: &Client, backup: &Backup, parts: &[Part]) -> Result<boo
             prepared.map_err(|error| failed(error.to_string()))?;
         }
     }
-    Ok(objects == 0)
+    Ok(())
 }
 
 /// Stores all objects of a backup that belong to these parts.
@@ -267,24 +273,21 @@ async fn objects(
         while let Some((name, restored)) = stored.next().await {
             bar.inc(1);
             match restored {
-                Ok(Restored::Stored(bytes)) => {
+                Ok(Restored::Stored { bytes, newest_only }) => {
                     totals.objects += 1;
+                    totals.newest_only += u64::from(newest_only);
                     totals.bytes += bytes;
                 }
                 Ok(Restored::Kept) => totals.kept += 1,
                 Ok(Restored::Expired) => totals.expired += 1,
                 Ok(Restored::Deleted) => {}
-                Err(failed) if failed.is_unreachable => {
+                Err(NotRestored::Stopped(error)) => {
                     bar.finish_and_clear();
-                    let stored = counted(totals.objects, "object");
-                    let what = format!("the restore has stopped after {stored}: {}", failed.why);
-                    return Err(Failure::new(what).try_next(
-                        "run it again with the --endpoint of a node that runs: what was restored is kept",
-                    ));
+                    return Err(stopped(totals, &error));
                 }
-                Err(failed) => {
+                Err(NotRestored::Failed(why)) => {
                     totals.failed += 1;
-                    failures.push((name, failed.why));
+                    failures.push((name, why));
                 }
             }
         }
@@ -293,13 +296,19 @@ async fn objects(
     Ok(())
 }
 
-fn report(
-    totals: &Totals,
-    failures: &[(String, String)],
-    (time, replaces, json): (&str, bool, bool),
-) -> Ended {
+fn stopped(totals: &Totals, error: &ClientError) -> Failure {
+    let stored = counted(totals.objects, "object");
+    let with = match error {
+        ClientError::Unreachable { .. } => "the --endpoint of a node that runs",
+        _ => "the token of a user who may read and write these buckets",
+    };
+    Failure::new(format!("the restore has stopped after {stored}: {error}"))
+        .try_next(format!("run it again with {with}: what was restored is kept"))
+}
+
+fn report(totals: &Totals, failures: &[(String, String)], time: &str, args: &RestoreArgs) -> Ended {
     files::report_failures(failures);
-    if json {
+    if args.connection.json {
         output::json(totals)?;
     } else {
         let Totals { objects, bytes, kept, expired, seconds, .. } = *totals;
@@ -311,7 +320,7 @@ fn report(
             let kept = counted(kept, "object");
             output::line(&format!(
                 "{kept} kept: {}",
-                if replaces {
+                if args.replace {
                     "they are as in the backup"
                 } else {
                     "they exist, and may be newer (--replace takes them back)"
@@ -321,15 +330,17 @@ fn report(
         if expired > 0 {
             output::line(&format!("{} expired since the backup", counted(expired, "object")))?;
         }
+        files::report_newest_only(totals.newest_only)?;
     }
     if failures.is_empty() {
         return Ok(Exit::Done);
     }
     let count = counted(totals.failed + totals.damaged, "object");
-    let advice = if totals.damaged > 0 {
-        "files of the backup are damaged: restore what is missing from an earlier one, with --at"
-    } else {
-        AGAIN
-    };
-    Err(Failure::new(format!("{count} could not be restored")).try_next(advice))
+    if totals.damaged == 0 {
+        return Err(Failure::new(format!("{count} could not be restored")).try_next(AGAIN));
+    }
+    // Only a file's contents say which buckets it has.
+    let at_most = if args.only.is_empty() { "" } else { "up to " };
+    Err(Failure::new(format!("{at_most}{count} could not be restored: the backup is damaged"))
+        .try_next("find a whole one with `stator backup verify`, and restore the rest with --at"))
 }

@@ -32,6 +32,7 @@ mod packages;
 mod ready;
 mod redis;
 mod redis_import;
+mod restore;
 mod rights;
 mod stored;
 mod strong;

@@ -8,8 +8,8 @@ use serde_json::Value;
 use stator_client::{Client, ClientError, Expiry, ObjectName, Outcome, StoredValue};
 use tokio::sync::Mutex;
 
-use super::same::is_same;
 use crate::commands::files;
+use crate::commands::same::is_same;
 
 /// What became of an object.
 pub(super) enum Stored {

@@ -79,13 +79,7 @@ impl Totals {
             let expired = counted(self.expired, "object");
             output::line(&format!("{expired} not imported: expired already"))?;
         }
-        if self.newest_only > 0 {
-            let several = counted(self.newest_only, "object");
-            output::line(&format!(
-                "{several} with several values: the bucket keeps one, so the newest was stored"
-            ))?;
-        }
-        Ok(())
+        files::report_newest_only(self.newest_only)
     }
 
     /// How the import ends. Whatever is not stored makes it fail.

@@ -1,22 +1,32 @@
 //! Stores one object of a backup again.
+//!
+//! Members and siblings take several writes. Until the last one, the first value has a provisional expiry, by which the
+//! next restore tells an unfinished object from one that a client has written.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use stator_client::types::{Document, Update, json};
 use stator_client::{
-    Client, ClientError, Conditions, Context, Decided, Expiry, Fetched, ObjectName, RequestOptions,
-    RingClient, StoredValue,
+    Client, ClientError, Conditions, Context, Decided, Expiry, ObjectName, RingClient, StoredValue,
 };
-use stator_core::object::{self, ObjectKey, ObjectState, StrongState};
-use stator_core::types::{Head, member_value};
+use stator_core::object::{ObjectKey, StrongState};
 
+use super::object::{Object, is_typed, stored_value};
 use crate::backup::Stored;
 use crate::commands::files;
+use crate::commands::same::is_same;
+
+/// The provisional expiry of a value that never expires, in seconds since 1970: 9876-05-04T03:02:01Z.
+const PROVISIONALLY_NEVER: u64 = 249_499_969_321;
 
 /// What became of an object.
 pub(super) enum Restored {
-    Stored(u64),
+    Stored {
+        bytes: u64,
+        /// Whether it had more values than its bucket keeps.
+        newest_only: bool,
+    },
     Kept,
     Expired,
     /// It was deleted when the backup was made.
@@ -24,31 +34,34 @@ pub(super) enum Restored {
 }
 
 /// Why an object could not be restored.
-pub(super) struct NotRestored {
-    pub(super) why: String,
-    /// Whether no other object can be restored either.
-    pub(super) is_unreachable: bool,
+pub(super) enum NotRestored {
+    Failed(String),
+    /// No other object can be restored either.
+    Stopped(ClientError),
 }
 
 impl From<String> for NotRestored {
     fn from(why: String) -> Self {
-        Self { why, is_unreachable: false }
+        Self::Failed(why)
     }
 }
 
 impl From<ClientError> for NotRestored {
     fn from(error: ClientError) -> Self {
-        let is_unreachable = matches!(error, ClientError::Unreachable { .. });
-        Self { why: error.to_string(), is_unreachable }
+        match &error {
+            ClientError::Unreachable { .. } => Self::Stopped(error),
+            ClientError::Problem(problem) if matches!(problem.status, 401 | 403) => {
+                Self::Stopped(error)
+            }
+            _ => Self::Failed(error.to_string()),
+        }
     }
 }
 
 pub(super) struct Restore {
     pub(super) client: Client,
-    pub(super) strong: RingClient,
+    pub(super) ring: RingClient,
     pub(super) replaces: bool,
-    /// Whether the cluster had no objects, so that none has to be read first.
-    pub(super) is_empty: bool,
 }
 
 impl Restore {
@@ -63,60 +76,100 @@ impl Restore {
             let state = StrongState::decode(&stored.state).map_err(|error| error.to_string())?;
             return self.store_strong(name, &state).await;
         }
-        let state = ObjectState::decode(&stored.state).map_err(|error| error.to_string())?;
-        let head = Head::of(&state);
-        let mut parts = parts(&head, members)?.into_iter();
-        let first = parts.next().map(|first| json::to_value(&first, head.expires_at));
-        let state =
-            head.shown_as(&state, first.map_or(object::Content::Tombstone, object::Content::Value));
-        let mut values = Vec::new();
-        for sibling in state.siblings() {
-            let object::Content::Value(value) = &sibling.content else { continue };
-            values.push(stored_value(value)?);
+        let mut object = Object::read(&stored.state, members)?;
+        if object.values.is_empty() {
+            return Ok(if object.is_deleted { Restored::Deleted } else { Restored::Expired });
         }
-        if values.is_empty() {
-            return Ok(Restored::Deleted);
+        let newest_only = object.values.len() > 1 && self.keeps_one(name).await?;
+        if newest_only {
+            object.values.drain(..object.values.len() - 1);
         }
-        let mut values: Vec<StoredValue> = values.into_iter().flatten().collect();
         // A typed value replaces all that is there, so it comes first.
-        values.sort_by_key(|value| value.content_type.as_deref() != Some(json::MEDIA_TYPE));
-        let bytes = values.iter().map(|value| value.value.len() as u64).sum();
-        if values.is_empty() {
-            return Ok(Restored::Expired);
+        object.values.sort_by_key(|value| !is_typed(value));
+        let bytes = object.values.iter().map(|value| value.value.len() as u64).sum();
+        let mut found = files::retried(|| self.client.get_stored(name)).await?;
+        let begun = found.values.iter().position(|value| is_provisional(value, &object.values));
+        match begun.map(|at| found.values.remove(at)) {
+            Some(begun) if is_typed(&begun) && !self.replaces => {
+                let stored = json::read(&begun.value).map_err(|error| error.to_string())?;
+                let missing = without(&object.values[1..], &found.values);
+                self.finish(name, &object.values[0], (object.parts(Some(&stored)), &missing), None)
+                    .await?;
+            }
+            Some(_) => {
+                // Only a write that has seen all siblings can replace the provisional one.
+                let newer = without(&found.values, &object.values);
+                object.values.extend(newer.into_iter().filter(|_| !self.replaces));
+                self.write(name, &object, found.context.as_ref()).await?;
+            }
+            None if self.keeps(&found.values, &object.values) => return Ok(Restored::Kept),
+            None => self.write(name, &object, found.context.as_ref()).await?,
         }
-        let Some(mut context) = self.replaced(name, &values).await? else {
-            return Ok(Restored::Kept);
-        };
-        for value in values {
-            // Only the first replaces what was there: all others are its siblings.
-            let context = context.take();
-            files::retried(|| self.client.store(name, value.clone(), context.as_ref())).await?;
-        }
-        for part in parts {
-            self.strong.typed(name.bucket, name.key).update(&Update::with_members_of(part)).await?;
-        }
-        Ok(Restored::Stored(bytes))
+        Ok(Restored::Stored { bytes, newest_only })
     }
 
-    /// The context of what the object replaces; none if it stays as it is.
-    async fn replaced(
+    async fn keeps_one(&self, name: ObjectName<'_>) -> Result<bool, ClientError> {
+        let bucket = files::retried(|| self.client.bucket(name.bucket)).await?;
+        Ok(bucket.get("conflicts").is_some_and(|conflicts| conflicts == "lww"))
+    }
+
+    /// Whether the values that were found stay as they are.
+    fn keeps(&self, found: &[StoredValue], values: &[StoredValue]) -> bool {
+        let are_same = || without(found, values).is_empty() && without(values, found).is_empty();
+        !found.is_empty() && (!self.replaces || are_same())
+    }
+
+    /// Replaces what the context covers by the object.
+    async fn write(
         &self,
         name: ObjectName<'_>,
-        values: &[StoredValue],
-    ) -> Result<Option<Option<Context>>, NotRestored> {
-        if self.is_empty {
-            return Ok(Some(None));
+        object: &Object,
+        context: Option<&Context>,
+    ) -> Result<(), ClientError> {
+        let Some((first, siblings)) = object.values.split_first() else { return Ok(()) };
+        if siblings.is_empty() && object.members() <= 1 {
+            return self.put(name, first, context).await.map(drop);
         }
-        let options = RequestOptions::default();
-        let found = files::retried(|| self.client.get(name, &options)).await;
-        Ok(match found? {
-            Fetched::NotFound { context } => Some(context),
-            Fetched::Object(object) => {
-                let is_same = values.len() == 1 && values[0].value == object.value;
-                (self.replaces && !is_same).then_some(object.head.context)
-            }
-            Fetched::Siblings(siblings) => self.replaces.then_some(siblings.context),
-        })
+        let mut parts = object.parts(None).into_iter();
+        let value = parts.next().map_or(first.value.clone(), |part| json::write(&part).into());
+        let begun = StoredValue { value, expiry: provisional(first.expiry), ..first.clone() };
+        let written = self.put(name, &begun, context).await?;
+        self.finish(name, first, (parts.collect(), siblings), written.as_ref()).await
+    }
+
+    /// Adds members and siblings, and gives the first value its expiry. `begun` covers that value if it is a plain one.
+    async fn finish(
+        &self,
+        name: ObjectName<'_>,
+        first: &StoredValue,
+        (parts, siblings): (Vec<Document>, &[StoredValue]),
+        begun: Option<&Context>,
+    ) -> Result<(), ClientError> {
+        let typed = self.ring.typed(name.bucket, name.key);
+        for part in parts {
+            typed.update(&Update::with_members_of(part)).await?;
+        }
+        for sibling in siblings {
+            self.put(name, sibling, None).await?;
+        }
+        if !is_typed(first) {
+            return self.put(name, first, begun).await.map(drop);
+        }
+        let at = if let Expiry::At(at) = first.expiry { Some(at) } else { None };
+        typed.expire(at).await.map(drop)
+    }
+
+    /// Stores a value, unless it has expired meanwhile. Returns a context that covers it.
+    async fn put(
+        &self,
+        name: ObjectName<'_>,
+        value: &StoredValue,
+        context: Option<&Context>,
+    ) -> Result<Option<Context>, ClientError> {
+        match files::retried(|| self.client.store(name, value.clone(), context)).await {
+            Err(_) if matches!(value.expiry, Expiry::At(at) if at <= SystemTime::now()) => Ok(None),
+            written => Ok(written?.context),
+        }
     }
 
     async fn store_strong(
@@ -124,69 +177,60 @@ impl Restore {
         name: ObjectName<'_>,
         state: &StrongState,
     ) -> Result<Restored, NotRestored> {
-        let bucket = self.strong.strong(Bytes::copy_from_slice(name.bucket));
+        let bucket = self.ring.strong(Bytes::copy_from_slice(name.bucket));
         let fence = Some(state.fence).filter(|fence| *fence > 0);
-        let object = state.value().map(stored_value).transpose()?;
-        let Some(Some(object)) = object else {
+        let value = state.value().map(stored_value).transpose()?;
+        let Some(Some(value)) = value else {
             // Writers with an old token must still be refused.
             if fence.is_some() {
                 let conditions = Conditions { version: Some(0), fence };
                 bucket.delete_if(name.key, conditions).await?;
             }
-            return Ok(if object.is_some() { Restored::Expired } else { Restored::Deleted });
+            return Ok(if value.is_some() { Restored::Expired } else { Restored::Deleted });
         };
-        let bytes = object.value.len() as u64;
+        // A read doesn't show the fence, so a key with one is always written.
+        if self.replaces && fence.is_none() {
+            let found = files::retried(|| self.client.get_stored(name)).await?;
+            if self.keeps(&found.values, std::slice::from_ref(&value)) {
+                return Ok(Restored::Kept);
+            }
+        }
         let version = (!self.replaces).then_some(0);
-        let conditions = Conditions { version, fence };
-        match bucket.store_if(name.key, object, conditions).await {
-            Ok(Decided::Done { .. }) => Ok(Restored::Stored(bytes)),
-            Ok(Decided::Refused { .. }) => Ok(Restored::Kept),
-            Err(error) => Err(error.into()),
-        }
+        let store = |fence| bucket.store_if(name.key, value.clone(), Conditions { version, fence });
+        let decided = match store(fence).await? {
+            // The key has a higher fence by now, which a write without one leaves in place.
+            Decided::Refused { version, .. } if self.replaces || version == 0 => {
+                store(None).await?
+            }
+            decided => decided,
+        };
+        Ok(match decided {
+            Decided::Done { .. } => {
+                Restored::Stored { bytes: value.value.len() as u64, newest_only: false }
+            }
+            Decided::Refused { .. } => Restored::Kept,
+        })
     }
 }
 
-/// A value that is to be stored again; none if it has expired.
-fn stored_value(value: &object::Value) -> Result<Option<StoredValue>, String> {
-    let expiry = value.metadata.expires_at;
-    let expiry = expiry.map(|at| UNIX_EPOCH + Duration::from_millis(at.as_millis()));
-    if expiry.is_some_and(|at| at <= SystemTime::now()) {
-        return Ok(None);
-    }
-    let text = |bytes: &Bytes| {
-        let text = String::from_utf8(bytes.to_vec());
-        text.map_err(|_| "its metadata is not UTF-8, and can't be sent".to_owned())
-    };
-    let meta = value.metadata.user.iter().map(|(name, value)| Ok((text(name)?, text(value)?)));
-    let content_type = &value.metadata.content_type;
-    Ok(Some(StoredValue {
-        value: value.bytes.clone(),
-        content_type: (!content_type.is_empty()).then(|| text(content_type)).transpose()?,
-        meta: meta.collect::<Result<_, String>>()?,
-        written_at: None,
-        // The bucket may have another default now.
-        expiry: expiry.map_or(Expiry::Never, Expiry::At),
-    }))
+/// The expiry of a value while its object is unfinished. If nobody finishes it, it still expires in time.
+fn provisional(expiry: Expiry) -> Expiry {
+    Expiry::At(match expiry {
+        Expiry::At(at) => at + Duration::from_millis(1),
+        _ => UNIX_EPOCH + Duration::from_secs(PROVISIONALLY_NEVER),
+    })
 }
 
-/// The typed value of an object, in parts that each fit into a request; none if it has no such value.
-fn parts(head: &Head, members: Vec<(ObjectKey, Bytes)>) -> Result<Vec<Document>, String> {
-    const PART_BYTES: usize = 64 << 10;
-    let Some(container) = head.value.as_ref().and_then(|value| value.kind().container()) else {
-        return Ok(head.value.iter().cloned().collect());
-    };
-    let (mut parts, mut bytes) = (Vec::<Document>::new(), PART_BYTES);
-    for (key, state) in members {
-        let state = ObjectState::decode(&state).map_err(|error| error.to_string())?;
-        let name = key.member().filter(|(of, _)| *of == container);
-        let Some(((_, name), value)) = name.zip(member_value(&state, head.floor)) else { continue };
-        let size = name.len() + value.bytes();
-        if bytes + size > PART_BYTES {
-            parts.push(Document::empty(container));
-            bytes = 0;
-        }
-        bytes += size;
-        parts.last_mut().into_iter().for_each(|part| part.insert(name.clone(), value.clone()));
-    }
-    Ok(parts)
+/// Whether a restore of these values has begun with the one that was found.
+fn is_provisional(found: &StoredValue, values: &[StoredValue]) -> bool {
+    values.first().is_some_and(|first| {
+        let is_first = if is_typed(first) { is_typed(found) } else { found.value == first.value };
+        is_first && found.expiry == provisional(first.expiry)
+    })
+}
+
+/// Those of the values that are not among the others.
+fn without(values: &[StoredValue], others: &[StoredValue]) -> Vec<StoredValue> {
+    let is_new = |value: &&StoredValue| !others.iter().any(|other| is_same(other, value, false));
+    values.iter().filter(is_new).cloned().collect()
 }

@@ -1,4 +1,4 @@
-//! Says whether a value is stored already, so that an import can be run again.
+//! Says whether a value is stored already, so that an import or a restore can skip it.
 
 use std::time::{Duration, SystemTime};
 

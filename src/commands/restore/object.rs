@@ -1,0 +1,111 @@
+//! An object of a backup, in the form in which clients write it.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use stator_client::types::{Document, json};
+use stator_client::{Expiry, StoredValue};
+use stator_core::object::{Container, Content, ObjectKey, ObjectState, Value};
+use stator_core::time::WallTime;
+use stator_core::types::{Head, member_value};
+
+/// How much of a set or a map is sent in one request.
+const PART_BYTES: usize = 64 << 10;
+
+pub(super) struct Object {
+    /// The values that have not expired, the oldest first. A set or a map has all its members here.
+    pub(super) values: Vec<StoredValue>,
+    /// Whether it had no value when the backup was made.
+    pub(super) is_deleted: bool,
+    container: Option<Container>,
+    members: Vec<(Bytes, Document)>,
+}
+
+impl Object {
+    /// Reads a state, and the rows of its members if it is a set or a map.
+    pub(super) fn read(state: &Bytes, rows: Vec<(ObjectKey, Bytes)>) -> Result<Self, String> {
+        let state = ObjectState::decode(state).map_err(|error| error.to_string())?;
+        let head = Head::of(&state);
+        let container = head.value.as_ref().and_then(|value| value.kind().container());
+        let (mut whole, mut members) = (head.value.clone(), Vec::new());
+        for (key, row) in rows {
+            let row = ObjectState::decode(&row).map_err(|error| error.to_string())?;
+            let name = key.member().filter(|(of, _)| Some(*of) == container);
+            let Some(((_, name), value)) = name.zip(member_value(&row, head.floor)) else {
+                continue;
+            };
+            if let Some(whole) = &mut whole {
+                whole.insert(name.clone(), value.clone());
+            }
+            members.push((name, value));
+        }
+        let whole = whole.filter(|whole| !whole.is_empty());
+        let content = whole.map(|whole| Content::Value(json::to_value(&whole, head.expires_at)));
+        let state = head.shown_as(&state, content.unwrap_or(Content::Tombstone));
+        let mut siblings = state.shown(WallTime::default()).siblings().to_vec();
+        siblings.sort_by_key(|sibling| (sibling.stamp, sibling.dot));
+        let (mut values, mut is_deleted) = (Vec::new(), true);
+        for sibling in siblings {
+            let Content::Value(value) = &sibling.content else { continue };
+            is_deleted = false;
+            values.extend(stored_value(value)?);
+        }
+        Ok(Self { values, is_deleted, container, members })
+    }
+
+    /// How many members are to be stored.
+    pub(super) fn members(&self) -> usize {
+        if self.values.iter().any(is_typed) { self.members.len() } else { 0 }
+    }
+
+    /// The members that `stored` lacks, in parts that each fit into a request.
+    pub(super) fn parts(&self, stored: Option<&Document>) -> Vec<Document> {
+        let Some(container) = self.container.filter(|_| self.members() > 0) else {
+            return Vec::new();
+        };
+        let is_stored = |name: &Bytes| match stored {
+            Some(Document::Set(members)) => members.contains(name),
+            Some(Document::Sorted(members)) => members.contains_key(name),
+            Some(Document::Map(fields)) => fields.contains_key(name),
+            _ => false,
+        };
+        let (mut parts, mut bytes) = (Vec::<Document>::new(), PART_BYTES);
+        for (name, value) in self.members.iter().filter(|(name, _)| !is_stored(name)) {
+            let size = name.len() + value.bytes();
+            if bytes + size > PART_BYTES {
+                parts.push(Document::empty(container));
+                bytes = 0;
+            }
+            bytes += size;
+            parts.last_mut().into_iter().for_each(|part| part.insert(name.clone(), value.clone()));
+        }
+        parts
+    }
+}
+
+pub(super) fn is_typed(value: &StoredValue) -> bool {
+    value.content_type.as_deref() == Some(json::MEDIA_TYPE)
+}
+
+/// A value that is to be stored again; none if it has expired.
+pub(super) fn stored_value(value: &Value) -> Result<Option<StoredValue>, String> {
+    let expiry = value.metadata.expires_at;
+    let expiry = expiry.map(|at| UNIX_EPOCH + Duration::from_millis(at.as_millis()));
+    if expiry.is_some_and(|at| at <= SystemTime::now()) {
+        return Ok(None);
+    }
+    let text = |bytes: &Bytes| {
+        let text = String::from_utf8(bytes.to_vec());
+        text.map_err(|_| "its metadata is not UTF-8, and can't be sent".to_owned())
+    };
+    let meta = value.metadata.user.iter().map(|(name, value)| Ok((text(name)?, text(value)?)));
+    let content_type = &value.metadata.content_type;
+    Ok(Some(StoredValue {
+        value: value.bytes.clone(),
+        content_type: (!content_type.is_empty()).then(|| text(content_type)).transpose()?,
+        meta: meta.collect::<Result<_, String>>()?,
+        written_at: None,
+        // The bucket may have another default now.
+        expiry: expiry.map_or(Expiry::Never, Expiry::At),
+    }))
+}
