@@ -3,16 +3,19 @@
 //! Bytes that are not UTF-8 are written as `base64:…`. So is text that begins with `base64:` or `$`, which keeps every
 //! name and value unambiguous.
 
+mod parsed;
+
 use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde_json::{Map, Value};
 use stator_core::object::{self, Amount, Metadata, Sketch};
 use stator_core::time::WallTime;
 use stator_core::types::{Document, Kind, Tally, TypeError, Update, score};
 use xxhash_rust::xxh3::xxh3_64;
+
+use self::parsed::{Fields, Json};
 
 /// The media type of a typed value.
 pub const MEDIA_TYPE: &str = "application/vnd.stator+json";
@@ -43,7 +46,7 @@ pub fn bytes(text: &str) -> Result<Bytes, TypeError> {
 }
 
 fn quoted(bytes: &[u8]) -> String {
-    Value::from(text(bytes)).to_string()
+    serde_json::Value::from(text(bytes)).to_string()
 }
 
 fn list(items: impl Iterator<Item = String>) -> String {
@@ -87,8 +90,9 @@ fn write_score(text: &Bytes) -> String {
     number.map_or_else(|_| quoted(text), |_| String::from_utf8_lossy(text).into_owned())
 }
 
-fn read_score(value: &Value) -> Result<Bytes, TypeError> {
-    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+fn read_score(value: &Json<'_>) -> Result<Bytes, TypeError> {
+    let number = || value.as_number().map(|number| number.to_string());
+    let text = value.as_str().map(str::to_owned).or_else(number).unwrap_or_default();
     if score(text.as_bytes()).is_some() { Ok(text.into()) } else { invalid("a score is a number") }
 }
 
@@ -122,9 +126,9 @@ pub fn write_update(update: &Update) -> String {
     }
 }
 
-fn parse(json: &[u8]) -> Result<Value, TypeError> {
+fn parse(json: &[u8]) -> Result<Json<'_>, TypeError> {
     let json = json.strip_prefix(b"\xef\xbb\xbf").unwrap_or(json);
-    serde_json::from_slice(json).or_else(|error| invalid(format!("the body is not JSON: {error}")))
+    Json::parse(json).or_else(|error| invalid(format!("the body is not JSON: {error}")))
 }
 
 /// Reads a value.
@@ -135,21 +139,21 @@ pub fn read(json: &[u8]) -> Result<Document, TypeError> {
 /// Reads an update.
 pub fn read_update(json: &[u8]) -> Result<Update, TypeError> {
     match parse(json)? {
-        Value::Object(operation) => update(&operation),
+        Json::Object(operation) => update(&operation),
         _ => invalid(format!(
             r#"an update is a JSON object such as {{"add": 1}}, with {OPERATIONS}"#
         )),
     }
 }
 
-fn document(value: &Value) -> Result<Document, TypeError> {
+fn document(value: &Json<'_>) -> Result<Document, TypeError> {
     Ok(match value {
-        Value::Null => return invalid("null is no value: remove the field instead"),
-        Value::Bool(is_on) => Document::Flag(*is_on),
-        Value::Number(_) => Document::Counter(amount(value, "a counter")?),
-        Value::String(text) => Document::Register(bytes(text)?),
-        Value::Array(_) => Document::Set(names(value, "a set")?.into_iter().collect()),
-        Value::Object(map) => match (map.get("$min"), map.get("$max"), map.get("$sketch")) {
+        Json::Null => return invalid("null is no value: remove the field instead"),
+        Json::Bool(is_on) => Document::Flag(*is_on),
+        Json::Number(_) => Document::Counter(amount(value, "a counter")?),
+        Json::String(text) => Document::Register(bytes(text)?),
+        Json::Array(_) => Document::Set(names(value, "a set")?.into_iter().collect()),
+        Json::Object(map) => match (map.get("$min"), map.get("$max"), map.get("$sketch")) {
             (Some(number), None, None) if map.len() == 1 => Document::Min(whole(number, "$min")?),
             (None, Some(number), None) if map.len() == 1 => Document::Max(whole(number, "$max")?),
             (None, None, Some(sketch)) => {
@@ -164,7 +168,7 @@ fn document(value: &Value) -> Result<Document, TypeError> {
                 )
             }
             _ => match map.get("$scores") {
-                Some(Value::Object(scores)) if map.len() == 1 => {
+                Some(Json::Object(scores)) if map.len() == 1 => {
                     Document::Sorted(by_name(scores, read_score)?)
                 }
                 _ => Document::Map(by_name(map, document)?),
@@ -173,7 +177,7 @@ fn document(value: &Value) -> Result<Document, TypeError> {
     })
 }
 
-fn update(operation: &Map<String, Value>) -> Result<Update, TypeError> {
+fn update(operation: &Fields<'_>) -> Result<Update, TypeError> {
     if !operation.is_empty() && operation.keys().all(|name| name == "insert" || name == "remove") {
         let mut members = BTreeMap::new();
         for (name, list) in operation {
@@ -202,14 +206,14 @@ fn update(operation: &Map<String, Value>) -> Result<Update, TypeError> {
             Ok(Document::Distinct(sketch)) => Update::Observe(sketch),
             _ => Update::Observe(Sketch::of(names(value, name)?)),
         },
-        ("fields", Value::Object(map)) => Update::Fields(by_name(map, |value| match value {
-            Value::Null => Ok(None),
-            Value::Object(operation) => update(operation).map(Some),
+        ("fields", Json::Object(map)) => Update::Fields(by_name(map, |value| match value {
+            Json::Null => Ok(None),
+            Json::Object(operation) => update(operation).map(Some),
             value => Ok(Some(Update::Set(document(value)?))),
         })?),
-        ("scores", Value::Object(map)) => Update::Scores(by_name(map, |value| match value {
-            Value::Null => Ok(None),
-            Value::Object(operation) => update(operation).map(Some),
+        ("scores", Json::Object(map)) => Update::Scores(by_name(map, |value| match value {
+            Json::Null => Ok(None),
+            Json::Object(operation) => update(operation).map(Some),
             value => Ok(Some(Update::Set(Document::Register(read_score(value)?)))),
         })?),
         ("scores", _) => {
@@ -224,24 +228,25 @@ fn update(operation: &Map<String, Value>) -> Result<Update, TypeError> {
     })
 }
 
-fn tally(value: &Value) -> Result<Tally, TypeError> {
+fn tally(value: &Json<'_>) -> Result<Tally, TypeError> {
+    let number = |name| value.field(name).as_number()?.as_u64();
     let (writer, sequence, since) =
-        (value["writer"].as_str(), value["sequence"].as_u64(), value["since"].as_u64());
+        (value.field("writer").as_str(), number("sequence"), number("since"));
     let (Some(writer), Some(sequence), Some(since)) = (writer, sequence, since) else {
         return invalid(
             "a tally has a writer (text), a sequence, a total, and since (milliseconds since 1970)",
         );
     };
-    let (total, since) = (amount(&value["total"], "total")?, WallTime::from_millis(since));
+    let (total, since) = (amount(value.field("total"), "total")?, WallTime::from_millis(since));
     Ok(Tally { writer: xxh3_64(writer.as_bytes()), sequence, total, since })
 }
 
 /// Reads the values of an object. An error names its field.
 fn by_name<T>(
-    map: &Map<String, Value>,
-    read: impl Fn(&Value) -> Result<T, TypeError>,
+    map: &Fields<'_>,
+    read: impl Fn(&Json<'_>) -> Result<T, TypeError>,
 ) -> Result<BTreeMap<Bytes, T>, TypeError> {
-    let field = |(name, value): (&String, &Value)| {
+    let field = |(name, value): (&String, &Json<'_>)| {
         let value =
             read(value).or_else(|error| invalid(format!("in the field {name:?}: {error}")))?;
         Ok((bytes(name)?, value))
@@ -249,27 +254,29 @@ fn by_name<T>(
     map.iter().map(field).collect()
 }
 
-fn names(value: &Value, what: &str) -> Result<Vec<Bytes>, TypeError> {
-    let texts = value
-        .as_array()
-        .and_then(|list| list.iter().map(Value::as_str).collect::<Option<Vec<_>>>());
+fn names(value: &Json<'_>, what: &str) -> Result<Vec<Bytes>, TypeError> {
+    let texts: Option<Vec<&str>> = match value {
+        Json::Array(list) => list.iter().map(Json::as_str).collect(),
+        _ => None,
+    };
     let Some(texts) = texts else {
         return invalid(format!(r#"{what} takes a list of texts, such as ["apple", "7"]"#));
     };
     texts.into_iter().map(bytes).collect()
 }
 
-fn amount(value: &Value, what: &str) -> Result<Amount, TypeError> {
-    let amount = value.as_number().and_then(|number| Amount::parse(number.to_string().as_bytes()));
+fn amount(value: &Json<'_>, what: &str) -> Result<Amount, TypeError> {
+    let amount = value.digits().and_then(|digits| Amount::parse(digits.as_bytes()));
     amount.map_or_else(
         || invalid(format!("{what} takes a number of at most 64 bits, without quotes")),
         Ok,
     )
 }
 
-fn whole(value: &Value, what: &str) -> Result<i64, TypeError> {
+fn whole(value: &Json<'_>, what: &str) -> Result<i64, TypeError> {
     value
-        .as_i64()
+        .as_number()
+        .and_then(|number| number.as_i64())
         .map_or_else(|| invalid(format!("{what} takes a whole number of at most 64 bits")), Ok)
 }
 
@@ -308,6 +315,7 @@ mod tests {
         let others = [
             Document::Counter(i64::MIN.into()),
             Document::Counter(Amount::parse(b"10.6").expect("a number")),
+            Document::Counter(Amount::parse(b"12345678901234567.123456789012").expect("a number")),
             Document::Flag(false),
             Document::Min(-3),
             Document::Max(4),
@@ -342,6 +350,8 @@ mod tests {
                 r#"in the field "home": "city" is no operation"#,
             ),
             (r#"{"tally": {"total": 1}}"#, "a writer"),
+            (r#"{"add": 1e400}"#, "at most 64 bits"),
+            (&format!("{}{}", "[".repeat(100_000), "]".repeat(100_000)), "more than 16 levels"),
         ] {
             let error = read_update(wrong.as_bytes()).expect_err(wrong).to_string();
             assert!(error.contains(why), "{wrong}: {error}");
