@@ -233,3 +233,13 @@ fn typed_objects_come_back_from_backups_and_exports() {
         assert_eq!(post(&other, "things/set", &json!({"insert": ["more"]})).status, 200);
     }
 }
+
+#[test]
+fn an_emptied_set_can_not_be_renewed() {
+    let (_dir, node) = Node::alone(&[]);
+    let post = |rest: &str, body: &str| {
+        node.send(&Request::new("POST", format!("/v1/kv/b/set{rest}")).body(body)).status
+    };
+    assert_eq!([post("", r#"{"insert":["a"]}"#), post("?renew=never", "")], [200, 204]);
+    assert_eq!([post("", r#"{"remove":["a"]}"#), post("?renew=3", "")], [200, 404]);
+}

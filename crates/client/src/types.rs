@@ -132,11 +132,14 @@ impl TypedObject {
             at.map_or("never".to_owned(), |at| humantime::format_rfc3339_millis(at).to_string());
         let path = Query::default().with("renew", Some(at)).after(&self.path);
         let call = Call::write(Method::POST, path, Bytes::new());
-        let answer = self.route.send(call, Repeat::Always, self.patience).await?;
-        match answer.status() {
-            StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED => Ok(false),
-            status if status.is_success() => Ok(true),
-            _ => Err(problem(&answer, Effect::Write)),
+        let error = match self.route.send(call, Repeat::Always, self.patience).await {
+            Ok(answer) if answer.status().is_success() => return Ok(true),
+            Ok(answer) => problem(&answer, Effect::Write),
+            Err(error) => error,
+        };
+        match error {
+            ClientError::Problem(problem) if matches!(problem.status, 404 | 412) => Ok(false),
+            error => Err(error),
         }
     }
 

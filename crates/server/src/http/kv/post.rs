@@ -59,7 +59,7 @@ pub(super) async fn post(front: &Front, key: ObjectKey, request: Request) -> Ans
             let at = time.map(|time| clock::now().after(time)).or_else(|| when::parse(text));
             if at.is_none() && text != "never" {
                 return Err(wrong(
-                    "renew takes a time above 0, such as 30 or 5m, a date such as 2030-01-31T12:00:00Z, or never",
+                    "renew takes a time above 0, such as 30 or 5m, a date in UTC such as 2030-01-31T12:00:00Z, or never",
                 ));
             }
             if !is_strong {

@@ -104,8 +104,10 @@ pub(super) async fn renew(
 ) -> Answer {
     let object = requests(front, params)?.object(key, params.quorum()?).map_err(of_write)?;
     let found = object.get().await.map_err(of_write)?;
-    if Head::of(&found.state).live(clock::now()).is_none() {
-        if found.state.count_shown(clock::now()).values == 0 {
+    let head = Head::of(&found.state);
+    let is_emptied = object.is_emptied(&head).await.map_err(of_write)?;
+    if is_emptied || head.live(clock::now()).is_none() {
+        if is_emptied || found.state.count_shown(clock::now()).values == 0 {
             return Err(Problem::new(
                 kind::NOT_FOUND,
                 "there is no such object, or it has expired",
