@@ -6,7 +6,7 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use stator_client::human::counted;
@@ -16,6 +16,9 @@ use stator_client::{
 
 use crate::failure::Failure;
 use crate::output;
+
+/// How long a request waits for its turn under a rate limit.
+const RATE_LIMITED: Duration = Duration::from_mins(1);
 
 /// The content type that servers report for a value without one.
 pub(super) const UNTYPED: &str = "application/octet-stream";
@@ -144,9 +147,14 @@ pub(super) async fn retried<T, Attempt>(
 where
     Attempt: Future<Output = Result<T, ClientError>>,
 {
-    let mut tries = Tries::ALL;
+    let (mut tries, began) = (Tries::ALL, Instant::now());
     loop {
         match attempt().await {
+            Err(ClientError::Problem(problem))
+                if problem.slug == "too-fast" && began.elapsed() < RATE_LIMITED =>
+            {
+                tokio::time::sleep(problem.retry_after.unwrap_or(FIRST_WAIT)).await;
+            }
             Err(error) if tries.go_on(&error) => tries.pause().await,
             result => return result,
         }

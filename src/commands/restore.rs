@@ -7,7 +7,7 @@ mod object;
 mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
@@ -66,7 +66,10 @@ impl Part {
         let slash = text.iter().position(|&byte| byte == b'/');
         let (bucket, prefix) = slash.map_or((text, &b""[..]), |at| (&text[..at], &text[at + 1..]));
         Self {
-            bucket: Bytes::copy_from_slice(bucket),
+            // As lists show it, since a name may have a slash.
+            bucket: KeyFormat::Percent
+                .read(OsStr::from_bytes(bucket))
+                .unwrap_or_else(|_| Bytes::copy_from_slice(bucket)),
             prefix: Bytes::copy_from_slice(prefix),
             is_found: AtomicBool::new(false),
         }
@@ -127,8 +130,8 @@ pub(super) async fn run(args: RestoreArgs) -> Ended {
     let ended = report(&totals, &failures, &time.to_string(), &args);
     if restores_users {
         anstream::eprintln!(
-            "note: the users of the backup and their rights count from now on, unless they were changed or \
-             removed since"
+            "note: the users, rights and limits of the backup count from now on, unless they were changed \
+             or removed since"
         );
     }
     let is_absent = |part: &&Part| !part.is_found.load(Ordering::Relaxed);
@@ -182,6 +185,9 @@ async fn prepare(client: &Client, backup: &Backup, parts: &[Part]) -> Result<(),
         let name: Bytes = KeyFormat::Percent.read(name.as_ref())?;
         if !parts.is_empty() && !parts.iter().any(|part| part.bucket == name) {
             continue;
+        }
+        for part in parts.iter().filter(|part| part.bucket == name && part.prefix.is_empty()) {
+            part.is_found.store(true, Ordering::Relaxed);
         }
         has_strong |= name.starts_with(b"strong.");
         let found = files::retried(|| client.bucket(&name)).await?;
@@ -300,7 +306,7 @@ fn stopped(totals: &Totals, error: &ClientError) -> Failure {
     let stored = counted(totals.objects, "object");
     let with = match error {
         ClientError::Unreachable { .. } => "the --endpoint of a node that runs",
-        _ => "the token of a user who may read and write these buckets",
+        _ => "the token of a user who has the right cluster, and may read and write these buckets",
     };
     Failure::new(format!("the restore has stopped after {stored}: {error}"))
         .try_next(format!("run it again with {with}: what was restored is kept"))
@@ -337,7 +343,8 @@ fn report(totals: &Totals, failures: &[(String, String)], time: &str, args: &Res
     }
     let count = counted(totals.failed + totals.damaged, "object");
     if totals.damaged == 0 {
-        return Err(Failure::new(format!("{count} could not be restored")).try_next(AGAIN));
+        return Err(Failure::new(format!("{count} could not be restored"))
+            .try_next(format!("correct what is named above, and {AGAIN}")));
     }
     // Only a file's contents say which buckets it has.
     let at_most = if args.only.is_empty() { "" } else { "up to " };

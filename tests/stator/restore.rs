@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-use crate::harness::{Node, Redis, Request, json, succeeds};
+use crate::harness::{Node, Redis, Request, json, succeeds, until};
 
 /// Backs up a node, and returns the target.
 fn backed_up(dir: &TempDir, node: &Node) -> String {
@@ -58,6 +58,8 @@ fn an_interrupted_restore_completes_its_sets_and_siblings_and_keeps_newer_writes
     let mut restored = Redis::connect(&other.resp);
     restored.say("HSET hash 1999 newer");
     accepted(&other, &Request::put(CART, "newer"));
+    assert_eq!(redis.say("EXPIRE hash 9000"), ":1");
+    backed_up(&dir, &node);
     succeeds(&other.cli(&["restore", &target]));
     assert_eq!([restored.say("HLEN hash"), restored.say("HGET hash 1999")], [":2000", "newer"]);
     assert_eq!(restored.say("PEXPIRETIME hash"), redis.say("PEXPIRETIME hash"));
@@ -77,7 +79,12 @@ fn replace_takes_back_expiry_and_metadata_and_nothing_that_is_the_same() {
     let mut redis = Redis::connect(&node.resp);
     let keys = ["hash", "text", "counter", "scores", "set"];
     for database in ["SELECT 16", "SELECT 0"] {
-        let writes = ["HSET hash a 1 b 2", "SET text v", "INCR counter", "ZADD scores 1 a"];
+        let writes = [
+            "HSET hash a 1 b 2",
+            "SET text v",
+            "INCRBYFLOAT counter 1000000.123456789012",
+            "ZADD scores 1 a",
+        ];
         for command in [&[database], &writes[..], &["SADD set a", "EXPIRE set 5000"]].concat() {
             assert!(!redis.say(command).starts_with('-'), "{command}");
         }
@@ -95,7 +102,7 @@ fn replace_takes_back_expiry_and_metadata_and_nothing_that_is_the_same() {
     let expiries = |redis: &mut Redis| keys.map(|key| redis.say(&format!("PEXPIRETIME {key}")));
     let before = expiries(&mut redis);
     for key in keys {
-        assert_eq!(redis.say(&format!("EXPIRE {key} 999")), ":1");
+        assert_eq!(redis.say(&format!("EXPIRE {key} 4999")), ":1");
     }
     accepted(&node, &coloured("blue").context(&node.send(&Request::get("/v1/kv/b/k"))));
     assert_eq!(replaced(), 6);
@@ -103,6 +110,44 @@ fn replace_takes_back_expiry_and_metadata_and_nothing_that_is_the_same() {
     let colour = node.send(&Request::get("/v1/kv/b/k")).header("stator-meta-colour");
     assert_eq!(colour.as_deref(), Some("red"));
     assert_eq!(replaced(), 0);
+}
+
+#[test]
+fn replace_changes_only_the_members_that_differ() {
+    let (dir, node) = Node::alone(&[]);
+    let mut redis = Redis::connect(&node.resp);
+    let say = |redis: &mut Redis, commands: &[&str]| -> Vec<String> {
+        commands.iter().map(|command| redis.say(command)).collect()
+    };
+    let reads =
+        ["SMISMEMBER set a b c", "HMGET hash a b c", "ZRANGE scores 0 -1 WITHSCORES", "GET sum"];
+    say(&mut redis, &["SADD set a b", "HSET hash a 1 b 2", "ZADD scores 1 a 2 b"]);
+    say(&mut redis, &["INCRBYFLOAT sum 12345678901234567.89"]);
+    let (target, before) = (backed_up(&dir, &node), say(&mut redis, &reads));
+    say(&mut redis, &["SADD set c", "HSET hash a 7 c 3", "ZADD scores 7 a 3 c", "DEL sum"]);
+    say(&mut redis, &["SREM set b", "HDEL hash b", "ZREM scores b"]);
+    let changed = say(&mut redis, &reads);
+
+    succeeds(&node.cli(&["bucket", "set", "redis.0", "max_bytes=1"]));
+    until("the limit applies", || redis.say("SET other 1").starts_with('-').then_some(()));
+    assert_eq!(node.cli(&["restore", &target, "--replace"]).status.code(), Some(1));
+    assert_eq!(say(&mut redis, &reads), changed, "a refused restore deletes nothing");
+
+    succeeds(&node.cli(&["bucket", "set", "redis.0", "max_bytes=none"]));
+    until("the limit is gone", || (redis.say("SET other 1") == "+OK").then_some(()));
+    succeeds(&node.cli(&["restore", &target, "--replace"]));
+    assert_eq!(say(&mut redis, &reads), before);
+}
+
+#[test]
+fn a_restore_slows_down_for_a_rate_limit_and_takes_names_as_they_are_listed() {
+    let (dir, node) = Node::alone(&[]);
+    (0..150).for_each(|key| accepted(&node, &Request::put(format!("/v1/kv/a%2Fb/{key}"), "v")));
+    succeeds(&node.cli(&["bucket", "set", "a/b", "requests_per_second=30"]));
+    succeeds(&node.cli(&["bucket", "set", "empty", "conflicts=lww"]));
+    let target = backed_up(&dir, &node);
+    let (_dir, other) = Node::alone(&[]);
+    assert_eq!(json(&other.cli(&["restore", &target, "a%2Fb", "empty", "--json"]))["objects"], 150);
 }
 
 #[test]

@@ -1,9 +1,10 @@
 //! An object of a backup, in the form in which clients write it.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use stator_client::types::{Document, json};
+use stator_client::types::{Document, Kind, Update, json};
 use stator_client::{Expiry, StoredValue};
 use stator_core::object::{Container, Content, ObjectKey, ObjectState, Value};
 use stator_core::time::WallTime;
@@ -18,7 +19,7 @@ pub(super) struct Object {
     /// Whether it had no value when the backup was made.
     pub(super) is_deleted: bool,
     container: Option<Container>,
-    members: Vec<(Bytes, Document)>,
+    members: BTreeMap<Bytes, Document>,
 }
 
 impl Object {
@@ -27,7 +28,7 @@ impl Object {
         let state = ObjectState::decode(state).map_err(|error| error.to_string())?;
         let head = Head::of(&state);
         let container = head.value.as_ref().and_then(|value| value.kind().container());
-        let (mut whole, mut members) = (head.value.clone(), Vec::new());
+        let (mut whole, mut members) = (head.value.clone(), BTreeMap::new());
         for (key, row) in rows {
             let row = ObjectState::decode(&row).map_err(|error| error.to_string())?;
             let name = key.member().filter(|(of, _)| Some(*of) == container);
@@ -37,7 +38,7 @@ impl Object {
             if let Some(whole) = &mut whole {
                 whole.insert(name.clone(), value.clone());
             }
-            members.push((name, value));
+            members.insert(name, value);
         }
         let whole = whole.filter(|whole| !whole.is_empty());
         let content = whole.map(|whole| Content::Value(json::to_value(&whole, head.expires_at)));
@@ -58,19 +59,40 @@ impl Object {
         if self.values.iter().any(is_typed) { self.members.len() } else { 0 }
     }
 
-    /// The members that `stored` lacks, in parts that each fit into a request.
-    pub(super) fn parts(&self, stored: Option<&Document>) -> Vec<Document> {
-        let Some(container) = self.container.filter(|_| self.members() > 0) else {
-            return Vec::new();
-        };
-        let is_stored = |name: &Bytes| match stored {
-            Some(Document::Set(members)) => members.contains(name),
-            Some(Document::Sorted(members)) => members.contains_key(name),
-            Some(Document::Map(fields)) => fields.contains_key(name),
-            _ => false,
-        };
+    /// Whether the object is a set or a map, and the stored value is of the same kind.
+    pub(super) fn is_like(&self, stored: &Document) -> bool {
+        self.members() > 0 && stored.kind().container() == self.container
+    }
+
+    /// All members, in parts that each fit into a request.
+    pub(super) fn parts(&self) -> Vec<Document> {
+        self.in_parts(self.members.iter().take(self.members()))
+    }
+
+    /// The updates that add the members which a stored value lacks.
+    pub(super) fn additions(&self, stored: Document) -> Vec<Update> {
+        let stored = members_of(stored);
+        let parts =
+            self.in_parts(self.members.iter().filter(|(name, _)| !stored.contains_key(*name)));
+        parts.into_iter().map(Update::with_members_of).collect()
+    }
+
+    /// The updates that turn a stored value into this one. Removals come last, so that it is never empty.
+    pub(super) fn differences(&self, stored: Document) -> Vec<Update> {
+        let stored = members_of(stored);
+        let changed = self.members.iter().filter(|(name, it)| stored.get(*name) != Some(it));
+        let added = stored.iter().filter(|(name, _)| !self.members.contains_key(*name));
+        let writes = self.in_parts(changed).into_iter().map(Update::with_members_of);
+        writes.chain(self.in_parts(added).into_iter().map(removal)).collect()
+    }
+
+    fn in_parts<'a>(
+        &self,
+        members: impl Iterator<Item = (&'a Bytes, &'a Document)>,
+    ) -> Vec<Document> {
+        let Some(container) = self.container else { return Vec::new() };
         let (mut parts, mut bytes) = (Vec::<Document>::new(), PART_BYTES);
-        for (name, value) in self.members.iter().filter(|(name, _)| !is_stored(name)) {
+        for (name, value) in members {
             let size = name.len() + value.bytes();
             if bytes + size > PART_BYTES {
                 parts.push(Document::empty(container));
@@ -80,6 +102,31 @@ impl Object {
             parts.last_mut().into_iter().for_each(|part| part.insert(name.clone(), value.clone()));
         }
         parts
+    }
+}
+
+/// The members of a set or a map, with the values that their rows have.
+fn members_of(document: Document) -> BTreeMap<Bytes, Document> {
+    match document {
+        Document::Set(names) => {
+            names.into_iter().map(|name| (name, Document::Flag(true))).collect()
+        }
+        Document::Sorted(scores) => {
+            scores.into_iter().map(|(name, score)| (name, Document::Register(score))).collect()
+        }
+        Document::Map(fields) => fields,
+        _ => BTreeMap::new(),
+    }
+}
+
+/// The update that removes these members.
+fn removal(part: Document) -> Update {
+    let kind = part.kind();
+    let names = members_of(part).into_keys();
+    match kind {
+        Kind::Set => Update::Members(names.map(|name| (name, false)).collect()),
+        Kind::Sorted => Update::Scores(names.map(|name| (name, None)).collect()),
+        _ => Update::Fields(names.map(|name| (name, None)).collect()),
     }
 }
 

@@ -6,9 +6,10 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use stator_client::types::{Document, Update, json};
+use stator_client::types::{Update, json};
 use stator_client::{
-    Client, ClientError, Conditions, Context, Decided, Expiry, ObjectName, RingClient, StoredValue,
+    Client, ClientError, Conditions, Context, Decided, Expiry, ObjectName, RingClient,
+    StoredObject, StoredValue,
 };
 use stator_core::object::{ObjectKey, StrongState};
 
@@ -17,8 +18,8 @@ use crate::backup::Stored;
 use crate::commands::files;
 use crate::commands::same::is_same;
 
-/// The provisional expiry of a value that never expires, in seconds since 1970: 9876-05-04T03:02:01Z.
-const PROVISIONALLY_NEVER: u64 = 249_499_969_321;
+/// The usual provisional expiry, in seconds since 1970: 9876-05-04T03:02:01Z.
+const FAR_FUTURE: u64 = 249_499_969_321;
 
 /// What became of an object.
 pub(super) enum Restored {
@@ -77,8 +78,12 @@ impl Restore {
             return self.store_strong(name, &state).await;
         }
         let mut object = Object::read(&stored.state, members)?;
+        if object.is_deleted {
+            return Ok(Restored::Deleted);
+        }
         if object.values.is_empty() {
-            return Ok(if object.is_deleted { Restored::Deleted } else { Restored::Expired });
+            self.expire_unfinished(name).await?;
+            return Ok(Restored::Expired);
         }
         let newest_only = object.values.len() > 1 && self.keeps_one(name).await?;
         if newest_only {
@@ -87,25 +92,55 @@ impl Restore {
         // A typed value replaces all that is there, so it comes first.
         object.values.sort_by_key(|value| !is_typed(value));
         let bytes = object.values.iter().map(|value| value.value.len() as u64).sum();
-        let mut found = files::retried(|| self.client.get_stored(name)).await?;
-        let begun = found.values.iter().position(|value| is_provisional(value, &object.values));
-        match begun.map(|at| found.values.remove(at)) {
-            Some(begun) if is_typed(&begun) && !self.replaces => {
-                let stored = json::read(&begun.value).map_err(|error| error.to_string())?;
-                let missing = without(&object.values[1..], &found.values);
-                self.finish(name, &object.values[0], (object.parts(Some(&stored)), &missing), None)
-                    .await?;
-            }
-            Some(_) => {
-                // Only a write that has seen all siblings can replace the provisional one.
-                let newer = without(&found.values, &object.values);
-                object.values.extend(newer.into_iter().filter(|_| !self.replaces));
-                self.write(name, &object, found.context.as_ref()).await?;
-            }
-            None if self.keeps(&found.values, &object.values) => return Ok(Restored::Kept),
-            None => self.write(name, &object, found.context.as_ref()).await?,
+        let is_stored = self.bring_back(name, object).await?;
+        Ok(if is_stored { Restored::Stored { bytes, newest_only } } else { Restored::Kept })
+    }
+
+    /// Stores what is needed beside or in place of what is there. Returns false if that is nothing.
+    async fn bring_back(
+        &self,
+        name: ObjectName<'_>,
+        mut object: Object,
+    ) -> Result<bool, ClientError> {
+        let StoredObject { mut values, context, .. } = self.get(name).await?;
+        let begun = values.iter().position(|value| is_provisional(value, &object.values));
+        if begun.is_none() && self.keeps(&values, &object.values) {
+            return Ok(false);
         }
-        Ok(Restored::Stored { bytes, newest_only })
+        let typed = values.iter().find(|value| is_typed(value));
+        let typed = typed.and_then(|value| json::read(&value.value).ok());
+        let (first, siblings) = (&object.values[0], &object.values[1..]);
+        match typed.filter(|typed| object.is_like(typed)) {
+            Some(stored) if !self.replaces => {
+                let rest = (object.additions(stored), &without(siblings, &values)[..]);
+                self.finish(name, first, rest, None).await?;
+            }
+            // A replacement would delete all members first, and may then be refused.
+            Some(stored) if values.len() == 1 => {
+                self.finish(name, first, (object.differences(stored), siblings), None).await?;
+            }
+            _ => {
+                if let Some(begun) = begun.filter(|_| !self.replaces) {
+                    // Only a write that has seen all siblings can replace the provisional one.
+                    values.remove(begun);
+                    object.values.extend(without(&values, &object.values));
+                }
+                self.write(name, &object, context.as_ref()).await?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Ends what an interrupted restore has left of a typed object that has expired since.
+    async fn expire_unfinished(&self, name: ObjectName<'_>) -> Result<(), ClientError> {
+        if self.get(name).await?.values.iter().any(is_unfinished_typed) {
+            self.ring.typed(name.bucket, name.key).expire(Some(SystemTime::now())).await?;
+        }
+        Ok(())
+    }
+
+    async fn get(&self, name: ObjectName<'_>) -> Result<StoredObject, ClientError> {
+        files::retried(|| self.client.get_stored(name)).await
     }
 
     async fn keeps_one(&self, name: ObjectName<'_>) -> Result<bool, ClientError> {
@@ -130,24 +165,30 @@ impl Restore {
         if siblings.is_empty() && object.members() <= 1 {
             return self.put(name, first, context).await.map(drop);
         }
-        let mut parts = object.parts(None).into_iter();
+        let mut parts = object.parts().into_iter();
         let value = parts.next().map_or(first.value.clone(), |part| json::write(&part).into());
-        let begun = StoredValue { value, expiry: provisional(first.expiry), ..first.clone() };
+        let begun = StoredValue { value, expiry: provisional(first), ..first.clone() };
         let written = self.put(name, &begun, context).await?;
-        self.finish(name, first, (parts.collect(), siblings), written.as_ref()).await
+        self.finish(
+            name,
+            first,
+            (parts.map(Update::with_members_of).collect(), siblings),
+            written.as_ref(),
+        )
+        .await
     }
 
-    /// Adds members and siblings, and gives the first value its expiry. `begun` covers that value if it is a plain one.
+    /// Writes members and siblings, and gives the first value its expiry. `begun` covers that value if it is a plain one.
     async fn finish(
         &self,
         name: ObjectName<'_>,
         first: &StoredValue,
-        (parts, siblings): (Vec<Document>, &[StoredValue]),
+        (updates, siblings): (Vec<Update>, &[StoredValue]),
         begun: Option<&Context>,
     ) -> Result<(), ClientError> {
         let typed = self.ring.typed(name.bucket, name.key);
-        for part in parts {
-            typed.update(&Update::with_members_of(part)).await?;
+        for update in &updates {
+            typed.update(update).await?;
         }
         for sibling in siblings {
             self.put(name, sibling, None).await?;
@@ -190,7 +231,7 @@ impl Restore {
         };
         // A read doesn't show the fence, so a key with one is always written.
         if self.replaces && fence.is_none() {
-            let found = files::retried(|| self.client.get_stored(name)).await?;
+            let found = self.get(name).await?;
             if self.keeps(&found.values, std::slice::from_ref(&value)) {
                 return Ok(Restored::Kept);
             }
@@ -213,24 +254,30 @@ impl Restore {
     }
 }
 
-/// The expiry of a value while its object is unfinished. If nobody finishes it, it still expires in time.
-fn provisional(expiry: Expiry) -> Expiry {
-    Expiry::At(match expiry {
-        Expiry::At(at) => at + Duration::from_millis(1),
-        _ => UNIX_EPOCH + Duration::from_secs(PROVISIONALLY_NEVER),
-    })
+/// The expiry of the first value while its object is unfinished. That of a typed one doesn't depend on the backup, since
+/// the next restore may use a later one.
+fn provisional(first: &StoredValue) -> Expiry {
+    match first.expiry {
+        Expiry::At(at) if !is_typed(first) => Expiry::At(at + Duration::from_millis(1)),
+        _ => Expiry::At(UNIX_EPOCH + Duration::from_secs(FAR_FUTURE)),
+    }
 }
 
-/// Whether a restore of these values has begun with the one that was found.
+fn is_unfinished_typed(found: &StoredValue) -> bool {
+    is_typed(found) && found.expiry == provisional(found)
+}
+
+/// Whether a restore has begun with the value that was found.
 fn is_provisional(found: &StoredValue, values: &[StoredValue]) -> bool {
-    values.first().is_some_and(|first| {
-        let is_first = if is_typed(first) { is_typed(found) } else { found.value == first.value };
-        is_first && found.expiry == provisional(first.expiry)
-    })
+    let has_begun =
+        |value: &StoredValue| found.value == value.value && found.expiry == provisional(value);
+    is_unfinished_typed(found) || values.iter().any(has_begun)
 }
 
 /// Those of the values that are not among the others.
 fn without(values: &[StoredValue], others: &[StoredValue]) -> Vec<StoredValue> {
-    let is_new = |value: &&StoredValue| !others.iter().any(|other| is_same(other, value, false));
+    let is_new = |value: &&StoredValue| {
+        !others.iter().any(|other| other.expiry == value.expiry && is_same(other, value, false))
+    };
     values.iter().filter(is_new).cloned().collect()
 }
