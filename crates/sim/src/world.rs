@@ -9,6 +9,7 @@ mod backups;
 mod calls;
 mod consumers;
 mod destroy;
+mod gets;
 mod judge;
 mod labels;
 mod links;
@@ -159,6 +160,8 @@ pub struct World {
     forgotten: BTreeMap<(usize, usize), usize>,
     /// Calls that their node has forwarded to another.
     forwarded: BTreeSet<CallId>,
+    /// For each open get, the writes that all primaries had when it began.
+    due_reads: BTreeMap<CallId, Vec<usize>>,
     /// The deadline of each call, by the clock of its node.
     deadlines: BTreeMap<CallId, Deadline>,
     /// The last stamp that each shard has minted.
@@ -346,6 +349,7 @@ impl World {
             damaged: BTreeMap::new(),
             forgotten: BTreeMap::new(),
             forwarded: BTreeSet::new(),
+            due_reads: BTreeMap::new(),
             deadlines: BTreeMap::new(),
             stamps: BTreeMap::new(),
             struck_at: Instant::default(),

@@ -283,7 +283,8 @@ impl Get {
             let waited = turn.now.instant.since(asked);
             turn.suspect((peer, RequestKind::Read), waited, self.info.deadline);
         }
-        let is_enough = self.tally.verdict() == Verdict::Enough && self.primaries_heard(ring) > 0;
+        let is_enough =
+            self.tally.verdict() == Verdict::Enough && self.primaries_resolved(ring) > 0;
         let result = if is_enough { self.merged(turn) } else { Err(self.shortfall()) };
         self.finish(result, turn)
     }
@@ -337,14 +338,8 @@ impl Get {
     }
 
     fn count_known_states(&mut self) {
-        let has_state_of = |digest| {
-            let mut others = self.replies.heard().map(|(_, _, other)| other);
-            others.any(|other| other.is_state() && other.digest() == digest)
-        };
-        for (node, _, heard) in self.replies.heard() {
-            if heard.is_state() || has_state_of(heard.digest()) {
-                self.tally.received(node);
-            }
+        for (node, _) in self.replies.resolved() {
+            self.tally.received(node);
         }
     }
 

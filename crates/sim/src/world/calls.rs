@@ -122,6 +122,7 @@ impl World {
         let shard = self.layout.shard_of(node, &self.layout.keys[key]);
         let at = self.nodes[node].process();
         self.nodes[node].open.insert(call);
+        self.note_get(call);
         let input = stator_core::protocol::effect::Input::Client(request);
         self.after(Duration::ZERO, Event::turn(at, shard, input));
     }
@@ -144,6 +145,7 @@ impl World {
         }
         match reply {
             Ok(Done::Got(ref got)) => {
+                self.judge_get(at.node, call, got);
                 if let Asked::Get { r, pr, .. } = self.history.call(call).asked
                     && (got.answered.total() < r.min(existing)
                         || got.answered.primaries < pr.min(existing))
@@ -273,6 +275,7 @@ impl World {
         let client = self.history.call(call).client;
         let done = fate == Fate::Done;
         self.history.end(call, self.now, fate);
+        self.due_reads.remove(&call);
         if self.last {
             return;
         }

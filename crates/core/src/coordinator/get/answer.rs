@@ -26,7 +26,7 @@ pub(super) enum Outcome {
     Answer,
     /// Nothing was found. Ask this replica, which may know more.
     Ask(NodeId),
-    /// Nothing was found. Wait for replicas that may know more.
+    /// Wait for replicas that may know more.
     Wait,
     /// Nothing was found, and no primary can be reached.
     Unknown,
@@ -34,12 +34,17 @@ pub(super) enum Outcome {
 
 impl Get {
     pub(super) fn outcome(&self, ring: &Ring, turn: &Turn<'_>) -> Outcome {
-        let is_found = self.replies.heard().any(|(_, _, heard)| heard.digest().is_some());
-        let primaries = self.primaries_heard(ring);
+        let is_primary = |node: &&NodeId| self.role_of(**node, ring) == Role::Primary;
+        let primaries = self.primaries_resolved(ring);
+        let is_fetched = |node: NodeId| self.tally.awaits(node) && is_primary(&&node);
+        if primaries == 0 && self.replies.heard().any(|(node, ..)| is_fetched(node)) {
+            // A primary has sent a digest, so it has something else than the fallbacks.
+            return Outcome::Wait;
+        }
+        let is_found = self.replies.resolved().any(|(_, heard)| heard.digest().is_some());
         if is_found || primaries >= usize::from(self.tally.needs().total) {
             return Outcome::Answer;
         }
-        let is_primary = |node: &&NodeId| self.role_of(**node, ring) == Role::Primary;
         if let Some(&primary) = self.spare.iter().find(is_primary) {
             return Outcome::Ask(primary);
         }
@@ -65,9 +70,10 @@ impl Get {
         primaries.iter().any(|&node| node != me && turn.peers.connecting(turn.view, node))
     }
 
-    pub(super) fn primaries_heard(&self, ring: &Ring) -> usize {
-        let heard = self.replies.heard().map(|(node, ..)| node);
-        heard.filter(|&node| self.role_of(node, ring) == Role::Primary).count()
+    /// How many primaries have answered with a state that is at hand.
+    pub(super) fn primaries_resolved(&self, ring: &Ring) -> usize {
+        let resolved = self.replies.resolved().map(|(node, _)| node);
+        resolved.filter(|&node| self.role_of(node, ring) == Role::Primary).count()
     }
 
     /// All states that have arrived, merged.

@@ -113,6 +113,15 @@ impl Replies {
         })
     }
 
+    /// The answers whose state is at hand: states, and digests that equal the digest of a state. Only these may decide
+    /// a get, since its reply is made of states alone.
+    pub(super) fn resolved(&self) -> impl Iterator<Item = (NodeId, &Heard)> {
+        let has_state_of =
+            |digest| self.heard().any(|(_, _, other)| other.is_state() && other.digest() == digest);
+        let heard = self.heard().map(|(node, _, heard)| (node, heard));
+        heard.filter(move |(_, heard)| heard.is_state() || has_state_of(heard.digest()))
+    }
+
     /// The replicas that were asked and have not answered, and when they were asked.
     pub(super) fn silent(&self) -> impl Iterator<Item = (NodeId, Instant)> {
         let silent = self.0.iter().filter(|reply| reply.heard.is_none());
