@@ -16,6 +16,7 @@ mod commits;
 mod copying;
 mod forgetting;
 mod listing;
+mod lost;
 mod members;
 mod merge;
 mod quarantine;
@@ -24,6 +25,7 @@ pub mod readable;
 mod record;
 mod rounds;
 mod rows;
+pub mod salvage;
 mod scrub;
 mod snapshot;
 mod strong;
@@ -38,12 +40,15 @@ pub use commits::{CommitQueue, Waiter};
 pub use copying::{CopiedPage, read_ahead};
 pub use forgetting::Forgotten;
 pub use merge::{Durability, MergeError};
-pub use quarantine::quarantine_row;
+pub use quarantine::{drop_set_aside, mark_set_aside, quarantine_row};
 pub use record::{StoreKey, decode_record, encode_record};
+pub(crate) use rounds::PROMISED_AT_MOST;
 pub use rounds::{Entry, Rounds, decode_entry, entry_key};
 pub use scrub::Scrubbed;
 pub use snapshot::{delete_snapshot, snapshot_rows};
 pub use write::{MintError, Minted, Stamps, Write};
+
+use std::collections::BTreeSet;
 
 use crate::identity::ActorId;
 use crate::object::{ObjectKey, ObjectState};
@@ -76,6 +81,8 @@ pub struct Replica {
     trees: Trees,
     scrub: Scrub,
     quarantine: Quarantine,
+    /// The partitions that have no other owner.
+    sole: BTreeSet<Partition>,
     /// The collection rounds of the shard's partitions (rule 13, collection).
     pub rounds: Rounds,
     unsynced_strong: strong::Unsynced,
@@ -107,6 +114,7 @@ impl Replica {
             trees: Trees::default(),
             scrub: Scrub::default(),
             quarantine: Quarantine::default(),
+            sole: BTreeSet::new(),
             rounds: Rounds::default(),
             unsynced_strong: strong::Unsynced::default(),
             changes: ChangeLogs::default(),
@@ -150,7 +158,7 @@ impl Replica {
             let record = encode_record(&at, key, encoded);
             batch.put(Keyspace::Objects, at.as_bytes().clone(), record);
             self.cache.insert(&at, encoded, digest, || Some(state.clone().outline()));
-            self.quarantine.written(&at);
+            self.quarantine.written(&at, state);
         } else {
             batch.delete(Keyspace::Objects, at.as_bytes().clone());
             self.cache.remove(&at);

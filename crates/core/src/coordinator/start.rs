@@ -2,7 +2,9 @@
 
 use crate::identity::NodeId;
 use crate::protocol::effect::DiskRoom;
-use crate::protocol::request::{ClientRequest, Operation, PutRequest, RequestError};
+use crate::protocol::request::{
+    ClientRequest, NewValue, Operation, Precedence, PutRequest, RequestError,
+};
 use crate::quorum::QuorumMode;
 use crate::ring::Ring;
 
@@ -31,10 +33,17 @@ pub fn start_client(
     match request.operation {
         Operation::Put(asked) => start_put(info, PutOrigin::Client(client), asked, ring, turn),
         Operation::Get { key, quorum } => {
+            turn.replica.check_not_lost(&key).map_err(|lost| RequestError::Damaged(lost.0))?;
             let origin = GetOrigin::Client(client);
             let (get, progress) = Get::start(info, key, &quorum, ring, turn)?;
             let step = end_get(&get, progress, &origin, turn);
             Ok((Machine::Get(get, origin), step))
+        }
+        // A lost value can't be read first, and any tombstone replaces it.
+        Operation::Delete { key, quorum } if turn.replica.is_lost(&key) => {
+            let (value, precedence) = (NewValue::Tombstone, Precedence::Newest);
+            let asked = PutRequest { key, context: None, value, quorum, precedence };
+            start_put(info, PutOrigin::Client(client), asked, ring, turn)
         }
         Operation::Delete { key, quorum } => {
             let (get, progress) = Get::start(info, key.clone(), &quorum, ring, turn)?;
@@ -50,6 +59,7 @@ pub fn start_client(
             Ok((Machine::Changes(fetch), Step::Waiting))
         }
         Operation::List(asked) => {
+            turn.replica.check_listing(&asked).map_err(|lost| RequestError::Damaged(lost.0))?;
             let (list, progress) = List::start(info, asked, ring, turn)?;
             let step = end_list(&list, progress, client, turn);
             Ok((Machine::List(list, client), step))

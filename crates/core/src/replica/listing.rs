@@ -1,5 +1,6 @@
 //! Lists the keys of a bucket on this replica, a page at a time.
 
+use super::lost::may_be_key_of;
 use super::{Replica, StoreKey, Unreadable};
 use crate::protocol::request::{ListEntry, ListPage, ListPosition, ListRequest};
 use crate::protocol::store::ReadStore;
@@ -18,6 +19,7 @@ impl Replica {
         request: &ListRequest,
         store: &dyn ReadStore,
     ) -> Result<ListPage, Unreadable> {
+        self.check_listing(request)?;
         let after = request.after.as_ref().map(|ListPosition(after)| after);
         let mut range = StoreKey::range_after(partitions, request.partition, after);
         let limit = (request.limit.max(1)) as usize;
@@ -40,7 +42,13 @@ impl Replica {
         let mut last = None;
         for row in found.rows {
             let position = ListPosition(row.at.as_bytes().clone());
-            // A damaged object must not end the listing. The other replicas that are asked have it.
+            if row.object.is_err()
+                && self.sole.contains(&request.partition)
+                && may_be_key_of(&row.at, &request.bucket)
+            {
+                return Err(Unreadable("an object is damaged".to_owned()));
+            }
+            // Otherwise a damaged object must not end the listing. The other replicas that are asked have it.
             if let Ok((key, encoded)) = row.object
                 && key.bucket() == &request.bucket
                 && key.is_member().then(|| key.key()) == of

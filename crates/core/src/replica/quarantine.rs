@@ -11,15 +11,19 @@ use std::collections::BTreeMap;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::rows::Damaged;
+use super::salvage::Ownership;
 use super::trees::Before;
-use super::{Cause, Durability, MergeError, Replica, StoreKey, Unreadable, Waiter, decode_record};
+use super::{
+    Cause, Durability, MergeError, Replica, StoreKey, Unreadable, Waiter, decode_record,
+    delete_snapshot,
+};
 use crate::merkle::LeafIndex;
-use crate::object::ObjectKey;
 use crate::object::fields::{Reader, put_bytes, put_name};
-use crate::protocol::effect::{Effect, Effects};
+use crate::object::{ObjectKey, ObjectState};
+use crate::protocol::effect::{Effect, Effects, Ticket};
 use crate::protocol::message::EncodedState;
 use crate::protocol::observe::Observation;
-use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore};
+use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError};
 use crate::time::{Deadline, Instant};
 use crate::token::{Partition, Token};
 
@@ -43,27 +47,39 @@ struct SetAside {
     /// Whether the object was written since it was set aside. Further damage would then lose these writes
     /// as well.
     is_written: bool,
+    /// Whether what was written is a whole value. A typed change is only a part of one.
+    is_replaced: bool,
 }
 
 impl SetAside {
     fn new(partition: Partition, name: Option<ObjectKey>) -> Self {
-        Self { partition, name, healable_from: None, is_written: false }
+        Self { partition, name, healable_from: None, is_written: false, is_replaced: false }
     }
 }
 
 impl Quarantine {
+    pub(super) fn is_empty(&self) -> bool {
+        self.objects.is_empty()
+    }
+
     pub(super) fn holds(&self, at: &StoreKey) -> bool {
         !self.objects.is_empty() && self.objects.contains_key(at)
     }
 
     pub(super) fn holds_any_in(&self, range: &KeyRange) -> bool {
-        self.objects.keys().any(|at| range.contains(at.as_bytes()))
+        self.within(range).next().is_some()
+    }
+
+    pub(super) fn within(&self, range: &KeyRange) -> impl Iterator<Item = &StoreKey> + use<'_> {
+        let (from, range) = (StoreKey::from_bytes(range.from.clone()), range.clone());
+        let later = self.objects.range(from..).map(|(at, _)| at);
+        later.take_while(move |at| range.contains(at.as_bytes()))
     }
 
     /// Records that an object was written. It may or may not be set aside.
-    pub(super) fn written(&mut self, at: &StoreKey) {
+    pub(super) fn written(&mut self, at: &StoreKey, state: &ObjectState) {
         if let Some(aside) = self.objects.get_mut(at) {
-            aside.is_written = true;
+            (aside.is_written, aside.is_replaced) = (true, state.entries().is_empty());
         }
     }
 
@@ -98,6 +114,45 @@ fn decode_row(value: &Bytes) -> Option<(StoreKey, Option<ObjectKey>)> {
     Some((at, reader.name().ok()))
 }
 
+/// Sets an object aside whose value a salvage could not copy. Returns its name, for the log.
+pub fn mark_set_aside(batch: &mut Batch, at: &StoreKey) -> String {
+    let name = at.spelled().ok().flatten();
+    batch.put(Keyspace::Meta, quarantine_row(at), row_value(at, name.as_ref()));
+    describe(at, name.as_ref())
+}
+
+/// Gives up the objects that a stopped node has set aside and that no other owner can heal. What was written to them
+/// since is kept. Returns their names.
+pub fn drop_set_aside(
+    store: &dyn ReadStore,
+    ownership: Ownership<'_>,
+    batch: &mut Batch,
+) -> Result<Vec<String>, StoreError> {
+    let mut dropped = Vec::new();
+    for row in store.scan(Keyspace::Meta, &KeyRange::of_prefix(PREFIX), usize::MAX)? {
+        let Some((at, name)) = decode_row(&row.value?) else { continue };
+        let partition = at.token().map(|token| ownership.ring.partition_of(token));
+        let Some(partition) = partition.filter(|it| ownership.is_sole(*it)) else { continue };
+        if written_since(&at, store).is_none() {
+            batch.delete(Keyspace::Objects, at.as_bytes().clone());
+        }
+        batch.delete(Keyspace::Meta, row.key);
+        delete_snapshot(batch, partition);
+        dropped.push(describe(&at, name.as_ref()));
+    }
+    Ok(dropped)
+}
+
+fn describe(at: &StoreKey, name: Option<&ObjectKey>) -> String {
+    name.map_or_else(|| format!("{at:?}"), ObjectKey::to_string)
+}
+
+/// What was written to an object since it was set aside, as far as the store has it.
+fn written_since(at: &StoreKey, store: &dyn ReadStore) -> Option<EncodedState> {
+    let record = store.get(Keyspace::Objects, at.as_bytes()).ok()??;
+    decode_record(at, &record).ok().map(|(_, state)| state)
+}
+
 impl Replica {
     /// Reads which objects were set aside before the node restarted.
     pub fn load_quarantine(&mut self, store: &dyn ReadStore) -> Result<(), Unreadable> {
@@ -109,10 +164,10 @@ impl Replica {
             let Some(token) = at.token() else { continue };
             let partition = partitions.partition_of(token);
             let mut aside = SetAside::new(partition, name);
-            let stored = store.get(Keyspace::Objects, at.as_bytes());
-            aside.is_written = stored.is_ok_and(|record| {
-                record.is_some_and(|record| decode_record(&at, &record).is_ok())
-            });
+            if let Some(written) = written_since(&at, store) {
+                aside.is_written = true;
+                aside.is_replaced = written.decode().is_ok_and(|state| state.entries().is_empty());
+            }
             self.quarantine.objects.insert(at, aside);
         }
         Ok(())
@@ -128,23 +183,37 @@ impl Replica {
         partition: Partition,
         now: Instant,
     ) -> impl Iterator<Item = &ObjectKey> {
-        let set_aside = self.quarantine.objects.values_mut();
-        set_aside.filter(move |object| object.partition == partition).filter_map(move |object| {
+        let is_sole = self.sole.contains(&partition);
+        let first = self.range_of(partition).map(|range| range.from).unwrap_or_default();
+        let later = self.quarantine.objects.range_mut(StoreKey::from_bytes(first)..);
+        let set_aside = later.map(|(_, it)| it).take_while(move |it| it.partition == partition);
+        set_aside.filter_map(move |object| {
             let from = object.healable_from.get_or_insert(now.after(Deadline::MAX_TIMEOUT));
-            object.name.as_ref().filter(|_| *from <= now)
+            object.name.as_ref().filter(|_| *from <= now && (object.is_replaced || !is_sole))
         })
     }
 
-    /// Whether an object that is set aside was written since.
-    pub fn was_written_since(&self, key: &ObjectKey) -> bool {
+    /// Whether an object that is set aside was replaced by a whole value since.
+    pub fn was_replaced(&self, key: &ObjectKey) -> bool {
         let aside = self.quarantine.objects.get(&StoreKey::of(key));
-        aside.is_some_and(|aside| aside.is_written)
+        aside.is_some_and(|aside| aside.is_replaced)
+    }
+
+    /// The objects of a partition that are set aside.
+    pub(super) fn set_aside_in(&self, partition: Partition) -> impl Iterator<Item = &StoreKey> {
+        let range = self.range_of(partition);
+        range.into_iter().flat_map(|range| self.quarantine.within(&range))
+    }
+
+    /// The keys of a partition; none if nothing is set aside, which saves the allocation.
+    fn range_of(&self, partition: Partition) -> Option<KeyRange> {
+        let partitions = self.trees.partitions.filter(|_| !self.quarantine.is_empty())?;
+        Some(StoreKey::range_after(partitions, partition, None))
     }
 
     /// How many objects of a partition are set aside.
     pub fn quarantined_count(&self, partition: Partition) -> usize {
-        let objects = self.quarantine.objects.values();
-        objects.filter(|object| object.partition == partition).count()
+        self.set_aside_in(partition).count()
     }
 
     /// Whether any object with this token is set aside.
@@ -232,7 +301,7 @@ impl Replica {
         let is_news = known.is_none();
         if let Some(known) = known {
             if std::mem::take(&mut known.is_written) {
-                known.healable_from = None;
+                (known.healable_from, known.is_replaced) = (None, false);
             }
             if known.name.is_some() || name.is_none() {
                 return;
@@ -249,8 +318,7 @@ impl Replica {
             return;
         }
         self.quarantine.found += 1;
-        let what = name.map_or_else(|| format!("{at:?}"), ObjectKey::to_string);
-        let what = format!("{what}: {}", damaged.0);
+        let what = format!("{}: {}", describe(at, name), damaged.0);
         out.push(Effect::Observe(Observation::Damaged { what }));
     }
 
@@ -277,14 +345,29 @@ impl Replica {
             let why = "what was written since it was set aside is damaged as well";
             return Err(MergeError::Unreadable(Unreadable(why.to_owned())));
         }
-        self.quarantine.objects.remove(&at);
-        self.quarantine.healed += 1;
-        let mut batch = Batch::new();
-        batch.delete(Keyspace::Meta, quarantine_row(&at));
-        let ticket = self.commits.write(batch, out);
+        let ticket = self.release(&at, out);
         self.commits.wait(ticket, waiter);
         out.push(Effect::Observe(Observation::DamageHealed { key: key.clone() }));
         Ok(Durability::Pending)
+    }
+
+    /// Ends the quarantine of an object. Returns the batch that writes this.
+    pub(super) fn release(&mut self, at: &StoreKey, out: &mut Effects) -> Ticket {
+        self.quarantine.objects.remove(at);
+        self.quarantine.healed += 1;
+        let mut batch = Batch::new();
+        batch.delete(Keyspace::Meta, quarantine_row(at));
+        self.commits.write(batch, out)
+    }
+
+    /// Ends the quarantine of an object that is no longer needed, and deletes its damaged bytes.
+    pub(super) fn discard(&mut self, at: &StoreKey, out: &mut Effects) {
+        if self.quarantine.objects.get(at).is_some_and(|aside| !aside.is_written) {
+            let mut batch = Batch::new();
+            batch.delete(Keyspace::Objects, at.as_bytes().clone());
+            self.commits.write(batch, out);
+        }
+        self.release(at, out);
     }
 
     /// Deletes a damaged object that no other owner has ever seen, unless it was written here since.

@@ -259,6 +259,13 @@ fn is_refilled(view: &View, ring: &Ring, partition: Partition, others: &Others) 
     others.are_asked(living_others(view, owners))
 }
 
+/// Whether this node is the only one to read a partition from, so that nobody can replace what it loses.
+pub fn is_sole_owner(view: &View, partition: Partition) -> bool {
+    let Some(ring) = &view.ring else { return false };
+    let owners = view.placement(ring, partition, None).reads.table.get(partition.index());
+    owners.is_some_and(|it| it.contains(&view.me) && living_others(view, it).next().is_none())
+}
+
 /// The owners that a replica without its data has to ask.
 pub fn living_others<'a>(
     view: &'a View,

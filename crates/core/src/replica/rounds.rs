@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use crate::identity::BootNumber;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effects, Ticket};
 use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError};
@@ -16,6 +17,10 @@ use crate::replica::Replica;
 use crate::token::Partition;
 
 const PREFIX: &[u8] = b"round/";
+
+/// How far the ballots of strong keys are above their partition's collection round at most. A node that has lost its
+/// store has forgotten what it had promised. It begins at a round above all of that, which the others learn from it.
+pub(crate) const PROMISED_AT_MOST: u64 = 1 << 40;
 
 /// This node's round for each partition, including partitions that the node does not own.
 #[derive(Clone, Debug, Default)]
@@ -67,6 +72,20 @@ impl Rounds {
         for partition in partitions {
             batch.put(Keyspace::Meta, entry_key(partition), encode(Entry::UNKNOWN));
         }
+    }
+
+    /// Raises the round of a partition above all ballots in writes that its sole owner has lost, so that no version of a
+    /// strong key is given twice. Such a raise may itself be among those writes, so the round also grows with the number
+    /// of the store's last start, which the node remembers elsewhere.
+    pub(super) fn skip_lost(&self, batch: &mut Batch, partition: Partition, boot: BootNumber) {
+        let entry = self.entry(partition);
+        let above_known = entry.round.0.saturating_add(PROMISED_AT_MOST);
+        let round = CollectRound(above_known.max(boot.0.saturating_mul(PROMISED_AT_MOST)));
+        batch.put(
+            Keyspace::Meta,
+            entry_key(partition),
+            encode(Entry { known: true, round, ..entry }),
+        );
     }
 
     /// This node's round of a partition. Every state that is sent names it, and states of earlier rounds are

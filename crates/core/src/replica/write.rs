@@ -11,7 +11,7 @@ use crate::protocol::request::{NewValue, Precedence};
 use crate::protocol::store::ReadStore;
 use crate::time::{Stamp, WallTime};
 use crate::token::Partition;
-use crate::types::{Change, Minter, TypeError};
+use crate::types::{Change, Head, Minter, TypeError};
 use crate::version::Dot;
 
 /// The size of an object above which no sibling is added. Nodes send each other whole objects of at most 64 MiB, and a
@@ -185,6 +185,11 @@ impl Replica {
             self.before_mint(&at, &write, store, out).map_err(MintError::Unreadable)?;
         write.check_siblings(&current)?;
         let (key, partition) = (write.key, write.partition);
+        if matches!(write.value, NewValue::Typed(_)) {
+            self.check_not_lost(key).map_err(MintError::Unreadable)?;
+        }
+        let may_replace_lost = !self.quarantine.is_empty() && self.sole.contains(&partition);
+        let floor = (may_replace_lost && !key.is_member()).then(|| Head::of(&current).floor);
         let mint = &mut || self.actors.mint(&partition);
         let (state, dot, context) = write.apply(current, mint, wall, &mut self.stamps)?;
         let siblings = state.siblings().len() as u32;
@@ -193,6 +198,12 @@ impl Replica {
         let ticket =
             self.write_state(at, key, &before, Some((&encoded, &state)), Cause::Changed, out);
         self.commits.wait(ticket, waiter);
+        if self.is_lost(key) {
+            self.release(&StoreKey::of(key), out);
+        }
+        if floor.is_some_and(|floor| Head::of(&state).floor > floor) {
+            self.drop_lost_members(key, out);
+        }
         Ok(Minted { dot, encoded, context, versions: state.count_shown(wall).several() })
     }
 }

@@ -11,7 +11,7 @@ use crate::protocol::effect::{Effect, Effects, Scan, Ticket};
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::store::NextPage;
 use crate::repair::collect::{Collection, CollectionEnded};
-use crate::replica::{Candidates, StoreKey};
+use crate::replica::{Candidates, PROMISED_AT_MOST, StoreKey};
 use crate::ring::Ring;
 use crate::shard::tasks::Task;
 use crate::time::{Instant, Now};
@@ -23,10 +23,6 @@ use crate::turn::Env;
 const AGAIN: Duration = Duration::from_secs(5);
 /// For how many partitions the collection round is requested at once.
 const ASKED_AT_ONCE: usize = 64;
-
-/// How far the ballots of strong keys are above their partition's collection round at most. A node that has lost its
-/// store has forgotten what it had promised. It begins at a round above all of that, which the others learn from it.
-pub(super) const PROMISED_AT_MOST: u64 = 1 << 40;
 
 /// What collection remembers between two ticks.
 #[derive(Clone, Debug, Default)]

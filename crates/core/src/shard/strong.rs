@@ -194,6 +194,14 @@ impl Shard {
         work: Work,
         env: &mut Env<'_>,
     ) {
+        if let Err(lost) = self.replica.admit_strong(&key, &work, env.store, env.out) {
+            return self.reply_strong(
+                (info, origin),
+                &key,
+                Err(RequestError::Damaged(lost.0)),
+                env,
+            );
+        }
         let id = self.proposer_of(&key);
         let at = Place::Here(id);
         self.strong.requests.insert(info.id, Pending { info, origin, key, at });

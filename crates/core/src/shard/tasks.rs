@@ -22,6 +22,7 @@ use crate::repair::exchange::{
     Aim, EXCHANGE_EVERY, Exchange, ExchangeEnded, MOST_EXCHANGES, Pair, TRY_AGAIN, begins, pairs,
 };
 use crate::replica::Replica;
+use crate::replica::readable::is_sole_owner;
 use crate::ring::view::Suspicion;
 use crate::ring::{Ring, RingVersion};
 use crate::shard::{Shard, StoreStanding};
@@ -125,7 +126,14 @@ impl Shard {
             }
         }
         self.make_readable(env.out);
+        self.find_sole_partitions();
         self.begin_move(env);
+    }
+
+    /// Tells the replica which partitions have no other owner to heal from.
+    fn find_sole_partitions(&mut self) {
+        let sole = self.partitions_here().filter(|&it| is_sole_owner(&self.view, it)).collect();
+        self.replica.set_sole(sole);
     }
 
     /// Makes those partitions readable whose lost data is back.
@@ -195,6 +203,7 @@ impl Shard {
         // A partition that has become readable here again is a source for its own confirmation.
         self.confirm_what_agrees(env.out);
         self.begin_exchanges(env);
+        self.find_sole_partitions();
         self.begin_healing(env);
         self.begin_collection(env);
     }

@@ -43,10 +43,10 @@ pub struct Heal {
     until: Instant,
 }
 
-/// Heals what was written again since it was set aside. Nobody else has what was there before.
+/// Heals what was replaced since it was set aside. Nobody else has what was there before.
 fn heal_alone(id: RequestId, objects: &[ObjectKey], turn: &mut Turn<'_>) {
     for key in objects {
-        if turn.replica.was_written_since(key) {
+        if turn.replica.was_replaced(key) {
             let waiter = Waiter::Coordinator(id);
             let healed = turn.replica.heal(key, None, waiter, turn.store, turn.out);
             turn.counts.refilled_objects += u64::from(healed.is_ok());

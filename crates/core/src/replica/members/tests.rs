@@ -102,3 +102,16 @@ fn what_was_read_at_an_earlier_round_is_not_merged() {
     };
     assert!(matches!(set.mint(&collected, change, true), Err(MintError::Outdated)));
 }
+
+#[test]
+fn a_lost_member_goes_when_its_set_is_deleted() {
+    let (mut set, mut out) = (Set::new(), Effects::new());
+    set.replica.set_sole([Partition::new(0)].into());
+    set.replica.pretend_damaged(&set.member, &mut out);
+    let seen = Context::of(&set.state(&set.head));
+    for (context, is_lost) in [(Context::default(), true), (seen, false)] {
+        let delete = Write { value: NewValue::Tombstone, ..write(&set.head, "", context, 100) };
+        set.replica.mint(WallTime::default(), delete, WAITER, &set.disk, &mut out).expect("minted");
+        assert_eq!(set.replica.is_lost(&set.member), is_lost);
+    }
+}
