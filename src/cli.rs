@@ -136,6 +136,16 @@ pub(crate) enum Command {
     /// Objects that exist are kept, since they may be newer. What was deleted since the backup is stored again.
     /// Users and rights are restored with everything, not with single buckets.
     Restore(RestoreArgs),
+    /// Let a stopped node go on without data that its disk has lost and no other replica has
+    ///
+    /// Everything that is readable is kept. Objects that are known to be lost are dropped and listed. If
+    /// writes to unknown keys were lost, objects may be missing or outdated afterwards, and deleted ones
+    /// may be back. Strong keys never repeat a version.
+    AcceptLoss {
+        /// The node's data directory
+        #[arg(long, value_name = "DIR")]
+        data: PathBuf,
+    },
     /// List buckets, and show or set their properties
     #[command(subcommand)]
     Bucket(BucketCommand),

@@ -1,5 +1,6 @@
 //! The commands, with one file each.
 
+mod accept_loss;
 mod add;
 mod backup;
 mod bucket;
@@ -47,6 +48,7 @@ pub(crate) fn run(cli: Cli) -> Ended {
             | Command::Export(_)
             | Command::Backup(_)
             | Command::Restore(_)
+            | Command::AcceptLoss { .. }
             | Command::Verify(_)
             | Command::Cluster(ClusterCommand::SafeToStop { .. })
     ) {
@@ -76,6 +78,7 @@ async fn carry_out(command: Command) -> Ended {
     match command {
         Command::Backup(args) => backup::run(args).await,
         Command::Restore(args) => restore::run(args).await,
+        Command::AcceptLoss { data } => accept_loss::run(&data),
         Command::Demo(args) => demo::run(args).await,
         Command::Serve(args) => serve::run(*args).await,
         Command::Get(args) => get::run(args).await,

@@ -72,6 +72,15 @@ impl DataDir {
         Ok(Self { root: root.to_owned(), _lock: lock })
     }
 
+    /// Locks the directory of a node that has been started before.
+    pub(crate) fn hold_existing(root: &Path) -> Result<Self, StartError> {
+        if !root.join(IDENTITY).join(FileKind::Node.name()).exists() {
+            let text = format!("{} is not the data directory of a node", root.display());
+            return Err(StartError::Config(text));
+        }
+        Self::hold(root)
+    }
+
     pub(crate) fn root(&self) -> &Path {
         &self.root
     }

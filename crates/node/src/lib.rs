@@ -57,6 +57,7 @@ pub use log_limit::LogLimit;
 pub use node::Node;
 pub use remains::{Remains, Remnant};
 pub use request_tag::RequestTag;
+pub use salvage::{AcceptedLoss, accept_loss};
 pub use span::Traces;
 #[cfg(feature = "otlp")]
 pub use span::{Attribute, Span, SpanId, SpanKind, SpanName, SpanSink, TraceId, TraceParent};

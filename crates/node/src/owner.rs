@@ -107,6 +107,15 @@ pub(crate) fn claim(
     Ok(found)
 }
 
+/// The record for a store whose loss an operator has accepted. The newest record may be among the lost writes, and the
+/// store would then be set aside as an old copy.
+pub(crate) fn renew(store: &dyn Store, identity: &Identity) -> Result<Batch, StoreError> {
+    let cluster = identity.cluster.as_ref().map(|(cluster, _)| *cluster);
+    let ours = Owner { node: identity.node, cluster, boot: identity.store_boot };
+    let owner = Owner::read(store)?.unwrap_or(ours);
+    Ok(Owner { boot: owner.boot.max(ours.boot), ..owner }.batch())
+}
+
 fn check(data: &DataDir, identity: &Identity, owner: Owner) -> Result<(), StartError> {
     let store: PathBuf = data.store();
     if owner.node != identity.node {

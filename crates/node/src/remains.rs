@@ -12,7 +12,7 @@ use stator_core::protocol::message::EncodedState;
 use stator_core::protocol::store::{KeyRange, Keyspace, ScanItem, Store, StoreError};
 use stator_core::replica::{Rounds, StoreKey, decode_record};
 use stator_core::token::PartitionCount;
-use stator_store::{DiskEngine, DiskSettings, open_on_disk};
+use stator_store::{DiskEngine, DiskSettings, Gap, Opened, open_on_disk};
 
 use crate::error::StartError;
 use crate::identity::{DataDir, Identity};
@@ -25,6 +25,8 @@ pub struct Remains {
     pub name: String,
     /// How many objects and hints were left out so far because not even their names can be read.
     pub unreadable: u64,
+    /// A gap in the store's log: the writes in it are neither read nor counted.
+    pub gap: Option<Gap>,
     node: NodeId,
     store: Arc<dyn Store>,
     rounds: Rounds,
@@ -47,11 +49,7 @@ pub struct Remnant {
 impl Remains {
     /// Opens the data directory of a stopped node.
     pub fn open(path: &Path) -> Result<Self, StartError> {
-        if !path.join("identity").join("node").exists() {
-            let text = format!("{} is not the data directory of a node", path.display());
-            return Err(StartError::Config(text));
-        }
-        let data = DataDir::hold(path)?;
+        let data = DataDir::hold_existing(path)?;
         let identity = Identity::look(&data.identity())?;
         let ring = identity.cluster.as_ref().and_then(|(_, facts)| facts.ring.clone());
         let Some(ring) = ring.filter(|_| data.store().exists()) else {
@@ -60,7 +58,7 @@ impl Remains {
         };
         // A store of the old engine is not moved to the new one.
         let settings = DiskSettings { engine: DiskEngine::Fjall, ..DiskSettings::default() };
-        let store = open_on_disk(&data.store(), &settings)?.store;
+        let Opened { store, gap, .. } = open_on_disk(&data.store(), &settings)?;
         let mut rounds = Rounds::default();
         let failed = |source| StartError::Store { path: data.store(), source };
         rounds.load(|_| true, &*store).map_err(failed)?;
@@ -69,6 +67,7 @@ impl Remains {
         Ok(Self {
             name,
             unreadable: 0,
+            gap,
             node: identity.node,
             store,
             rounds,

@@ -1,11 +1,10 @@
 //! Salvages the readable part of a damaged store before a node starts on it (rule 19, lost data; the
 //! trap "damaged blocks").
 //!
-//! The rule: *if anything of a partition is unreadable, the whole partition is lost*. Its other owners
-//! refill it, as they do after the loss of a whole store: a readable state may be older than an
-//! unreadable one, with versions minted or tombstones collected since. All other partitions are kept.
-//! Hints are kept as far as they are readable, since each stands alone. Without the node's own records
-//! nothing can be relied on, and the whole store is lost.
+//! If anything of a partition is unreadable, its other owners refill all of it, as they do after the loss of a whole
+//! store: a readable state may be older than an unreadable one, with versions minted or tombstones collected since.
+//! A sole owner keeps what is readable ([`stator_core::replica::salvage`]). Hints are kept as far as they are readable,
+//! since each stands alone. After a gap in the log, or without the node's own records, any partition may lack anything.
 //!
 //! ```text
 //! DATA/store            the damaged store, until the copy is complete and on disk
@@ -14,89 +13,134 @@
 //! DATA/store.aside-N-M  the damaged store afterwards; nothing of it is deleted
 //! ```
 
+mod accept;
+
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use stator_core::protocol::store::{Batch, KeyRange, Keyspace, Store, StoreError};
-use stator_core::replica::{StoreKey, change_log_rows, readable, snapshot_rows};
-use stator_core::token::{Partition, PartitionCount, Token};
-use stator_store::{DiskSettings, acquit, copy_range, is_readable, open_on_disk};
+use stator_core::replica::salvage::{Damage, Ownership, Treatment};
+use stator_core::replica::{Rounds, StoreKey, change_log_rows, mark_set_aside, snapshot_rows};
+use stator_core::token::{Partition, Token};
+use stator_store::{
+    DiskSettings, Opened, acquit, copy_range, copy_readable, damage_in, is_readable, open_on_disk,
+};
 
+pub use self::accept::{AcceptedLoss, accept_loss};
 use crate::error::StartError;
 use crate::identity::{DataDir, Identity};
+use crate::owner;
 
 /// How often progress is logged.
 const TELL_EVERY: Duration = Duration::from_secs(10);
-/// How often an unreadable range of hints is halved, to keep its readable part.
+/// How often a range with unreadable keys is halved, to keep its readable part.
 const HALVINGS: u32 = 12;
+
+/// Whether an operator has accepted the loss of unknown keys that no other replica has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Loss {
+    NotAccepted,
+    Accepted,
+}
 
 /// What was found in a store.
 #[derive(Debug, Default)]
 struct Findings {
     /// The key ranges of fully readable partitions.
     whole: Vec<KeyRange>,
-    lost: Vec<Partition>,
+    /// All other partitions.
+    damaged: Vec<(Partition, Treatment)>,
+    /// What is kept of damaged partitions. Some of its values may be unreadable.
+    partial: Vec<KeyRange>,
     hints: Vec<KeyRange>,
-    /// The number of unreadable ranges of hints.
-    hints_lost: u32,
+    has_lost_hints: bool,
     records: Records,
 }
 
 /// How much of the node's own records is readable.
-#[derive(Debug, Default, PartialEq, Eq)]
-enum Records {
-    #[default]
-    Lost,
-    /// These ranges; the others can be rebuilt.
-    Some(Vec<KeyRange>),
-    All,
+#[derive(Debug, Default)]
+struct Records {
+    readable: Vec<KeyRange>,
+    is_whole: bool,
+    /// Whether some are missing that can't be rebuilt.
+    is_lost: bool,
 }
 
 impl Findings {
     fn is_whole(&self) -> bool {
-        self.lost.is_empty() && self.hints_lost == 0 && self.records == Records::All
+        self.damaged.is_empty() && !self.has_lost_hints && self.records.is_whole
+    }
+
+    fn count(&self, treatment: Treatment) -> usize {
+        self.damaged.iter().filter(|(_, its)| *its == treatment).count()
     }
 }
 
-/// Reads through a suspect store and returns one that the node can start on: the same store if nothing
-/// is damaged, otherwise a copy of the readable part or an empty store.
+/// Returns a store that the node can start on: the opened one if nothing is damaged, otherwise a copy of the readable
+/// part or an empty store. Returns also where a damaged store was set aside.
 pub(crate) fn salvage(
-    store: Arc<dyn Store>,
-    why: &str,
+    opened: Opened,
+    loss: Loss,
     settings: &DiskSettings,
     data: &DataDir,
     identity: &Identity,
-) -> Result<Arc<dyn Store>, StartError> {
-    tracing::warn!(%why, "the store may be damaged: the node reads all of it before it starts");
+) -> Result<(Arc<dyn Store>, Option<PathBuf>), StartError> {
+    let Opened { store, gap, suspicion, .. } = opened;
+    let Some(why) = gap.map(|gap| gap.to_string()).or(suspicion) else { return Ok((store, None)) };
     let failed = |source| StartError::Salvage { store: data.store(), source };
-    let found = look_through(&*store, partitions(identity)).map_err(failed)?;
-    if found.is_whole() {
-        acquit(&data.store()).map_err(|error| failed(StoreError::Engine(error.to_string())))?;
-        tracing::info!("the whole store can be read: it is used as it is");
-        return Ok(store);
-    }
-    if found.records == Records::Lost {
+    let refused = || StartError::DataLost { path: data.root().to_owned(), why: why.clone() };
+    let records = readable_records(&*store).map_err(failed)?;
+    let least = if gap.is_some() || records.is_lost { Damage::Keys } else { Damage::None };
+    let ownership = ownership(identity);
+    if least == Damage::Keys && !ownership.is_some_and(|it| it.has_sole()) {
         drop(store);
         let aside = data.set_store_aside(identity.store_boot)?;
         tracing::error!(
-            aside = %aside.display(),
-            "the node's own records can't be read: the store was set aside, not deleted; the node \
-             starts with an empty one, which the other replicas refill"
+            %why, aside = %aside.display(),
+            "the store is damaged, and nobody can tell what it has lost: it was set aside, not deleted; \
+             the node starts with an empty one, which the other replicas refill"
         );
-        return Ok(open_on_disk(&data.store(), settings)?.store);
+        return Ok((open_on_disk(&data.store(), settings)?.store, Some(aside)));
+    }
+    if least == Damage::Keys && loss == Loss::NotAccepted {
+        return Err(refused());
+    }
+    tracing::warn!(%why, "the store may be damaged: the node reads all of it before it starts");
+    let mut found = Findings { records, ..Findings::default() };
+    if let Some(ownership) = ownership {
+        look_through(&*store, ownership, least, &mut found).map_err(failed)?;
+    }
+    if found.is_whole() {
+        acquit(&data.store()).map_err(|error| failed(StoreError::Engine(error.to_string())))?;
+        tracing::info!("the whole store can be read: it is used as it is");
+        return Ok((store, None));
+    }
+    if found.count(Treatment::AcceptLoss) > 0 && loss == Loss::NotAccepted {
+        return Err(refused());
     }
     copy_beside(&*store, &found, settings, data, identity)?;
     drop(store);
     let aside = data.finish_salvage(identity.store_boot)?;
-    tracing::error!(
-        aside = %aside.display(), lost = found.lost.len(), kept = found.whole.len(),
-        hints_lost = found.hints_lost > 0,
-        "the store is damaged: its readable part was copied to a new one, and the other replicas \
-         refill the partitions that could not be read. The damaged store was set aside: delete it \
-         once the node counts in reads again, and check the disk"
-    );
-    Ok(open_on_disk(&data.store(), settings)?.store)
+    if found.partial.is_empty() {
+        tracing::error!(
+            aside = %aside.display(), lost = found.damaged.len(), kept = found.whole.len(),
+            hints_lost = found.has_lost_hints,
+            "the store is damaged: its readable part was copied to a new one, and the other replicas \
+             refill the partitions that could not be read. The damaged store was set aside: delete it \
+             once the node counts in reads again, and check the disk"
+        );
+    } else {
+        tracing::error!(
+            aside = %aside.display(), refilled = found.count(Treatment::Refill),
+            hints_lost = found.has_lost_hints,
+            "the store is damaged: its readable part was copied to a new one. No other replica has the \
+             objects named above, so requests for them fail until they are replaced or deleted, or \
+             dropped by `stator accept-loss`. The damaged store was set aside; check the disk"
+        );
+    }
+    Ok((open_on_disk(&data.store(), settings)?.store, Some(aside)))
 }
 
 /// Copies the readable part of a store to a new one, which is on disk afterwards. If that fails, the copy is
@@ -112,7 +156,7 @@ fn copy_beside(
     let place = data.begin_salvage()?;
     let copied = open_on_disk(&place, settings).map_err(StartError::from).and_then(|copy| {
         copy_over(store, &*copy.store, found)
-            .and_then(|()| mark_lost(&*copy.store, owned(&found.lost, identity)))
+            .and_then(|()| record_losses(&*copy.store, found, identity))
             .map_err(failed)
     });
     if copied.is_err()
@@ -123,89 +167,87 @@ fn copy_beside(
     copied
 }
 
-/// The partitions that this node is a replica of: only those can be refilled.
-fn owned<'a>(
-    partitions: &'a [Partition],
-    identity: &'a Identity,
-) -> impl Iterator<Item = Partition> + 'a {
-    let facts = identity.cluster.as_ref().map(|(_, facts)| facts);
-    let ring = facts.and_then(|facts| facts.ring.as_ref());
-    let left = facts.and_then(|facts| facts.change_under_way()).map(|(_, left)| left);
-    let owns = move |partition: &Partition| {
-        let mut rings = ring.into_iter().chain(left);
-        rings.any(|ring| ring.owns(identity.node, *partition))
-    };
-    partitions.iter().copied().filter(owns)
-}
-
-/// The number of partitions of the ring. A node that knows no ring has stored no objects.
-fn partitions(identity: &Identity) -> Option<PartitionCount> {
+/// None for a node that knows no ring, and so has stored no objects.
+fn ownership(identity: &Identity) -> Option<Ownership<'_>> {
     let (_, facts) = identity.cluster.as_ref()?;
-    Some(facts.ring.as_ref()?.partitions)
+    let left = facts.change_under_way().map(|(_, left)| left.as_ref());
+    Some(Ownership { me: identity.node, ring: identity.ring()?, left })
 }
 
+/// Reads all partitions. Each counts as having the `least` damage, even if it can be read.
 fn look_through(
     store: &dyn Store,
-    partitions: Option<PartitionCount>,
-) -> Result<Findings, StoreError> {
-    let mut found = Findings { records: readable_records(store)?, ..Findings::default() };
-    let Some(partitions) = partitions else { return Ok(found) };
-    let mut told = Instant::now();
+    ownership: Ownership<'_>,
+    least: Damage,
+    found: &mut Findings,
+) -> Result<(), StoreError> {
+    let (partitions, mut told) = (ownership.ring.partitions, Instant::now());
     for partition in partitions.all() {
         if told.elapsed() >= TELL_EVERY {
             told = Instant::now();
             tracing::info!(?partition, of = partitions.get(), "checking the store");
         }
-        let (first, last) = partitions.range_of(partition);
-        let objects = StoreKey::range(first, last);
-        if is_readable(store, Keyspace::Objects, &objects)? {
-            found.whole.push(objects);
-        } else {
-            found.lost.push(partition);
+        let tokens = partitions.range_of(partition);
+        let objects = StoreKey::range(tokens.0, tokens.1);
+        let damage = damage_in(store, Keyspace::Objects, &objects)?;
+        let treatment = ownership.treatment(partition, damage.max(least));
+        match treatment {
+            Treatment::Keep => found.whole.push(objects),
+            Treatment::Drop | Treatment::Refill => {}
+            Treatment::SetAside => found.partial.push(objects),
+            Treatment::AcceptLoss => {
+                let has_keys = |range: &KeyRange| {
+                    Ok(damage_in(store, Keyspace::Objects, range)? < Damage::Keys)
+                };
+                find_usable(tokens, HALVINGS, &has_keys, &mut found.partial)?;
+            }
         }
-        look_through_hints(store, (first, last), HALVINGS, &mut found)?;
+        if treatment != Treatment::Keep {
+            found.damaged.push((partition, treatment));
+        }
+        let has_hints = |range: &KeyRange| is_readable(store, Keyspace::Hints, range);
+        found.has_lost_hints |= !find_usable(tokens, HALVINGS, &has_hints, &mut found.hints)?;
     }
-    Ok(found)
+    Ok(())
 }
 
-fn look_through_hints(
-    store: &dyn Store,
+/// Collects the usable parts of a range of tokens by halving it. Returns whether all of it is usable.
+fn find_usable(
     (first, last): (Token, Token),
     halvings: u32,
-    found: &mut Findings,
-) -> Result<(), StoreError> {
+    is_usable: &dyn Fn(&KeyRange) -> Result<bool, StoreError>,
+    usable: &mut Vec<KeyRange>,
+) -> Result<bool, StoreError> {
     let range = StoreKey::range(first, last);
-    if is_readable(store, Keyspace::Hints, &range)? {
-        found.hints.push(range);
-        return Ok(());
+    if is_usable(&range)? {
+        usable.push(range);
+        return Ok(true);
     }
     if halvings == 0 {
-        found.hints_lost += 1;
-        return Ok(());
+        return Ok(false);
     }
     let middle = Token::new(first.get() + (last.get() - first.get()) / 2);
     let above = Token::new(middle.get() + 1);
-    look_through_hints(store, (first, middle), halvings - 1, found)?;
-    look_through_hints(store, (above, last), halvings - 1, found)
+    let lower = find_usable((first, middle), halvings - 1, is_usable, usable)?;
+    Ok(find_usable((above, last), halvings - 1, is_usable, usable)? && lower)
 }
 
-/// The node's own records by their first byte. Saved Merkle trees and change logs may be lost; if any
-/// other record is unreadable, all are considered lost.
+/// The node's own records by their first byte. Saved Merkle trees and change logs can be rebuilt.
 fn readable_records(store: &dyn Store) -> Result<Records, StoreError> {
     if is_readable(store, Keyspace::Meta, &everything())? {
-        return Ok(Records::All);
+        return Ok(Records { readable: vec![everything()], is_whole: true, is_lost: false });
     }
-    let mut readable = Vec::new();
+    let mut records = Records::default();
     let dispensable = [snapshot_rows(), change_log_rows()];
     for first in 0..=u8::MAX {
         let range = KeyRange { from: vec![first].into(), to: vec![first].into() };
         if is_readable(store, Keyspace::Meta, &range)? {
-            readable.push(range);
+            records.readable.push(range);
         } else if !dispensable.iter().any(|rows| rows.from.starts_with(&range.from)) {
-            return Ok(Records::Lost);
+            records.is_lost = true;
         }
     }
-    Ok(Records::Some(readable))
+    Ok(records)
 }
 
 fn everything() -> KeyRange {
@@ -213,11 +255,7 @@ fn everything() -> KeyRange {
 }
 
 fn copy_over(store: &dyn Store, copy: &dyn Store, found: &Findings) -> Result<(), StoreError> {
-    let records = match &found.records {
-        Records::Some(ranges) => ranges,
-        Records::All | Records::Lost => &vec![everything()],
-    };
-    for range in records {
+    for range in &found.records.readable {
         copy_range(store, copy, Keyspace::Meta, range)?;
     }
     // A reader notices a missing change log, but not a missing entry.
@@ -225,21 +263,45 @@ fn copy_over(store: &dyn Store, copy: &dyn Store, found: &Findings) -> Result<()
     for range in &found.hints {
         copy_range(store, copy, Keyspace::Hints, range)?;
     }
-    let mut told = Instant::now();
-    for (done, range) in found.whole.iter().enumerate() {
+    let (mut told, of) = (Instant::now(), found.whole.len() + found.partial.len());
+    let mut done = 0;
+    let mut tell_progress = || {
         if told.elapsed() >= TELL_EVERY {
             told = Instant::now();
-            tracing::info!(partitions = done, of = found.whole.len(), "copying the store");
+            tracing::info!(done, of, "copying the store");
         }
+        done += 1;
+    };
+    for range in &found.whole {
+        tell_progress();
         copy_range(store, copy, Keyspace::Objects, range)?;
+    }
+    for range in &found.partial {
+        tell_progress();
+        let mut batch = Batch::new();
+        for key in copy_readable(store, copy, Keyspace::Objects, range)? {
+            let object = mark_set_aside(&mut batch, &StoreKey::from_bytes(key));
+            tracing::warn!(%object, "the object's value is lost");
+        }
+        copy.write(&[batch])?;
     }
     Ok(())
 }
 
-/// Marks the lost partitions in the copy, and makes the whole copy durable.
-fn mark_lost(copy: &dyn Store, lost: impl Iterator<Item = Partition>) -> Result<(), StoreError> {
-    let mut batch = Batch::new();
-    readable::mark_partitions_lost(&mut batch, lost);
+/// Records in the copy what became of the damaged partitions, and makes the whole copy durable.
+fn record_losses(
+    copy: &dyn Store,
+    found: &Findings,
+    identity: &Identity,
+) -> Result<(), StoreError> {
+    let (mut rounds, mut batch) = (Rounds::default(), Batch::new());
+    rounds.load(|_| true, copy)?;
+    for (partition, treatment) in &found.damaged {
+        treatment.record(*partition, &rounds, identity.store_boot, &mut batch);
+    }
+    if found.count(Treatment::AcceptLoss) > 0 {
+        batch.append(owner::renew(copy, identity)?);
+    }
     copy.write(&[batch])?;
     copy.sync()
 }

@@ -31,7 +31,7 @@ use stator_core::protocol::store::{
 use self::upkeep::Upkeep;
 use crate::disk::Disk;
 use crate::index::{Entries, Entry, Levels, Memtable, Merge, index_key, op_key};
-use crate::log::{Log, LogWriter, Place};
+use crate::log::{Gap, Log, LogWriter, Place};
 use crate::poison::Poison;
 use crate::salvage::just_after;
 use crate::{limits, range, record};
@@ -63,7 +63,7 @@ pub(crate) struct Engine {
     disk: Arc<dyn Disk>,
     sizes: Sizes,
     log: Arc<Log>,
-    writer: Mutex<LogWriter>,
+    writer: Result<Mutex<LogWriter>, Gap>,
     view: RwLock<Arc<View>>,
     upkeep: Mutex<Upkeep>,
     /// Whether deletions are kept for good, since they hide what an older store has.
@@ -130,7 +130,7 @@ impl Engine {
     /// Makes changes durable and visible, together or not at all. Returns whether there was room for them.
     pub(crate) fn commit(&self, batches: &[Batch]) -> Result<bool, StoreError> {
         limits::check_batches(batches)?;
-        self.write(&mut self.writer(), batches)
+        self.write(&mut *self.writer()?, batches)
     }
 
     fn write(&self, writer: &mut LogWriter, batches: &[Batch]) -> Result<bool, StoreError> {
@@ -156,7 +156,7 @@ impl Engine {
 
     /// Begins a new memtable, if the active one has anything.
     pub(crate) fn seal(&self) {
-        let writer = self.writer();
+        let Ok(writer) = self.writer() else { return };
         if !self.view().active.is_empty() {
             self.seal_active(&writer);
         }
@@ -180,7 +180,7 @@ impl Engine {
             let known = view.get(&op_key(op)).map_err(|error| self.fail("a read", &error))?;
             unknown.extend(known.is_none().then_some(op));
         }
-        let mut writer = self.writer();
+        let mut writer = self.writer()?;
         let view = self.view();
         let unknown = unknown.into_iter().filter(|op| view.in_memory(&op_key(op)).is_none());
         self.write(&mut writer, &[unknown.cloned().collect()])
@@ -370,6 +370,17 @@ impl Engine {
         self.rest.get_or_init(|| Box::new(rest));
     }
 
+    /// The gap in the log, if it has one. The store can then only be read.
+    pub(crate) fn gap(&self) -> Option<Gap> {
+        self.writer.as_ref().err().copied()
+    }
+
+    /// Records where the log ends, for a clean stop.
+    pub(crate) fn mark_end(&self) -> Result<(), StoreError> {
+        self.poison.check()?;
+        self.writer()?.mark_end().map_err(|error| self.fail("the log's end mark", &error))
+    }
+
     /// Refuses all writes from now on.
     pub(crate) fn stop(&self, why: &str) {
         self.poison.because(why.to_owned());
@@ -388,8 +399,9 @@ impl Engine {
         *view = Arc::new(change(&view));
     }
 
-    fn writer(&self) -> MutexGuard<'_, LogWriter> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+    fn writer(&self) -> Result<MutexGuard<'_, LogWriter>, StoreError> {
+        let writer = self.writer.as_ref().map_err(|gap| StoreError::Poisoned(gap.to_string()))?;
+        Ok(writer.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// An error of the disk. Without room, nothing was changed and the step can be tried again. After any

@@ -33,8 +33,9 @@ mod salvage;
 mod spaces;
 
 pub use directory::{OpenError, once_free};
+pub use log::Gap;
 pub use log_store::LogStore;
 pub use lsm::{FjallSettings, FjallStore, TornTail};
 pub use memory::{MemoryDisk, MemorySnapshot, MemoryStore};
 pub use on_disk::{DiskEngine, DiskSettings, Opened, acquit, open_on_disk};
-pub use salvage::{copy_range, is_readable};
+pub use salvage::{copy_range, copy_readable, damage_in, is_readable};

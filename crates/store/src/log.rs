@@ -11,8 +11,11 @@
 //! and is synced before the next one is written. Large values stay in the log, and are read from
 //! there by their [`Place`].
 //!
+//! The [`end_mark`] says how far the log must reach. A log that lacks synced frames has a [`Gap`], and can only be read.
+//!
 //! One thread commits. Another one may prepare segments meanwhile, and any thread may read.
 
+mod end_mark;
 mod format;
 mod replay;
 mod segments;
@@ -23,6 +26,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use stator_core::protocol::store::{Batch, Keyspace, WriteOp};
 
+#[cfg(test)]
+pub(crate) use self::end_mark::NAME as END_MARK;
+use self::end_mark::{EndMark, Mark};
 use self::format::{Frame, Home};
 use self::replay::{Apply, Replay};
 pub(crate) use self::segments::name as segment_name;
@@ -41,6 +47,33 @@ impl Place {
     pub(crate) fn end(&self) -> u64 {
         self.at + u64::from(self.length)
     }
+}
+
+/// An offset in a segment. Positions are ordered like the frames that end there.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Position {
+    pub(crate) segment: u64,
+    pub(crate) at: u64,
+}
+
+/// Synced writes are missing from the log, and nobody can tell which keys they had.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "synced writes are missing from the log: it can't be read beyond byte {} of {}",
+    .after.at,
+    segment_name(.after.segment)
+)]
+pub struct Gap {
+    after: Position,
+}
+
+/// A log that was replayed.
+pub(crate) struct OpenedLog {
+    pub(crate) log: Arc<Log>,
+    /// A log with a gap gets no writer, so that the next start finds the gap too.
+    pub(crate) writer: Result<LogWriter, Gap>,
+    /// How many bytes of a torn frame were left out.
+    pub(crate) torn: Option<u64>,
 }
 
 /// A value that was whole once and can't be read.
@@ -68,41 +101,48 @@ pub(crate) struct LogWriter {
     /// The number of the first frame that this writer has put into the segment.
     first: u64,
     buffer: Vec<u8>,
+    end_mark: EndMark,
 }
 
 impl Log {
-    /// Opens the log on a disk, and passes each change in the segments from number `from` on to `apply`,
+    /// Opens the log on a disk, and passes each change after `from` to `apply`,
     /// oldest first. `id` must be the same at each opening, and that of no other log. Segments have
-    /// up to `segment_bytes`; a larger frame gets one of its own size. Those without a change to replay are freed,
-    /// unless they are `in_use`. Returns also how many bytes of a torn frame were left out, if there was one. Of
-    /// a damaged log, nothing is changed.
+    /// up to `segment_bytes`; a larger frame gets one of its own size. Those without a frame to replay are freed,
+    /// unless they are `in_use`. Of a log with a gap, nothing is changed.
     pub(crate) fn open(
-        disk: Arc<dyn Disk>,
+        disk: &Arc<dyn Disk>,
         (id, segment_bytes): (u64, u64),
-        from: u64,
+        from: Position,
         in_use: impl Fn(u64) -> bool,
         apply: Apply<'_>,
-    ) -> io::Result<(Arc<Self>, LogWriter, Option<u64>)> {
-        let segments = Segments::open(disk, segment_bytes, from)?;
+    ) -> io::Result<OpenedLog> {
+        let segments = Segments::open(Arc::clone(disk), segment_bytes, from.segment)?;
+        let log = Arc::new(Self { id, segment_bytes, segments });
+        let segments = &log.segments;
         let mut replay = Replay::new(id, from, apply);
-        for segment in segments.numbers(from..) {
-            replay.segment(segment, &segments)?;
+        for segment in segments.numbers(from.segment..) {
+            replay.segment(segment, segments)?;
         }
-        replay.finish(&segments)?;
-        let Replay { last, torn, .. } = replay;
-        let (mut used, mut number, mut place) = (from, 1, None);
+        replay.finish(Mark::read(&**disk, id)?, segments)?;
+        let Replay { last, torn, gap, .. } = replay;
+        if let Some(gap) = gap {
+            return Ok(OpenedLog { log, writer: Err(gap), torn: None });
+        }
+        let mut end_mark = EndMark::open(&**disk, id)?;
+        let (mut used, mut number, mut place) = (from.segment, 1, None);
         if let Some(last) = last {
             // After a failed sync, the system may show a frame that is not on the disk.
             segments.write_over(last.segment, &last.bytes, last.at)?;
+            end_mark.advance(last.end())?;
             (used, number) = (last.segment + 1, last.number + 1);
-            let end = last.at + last.bytes.len() as u64;
+            let end = last.end().at;
             // Nothing is written over a torn frame, whose records could be taken for those of the new one.
             if torn.is_none() {
                 let segment = segments.reopen(last.segment)?;
                 place = (end < segment.bytes).then_some((segment, end));
             }
         }
-        let unused = [segments.numbers(..from), segments.numbers(used..)].concat();
+        let unused = [segments.numbers(..from.segment), segments.numbers(used..)].concat();
         for segment in unused.into_iter().filter(|segment| !in_use(*segment)) {
             // Their blocks are kept, so that a start needs no room.
             segments.free(segment)?;
@@ -111,7 +151,6 @@ impl Log {
             Some(place) => place,
             None => (segments.take()?, 0),
         };
-        let log = Arc::new(Self { id, segment_bytes, segments });
         let writer = LogWriter {
             log: Arc::clone(&log),
             segment,
@@ -119,8 +158,9 @@ impl Log {
             number,
             first: number,
             buffer: Vec::new(),
+            end_mark,
         };
-        Ok((log, writer, torn))
+        Ok(OpenedLog { log, writer: Ok(writer), torn })
     }
 
     /// The change at a place; none if it is damaged, or was freed.
@@ -215,8 +255,16 @@ impl LogWriter {
         // After a frame that was larger than usual.
         self.buffer.shrink_to(self.log.segment_bytes as usize);
         let mut starts = format::write_frame(&mut self.buffer, home, self.number, ops);
+        if self.at == 0 {
+            // The end mark names the segment's length, which a failed sync before this start may have lost.
+            self.segment.file.write_at(&[0], self.segment.bytes.saturating_sub(1))?;
+        }
         self.segment.file.write_at(&self.buffer, self.at)?;
         self.segment.file.sync()?;
+        if self.at == 0 {
+            let end = Position { segment: home.segment, at: self.buffer.len() as u64 };
+            self.end_mark.begin_segment(end, self.segment.bytes)?;
+        }
         starts.push(self.buffer.len());
         let places = starts.windows(2).map(|record| Place {
             segment: home.segment,
@@ -227,6 +275,11 @@ impl LogWriter {
         self.at += self.buffer.len() as u64;
         self.number += 1;
         Ok(places)
+    }
+
+    /// Records where the log ends, so that the next start notices if any of it is missing.
+    pub(crate) fn mark_end(&mut self) -> io::Result<()> {
+        self.end_mark.advance(Position { segment: self.segment.number, at: self.at })
     }
 
     /// The segment that is written now.

@@ -4,7 +4,7 @@
 //! store/version   which engine and format the directory is of
 //! store/lock      held while the store is open
 //! store/suspect   why the store must be checked before it is used, if it must
-//! store/data/     N.log, N.table, N.state
+//! store/data/     N.log, N.table, N.state, log-end
 //! ```
 //!
 //! | thread | does |
@@ -209,6 +209,15 @@ impl Store for LogStore {
 
     fn reclaim(&self) {
         self.threads.reclaim();
+    }
+}
+
+impl Drop for LogStore {
+    fn drop(&mut self) {
+        // The cleaner writes to the log too.
+        self.threads.stop();
+        // Without the mark, this stop counts as a crash.
+        let _ = self.engine.mark_end();
     }
 }
 

@@ -29,6 +29,7 @@ use stator_core::protocol::store::{
 pub(crate) use self::directory::Layers;
 use crate::directory::suspect;
 use crate::engine::Found;
+use crate::log::Gap;
 use crate::salvage::just_after;
 use crate::{DiskSettings, FjallStore, LogStore, OpenError, TornTail};
 
@@ -88,6 +89,10 @@ impl MovingStore {
         let thread = thread::Builder::new().name("stator-move".to_owned());
         let copying = thread.spawn(move || copy::run(&copied)).map_err(io)?;
         Ok((Self { layers, copying: Some(copying) }, torn_tail))
+    }
+
+    pub(crate) fn gap(&self) -> Option<Gap> {
+        self.layers.new.engine.gap()
     }
 }
 

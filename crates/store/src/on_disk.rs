@@ -8,7 +8,7 @@ use stator_core::protocol::store::Store;
 
 use crate::directory::suspect;
 use crate::moving::{Layers, MovingStore};
-use crate::{FjallSettings, FjallStore, LogStore, OpenError, TornTail};
+use crate::{FjallSettings, FjallStore, Gap, LogStore, OpenError, TornTail};
 
 /// An engine that stores objects on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -18,6 +18,13 @@ pub enum DiskEngine {
     Log,
     /// The engine of earlier versions ([`FjallStore`]).
     Fjall,
+}
+
+impl DiskEngine {
+    /// The engine that takes the writes of the existing store in `dir`.
+    pub fn of(dir: &Path) -> Self {
+        if LogStore::is_in(dir) { Self::Log } else { Self::Fjall }
+    }
 }
 
 /// Settings of a store on disk.
@@ -40,6 +47,9 @@ pub struct Opened {
     /// Why the store must be checked before use ([`crate::is_readable`]): an earlier opening met damage, or
     /// the engine failed in the background.
     pub suspicion: Option<String>,
+    /// Synced writes are missing. The store accepts no writes, and any value in it may be stale or absent: it is only
+    /// good for a salvage.
+    pub gap: Option<Gap>,
     /// How many bytes the disk lacks for a move to [`DiskEngine::Log`], if the store has to wait for it.
     pub lacks_room: Option<u64>,
 }
@@ -47,15 +57,17 @@ pub struct Opened {
 /// Opens the store in `dir`, which is created if missing.
 pub fn open_on_disk(dir: &Path, settings: &DiskSettings) -> Result<Opened, OpenError> {
     let io = |error| OpenError::from_io(dir, error);
-    let mut lacks_room = None;
+    let (mut gap, mut lacks_room) = (None, None);
     let (store, torn_tail): (Arc<dyn Store>, _) = match Layers::of(dir, settings).map_err(io)? {
         Layers::New => {
             let store = LogStore::open(dir)?;
+            gap = store.engine.gap();
             let torn_tail = store.torn_tail();
             (Arc::new(store), torn_tail)
         }
         Layers::Both => {
             let (store, torn_tail) = MovingStore::open(dir, settings)?;
+            gap = store.gap();
             (Arc::new(store), torn_tail)
         }
         Layers::Old { lacks_room: lacking } => {
@@ -66,7 +78,7 @@ pub fn open_on_disk(dir: &Path, settings: &DiskSettings) -> Result<Opened, OpenE
         }
     };
     let suspicion = suspect::get(dir).map_err(io)?;
-    Ok(Opened { store, torn_tail, suspicion, lacks_room })
+    Ok(Opened { store, torn_tail, suspicion, gap, lacks_room })
 }
 
 /// Clears the suspicion of the store in `dir`, which was checked.

@@ -8,6 +8,9 @@ use bytes::Bytes;
 use stator_core::protocol::store::{
     Batch, KeyRange, Keyspace, ReadStore, ScanItem, Store, StoreError,
 };
+use stator_core::replica::salvage::Damage;
+
+use crate::record;
 
 /// How many entries are read at once.
 const AT_ONCE: usize = 64;
@@ -20,14 +23,25 @@ pub fn is_readable(
     keyspace: Keyspace,
     range: &KeyRange,
 ) -> Result<bool, StoreError> {
+    Ok(damage_in(store, keyspace, range)? == Damage::None)
+}
+
+/// What can't be read of a range. Reads all its entries.
+pub fn damage_in(
+    store: &dyn ReadStore,
+    keyspace: Keyspace,
+    range: &KeyRange,
+) -> Result<Damage, StoreError> {
+    let mut damage = Damage::None;
     for page in pages(store, keyspace, range.clone()) {
         match page {
             Ok(items) if items.iter().all(|item| item.value.is_ok()) => {}
-            Ok(_) | Err(StoreError::Damaged(_)) => return Ok(false),
+            Ok(_) => damage = Damage::Values,
+            Err(StoreError::Damaged(_)) => return Ok(Damage::Keys),
             Err(error) => return Err(error),
         }
     }
-    Ok(true)
+    Ok(damage)
 }
 
 /// Copies a range that [`is_readable`] to another store. The copy is durable after that store's next sync.
@@ -37,19 +51,36 @@ pub fn copy_range(
     keyspace: Keyspace,
     range: &KeyRange,
 ) -> Result<(), StoreError> {
-    let (mut batch, mut bytes) = (Batch::new(), 0);
+    let damaged = copy_readable(from, to, keyspace, range)?;
+    damaged.first().map_or(Ok(()), |key| Err(record::corrupt(keyspace, key)))
+}
+
+/// Like [`copy_range`], for a range that may have damaged values. Leaves them out, and returns their keys.
+pub fn copy_readable(
+    from: &dyn ReadStore,
+    to: &dyn Store,
+    keyspace: Keyspace,
+    range: &KeyRange,
+) -> Result<Vec<Bytes>, StoreError> {
+    let (mut batch, mut bytes, mut damaged) = (Batch::new(), 0, Vec::new());
     for page in pages(from, keyspace, range.clone()) {
         for ScanItem { key, value } in page? {
-            let value = value?;
-            bytes += key.len() + value.len();
-            batch.put(keyspace, key, value);
+            match value {
+                Ok(value) => {
+                    bytes += key.len() + value.len();
+                    batch.put(keyspace, key, value);
+                }
+                Err(StoreError::Corrupt { .. }) => damaged.push(key),
+                Err(error) => return Err(error),
+            }
         }
         if bytes >= MOST_BYTES {
             to.write(&[std::mem::take(&mut batch)])?;
             bytes = 0;
         }
     }
-    to.write(&[batch])
+    to.write(&[batch])?;
+    Ok(damaged)
 }
 
 /// The entries of a range, page by page.

@@ -71,6 +71,9 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
         let text = format!("{} is a member of the cluster, so its data is not lost", remains.name);
         return Err(Failure::new(text).try_next("start the node again"));
     }
+    if let Some(gap) = remains.gap {
+        anstream::eprintln!("warning: {gap}; the rest is rescued");
+    }
     let owners = Owners::find(&client).await?;
     let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let now = WallTime::from_millis(since_epoch.as_millis() as u64);

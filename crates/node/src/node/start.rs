@@ -19,7 +19,7 @@ use stator_core::random::Random;
 use stator_core::ring::view::View;
 use stator_core::ring::{Member, Ring};
 use stator_core::shard::StoreStanding;
-use stator_store::{MemoryStore, Opened, open_on_disk};
+use stator_store::{MemoryStore, open_on_disk};
 
 use super::{Node, Threads};
 use crate::clients::ClientListener;
@@ -36,7 +36,7 @@ use crate::me::{Apart, Me, Strangers};
 use crate::membership::{self, Gate};
 use crate::open_files;
 use crate::owner::{self, Found};
-use crate::salvage::salvage;
+use crate::salvage::{Loss, salvage};
 use crate::shard::{ShardParts, Shards};
 use crate::shutdown::Shutdown;
 use crate::slow::SlowLog;
@@ -169,33 +169,30 @@ fn open_store(
         }
         Engine::Disk(settings) => {
             data.resume_salvage()?;
-            let Opened { store, torn_tail, suspicion, lacks_room } =
-                open_on_disk(&data.store(), settings)?;
-            if let Some(bytes) = lacks_room {
+            let opened = open_on_disk(&data.store(), settings)?;
+            if let Some(bytes) = opened.lacks_room {
                 tracing::warn!(
                     "the store keeps its old engine, since the disk lacks {} MiB to move it to the new one: \
                      free some space, and the next start moves it",
                     bytes.div_ceil(1 << 20)
                 );
             }
-            if let Some(torn) = torn_tail {
+            if let Some(torn) = opened.torn_tail {
                 tracing::warn!(
                     ?torn,
                     "the log ended in the middle of a write that was never acknowledged: the \
                      incomplete write was removed"
                 );
             }
-            if let Some(percent) = store.stats().moved_percent {
+            if let Some(percent) = opened.store.stats().moved_percent {
                 tracing::info!(
                     percent,
                     "the store moves to the engine `disk` while the node serves; older versions of \
                      Stator can't open it any more"
                 );
             }
-            match suspicion {
-                None => Ok(store),
-                Some(why) => salvage(store, &why, settings, data, identity),
-            }
+            let (store, _) = salvage(opened, Loss::NotAccepted, settings, data, identity)?;
+            Ok(store)
         }
     }
 }

@@ -7,8 +7,8 @@ use stator_core::identity::{BootNonce, ClusterId, NodeId};
 use stator_core::membership::facts::Facts;
 use stator_core::protocol::store::{ReadStore, ScanItem};
 use stator_core::ring::{Ring, RingVersion, Walks};
-
-use stator_store::{DiskEngine, FjallSettings, Opened};
+use stator_core::token::PartitionCount;
+use stator_store::{DiskEngine, FjallSettings};
 
 use super::*;
 
@@ -109,9 +109,10 @@ impl Rig {
     }
 
     fn salvage(&self) -> Arc<dyn Store> {
-        let Opened { store, suspicion, .. } = self.open();
-        let why = suspicion.expect("it is suspect");
-        salvage(store, &why, &settings(), &self.data, &self.identity).expect("salvaged")
+        let opened = self.open();
+        assert!(opened.suspicion.is_some(), "it is suspect");
+        let salvaged = salvage(opened, Loss::NotAccepted, &settings(), &self.data, &self.identity);
+        salvaged.expect("salvaged").0
     }
 
     fn names(&self) -> BTreeSet<String> {

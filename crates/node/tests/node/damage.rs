@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use stator_node::{Engine, NodeConfig};
+use stator_node::{Engine, Node, NodeConfig, StartError, accept_loss};
 use stator_store::{DiskEngine, DiskSettings, FjallSettings};
 use tokio::time::timeout;
 
@@ -57,7 +57,7 @@ fn tables_with(dir: &Path, value: &[u8]) -> Vec<(PathBuf, usize)> {
 }
 
 #[tokio::test]
-async fn a_node_with_a_damaged_block_stops_and_its_next_start_keeps_the_rest() {
+async fn a_node_with_a_damaged_block_stops_and_keeps_the_rest_once_the_loss_is_accepted() {
     let dir = directory();
     let node = serving(config(dir.path())).await;
     for first in (0..OBJECTS).step_by(AT_ONCE) {
@@ -86,6 +86,10 @@ async fn a_node_with_a_damaged_block_stops_and_its_next_start_keeps_the_rest() {
     assert!(why.contains("start the node again"), "{why}");
     node.stop().await;
 
+    let error = Node::start(config(dir.path())).await.expect_err("nobody knows the lost keys");
+    assert!(matches!(error, StartError::DataLost { .. }), "{error}");
+    accept_loss(dir.path()).expect("accepted");
+
     let node = serving(config(dir.path())).await;
     let mut lost = 0;
     for number in 0..OBJECTS {
@@ -95,7 +99,7 @@ async fn a_node_with_a_damaged_block_stops_and_its_next_start_keeps_the_rest() {
             more => panic!("{} versions of {number}", more.len()),
         }
     }
-    // One of 16 partitions, or two if the block lies across, of which there is no other replica here.
+    // Those in the block, and those of other tables whose keys lie between them.
     assert!((1..OBJECTS / 4).contains(&lost), "{lost} of {OBJECTS} are lost");
     node.stop().await;
 }

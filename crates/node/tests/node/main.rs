@@ -6,6 +6,7 @@ mod cluster;
 mod damage;
 mod lifecycle;
 mod log;
+mod lost_log;
 mod peer_port;
 mod refusals;
 mod relay;

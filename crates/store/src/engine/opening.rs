@@ -12,7 +12,7 @@ use super::upkeep::Upkeep;
 use super::{Engine, Sizes, View};
 use crate::disk::Disk;
 use crate::index::{Levels, Memtable, Table, table_number};
-use crate::log::{DamagedValue, Log, Place, segment_name};
+use crate::log::{DamagedValue, Log, OpenedLog, Place, Position, segment_name};
 use crate::poison::Poison;
 
 /// What the log had that can't be used.
@@ -52,10 +52,11 @@ impl Engine {
                 }
             }
         };
-        let from = state.replay_from;
+        let flushed = state.segments.get(&state.replay_from).map_or(0, |usage| usage.end);
+        let from = Position { segment: state.replay_from, at: flushed };
         let in_use = |segment| state.segments.contains_key(&segment);
         let log_of = (state.log, sizes.segment);
-        let (log, writer, torn) = Log::open(Arc::clone(&disk), log_of, from, in_use, &mut enter)?;
+        let OpenedLog { log, writer, torn } = Log::open(&disk, log_of, from, in_use, &mut enter)?;
         let present = log.numbers();
         let missing = state.segments.keys().find(|segment| !present.contains(segment));
         let missing = missing.map(|segment| segment_name(*segment));
@@ -65,13 +66,17 @@ impl Engine {
             disk,
             sizes,
             log,
-            writer: Mutex::new(writer),
+            writer: writer.map(Mutex::new),
             view: RwLock::new(Arc::new(view)),
             upkeep: Mutex::new(upkeep),
             keeps_deletions: AtomicBool::new(false),
             poison: Poison::default(),
             rest: OnceLock::new(),
         };
+        if let Some(gap) = engine.gap() {
+            // A flush would move the replay past the gap.
+            engine.stop(&gap.to_string());
+        }
         Ok((engine, Flaws { torn, damaged, missing }))
     }
 }

@@ -126,7 +126,7 @@ fn a_crash_between_any_two_steps_loses_nothing_acknowledged() {
             disk.fail_at(u64::MAX, Fault::Error);
         }
         let (engine, flaws) = open(&disk).expect("the disk works again");
-        assert_eq!(flaws.damaged, []);
+        assert_eq!((flaws.damaged, engine.gap()), (Vec::new(), None));
         let found = contents(&engine);
         if found != kept {
             assert!(found == under_way, "after {crash} crashes, {fault:?}");
@@ -365,4 +365,24 @@ fn a_value_that_a_start_finds_damaged_stays_an_error() {
         while engine.clean(true).expect("cleaned") {}
         check();
     }
+}
+
+/// The tables alone show that the log was longer.
+#[test]
+fn what_is_left_of_a_log_hides_no_newer_value_in_a_table() {
+    let disk = SimulatedDisk::new();
+    let (engine, _) = open_roomy(&disk).expect("opens");
+    for byte in [1, 2] {
+        let mut batch = Batch::new();
+        batch.put(Keyspace::Objects, vec![1].into(), vec![byte; 100].into());
+        assert!(engine.commit(&[batch]).expect("written"));
+    }
+    engine.seal();
+    assert!(engine.flush().expect("flushed"));
+    disk.remove(crate::log::END_MARK).expect("removed");
+    // Each frame has 141 bytes, and this is the head of the second.
+    disk.flip("2.log", 141);
+    let (engine, _) = open_roomy(&disk).expect("opens");
+    assert!(engine.gap().is_some() && engine.health().is_err());
+    assert_eq!(engine.get(Keyspace::Objects, &[1]), Ok(Some(vec![2; 100].into())));
 }

@@ -347,7 +347,7 @@ impl Engine {
 
     /// Writes values again at the end of the log, unless they were replaced meanwhile.
     fn move_values(&self, mut values: Vec<(Place, WriteOp)>) -> Result<(), StoreError> {
-        let mut writer = self.writer();
+        let mut writer = self.writer()?;
         let view = self.view();
         // Whoever calls this is the only one to change tables, so a newer entry can only be in memory.
         values.retain(|(place, op)| {

@@ -33,7 +33,7 @@ pub(super) struct Home {
 }
 
 impl Home {
-    fn checksum(self, bytes: &[u8]) -> u32 {
+    pub(super) fn checksum(self, bytes: &[u8]) -> u32 {
         let home = crc32c::crc32c(&self.log.to_le_bytes());
         crc32c::crc32c_append(crc32c::crc32c_append(home, &self.segment.to_le_bytes()), bytes)
     }

@@ -1,9 +1,9 @@
 //! Reads a log back after a start.
 //!
 //! Frames are numbered without gaps, and at most one is unsynced at a time. So only the last frame can be torn
-//! by a crash: it is left out. Any other one was synced once, and what is wrong with it is damage. A damaged
-//! value is a matter of its key alone. If a frame's keys can't be read, nobody knows what was lost, and the log
-//! is not used.
+//! by a crash: it is left out, unless the end mark covers it. Any other one was synced once, and what is wrong with it
+//! is damage. A damaged value is a matter of its key alone. If a frame is missing or its keys can't be read, nobody
+//! knows what was lost: the log has a gap. The frames after a gap are replayed too, so that they can be salvaged.
 
 use std::io;
 use std::ops::Range;
@@ -11,9 +11,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use stator_core::protocol::store::WriteOp;
 
+use super::end_mark::Mark;
 use super::format::{self, Frame, Home};
 use super::segments::Segments;
-use super::{DamagedValue, Place};
+use super::{DamagedValue, Gap, Place, Position};
 use crate::disk::ReadFile;
 
 /// Of a file that can't be read at once, as much as possible is read in pieces of this size.
@@ -25,8 +26,8 @@ pub(super) type Apply<'a> = &'a mut dyn FnMut(Place, Result<WriteOp, DamagedValu
 /// Follows the frames from segment to segment.
 pub(super) struct Replay<'a> {
     log: u64,
-    /// The first segment.
-    from: u64,
+    /// Changes up to here are in tables.
+    from: Position,
     apply: Apply<'a>,
     /// The last frame that was taken.
     pub(super) last: Option<Found>,
@@ -36,6 +37,8 @@ pub(super) struct Replay<'a> {
     pub(super) torn: Option<u64>,
     /// Whether the disk can't read the place behind the last frame, where another one may be.
     ends_unreadable: bool,
+    /// The first gap.
+    pub(super) gap: Option<Gap>,
 }
 
 /// A frame and where it is.
@@ -63,14 +66,27 @@ impl Found {
         }
     }
 
+    pub(super) fn end(&self) -> Position {
+        Position { segment: self.segment, at: self.at + self.bytes.len() as u64 }
+    }
+
     fn is_whole(&self) -> bool {
         self.changes.iter().all(|(_, change)| change.is_ok())
     }
 }
 
 impl<'a> Replay<'a> {
-    pub(super) fn new(log: u64, from: u64, apply: Apply<'a>) -> Self {
-        Self { log, from, apply, last: None, next: None, torn: None, ends_unreadable: false }
+    pub(super) fn new(log: u64, from: Position, apply: Apply<'a>) -> Self {
+        Self {
+            log,
+            from,
+            apply,
+            last: None,
+            next: None,
+            torn: None,
+            ends_unreadable: false,
+            gap: None,
+        }
     }
 
     /// Reads the next segment.
@@ -81,7 +97,7 @@ impl<'a> Replay<'a> {
         let mut at = 0;
         while let Some((start, frame)) = self.find(&bytes, at, home) {
             if !self.follows(&frame, segment, start) {
-                return Err(self.damaged(segments));
+                self.note_gap();
             }
             if self.next.as_ref().is_some_and(|next| next.number < frame.number) {
                 self.take();
@@ -116,7 +132,7 @@ impl<'a> Replay<'a> {
     fn follows(&self, frame: &Frame, segment: u64, at: usize) -> bool {
         match &self.next {
             // A log that was empty after a start begins anew, in a later segment.
-            None => frame.number == 1 || (segment, at) == (self.from, 0),
+            None => frame.number == 1 || (segment, at) == (self.from.segment, 0),
             // A torn frame was left out by an earlier start, and its number given to this one.
             Some(next) => frame.number <= next.number + 1,
         }
@@ -124,34 +140,42 @@ impl<'a> Replay<'a> {
 
     fn take(&mut self) {
         let Some(mut frame) = self.next.take() else { return };
-        frame.changes.drain(..).for_each(|(place, change)| (self.apply)(place, change));
+        for (place, change) in frame.changes.drain(..) {
+            // Before a gap, an old change would hide a newer one that a table has.
+            if (Position { segment: place.segment, at: place.end() }) > self.from {
+                (self.apply)(place, change);
+            }
+        }
         self.last = Some(frame);
     }
 
     /// Ends the replay, with or without the last frame.
-    pub(super) fn finish(&mut self, segments: &Segments) -> io::Result<()> {
-        if self.ends_unreadable {
-            return Err(self.damaged(segments));
-        }
-        if self.next.as_ref().is_some_and(Found::is_whole) {
+    pub(super) fn finish(&mut self, mark: Mark, segments: &Segments) -> io::Result<()> {
+        let synced = mark.end.max(self.from);
+        if self.next.as_ref().is_some_and(|next| next.is_whole() || next.end() <= synced) {
             self.take();
         } else if let Some(torn) = self.next.take() {
             self.torn = Some(torn.bytes.len() as u64);
         }
+        // In an earlier segment, tables know the keys of what is missing.
+        let marked =
+            segments.get(mark.end.segment).filter(|_| mark.end.segment >= self.from.segment);
+        let length = marked.map(|file| file.length()).transpose()?;
+        let is_truncated = length.is_some_and(|length| length < mark.segment_bytes);
+        if self.ends_unreadable || is_truncated || self.reached() < synced {
+            self.note_gap();
+        }
         Ok(())
     }
 
-    /// Names the place behind the last frame that was found.
-    fn damaged(&self, segments: &Segments) -> io::Error {
-        let (segment, at) = if let Some(next) = &self.next {
-            (next.segment, next.at + next.bytes.len() as u64)
-        } else {
-            (segments.numbers(self.from..).first().copied().unwrap_or(self.from), 0)
-        };
-        let name = super::segments::name(segment);
-        let text =
-            format!("the log can't be read behind byte {at} of {name}, where synced writes were");
-        io::Error::new(io::ErrorKind::InvalidData, text)
+    /// The end of the last frame that was found.
+    fn reached(&self) -> Position {
+        let last = self.next.as_ref().or(self.last.as_ref());
+        last.map_or(Position { at: 0, ..self.from }, Found::end)
+    }
+
+    fn note_gap(&mut self) {
+        self.gap = self.gap.or(Some(Gap { after: self.reached() }));
     }
 }
 

@@ -27,8 +27,13 @@ fn open_with(disk: &SimulatedDisk, most: u64) -> io::Result<(LogWriter, Contents
         Ok(op) => change(&mut contents, &op),
         Err(value) => damaged.push(value.key),
     };
-    let (_, writer, _) = Log::open(Arc::new(disk.clone()), (ID, most), 0, |_| false, &mut apply)?;
-    Ok((writer, contents, damaged))
+    let writer = open_log(disk.clone(), (ID, most), &mut apply)?.writer;
+    Ok((writer.map_err(|gap| io::Error::new(io::ErrorKind::InvalidData, gap))?, contents, damaged))
+}
+
+fn open_log(disk: impl Disk + 'static, log: (u64, u64), apply: Apply<'_>) -> io::Result<OpenedLog> {
+    let disk: Arc<dyn Disk> = Arc::new(disk);
+    Log::open(&disk, log, Position::default(), |_| false, apply)
 }
 
 fn change(contents: &mut Contents, op: &WriteOp) {
@@ -119,18 +124,18 @@ fn what_is_read_at_a_place_is_what_was_written_there() {
     let dir = tempfile::tempdir().expect("a directory");
     let open = |apply: Apply<'_>| {
         let disk = Folder::open(dir.path().join("log"), 2).expect("a folder");
-        Log::open(Arc::new(disk), (ID, SMALL), 0, |_| false, apply).expect("opens")
+        open_log(disk, (ID, SMALL), apply).expect("opens")
     };
     let mut places = Vec::new();
     {
-        let (_, mut log, _) = open(&mut |_, _| ());
+        let mut log = open(&mut |_, _| ()).writer.expect("no gap");
         for number in 0..40 {
             let batches = [put(number, vec![1; 700]), put(number + 100, Vec::new())];
             places.extend(log.commit(&batches).expect("written"));
         }
     }
     let mut found = Vec::new();
-    let (log, _, torn) = open(&mut |place, op| found.push((place, op)));
+    let OpenedLog { log, torn, .. } = open(&mut |place, op| found.push((place, op)));
     assert_eq!(torn, None);
     assert_eq!(found.iter().map(|(place, _)| *place).collect::<Vec<_>>(), places);
     for (place, op) in found {
@@ -193,8 +198,8 @@ fn starts_take_no_room() {
         log.log.prepare().expect("prepared");
         log.commit(&[put(number, vec![1; 100])]).expect("written");
     }
-    // One with all frames, and those that are ready.
-    assert_eq!(disk.names().expect("listed").len(), 3);
+    // One with all frames, those that are ready, and the end mark.
+    assert_eq!(disk.names().expect("listed").len(), 4);
 }
 
 /// Two frames fill a segment, so that damage is at its beginning and at its end.
@@ -230,14 +235,8 @@ fn a_copy_of_the_log_in_a_value_is_not_taken_for_the_log() {
         {
             // Another node's log has the same numbers, and is further ahead.
             let theirs = SimulatedDisk::new();
-            let (_, mut log, _) = Log::open(
-                Arc::new(theirs.clone()),
-                (ID + 1, 16 * SMALL),
-                0,
-                |_| false,
-                &mut |_, _| (),
-            )
-            .expect("opens");
+            let opened = open_log(theirs.clone(), (ID + 1, 16 * SMALL), &mut |_, _| ());
+            let mut log = opened.expect("opens").writer.expect("no gap");
             (0..9).for_each(|number| drop(log.commit(&[put(number, vec![9; 200])])));
             theirs.reader("1.log").read_at(&mut other, 0).expect("read");
         }
@@ -249,4 +248,84 @@ fn a_copy_of_the_log_in_a_value_is_not_taken_for_the_log() {
         assert!(found.keys().all(|key| key[0] <= 2), "{found:?}");
         assert_eq!(found.get(&[1, 0, 0, 0][..]).map(Bytes::len), Some(200));
     }
+}
+
+/// A log of three segments with two frames each, and the place of each frame's record.
+fn three_segments(disk: &SimulatedDisk) -> (LogWriter, Vec<Place>) {
+    let (mut log, ..) = open_roomy(disk).expect("opens");
+    let write = |number| log.commit(&[put(number, vec![7; SMALL as usize / 3])]).expect("written");
+    let places = (0..6).flat_map(write).collect();
+    (log, places)
+}
+
+/// The keys that a replay finds, and the gap.
+fn replay(disk: &SimulatedDisk) -> (Vec<u8>, Option<Gap>) {
+    let mut contents = Contents::new();
+    let mut apply = |_, read: Result<_, _>| change(&mut contents, &read.expect("whole"));
+    let opened = open_log(disk.clone(), (ID, 16 * SMALL), &mut apply).expect("opens");
+    assert!(opened.writer.is_ok() || opened.torn.is_none(), "a gap is no torn write");
+    (contents.keys().map(|key| key[0]).collect(), opened.writer.err())
+}
+
+fn gap_after(place: Place) -> Gap {
+    Gap { after: Position { segment: place.segment, at: place.end() } }
+}
+
+#[test]
+fn a_missing_segment_is_a_gap_even_after_a_crash_and_the_others_are_replayed() {
+    for (lost, kept) in [(2, [0, 1, 4, 5]), (4, [0, 1, 2, 3])] {
+        let disk = SimulatedDisk::new();
+        let (_, places) = three_segments(&disk);
+        disk.remove(&segment_name(places[lost].segment)).expect("removed");
+        let calls = disk.calls();
+        assert_eq!(replay(&disk), (kept.to_vec(), Some(gap_after(places[lost - 1]))));
+        assert_eq!(disk.calls(), calls, "nothing was changed");
+    }
+}
+
+#[test]
+fn a_truncated_segment_is_a_gap_even_after_a_crash() {
+    let disk = SimulatedDisk::new();
+    let (_, places) = three_segments(&disk);
+    let (name, mut kept) = (segment_name(places[5].segment), vec![0; places[5].at as usize + 100]);
+    disk.reader(&name).read_at(&mut kept, 0).expect("read");
+    disk.create(&name).and_then(|file| file.write_at(&kept, 0)).expect("written");
+    assert_eq!(replay(&disk), (vec![0, 1, 2, 3, 4], Some(gap_after(places[4]))));
+}
+
+#[test]
+fn a_last_frame_that_a_stop_or_a_start_has_seen_is_not_torn() {
+    for is_stopped in [true, false] {
+        let disk = SimulatedDisk::new();
+        let (mut log, places) = three_segments(&disk);
+        if is_stopped {
+            log.mark_end().expect("marked");
+        } else {
+            open_roomy(&disk).expect("opens");
+        }
+        disk.flip(&segment_name(places[5].segment), places[5].at as usize);
+        assert_eq!(replay(&disk), (vec![0, 1, 2, 3, 4], Some(gap_after(places[4]))));
+    }
+}
+
+#[test]
+fn a_damaged_end_mark_leaves_the_one_before() {
+    for slot in [0, 4096] {
+        let disk = SimulatedDisk::new();
+        let (mut log, places) = three_segments(&disk);
+        log.mark_end().expect("marked");
+        disk.flip(END_MARK, slot + 5);
+        disk.remove(&segment_name(places[5].segment)).expect("removed");
+        assert_eq!(replay(&disk).1, Some(gap_after(places[3])));
+    }
+}
+
+#[test]
+fn a_log_without_an_end_mark_is_whole_and_gets_one() {
+    let disk = SimulatedDisk::new();
+    let (_, places) = three_segments(&disk);
+    disk.remove(END_MARK).expect("removed");
+    assert_eq!(replay(&disk), (vec![0, 1, 2, 3, 4, 5], None));
+    disk.remove(&segment_name(places[5].segment)).expect("removed");
+    assert_eq!(replay(&disk).1, Some(gap_after(places[3])));
 }

@@ -75,6 +75,15 @@ impl Threads {
         Ok(threads)
     }
 
+    /// Ends the threads, and waits for them.
+    pub(super) fn stop(&mut self) {
+        self.shared.change(|state| state.ends = true);
+        for handle in self.handles.drain(..) {
+            // A thread that panicked has said so.
+            let _ = handle.join();
+        }
+    }
+
     /// Runs a thread that takes steps for as long as there are any, then waits.
     fn spawn(
         &mut self,
@@ -207,11 +216,7 @@ impl Shared {
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        self.shared.change(|state| state.ends = true);
-        for handle in self.handles.drain(..) {
-            // A thread that panicked has said so.
-            let _ = handle.join();
-        }
+        self.stop();
     }
 }
 

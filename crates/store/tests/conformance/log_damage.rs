@@ -56,6 +56,16 @@ fn a_damaged_value_is_an_error_of_its_key_until_it_is_written_again() {
 }
 
 #[test]
+fn after_a_clean_stop_the_last_value_is_damaged_and_not_torn() {
+    let dir = closed_store();
+    damage(dir.path(), "value-c");
+    let Opened { store, torn_tail, gap, .. } = open(dir.path()).expect("opens");
+    assert_eq!((torn_tail, gap), (None, None));
+    let found = store.get(Keyspace::Objects, b"key-c");
+    assert!(matches!(found, Err(StoreError::Corrupt { .. })), "{found:?}");
+}
+
+#[test]
 fn a_damaged_record_of_the_node_itself_makes_the_store_suspect() {
     let dir = closed_store();
     let store = open_log(dir.path());
@@ -70,23 +80,32 @@ fn a_damaged_record_of_the_node_itself_makes_the_store_suspect() {
 }
 
 #[test]
-fn a_log_that_lost_a_key_is_refused_and_left_as_it_is() {
-    let dir = closed_store();
-    let (path, content) = damage(dir.path(), "key-b");
-    for _ in 0..2 {
-        let error = open(dir.path()).err().expect("nobody knows which key was lost");
-        assert!(matches!(error, OpenError::Damaged { .. }), "{error:?}");
-        let text = error.to_string();
-        assert!(text.contains("can't be read behind byte"), "{text}");
-        assert!(text.contains("refills from its peers"), "{text}");
-        assert!(fs::read(&path).expect("readable") == content, "nothing was changed");
+fn a_log_that_lost_a_key_can_only_be_read_and_is_left_as_it_is() {
+    for lost in ["key-b", "key-c"] {
+        let dir = closed_store();
+        let (path, content) = damage(dir.path(), lost);
+        for _ in 0..2 {
+            let Opened { store, torn_tail, gap, .. } = open(dir.path()).expect("opens");
+            let text = gap.expect("nobody knows which key was lost").to_string();
+            assert!(text.contains("can't be read beyond byte"), "{text}");
+            assert_eq!(torn_tail, None);
+            for key in ["key-a", "key-b", "key-c"] {
+                assert_eq!(get(&*store, key).is_none(), key == lost, "{key}");
+            }
+            let refused = store.write(&[puts(&[("key-d", "value-d")])]);
+            assert!(matches!(refused, Err(StoreError::Poisoned(_))), "{refused:?}");
+            drop(store);
+            assert!(fs::read(&path).expect("readable") == content, "nothing was changed");
+        }
     }
 }
 
 #[test]
-fn a_broken_end_is_left_out_and_told() {
+fn after_a_crash_a_broken_end_is_left_out_and_told() {
     for text in ["value-c", "key-c"] {
         let dir = closed_store();
+        // Only the mark tells a clean stop from a crash.
+        fs::remove_file(dir.path().join("data/log-end")).expect("removed");
         damage(dir.path(), text);
         let Opened { store, torn_tail, suspicion, .. } = open(dir.path()).expect("opens");
         assert!(torn_tail.is_some_and(|torn| torn.bytes > 0), "{text}");

@@ -95,7 +95,8 @@ impl Run {
     /// Checks that every file is of use.
     fn assert_tidy(&self) {
         let (newest, state) = State::newest(&self.disk).expect("read").expect("there is one");
-        for name in self.disk.names().expect("listed") {
+        let names = self.disk.names().expect("listed");
+        for name in names.iter().filter(|name| *name != crate::log::END_MARK) {
             let (number, kind) = name.split_once('.').expect("N.kind");
             let number: u64 = number.parse().expect("a number");
             let is_used = match kind {

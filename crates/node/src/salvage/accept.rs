@@ -1,0 +1,56 @@
+//! Accepts the loss of data that no other replica has, in the data directory of a stopped node (rule 19, lost data).
+
+use std::path::{Path, PathBuf};
+
+use stator_core::protocol::store::{Batch, Keyspace, Store, StoreError};
+use stator_core::replica::salvage::Ownership;
+use stator_core::replica::{change_log_rows, drop_set_aside};
+use stator_store::{DiskEngine, DiskSettings, open_on_disk};
+
+use super::{Loss, ownership, salvage};
+use crate::error::StartError;
+use crate::identity::{DataDir, Identity};
+
+/// What was given up.
+#[derive(Debug)]
+pub struct AcceptedLoss {
+    /// Where the damaged store is now, if it was replaced by a copy of its readable part.
+    pub aside: Option<PathBuf>,
+    /// The names of the objects that were known to be lost. They are absent now.
+    pub dropped: Vec<String>,
+}
+
+/// Lets a stopped node go on with what is readable of the partitions that only it has.
+pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
+    let data = DataDir::hold_existing(path)?;
+    let identity = Identity::look(&data.identity())?;
+    let Some(ownership) = ownership(&identity).filter(Ownership::has_sole) else {
+        return Err(StartError::Config(format!(
+            "the node of {} has no data that other replicas lack: start it, and they refill what it has lost",
+            path.display()
+        )));
+    };
+    data.resume_salvage()?;
+    if !data.store().exists() {
+        return Err(StartError::Config(format!("{} has no store", path.display())));
+    }
+    let settings =
+        DiskSettings { engine: DiskEngine::of(&data.store()), ..DiskSettings::default() };
+    let opened = open_on_disk(&data.store(), &settings)?;
+    let (store, aside) = salvage(opened, Loss::Accepted, &settings, &data, &identity)?;
+    let dropped = drop_lost(&*store, ownership);
+    let dropped = dropped.map_err(|source| StartError::Store { path: data.store(), source })?;
+    Ok(AcceptedLoss { aside, dropped })
+}
+
+fn drop_lost(store: &dyn Store, ownership: Ownership<'_>) -> Result<Vec<String>, StoreError> {
+    let mut batch = Batch::new();
+    let dropped = drop_set_aside(store, ownership, &mut batch)?;
+    if !dropped.is_empty() {
+        // The feed has no entries for these deletions, so its readers must begin anew.
+        store.drop_range(Keyspace::Meta, &change_log_rows())?;
+        store.write(&[batch])?;
+        store.sync()?;
+    }
+    Ok(dropped)
+}

@@ -1,0 +1,29 @@
+//! `stator accept-loss`.
+
+use std::path::Path;
+
+use stator_node::{AcceptedLoss, accept_loss};
+
+use crate::failure::{Ended, Exit, Failure};
+use crate::output::line;
+
+/// Accepts the loss, and prints what was given up.
+pub(super) fn run(data: &Path) -> Ended {
+    let AcceptedLoss { aside, dropped } =
+        accept_loss(data).map_err(|error| Failure::new(error.to_string()))?;
+    for name in &dropped {
+        line(&format!("dropped {name}"))?;
+    }
+    if let Some(aside) = &aside {
+        line(&format!(
+            "Kept all that is readable. The damaged store is now {}: delete it once you no longer need it.",
+            aside.display()
+        ))?;
+    }
+    if aside.is_none() && dropped.is_empty() {
+        line("Nothing is known to be lost, so nothing was changed.")?;
+    } else {
+        line("The loss is accepted: start the node.")?;
+    }
+    Ok(Exit::Done)
+}
