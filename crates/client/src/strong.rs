@@ -137,6 +137,10 @@ impl StrongBucket {
                 let missing = || client.not_understood("a strong key has no version", Effect::Read);
                 Ok(Some(Versioned { value: object.value, version: version.ok_or_else(missing)? }))
             }
+            Fetched::Siblings(_) => {
+                let detail = "the key has siblings: read them with an ordinary get, and replace them with a put";
+                Err(client.not_understood(detail, Effect::Read))
+            }
             _ => Ok(None),
         }
     }

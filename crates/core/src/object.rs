@@ -26,6 +26,8 @@ pub use name::{BucketName, Container, Key, NameError, ObjectKey};
 pub use shown::{Shown, Versions};
 pub use sketch::Sketch;
 pub use state::{ConflictRule, Content, Metadata, ObjectState, Sibling, Value};
+#[cfg(test)]
+pub(crate) use strong::legacy::tests as legacy_tests;
 pub use strong::{Ballot, Remembered, STRONG_FORMAT, StrongState, WriteId};
 
 #[cfg(test)]

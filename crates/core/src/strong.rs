@@ -27,7 +27,7 @@ use crate::object::{Ballot, StrongState};
 pub enum Question {
     /// For the state that it has on disk.
     Read,
-    /// For the ballot of that state.
+    /// For the ballot of that state. A legacy object is sent whole.
     ReadBallot,
     /// For a promise to take nothing below this ballot, and for the newest state that it has.
     Prepare(Ballot),

@@ -25,6 +25,9 @@ use crate::clock;
 
 /// The most bytes of a set or a map that is read as a whole.
 pub(crate) const MOST_BYTES: usize = 64 << 20;
+/// Why a change that builds on a value is refused for a legacy object with several.
+pub(crate) const HAS_SIBLINGS: &str =
+    "the key has siblings: read them, and replace them with a put or a delete";
 /// The pause before a request is repeated.
 const PAUSE: Duration = Duration::from_millis(2);
 
@@ -204,6 +207,9 @@ impl<'a> Requests<'a> {
         while Instant::now() < until {
             let StrongReply::State(found) = self.strong(&key, Work::Read).await? else { break };
             let replaces = matches!(update, Update::Set(_));
+            if !replaces && found.has_siblings(clock::now()) {
+                return Err(TypeError::Invalid(HAS_SIBLINGS.to_owned()).into());
+            }
             let old = found.value().filter(|_| !replaces);
             let before = old.map(|value| strong_document(value, update.kind())).transpose()?;
             let after = update.apply(before.clone())?;

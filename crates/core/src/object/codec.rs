@@ -59,8 +59,8 @@ impl ObjectState {
         16 + self.vector.len() * 18 + entries + self.siblings.iter().map(value_size).sum::<usize>()
     }
 
-    /// Decodes a canonical encoding. The values share its memory. A strong key is shown as an object of which the last
-    /// write wins ([`StrongState::as_object`]).
+    /// Decodes a canonical encoding. The values share its memory. A strong key is shown as an ordinary object
+    /// ([`StrongState::as_object`]).
     pub fn decode(encoded: &Bytes) -> Result<Self, DecodeError> {
         if StrongState::is_encoded(encoded) {
             return Ok(StrongState::decode(encoded)?.as_object());
@@ -111,7 +111,7 @@ impl ObjectState {
     /// How many different values an encoded state has, whether or not they have expired.
     pub fn values_in(encoded: &[u8]) -> Result<u32, DecodeError> {
         if StrongState::is_encoded(encoded) {
-            return StrongState::has_value(encoded).map(u32::from);
+            return StrongState::values_in(encoded);
         }
         let mut reader = Reader::new(encoded);
         let decoded =

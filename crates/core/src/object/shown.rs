@@ -113,7 +113,7 @@ fn distinct(stored: &[Sibling]) -> Vec<&Sibling> {
 }
 
 /// Of equal siblings, the one with the highest rank is shown: the one that expires last.
-fn rank(sibling: &Sibling) -> impl Ord + use<> {
+pub(super) fn rank(sibling: &Sibling) -> impl Ord + use<> {
     let expiry = match &sibling.content {
         Content::Value(value) => value.metadata.expires_at,
         Content::Tombstone => None,

@@ -2,11 +2,14 @@
 //!
 //! ```text
 //! state = format (1 byte, 2) round draw: 8 bytes, version fence time, forgotten forgotten,
-//!         count, count × write, kind (1 byte) value?
+//!         count, count × write, content
+//! content = 0 (a tombstone) | 1 value | 2 the encoded state of a legacy object
 //! write = id: 16 bytes, kind (1 byte: 1 has a sum, 2 is named, 4 was refused), asked version, sum: 8 bytes?
 //! ```
 //!
 //! Numbers, kinds and values are encoded as in other states ([`super::codec`]).
+
+pub(super) mod legacy;
 
 use std::time::Duration;
 
@@ -68,6 +71,8 @@ pub struct StrongState {
     /// Grows with each change of the value, also across deletions. It is the entity tag, and the fencing token.
     pub version: u64,
     pub content: Content,
+    /// The siblings that the key had as an ordinary object, until a write replaces them. `content` is one of them.
+    pub legacy: Option<Box<ObjectState>>,
     /// The highest fencing token that a write has named.
     pub fence: u64,
     /// When the value was last changed, by the proposer's clock.
@@ -101,6 +106,7 @@ impl Default for StrongState {
             ballot: Ballot::default(),
             version: 0,
             content: Content::Tombstone,
+            legacy: None,
             fence: 0,
             written: WallTime::default(),
             recent: Vec::new(),
@@ -117,18 +123,6 @@ impl StrongState {
     pub const MOST_NAMED: usize = 1024;
     const LONGEST: Duration = Duration::from_mins(1);
 
-    /// The first state of a key that was stored as another kind of object: its newest value.
-    pub fn adopted(object: ObjectState) -> Self {
-        let newest = object.siblings.into_iter().max_by_key(|sibling| (sibling.stamp, sibling.dot));
-        let Some(newest) = newest else { return Self::default() };
-        Self { content: newest.content, written: newest.stamp.wall(), ..Self::default() }
-    }
-
-    /// Whether no majority has ever agreed on this value.
-    pub fn is_adopted(&self) -> bool {
-        self.version == 0 && self.value().is_some()
-    }
-
     /// Whether these bytes are the encoded state of a strong key.
     pub fn is_encoded(encoded: &[u8]) -> bool {
         encoded.first() == Some(&STRONG_FORMAT)
@@ -139,6 +133,19 @@ impl StrongState {
         match &self.content {
             Content::Value(value) => Some(value),
             Content::Tombstone => None,
+        }
+    }
+
+    /// Replaces the value, and all siblings.
+    pub(crate) fn replace(&mut self, content: Content) {
+        (self.content, self.legacy) = (content, None);
+    }
+
+    /// The size of all values.
+    pub fn bytes(&self) -> usize {
+        match &self.legacy {
+            Some(object) => object.siblings.iter().map(|sibling| sibling.content.bytes()).sum(),
+            None => self.content.bytes(),
         }
     }
 
@@ -176,8 +183,11 @@ impl StrongState {
         asked <= self.forgotten[usize::from(!is_named)]
     }
 
-    /// The same as an object of which the last write wins, for replies and listings.
+    /// The same as an ordinary object, for replies and listings. Unless it has siblings, the last write wins.
     pub fn as_object(&self) -> ObjectState {
+        if let Some(object) = &self.legacy {
+            return ObjectState::clone(object);
+        }
         if self.version == 0 && self.value().is_none() {
             return ObjectState::default();
         }
@@ -197,6 +207,15 @@ impl StrongState {
 
     /// The canonical encoding.
     pub fn encode(&self) -> Bytes {
+        self.encode_with(self.legacy.as_deref())
+    }
+
+    /// The encoding without siblings, which nodes that know no legacy objects can decode too.
+    pub fn encode_without_legacy(&self) -> Bytes {
+        self.encode_with(None)
+    }
+
+    fn encode_with(&self, legacy: Option<&ObjectState>) -> Bytes {
         let size = self.content.bytes() + 64 + self.recent.len() * 48;
         let mut out = BytesMut::with_capacity(size);
         out.put_u8(STRONG_FORMAT);
@@ -218,9 +237,13 @@ impl StrongState {
                 out.put_i64(sum);
             }
         }
-        match &self.content {
-            Content::Tombstone => out.put_u8(0),
-            Content::Value(value) => {
+        match (legacy, &self.content) {
+            (Some(object), _) => {
+                out.put_u8(2);
+                out.put_slice(&object.encode());
+            }
+            (None, Content::Tombstone) => out.put_u8(0),
+            (None, Content::Value(value)) => {
                 out.put_u8(1);
                 put_value(&mut out, value);
             }
@@ -228,8 +251,8 @@ impl StrongState {
         out.freeze()
     }
 
-    /// Whether an encoded state has a value, which is not decoded.
-    pub(super) fn has_value(encoded: &[u8]) -> Result<bool, DecodeError> {
+    /// How many different values an encoded state has. A single one is not decoded.
+    pub(super) fn values_in(encoded: &[u8]) -> Result<u32, DecodeError> {
         let mut reader = Reader::new(encoded);
         // The format and the ballot.
         reader.byte()?;
@@ -242,7 +265,12 @@ impl StrongState {
         for _ in 0..reader.count(19)? {
             take_remembered(&mut reader)?;
         }
-        Ok(reader.byte()? == 1)
+        match reader.byte()? {
+            2 => Ok(Self::decode(&Bytes::copy_from_slice(encoded))?
+                .as_object()
+                .count_different_values()),
+            kind => Ok(u32::from(kind == 1)),
+        }
     }
 
     /// Decodes a canonical encoding. The value shares its memory.
@@ -264,13 +292,21 @@ impl StrongState {
         for _ in 0..count {
             recent.push(take_remembered(&mut reader)?);
         }
+        let state = Self { ballot, version, fence, written, recent, forgotten, ..Self::default() };
         let content = match reader.byte()? {
             0 => Content::Tombstone,
             1 => Content::Value(take_value(&mut reader)?),
+            2 => {
+                let object = reader.rest();
+                if Self::is_encoded(&object) {
+                    return Err(DecodeError::NotCanonical("a strong key inside another"));
+                }
+                return Ok(state.with_legacy(ObjectState::decode(&object)?));
+            }
             _ => return Err(DecodeError::NotCanonical("an unknown kind of content")),
         };
         reader.end()?;
-        Ok(Self { ballot, version, content, fence, written, recent, forgotten })
+        Ok(Self { content, ..state })
     }
 }
 

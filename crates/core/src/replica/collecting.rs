@@ -108,6 +108,9 @@ impl Replica {
             if !has_many_runs && !prunable() && !self.is_garbage((&key, &state), wall, store) {
                 continue;
             }
+            if key.bucket().is_strong() && !encoded.is_strong() {
+                found.highest = found.highest.max(state.legacy_version());
+            }
             let sum = TreeSum::of(&key, encoded.digest());
             found.found.push(Candidate { token: key.token(), sum });
             if found.found.len() == MAX_CANDIDATES {

@@ -92,10 +92,10 @@ impl Replica {
     }
 }
 
-/// The state of a strong key. An object from before its bucket had a name of strong ones is the first state of its key.
+/// The state of a strong key. A legacy object is the first state of its key.
 fn strong_state(encoded: &EncodedState) -> Result<StrongState, Unreadable> {
     if encoded.is_strong() {
         return StrongState::decode(encoded.as_bytes()).map_err(Unreadable::because);
     }
-    encoded.decode().map(StrongState::adopted).map_err(Unreadable::because)
+    encoded.decode().map(StrongState::of_legacy).map_err(Unreadable::because)
 }

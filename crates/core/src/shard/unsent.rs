@@ -46,7 +46,7 @@ fn bytes_of(answer: &ShardMessage) -> usize {
         }
         ShardMessage::StrongAnswered { answer: Ok(Answer::Has { state, .. }), .. }
         | ShardMessage::StrongReplied { result: Ok(StrongReply::State(state)), .. } => {
-            state.content.bytes()
+            state.bytes()
         }
         ShardMessage::ChangesAnswered { page: Some(page), .. } => {
             page.entries.iter().map(|entry| entry.key.as_bytes().len()).sum()

@@ -64,11 +64,14 @@ impl Acceptor {
     /// states of these rounds may have been dropped (rule 13, collection).
     pub fn on(&mut self, at: &Bytes, question: &Question, held: &Held, collected: u64) -> Verdict {
         let (ballot, next) = match question {
-            Question::Read => {
+            Question::ReadBallot if !held.durable.is_legacy() => {
+                return Verdict::Answer(Answer::At(held.durable.ballot));
+            }
+            // A ballot says nothing about a legacy object.
+            Question::Read | Question::ReadBallot => {
                 let state = held.durable.clone();
                 return Verdict::Answer(Answer::Has { state, is_durable: true });
             }
-            Question::ReadBallot => return Verdict::Answer(Answer::At(held.durable.ballot)),
             Question::Copy(state) if state.ballot <= held.newest.ballot => return Verdict::Ignore,
             Question::Copy(state) if state.ballot.round > self.ceiling => {
                 return Verdict::Raise(state.ballot.round + STEP);

@@ -21,6 +21,9 @@ const MOST_AT_ONCE: usize = StrongState::MOST_RECENT;
 const MOST_KEPT_BYTES: usize = 4 << 10;
 /// How long owners may take to answer before they are asked again.
 const PATIENCE: Duration = Duration::from_millis(250);
+/// How long the remaining owners may take once a majority has answered, if the key is a legacy object. They may have
+/// further siblings.
+const LEGACY_TIMEOUT: Duration = Duration::from_millis(50);
 /// The longest pause after somebody else has proposed at the same time.
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
@@ -340,6 +343,11 @@ impl Proposer {
         self.owners.iter().all(counts)
     }
 
+    /// Whether all owners are among these nodes.
+    fn is_everyone(&self, has: impl Fn(&NodeId) -> bool) -> bool {
+        self.owners.iter().flatten().all(has)
+    }
+
     fn write_answer(&mut self, from: NodeId, answer: Answer, draw: u64, now: Now, step: &mut Step) {
         let Some(mut writing) = self.writing.take() else { return };
         if now.instant >= writing.until {
@@ -364,7 +372,18 @@ impl Proposer {
                 got.insert(from, (state, is_durable));
                 if self.is_majority(|owner| got.contains_key(owner)) {
                     let states = got.values().map(|(state, _)| state);
-                    let base = states.max_by_key(|state| rank(state)).cloned().unwrap_or_default();
+                    let base = StrongState::newest(states.clone(), now.wall);
+                    let is_legacy =
+                        base.ballot.round == 0 && states.clone().any(StrongState::is_legacy);
+                    // The first try is mostly outbid, so two of them wait.
+                    if is_legacy
+                        && writing.tries < 2
+                        && !self.is_everyone(|it| got.contains_key(it))
+                    {
+                        writing.again = writing.again.min(now.instant.after(LEGACY_TIMEOUT));
+                        self.writing = Some(writing);
+                        return;
+                    }
                     let has_it = |owner: &NodeId| {
                         got.get(owner)
                             .is_some_and(|(has, durable)| *durable && has.ballot == base.ballot)
@@ -379,7 +398,7 @@ impl Proposer {
                 if self.is_majority(|owner| by.contains(owner)) {
                     let numbers = writing.requests.iter().map(|request| request.number);
                     step.outcomes.extend(numbers.zip(outcomes.drain(..)));
-                    let is_small = state.content.bytes() <= MOST_KEPT_BYTES;
+                    let is_small = state.bytes() <= MOST_KEPT_BYTES;
                     self.next = is_small.then(|| (*next, std::mem::take(state)));
                     return;
                 }
@@ -403,11 +422,8 @@ impl Proposer {
         let mut state = base.clone();
         let mut version = ballot.round;
         if state.has_expired(now.wall) {
-            (state.content, state.version) = (Content::Tombstone, version);
-            state.written = now.wall;
-            version += 1;
-        } else if state.is_adopted() {
-            state.version = version;
+            state.replace(Content::Tombstone);
+            (state.version, state.written) = (version, now.wall);
             version += 1;
         }
         let mut outcomes = Vec::with_capacity(requests.len());
@@ -451,11 +467,6 @@ impl Proposer {
         let phase = Phase::Accepting { state, next, outcomes, by };
         self.begin_writing(ask, ballot, (requests, tries), phase, now);
     }
-}
-
-/// Of states that nobody has proposed, the newest value counts.
-fn rank(state: &StrongState) -> impl Ord + use<> {
-    (state.ballot, state.written)
 }
 
 /// A random pause, which grows with the number of tries.

@@ -465,3 +465,5 @@ fn a_new_version_is_above_the_one_that_it_replaces() {
     let next = step.asks.pop().expect("it asks again").question;
     assert!(matches!(next, Question::Prepare(ballot) if ballot.round > 50), "{next:?}");
 }
+
+mod legacy;

@@ -120,7 +120,7 @@ impl Write {
         if !was_refused && self.may_be_done && self.may_be_forgotten(state, now) {
             return Applied::Unknown;
         }
-        let (content, sum, fence) = match self.result(state) {
+        let (content, sum, fence) = match self.result(state, now) {
             Ok(_) if was_refused => return Applied::Refused(Refusal::Condition),
             Ok(result) => result,
             Err(refusal) => {
@@ -132,7 +132,8 @@ impl Write {
         };
         let is_there = self.change != Change::Delete || state.value().is_some();
         if is_there || fence != state.fence {
-            (state.content, state.fence) = (content, fence);
+            state.replace(content);
+            state.fence = fence;
             if !matches!(self.change, Change::Expire(_)) {
                 (state.version, state.written) = (version, now);
             }
@@ -144,9 +145,23 @@ impl Write {
     }
 
     /// The new content, the sum of an addition, and the fence.
-    fn result(&self, state: &StrongState) -> Result<(Content, Option<i64>, u64), Refusal> {
+    fn result(
+        &self,
+        state: &StrongState,
+        now: WallTime,
+    ) -> Result<(Content, Option<i64>, u64), Refusal> {
         if !self.condition.holds(state) {
             return Err(Refusal::Condition);
+        }
+        if state.has_siblings(now) {
+            // What looks at one value would drop the others unseen.
+            match (&self.condition, &self.change) {
+                (_, Change::Add { .. }) => return Err(Refusal::NotANumber),
+                (Condition::Equals(_), _) | (_, Change::Append(_) | Change::Expire(_)) => {
+                    return Err(Refusal::Condition);
+                }
+                (_, Change::Put(_) | Change::Delete) => {}
+            }
         }
         let fence = self.fence.unwrap_or(state.fence);
         if fence < state.fence {

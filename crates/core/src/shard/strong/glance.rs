@@ -29,7 +29,8 @@ impl Shard {
     pub(super) fn second_owner(&self, key: &ObjectKey, env: &Env<'_>) -> Option<NodeId> {
         let (ring, partition) = (self.view.ring.as_ref()?, self.partition_of(key));
         let owners = &ring.table[partition.index()][..];
-        let is_usual = owners.len() <= 3
+        // A bucket with a lower `n` has legacy objects, which only its first owners store.
+        let is_usual = owners.len() <= usize::from(self.view.bucket(key.bucket()).fixed.n.min(3))
             && owners.contains(&self.config.me)
             && !self.view.is_moving(partition);
         if !is_usual || !self.has_voice(partition) {
@@ -94,9 +95,9 @@ impl Shard {
         };
         let now = env.now;
         self.peers.answered(now.instant, (from, RequestKind::Read), now.instant.since(info.began));
-        // Only a proposer deletes what has expired, and gives a version to what was stored before the key was strong.
+        // Only a proposer deletes what has expired, and merges legacy objects.
         let is_final = |own: &StrongState| {
-            Some(own.ballot) == ballot && !own.has_expired(now.wall) && !own.is_adopted()
+            Some(own.ballot) == ballot && !own.has_expired(now.wall) && !own.is_legacy()
         };
         let Some(own) =
             glance.own.take().filter(|own| is_final(own) && !info.deadline.expired(now.instant))

@@ -6,7 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Applied, Outcome, PATIENCE, Proposer, Request, Step, Work, attempt_ends, rank};
+use super::{
+    Applied, LEGACY_TIMEOUT, Outcome, PATIENCE, Proposer, Request, Step, Work, attempt_ends,
+};
 use crate::identity::NodeId;
 use crate::object::{Ballot, StrongState};
 use crate::strong::{Answer, Question};
@@ -143,16 +145,21 @@ impl Proposer {
         let got = &reading.got;
         let highest = got.values().map(|seen| seen.ballot).max().unwrap_or_default();
         let has_it = |owner: &NodeId| got.get(owner).is_some_and(|seen| seen.ballot == highest);
-        let have_all = self.owners.iter().flatten().all(|owner| got.contains_key(owner));
+        let have_all = self.is_everyone(|owner| got.contains_key(owner));
         if self.is_majority(has_it) {
             let states = got.values().filter(|seen| seen.ballot == highest);
-            let newest = states.filter_map(|seen| seen.state.as_ref()).max_by_key(|it| rank(it));
-            let Some(newest) = newest.cloned() else {
+            let states = states.filter_map(|seen| seen.state.as_ref());
+            if states.clone().next().is_none() {
                 // This node is behind the others.
                 let Reading { scope, requests, tries, .. } = reading;
                 let reading = self.read_as(scope, (requests, tries), true, now, step);
                 return self.put_back(reading);
-            };
+            }
+            if !have_all && !is_due && states.clone().any(StrongState::is_legacy) {
+                reading.again = reading.again.min(now.instant.after(LEGACY_TIMEOUT));
+                return self.put_back(reading);
+            }
+            let newest = StrongState::newest(states, now.wall);
             let late: BTreeSet<NodeId> = got.keys().copied().filter(|it| !has_it(it)).collect();
             let late: BTreeSet<NodeId> = late.difference(&reading.copied).copied().collect();
             if !late.is_empty() {
@@ -186,7 +193,7 @@ impl Proposer {
 
     /// Answers requests with a state that a majority has on disk.
     fn tell(&mut self, requests: Vec<Request>, newest: &StrongState, now: Now, step: &mut Step) {
-        if newest.has_expired(now.wall) || newest.is_adopted() {
+        if newest.has_expired(now.wall) {
             // Whoever finds a value past its time deletes it, and then answers.
             return self.writers.extend(requests);
         }

@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::response::Response;
 use http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use stator_core::object::{ObjectDigest, ObjectKey, WriteId};
+use stator_core::object::{ObjectDigest, ObjectKey, StrongState, WriteId};
 use stator_core::protocol::request::{Done, Operation, StrongDone, StrongReply, StrongRequest};
 use stator_core::strong::{Change, Condition, Refusal, Work, Write};
 use stator_core::time::WallTime;
@@ -18,6 +18,7 @@ use crate::clock;
 use crate::http::front::Front;
 use crate::http::problem::{Answer, Intent, Problem, kind};
 use crate::http::query::QueryParams;
+use crate::typed::HAS_SIBLINGS;
 
 pub(super) const FENCE: HeaderName = HeaderName::from_static("stator-fence");
 /// How far a client's clock may be ahead.
@@ -71,8 +72,8 @@ fn respond(done: &StrongDone, is_sum: bool) -> Answer {
     common.insert(headers::CONTEXT, headers::context_value(context));
     common.insert(headers::REPLICAS, replicas(*answered, Intent::Write));
     common.extend(tag(version).map(|tag| (ETAG, tag)));
-    if let StrongReply::Refused(why, _) = reply {
-        return Err(refused(*why, version).extend_headers(&common));
+    if let StrongReply::Refused(why, state) = reply {
+        return Err(refused(*why, state).extend_headers(&common));
     }
     let sum = sum.filter(|_| is_sum);
     let status = if sum.is_some() { StatusCode::OK } else { StatusCode::NO_CONTENT };
@@ -84,9 +85,12 @@ fn respond(done: &StrongDone, is_sum: bool) -> Answer {
     Ok(response)
 }
 
-fn refused(why: Refusal, version: u64) -> Problem {
+fn refused(why: Refusal, state: &StrongState) -> Problem {
+    let (version, has_siblings) = (state.shown_version(), state.has_siblings(clock::now()));
     let now = if version == 0 {
         "the object does not exist".to_owned()
+    } else if has_siblings {
+        format!("its version is {version}, and {HAS_SIBLINGS}")
     } else {
         format!("its version is {version}")
     };
@@ -101,6 +105,7 @@ fn refused(why: Refusal, version: u64) -> Problem {
             );
             Problem::new(kind::CONDITION_FAILED, detail)
         }
+        Refusal::NotANumber if has_siblings => Problem::new(kind::NOT_A_NUMBER, HAS_SIBLINGS),
         Refusal::NotANumber => {
             let detail =
                 "the value is not a whole number of 64 bits, written without spaces or an end of line, so nothing \

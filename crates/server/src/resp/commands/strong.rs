@@ -26,6 +26,7 @@ use super::super::request::integer;
 use super::super::table::Command;
 use super::script::Script;
 use crate::clock;
+use crate::typed::HAS_SIBLINGS;
 
 /// What is done to a key in one step.
 pub(crate) enum Task {
@@ -80,6 +81,9 @@ pub(crate) async fn carry_out(call: &Call, key: ObjectKey, task: &Task) -> Answe
         // Memory for the reply is reserved first: after the write, it must not fail.
         let reply = call.held(reply).await?;
         let Some(change) = draft.change() else { return Ok(reply) };
+        if found.has_siblings(clock::now()) {
+            return Err(Failure::err(HAS_SIBLINGS));
+        }
         if matches!(&change, Change::Put(value) if json::is_typed(value)) {
             call.requests().allow_types().await?;
         }

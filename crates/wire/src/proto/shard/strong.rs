@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use stator_core::object::{Ballot, Content, ObjectKey, StrongState, WriteId};
+use stator_core::object::{Ballot, Content, ObjectKey, ObjectState, StrongState, WriteId};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::message::{RequestId, ShardMessage};
 use stator_core::protocol::request::{RequestError, StrongReply, StrongRequest};
@@ -40,6 +40,9 @@ pub(in crate::proto) struct AskStrong {
     key: Bytes,
     #[prost(oneof = "QuestionKind", tags = "8, 9, 10, 11, 12")]
     question: Option<QuestionKind>,
+    /// The siblings of the state, if it has any: an encoded object.
+    #[prost(bytes = "bytes", optional, tag = "20")]
+    legacy: Option<Bytes>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -50,7 +53,7 @@ enum QuestionKind {
     Prepare(BallotMessage),
     #[prost(message, tag = "10")]
     Accept(AcceptMessage),
-    /// The state of a strong key in its canonical encoding, as everywhere here.
+    /// The state of a strong key in its canonical encoding without siblings, as everywhere here.
     #[prost(bytes = "bytes", tag = "11")]
     Copy(Bytes),
     #[prost(message, tag = "12")]
@@ -81,6 +84,9 @@ pub(in crate::proto) struct StrongAnswered {
     number: u64,
     #[prost(oneof = "AnswerKind", tags = "3, 4, 5, 6, 7, 8")]
     answer: Option<AnswerKind>,
+    /// The siblings of the state, if it has any: an encoded object.
+    #[prost(bytes = "bytes", optional, tag = "20")]
+    legacy: Option<Bytes>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -187,6 +193,9 @@ pub(in crate::proto) struct StrongReplied {
     request: u64,
     #[prost(oneof = "ResultKind", tags = "2, 3, 4, 5")]
     result: Option<ResultKind>,
+    /// The siblings of the state, if it has any: an encoded object.
+    #[prost(bytes = "bytes", optional, tag = "20")]
+    legacy: Option<Bytes>,
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -240,8 +249,18 @@ fn joined(high: u64, low: u64) -> WriteId {
     WriteId(u128::from(high) << 64 | u128::from(low))
 }
 
-fn state(field: Field, bytes: &Bytes) -> Result<StrongState, WireError> {
-    StrongState::decode(bytes).map_err(|source| WireError::State { field, source })
+fn state(field: Field, bytes: &Bytes, legacy: Option<&Bytes>) -> Result<StrongState, WireError> {
+    let invalid = |source| WireError::State { field, source };
+    let state = StrongState::decode(bytes).map_err(invalid)?;
+    Ok(match legacy {
+        Some(object) => state.with_legacy(ObjectState::decode(object).map_err(invalid)?),
+        None => state,
+    })
+}
+
+/// Siblings have a field of their own, which nodes that know no legacy objects skip.
+fn legacy(state: &StrongState) -> Option<Bytes> {
+    state.legacy.as_deref().map(ObjectState::encode)
 }
 
 impl From<Ballot> for BallotMessage {
@@ -262,29 +281,26 @@ impl From<&Question> for QuestionKind {
             Question::Read => Self::Read(()),
             Question::ReadBallot => Self::ReadBallot(()),
             Question::Prepare(ballot) => Self::Prepare((*ballot).into()),
-            Question::Accept { state, next } => {
-                Self::Accept(AcceptMessage { state: state.encode(), next: Some((*next).into()) })
-            }
-            Question::Copy(state) => Self::Copy(state.encode()),
+            Question::Accept { state, next } => Self::Accept(AcceptMessage {
+                state: state.encode_without_legacy(),
+                next: Some((*next).into()),
+            }),
+            Question::Copy(state) => Self::Copy(state.encode_without_legacy()),
         }
     }
 }
 
-impl TryFrom<QuestionKind> for Question {
-    type Error = WireError;
-
-    fn try_from(kind: QuestionKind) -> Result<Self, WireError> {
-        Ok(match kind {
-            QuestionKind::Read(()) => Self::Read,
-            QuestionKind::ReadBallot(()) => Self::ReadBallot,
-            QuestionKind::Prepare(ballot) => Self::Prepare(ballot.into()),
-            QuestionKind::Accept(accept) => Self::Accept {
-                state: state("ask_strong.accept", &accept.state)?,
-                next: required("ask_strong.next", accept.next)?.into(),
-            },
-            QuestionKind::Copy(bytes) => Self::Copy(state("ask_strong.copy", &bytes)?),
-        })
-    }
+fn question(kind: QuestionKind, legacy: Option<&Bytes>) -> Result<Question, WireError> {
+    Ok(match kind {
+        QuestionKind::Read(()) => Question::Read,
+        QuestionKind::ReadBallot(()) => Question::ReadBallot,
+        QuestionKind::Prepare(ballot) => Question::Prepare(ballot.into()),
+        QuestionKind::Accept(accept) => Question::Accept {
+            state: state("ask_strong.accept", &accept.state, legacy)?,
+            next: required("ask_strong.next", accept.next)?.into(),
+        },
+        QuestionKind::Copy(bytes) => Question::Copy(state("ask_strong.copy", &bytes, legacy)?),
+    })
 }
 
 impl AskStrong {
@@ -304,6 +320,10 @@ impl AskStrong {
             bucket,
             key,
             question: Some(question.into()),
+            legacy: match question {
+                Question::Accept { state, .. } | Question::Copy(state) => legacy(state),
+                Question::Read | Question::ReadBallot | Question::Prepare(_) => None,
+            },
         }
     }
 }
@@ -318,22 +338,33 @@ impl TryFrom<AskStrong> for ShardMessage {
             epoch: epoch(message.ring, message.level)?,
             round: CollectRound(message.round),
             key: object_key("ask_strong.key", (message.bucket, message.key))?,
-            question: known("ask_strong.question", message.question)?.try_into()?,
+            question: question(
+                known("ask_strong.question", message.question)?,
+                message.legacy.as_ref(),
+            )?,
         })
     }
 }
 
 impl StrongAnswered {
     pub(super) fn of(request: RequestId, number: u64, answer: &Result<Answer, Epoch>) -> Self {
+        let legacy = match answer {
+            Ok(Answer::Has { state, .. }) => legacy(state),
+            _ => None,
+        };
         let answer = match answer {
-            Ok(Answer::Has { state, is_durable: true }) => AnswerKind::Durable(state.encode()),
-            Ok(Answer::Has { state, is_durable: false }) => AnswerKind::Received(state.encode()),
+            Ok(Answer::Has { state, is_durable: true }) => {
+                AnswerKind::Durable(state.encode_without_legacy())
+            }
+            Ok(Answer::Has { state, is_durable: false }) => {
+                AnswerKind::Received(state.encode_without_legacy())
+            }
             Ok(Answer::At(ballot)) => AnswerKind::At((*ballot).into()),
             Ok(Answer::Accepted) => AnswerKind::Accepted(()),
             Ok(Answer::Outbid(ballot)) => AnswerKind::Outbid((*ballot).into()),
             Err(epoch) => AnswerKind::Behind((*epoch).into()),
         };
-        Self { request: request.to_bits(), number, answer: Some(answer) }
+        Self { request: request.to_bits(), number, answer: Some(answer), legacy }
     }
 }
 
@@ -343,7 +374,7 @@ impl TryFrom<StrongAnswered> for ShardMessage {
     fn try_from(message: StrongAnswered) -> Result<Self, WireError> {
         let has = |bytes: &Bytes, is_durable| {
             Ok::<_, WireError>(Answer::Has {
-                state: state("strong_answered.state", bytes)?,
+                state: state("strong_answered.state", bytes, message.legacy.as_ref())?,
                 is_durable,
             })
         };
@@ -470,13 +501,17 @@ impl TryFrom<ForwardStrong> for ShardMessage {
 
 impl StrongReplied {
     pub(super) fn of(request: RequestId, result: &Result<StrongReply, RequestError>) -> Self {
+        let legacy = match result {
+            Ok(StrongReply::State(state) | StrongReply::Refused(_, state)) => legacy(state),
+            _ => None,
+        };
         let result = match result {
-            Ok(StrongReply::State(state)) => ResultKind::State(state.encode()),
+            Ok(StrongReply::State(state)) => ResultKind::State(state.encode_without_legacy()),
             Ok(StrongReply::Before { version, sum }) => {
                 ResultKind::Before(BeforeMessage { version: *version, sum: *sum })
             }
             Ok(StrongReply::Refused(why, state)) => ResultKind::Refused(RefusedMessage {
-                state: state.encode(),
+                state: state.encode_without_legacy(),
                 why: Some(match why {
                     Refusal::Condition => RefusalKind::Condition(()),
                     Refusal::Fence(token) => RefusalKind::Fence(*token),
@@ -487,7 +522,7 @@ impl StrongReplied {
             }),
             Err(error) => ResultKind::Failed(error.into()),
         };
-        Self { request: request.to_bits(), result: Some(result) }
+        Self { request: request.to_bits(), result: Some(result), legacy }
     }
 }
 
@@ -496,9 +531,10 @@ impl TryFrom<StrongReplied> for ShardMessage {
 
     fn try_from(message: StrongReplied) -> Result<Self, WireError> {
         let request = RequestId::from_bits(message.request);
+        let legacy = message.legacy.as_ref();
         let result = match known("strong_replied.result", message.result)? {
             ResultKind::State(bytes) => {
-                Ok(StrongReply::State(state("strong_replied.state", &bytes)?))
+                Ok(StrongReply::State(state("strong_replied.state", &bytes, legacy)?))
             }
             ResultKind::Before(BeforeMessage { version, sum }) => {
                 Ok(StrongReply::Before { version, sum })
@@ -511,7 +547,10 @@ impl TryFrom<StrongReplied> for ShardMessage {
                     RefusalKind::TooLarge(()) => Refusal::TooLarge,
                     RefusalKind::OtherWrite(()) => Refusal::OtherWrite,
                 };
-                Ok(StrongReply::Refused(why, state("strong_replied.refused", &refused.state)?))
+                Ok(StrongReply::Refused(
+                    why,
+                    state("strong_replied.refused", &refused.state, legacy)?,
+                ))
             }
             ResultKind::Failed(error) => Err(error.try_into()?),
         };

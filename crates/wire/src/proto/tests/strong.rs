@@ -36,15 +36,20 @@ fn state() -> BoxedStrategy<StrongState> {
         });
     let numbers = (ballot(), any::<u64>(), any::<u64>());
     let recent = vec(write, 0..=StrongState::MOST_RECENT);
-    (numbers, values::content(), time(), recent, [time(), time()])
-        .prop_map(|((ballot, version, fence), content, written, recent, forgotten)| StrongState {
-            ballot,
-            version,
-            content,
-            fence,
-            written,
-            recent,
-            forgotten,
+    let legacy = option::of(values::object_state());
+    (numbers, values::content(), legacy, time(), recent, [time(), time()])
+        .prop_map(|((ballot, version, fence), content, legacy, written, recent, forgotten)| {
+            let state = StrongState {
+                ballot,
+                version,
+                content,
+                legacy: None,
+                fence,
+                written,
+                recent,
+                forgotten,
+            };
+            legacy.into_iter().fold(state, StrongState::with_legacy)
         })
         .boxed()
 }

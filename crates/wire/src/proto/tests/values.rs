@@ -93,7 +93,7 @@ pub(super) fn conflict_rule() -> impl Strategy<Value = ConflictRule> {
 }
 
 /// A state that several actors wrote concurrently.
-fn object_state() -> BoxedStrategy<ObjectState> {
+pub(super) fn object_state() -> BoxedStrategy<ObjectState> {
     let write = (any::<u64>(), 1..u64::MAX, stamp(), content());
     (conflict_rule(), vec(write, 0..4))
         .prop_map(|(rule, writes)| {
