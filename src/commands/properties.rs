@@ -73,6 +73,15 @@ fn chosen(bucket: &BucketDocument, defaults: &BucketDocument) -> BucketSettings 
     chosen.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
+/// Removes the properties that a strong bucket can't be given. One with legacy objects may have them.
+pub(super) fn drop_inapplicable(bucket: &[u8], chosen: &mut BucketSettings) {
+    if bucket.starts_with(b"strong.") {
+        for name in QUORUMS.into_iter().chain(["quorum", "conflicts", "max_siblings"]) {
+            chosen.remove(name);
+        }
+    }
+}
+
 /// Refuses a folder that has the export of another bucket, whose files would be lost among those of this one.
 pub(super) fn check_bucket(folder: &Path, bucket: &BucketDocument) -> Result<(), Failure> {
     let found = read(folder)?.unwrap_or_default();
@@ -93,6 +102,7 @@ pub(super) async fn restore(
     let Some(mut chosen) = read(folder)? else { return Ok(()) };
     // It may be restored under another name.
     chosen.remove(NAME);
+    drop_inapplicable(bucket, &mut chosen);
     let client = connection.client()?;
     let found = files::retried(|| client.bucket(bucket)).await?;
     let is_new = found.get("made") == Some(&Value::Bool(false));

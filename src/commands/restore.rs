@@ -190,6 +190,7 @@ async fn prepare(client: &Client, backup: &Backup, parts: &[Part]) -> Result<(),
             part.is_found.store(true, Ordering::Relaxed);
         }
         has_strong |= name.starts_with(b"strong.");
+        super::properties::drop_inapplicable(&name, &mut chosen);
         let found = files::retried(|| client.bucket(&name)).await?;
         if found.get("made") == Some(&Value::Bool(false)) && !chosen.is_empty() {
             files::retried(|| client.set_bucket(&name, &chosen)).await?;

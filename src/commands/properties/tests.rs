@@ -52,3 +52,14 @@ fn a_refusal_says_that_the_secret_is_missing() {
     let told = format!("{refused:?}");
     assert!(told.contains("STATOR_SECRET_FILE") && told.contains("backup/.stator-bucket.json"));
 }
+
+#[test]
+fn a_strong_bucket_is_restored_without_quorums_and_siblings() {
+    let legacy = bucket(json!({ "n": 1, "quorum": "strict", "max_siblings": 5, "ttl": 60 }));
+    let mut chosen = chosen(&legacy, &bucket(json!({ "conflicts": "lww" })));
+    let all = chosen.clone();
+    drop_inapplicable(b"carts", &mut chosen);
+    assert_eq!(chosen, all);
+    drop_inapplicable(b"strong.carts", &mut chosen);
+    assert_eq!(Value::Object(chosen), json!({ "ttl": 60 }));
+}

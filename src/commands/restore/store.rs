@@ -75,7 +75,9 @@ impl Restore {
         let name = ObjectName { bucket: &stored.bucket, key: &stored.key };
         if StrongState::is_encoded(&stored.state) {
             let state = StrongState::decode(&stored.state).map_err(|error| error.to_string())?;
-            return self.store_strong(name, &state).await;
+            if state.legacy.is_none() {
+                return self.store_strong(name, &state).await;
+            }
         }
         let mut object = Object::read(&stored.state, members)?;
         if object.is_deleted {
@@ -144,6 +146,9 @@ impl Restore {
     }
 
     async fn keeps_one(&self, name: ObjectName<'_>) -> Result<bool, ClientError> {
+        if name.bucket.starts_with(b"strong.") {
+            return Ok(true);
+        }
         let bucket = files::retried(|| self.client.bucket(name.bucket)).await?;
         Ok(bucket.get("conflicts").is_some_and(|conflicts| conflicts == "lww"))
     }
