@@ -1,5 +1,6 @@
 //! `stator cluster`: shows the members, and changes them in stages.
 
+mod legacy;
 mod plan;
 mod rescue;
 mod safe_to_stop;

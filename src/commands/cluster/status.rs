@@ -12,6 +12,7 @@ use stator_client::{
     MemberDocument, NodeDocument, UnderReplicatedDocument,
 };
 
+use super::legacy::{self, LegacyBucket};
 use crate::cli::Connection;
 use crate::failure::{Ended, Exit, Failure};
 use crate::output;
@@ -25,14 +26,15 @@ const GROUPS: usize = 4;
 pub(super) async fn run(watch: bool, connection: Connection) -> Ended {
     let client = connection.client()?;
     loop {
-        let survey = ask_all(&client, Detail::Sums).await?;
+        let (survey, legacy) = tokio::join!(ask_all(&client, Detail::Sums), legacy::find(&client));
+        let survey = survey?;
         if watch && !connection.json && std::io::stdout().is_terminal() {
             output::bytes(b"\x1b[2J\x1b[H")?;
         }
         if connection.json {
-            output::json(&document(&survey))?;
+            output::json(&document(&survey, &legacy))?;
         } else {
-            print(&survey)?;
+            print(&survey, &legacy)?;
         }
         if !watch {
             return Ok(Exit::Done);
@@ -43,7 +45,7 @@ pub(super) async fn run(watch: bool, connection: Connection) -> Ended {
 
 /// The cluster's document, with each member's own report as `node`, or the error if it could not be
 /// asked.
-fn document(survey: &Survey) -> Value {
+fn document(survey: &Survey, legacy: &[LegacyBucket]) -> Value {
     let mut document = json!(survey.cluster);
     let mut members = Vec::new();
     for Surveyed { member, said } in &survey.nodes {
@@ -62,6 +64,7 @@ fn document(survey: &Survey) -> Value {
     // The owners' joint knowledge replaces that of a single node.
     document["endures"] = json!(health.endures);
     document["health"] = json!(health);
+    document["legacy_buckets"] = json!(legacy);
     document
 }
 
@@ -70,7 +73,7 @@ fn health(survey: &Survey) -> Health {
     Health::of(&survey.cluster, said)
 }
 
-fn print(survey: &Survey) -> Result<(), Failure> {
+fn print(survey: &Survey, legacy: &[LegacyBucket]) -> Result<(), Failure> {
     let health = health(survey);
     output::line(&health.to_string())?;
     for line in under_replicated(&health.under_replicated) {
@@ -135,6 +138,9 @@ fn print(survey: &Survey) -> Result<(), Failure> {
         output::line(&format!(
             "Other machines can connect without encryption to {open}: see \"TLS\" in docs/security.md"
         ))?;
+    }
+    for bucket in legacy {
+        output::line(&bucket.advice())?;
     }
     output::line(&ring(&survey.cluster))
 }
