@@ -72,7 +72,7 @@ pub enum FeedEvent {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FeedError {
     #[error(
-        "the nodes no longer know all deletions since this position: discard what you have read, and begin again without a position"
+        "the nodes no longer know all deletions since this position, or were restored from an older copy: discard what you have read, and begin again without a position"
     )]
     Expired,
     #[error(
@@ -160,13 +160,13 @@ impl Reader {
         }
         self.logs.follow(ring);
         self.logs.settle_gaps(ring)?;
-        // Until then, the position may still turn out to be too old.
+        // Until then, the position may still turn out to be too old, and the client must get no event before it is told.
         if self.logs.were_all_asked() {
             self.report(now);
             asks.extend(self.scan.ask(now, &self.watched, ring.partitions));
+            self.gets.ask(&mut asks);
         }
         self.logs.ask(now, &self.watched, &mut asks);
-        self.gets.ask(&mut asks);
         Ok(asks)
     }
 

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::gets::Claim;
-use super::position::{Coverage, LogsPosition};
+use super::position::{Coverage, LogsPosition, NodePosition};
 use super::{Asked, FeedError, Source, Watched};
 use crate::identity::NodeId;
 use crate::object::{BucketName, ObjectKey};
-use crate::protocol::changes::{ChangeEntry, ChangesPage, ChangesRequest, Offset};
+use crate::protocol::changes::{ChangeEntry, ChangesPage, ChangesRequest, Checkpoint, Offset};
 use crate::protocol::request::Operation;
 use crate::ring::Ring;
 use crate::time::Instant;
@@ -36,6 +36,8 @@ pub(super) struct Logs {
     /// How many more times a new reader asks all logs where they end. The first time starts them, so that after the second
     /// time the lowest offset of a node lies within the logs of all its shards.
     attaching: u8,
+    /// Whether a log has lost entries that it had when the reader was there.
+    is_rolled_back: bool,
     /// Counts what makes earlier answers out of date: any news at all, and gaps.
     activity: Counts,
     next_round: Instant,
@@ -55,6 +57,8 @@ struct Node {
     /// How many shards the node has last reported.
     shards: usize,
     logs: Vec<Log>,
+    /// By shard. They outlive `logs`, which are made anew when the number of shards is learnt.
+    checkpoints: BTreeMap<u8, Checkpoint>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -88,7 +92,17 @@ enum State {
 
 impl Node {
     fn at(offset: Option<Offset>, coverage: Coverage) -> Self {
-        Self { coverage, has_left: false, shards: 1, logs: vec![Log { offset, ..Log::default() }] }
+        let logs = vec![Log { offset, ..Log::default() }];
+        Self { coverage, has_left: false, shards: 1, logs, checkpoints: BTreeMap::new() }
+    }
+
+    /// The shards share a store, so the newest checkpoint stands for all. One that is yet to be checked comes first.
+    fn checkpoint(&self) -> Option<(u8, Checkpoint)> {
+        let is_checked = |shard: u8| {
+            self.logs.get(usize::from(shard)).is_some_and(|log| log.answers == Some(true))
+        };
+        let all = self.checkpoints.iter().map(|(&shard, &checkpoint)| (shard, checkpoint));
+        all.max_by_key(|(shard, checkpoint)| (!is_checked(*shard), checkpoint.offset))
     }
 
     fn offset(&self) -> Option<Offset> {
@@ -115,13 +129,25 @@ impl Logs {
     }
 
     pub(super) fn resume(LogsPosition { nodes, removed, lost }: LogsPosition) -> Self {
-        let nodes =
-            nodes.into_iter().map(|(id, offset, coverage)| (id, Node::at(offset, coverage)));
+        let nodes = nodes.into_iter().map(|NodePosition { id, offset, coverage, checkpoint }| {
+            (
+                id,
+                Node {
+                    checkpoints: checkpoint.into_iter().collect(),
+                    ..Node::at(offset, coverage)
+                },
+            )
+        });
         Self { nodes: nodes.collect(), removed, lost, ..Self::default() }
     }
 
     pub(super) fn position(&self) -> LogsPosition {
-        let nodes = self.nodes.iter().map(|(&id, node)| (id, node.offset(), node.coverage));
+        let nodes = self.nodes.iter().map(|(&id, node)| NodePosition {
+            id,
+            offset: node.offset(),
+            coverage: node.coverage,
+            checkpoint: node.checkpoint(),
+        });
         LogsPosition { nodes: nodes.collect(), removed: self.removed, lost: self.lost }
     }
 
@@ -166,9 +192,12 @@ impl Logs {
         }
     }
 
-    /// Fails if the reader may have missed a deletion in the logs of all its owners. If not, and no further gaps can turn
-    /// up, the known ones are forgotten.
+    /// Fails if a log was rolled back, or if the reader may have missed a deletion in the logs of all its owners. If not,
+    /// and no further gaps can turn up, the known ones are forgotten.
     pub(super) fn settle_gaps(&mut self, ring: &Ring) -> Result<(), FeedError> {
+        if self.is_rolled_back {
+            return Err(FeedError::Expired);
+        }
         let with =
             |coverage| self.nodes.values().filter(|it| it.coverage == coverage).count() as u64;
         let gaps = self.lost + with(Coverage::Gap);
@@ -208,9 +237,16 @@ impl Logs {
                 if is_due {
                     (log.state, log.asked_at) = (State::Asked, self.activity);
                     let Watched { bucket, prefix, may_resume } = watched.clone();
-                    let after = log.offset;
-                    let request =
-                        ChangesRequest { node: id, shard, bucket, prefix, after, may_resume };
+                    let (after, checkpoint) = (log.offset, node.checkpoints.get(&shard).copied());
+                    let request = ChangesRequest {
+                        node: id,
+                        shard,
+                        bucket,
+                        prefix,
+                        after,
+                        checkpoint,
+                        may_resume,
+                    };
                     asks.push((Asked::Page(Source::Log(id, shard)), Operation::Changes(request)));
                 }
             }
@@ -231,12 +267,18 @@ impl Logs {
     ) -> Option<Work> {
         let node = self.nodes.get_mut(&id)?;
         node.shards = usize::from(page.shards.max(1));
+        node.checkpoints.retain(|&shard, _| shard < page.shards);
+        self.is_rolled_back |= page.is_rolled_back;
         let fits = node.shards == node.logs.len();
         let log = node.logs.get_mut(usize::from(shard))?;
         if !fits {
             log.state = State::Due;
             return None;
         }
+        match page.checkpoint {
+            Some(checkpoint) => node.checkpoints.insert(shard, checkpoint),
+            None => node.checkpoints.remove(&shard),
+        };
         let is_back = log.answers.replace(true) == Some(false);
         log.state = State::Reading { reached: page.reached, has_more: page.has_more };
         if !page.has_more {

@@ -3,8 +3,13 @@
 //! ```text
 //! position = format, ring version, removed, lost, number of nodes, nodes, scan, checksum (4 bytes)
 //! node     = id (8 bytes), coverage, start + 1 or 0 without an offset, microseconds
-//! scan     = written since, skips deleted, partition + 1 or 0, token reached in it, one bit for each due partition
+//! scan     = written since, skips deleted, partition + 1 or 0, reached, one bit for each due partition
+//! reached  = length, token reached in that partition (16 bytes), 0 0, count, count × checkpoint
+//! checkpoint = place among the nodes, shard (1 byte), start, microseconds, time
 //! ```
+//!
+//! Without checkpoints, `reached` ends after the token, if there is one. Nodes that know no checkpoints list from all of
+//! `reached`. That is the same as from its token, since in the key of an object a length above 0 follows the token.
 //!
 //! The checksum also covers the cluster, the bucket and the prefix. It finds mistakes: a forged position can only make its
 //! own client miss changes.
@@ -17,7 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::Watched;
 use crate::identity::{ClusterId, NodeId};
 use crate::object::fields::{DecodeError, Reader, put_bytes, put_number};
-use crate::protocol::changes::Offset;
+use crate::protocol::changes::{Checkpoint, Offset};
 use crate::protocol::request::ListPosition;
 use crate::ring::RingVersion;
 use crate::time::WallTime;
@@ -25,6 +30,8 @@ use crate::token::Partition;
 
 const FORMAT: u8 = 1;
 const TOKEN_BYTES: usize = 16;
+/// Where the checkpoints begin in `reached`.
+const CHECKPOINTS_AT: usize = TOKEN_BYTES + 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Position {
@@ -35,9 +42,18 @@ pub struct Position {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LogsPosition {
-    pub(super) nodes: Vec<(NodeId, Option<Offset>, Coverage)>,
+    pub(super) nodes: Vec<NodePosition>,
     pub(super) removed: u64,
     pub(super) lost: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct NodePosition {
+    pub(super) id: NodeId,
+    pub(super) offset: Option<Offset>,
+    pub(super) coverage: Coverage,
+    /// With the shard whose log has it.
+    pub(super) checkpoint: Option<(u8, Checkpoint)>,
 }
 
 /// How much the reader has of a node's log, since all logs were last known to be whole.
@@ -75,18 +91,20 @@ impl Position {
         for number in [ring.0, logs.removed, logs.lost, logs.nodes.len() as u64] {
             put_number(&mut out, number);
         }
-        for (node, offset, coverage) in &logs.nodes {
-            out.put_u64(node.get());
+        for NodePosition { id, offset, coverage, .. } in &logs.nodes {
+            out.put_u64(id.get());
             out.put_u8(*coverage as u8);
-            put_number(&mut out, offset.map_or(0, |offset| offset.boot + 1));
+            put_number(&mut out, offset.map_or(0, |offset| offset.boot.saturating_add(1)));
             put_number(&mut out, offset.map_or(0, |offset| offset.micros));
         }
         put_number(&mut out, scan.written_since.as_millis());
         out.put_u8(scan.skips_deleted.into());
         put_number(&mut out, scan.current.as_ref().map_or(0, |(it, _)| u64::from(it.get()) + 1));
         // The rest is the name of a key, which may be long and which the client may have no right to see.
-        let reached = scan.current.as_ref().and_then(|(_, after)| after.0.get(..TOKEN_BYTES));
-        put_bytes(&mut out, reached.unwrap_or_default());
+        let token = scan.current.as_ref().and_then(|(_, after)| after.0.get(..TOKEN_BYTES));
+        let mut reached = BytesMut::from(token.unwrap_or_default());
+        logs.put_checkpoints(&mut reached);
+        put_bytes(&mut out, &reached);
         let mut due = vec![0; scan.due.last().map_or(0, |last| last.index() / 8 + 1)];
         scan.due.iter().for_each(|it| due[it.index() / 8] |= 1 << (it.index() % 8));
         out.put_slice(&due);
@@ -112,23 +130,63 @@ impl Position {
         let mut count = || bytes.number().map(|count| count.min(u32::MAX.into()));
         let mut logs = LogsPosition { removed: count()?, lost: count()?, nodes: Vec::new() };
         for _ in 0..count()? {
-            let node = NodeId::new(bytes.fixed()?);
+            let id = NodeId::new(bytes.fixed()?);
             let coverage = match bytes.byte()? {
                 0 => Coverage::Whole,
                 1 => Coverage::Partial,
                 _ => Coverage::Gap,
             };
             let (boot, micros) = (bytes.number()?.checked_sub(1), bytes.number()?);
-            logs.nodes.push((node, boot.map(|boot| Offset { boot, micros }), coverage));
+            let offset = boot.map(|boot| Offset { boot, micros });
+            logs.nodes.push(NodePosition { id, offset, coverage, checkpoint: None });
         }
         let (written_since, skips_deleted) =
             (WallTime::from_millis(bytes.number()?), bytes.byte()? == 1);
-        let (partition, after) = (bytes.number()?.checked_sub(1), ListPosition(bytes.bytes()?));
+        let (partition, mut reached) = (bytes.number()?.checked_sub(1), bytes.bytes()?);
+        if reached.len() > CHECKPOINTS_AT {
+            logs.take_checkpoints(Reader::new(reached.slice(CHECKPOINTS_AT..)))?;
+        }
+        reached.truncate(TOKEN_BYTES);
+        let after = ListPosition(reached);
         let current = partition.map(|partition| (Partition::new(partition as u32), after));
         let bits = bytes.rest();
         let due = (0..bits.len() * 8).filter(|at| bits[at / 8] >> (at % 8) & 1 == 1);
         let due = due.map(|at| Partition::new(at as u32)).collect();
         Ok(Self { ring, logs, scan: ScanPosition { written_since, skips_deleted, current, due } })
+    }
+}
+
+impl LogsPosition {
+    /// Appends the checkpoints to a token. A missing token becomes the lowest.
+    fn put_checkpoints(&self, reached: &mut BytesMut) {
+        let checkpoints =
+            (0..).zip(&self.nodes).filter_map(|(place, node)| Some((place, node.checkpoint?)));
+        let checkpoints: Vec<_> = checkpoints.collect();
+        if checkpoints.is_empty() {
+            return;
+        }
+        reached.resize(CHECKPOINTS_AT, 0);
+        put_number(reached, checkpoints.len() as u64);
+        for (place, (shard, Checkpoint { offset, written })) in checkpoints {
+            put_number(reached, place);
+            reached.put_u8(shard);
+            for number in [offset.boot, offset.micros, written.as_millis()] {
+                put_number(reached, number);
+            }
+        }
+    }
+
+    fn take_checkpoints(&mut self, mut bytes: Reader) -> Result<(), DecodeError> {
+        for _ in 0..bytes.number()? {
+            let place = usize::try_from(bytes.number()?).ok();
+            let node = place.and_then(|place| self.nodes.get_mut(place));
+            let node = node.ok_or(DecodeError::NotCanonical("a checkpoint of no node"))?;
+            let shard = bytes.byte()?;
+            let offset = Offset { boot: bytes.number()?, micros: bytes.number()? };
+            let written = WallTime::from_millis(bytes.number()?);
+            node.checkpoint = Some((shard, Checkpoint { offset, written }));
+        }
+        Ok(())
     }
 }
 

@@ -6,11 +6,13 @@ use super::*;
 use crate::identity::{ActorId, ClusterId};
 use crate::object::context::Context;
 use crate::object::{ConflictRule, Content, Metadata, ObjectDigest, ObjectState, Sibling, Value};
-use crate::protocol::changes::{ChangeEntry, ChangesPage, ChangesRequest, Fingerprint, Offset};
+use crate::protocol::changes::{
+    ChangeEntry, ChangesPage, ChangesRequest, Checkpoint, Fingerprint, Offset,
+};
 use crate::protocol::request::{Answered, ListEntry, ListPage, ListPosition};
 use crate::ring::{Member, Weight};
-use crate::time::Stamp;
-use crate::token::PartitionCount;
+use crate::time::{Stamp, WallTime};
+use crate::token::{Partition, PartitionCount};
 use crate::version::Dot;
 
 /// Five nodes, of which the first three have the only key.
@@ -81,6 +83,8 @@ impl Cluster {
             entries,
             reached,
             may_lack_deletions,
+            checkpoint: Some(Checkpoint { offset: reached, written: WallTime::from_millis(node) }),
+            is_rolled_back: request.checkpoint.is_some_and(|it| it.offset > reached),
             ..ChangesPage::default()
         }))
     }
@@ -209,4 +213,29 @@ fn a_second_deletion_is_news_and_its_collection_is_not() {
     let [first, second] = [1, 2].map(|counter| Fingerprint::of(&state(counter).without_contents()));
     assert!(!second.follows_from(Some(first)) && Fingerprint::ABSENT.follows_from(Some(second)));
     assert!(!Fingerprint::ABSENT.follows_from(Some(Fingerprint::of(&state(1)))));
+}
+
+#[test]
+fn one_log_that_was_rolled_back_ends_a_position_even_if_its_node_returns_late() {
+    let mut cluster = Cluster::new();
+    cluster.write(1);
+    assert_eq!(cluster.read(), Ok(vec![1]));
+    cluster.logs.remove(&3);
+    cluster.down.insert(3);
+    assert_eq!(cluster.read(), Ok(vec![]));
+    cluster.down.clear();
+    assert_eq!(cluster.read(), Err(FeedError::Expired));
+}
+
+#[test]
+fn a_position_keeps_its_scan_with_and_without_checkpoints() {
+    let Since::Position(mut position) = Cluster::new().since else { panic!("no position") };
+    position.scan.current = Some((Partition::new(1), ListPosition(Bytes::from_static(&[7; 16]))));
+    let mut bare = position.clone();
+    bare.logs.nodes.iter_mut().for_each(|node| node.checkpoint = None);
+    assert_ne!(bare, position);
+    for position in [position, bare] {
+        let bytes = position.encode(ClusterId::new(1), &watched(""));
+        assert_eq!(Position::decode(&bytes, ClusterId::new(1), &watched("")), Ok(position));
+    }
 }

@@ -7,6 +7,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::identity::NodeId;
 use crate::object::{BucketName, Content, Key, ObjectState};
+use crate::time::WallTime;
 use crate::token::Partition;
 
 /// How long a real node keeps the entries of a change log by default.
@@ -30,6 +31,15 @@ impl Offset {
     pub const fn next(self) -> Self {
         Self { micros: self.micros.saturating_add(1), ..self }
     }
+}
+
+/// Names the newest entry that a log had on disk when it was read. A log without that entry was restored from an older
+/// copy. An [`Offset`] can't show that: it advances without entries, and boot numbers repeat after a restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Checkpoint {
+    pub offset: Offset,
+    /// When the entry was written. Another entry may get the same offset after a restore.
+    pub written: WallTime,
 }
 
 /// Stands for the versions of an object. Unlike a digest, it stays the same when the version vector is pruned. Its
@@ -86,6 +96,8 @@ pub struct ChangesRequest {
     pub prefix: Bytes,
     /// How far the reader has read this log; none if it has not begun.
     pub after: Option<Offset>,
+    /// That of the reader's last page of this log, if it still knows it.
+    pub checkpoint: Option<Checkpoint>,
     /// Whether the reader may return later. Otherwise the log ends soon after its last request.
     pub may_resume: bool,
 }
@@ -109,6 +121,9 @@ pub struct ChangesPage {
     pub has_more: bool,
     /// Whether the reader has missed a part of the log, and tombstones may have been collected in that time.
     pub may_lack_deletions: bool,
+    pub checkpoint: Option<Checkpoint>,
+    /// Whether the log lacks the reader's checkpoint. Keys that the reader has got may then be gone without a tombstone.
+    pub is_rolled_back: bool,
 }
 
 /// A key that has changed on a replica's disk.

@@ -14,7 +14,7 @@ use self::rows::{Entry, Head, LogId, Subject};
 use super::CommitQueue;
 use crate::identity::BootNumber;
 use crate::object::{BucketName, ObjectKey, ObjectState, StrongState};
-use crate::protocol::changes::{Fingerprint, Offset};
+use crate::protocol::changes::{Checkpoint, Fingerprint, Offset};
 use crate::protocol::effect::{Effects, Ticket};
 use crate::protocol::message::EncodedState;
 use crate::protocol::store::{Batch, Keyspace, ReadStore, StoreError};
@@ -95,16 +95,21 @@ impl ChangeLogs {
     ) {
         let Ok(heads) = rows::heads(store) else { return };
         let LogSettings { shard, shards, .. } = self.settings;
-        let mut batch = Batch::new();
+        let (mut batch, mut first) = (Batch::new(), None);
         for (id, head) in heads.into_iter().filter(|(id, _)| id.shard % shards == shard) {
             match head.filter(|head| is_first_step && head.shards == shards) {
-                Some(head) => drop(self.logs.insert(head.bucket.clone(), head)),
+                Some(mut head) => {
+                    self.last = advanced(self.last.next(), self.now);
+                    first.get_or_insert(self.last);
+                    head.append(self.last, self.now.wall, Subject::Boot, &mut batch);
+                    self.logs.insert(head.bucket.clone(), head);
+                }
                 None => self.end(id, &mut batch),
             }
         }
         self.is_loaded = true;
         if !batch.is_empty() {
-            commits.write(batch, out);
+            self.written(commits.write(batch, out), first);
         }
     }
 
@@ -130,6 +135,8 @@ impl ChangeLogs {
             Some((encoded, state)) => fingerprint(encoded, state),
             None => Fingerprint::ABSENT,
         };
+        // Bounds the recent entries while nobody reads.
+        head.advance_checkpoint(self.unsynced.front().map_or(self.last, |(_, it)| it.previous()));
         self.last = advanced(self.last.next(), self.now);
         head.append(self.last, self.now.wall, Subject::Key(key.key().clone(), fingerprint), batch);
         Some(self.last)
@@ -179,6 +186,7 @@ impl ChangeLogs {
             appended: 0,
             saved: 0,
             covered: complete,
+            recent: [Checkpoint { offset: self.last, written: self.now.wall }].into(),
         };
         self.logs.insert(bucket.clone(), head);
     }

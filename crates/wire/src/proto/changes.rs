@@ -5,9 +5,10 @@ use prost::Message;
 use stator_core::identity::NodeId;
 use stator_core::object::Key;
 use stator_core::protocol::changes::{
-    ChangeEntry, ChangesPage, ChangesRequest, Fingerprint, Offset,
+    ChangeEntry, ChangesPage, ChangesRequest, Checkpoint, Fingerprint, Offset,
 };
 use stator_core::protocol::message::{RequestId, ShardMessage};
+use stator_core::time::WallTime;
 
 use super::field::{bucket, byte, partition, positive_byte, required};
 use crate::error::WireError;
@@ -28,6 +29,8 @@ pub(super) struct Changes {
     after: Option<OffsetMessage>,
     #[prost(bool, tag = "7")]
     may_resume: bool,
+    #[prost(message, optional, tag = "8")]
+    checkpoint: Option<CheckpointMessage>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -52,6 +55,10 @@ struct Page {
     has_more: bool,
     #[prost(bool, tag = "6")]
     may_lack_deletions: bool,
+    #[prost(message, optional, tag = "7")]
+    checkpoint: Option<CheckpointMessage>,
+    #[prost(bool, tag = "8")]
+    is_rolled_back: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -72,6 +79,29 @@ struct OffsetMessage {
     boot: u64,
     #[prost(uint64, tag = "2")]
     micros: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+struct CheckpointMessage {
+    #[prost(uint64, tag = "1")]
+    boot: u64,
+    #[prost(uint64, tag = "2")]
+    micros: u64,
+    /// Milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "3")]
+    written: u64,
+}
+
+impl From<Checkpoint> for CheckpointMessage {
+    fn from(Checkpoint { offset, written }: Checkpoint) -> Self {
+        Self { boot: offset.boot, micros: offset.micros, written: written.as_millis() }
+    }
+}
+
+impl From<CheckpointMessage> for Checkpoint {
+    fn from(CheckpointMessage { boot, micros, written }: CheckpointMessage) -> Self {
+        Self { offset: Offset { boot, micros }, written: WallTime::from_millis(written) }
+    }
 }
 
 impl From<Offset> for OffsetMessage {
@@ -96,6 +126,7 @@ impl Changes {
             prefix: asked.prefix.clone(),
             after: asked.after.map(Into::into),
             may_resume: asked.may_resume,
+            checkpoint: asked.checkpoint.map(Into::into),
         }
     }
 }
@@ -111,6 +142,7 @@ impl TryFrom<Changes> for ShardMessage {
             bucket: bucket("changes.bucket", Bytes::copy_from_slice(&message.bucket))?,
             prefix: message.prefix,
             after: message.after.map(Into::into),
+            checkpoint: message.checkpoint.map(Into::into),
             may_resume: message.may_resume,
         };
         Ok(Self::Changes { request: RequestId::from_bits(message.request), asked })
@@ -132,6 +164,8 @@ impl ChangesAnswered {
             reached: Some(page.reached.into()),
             has_more: page.has_more,
             may_lack_deletions: page.may_lack_deletions,
+            checkpoint: page.checkpoint.map(Into::into),
+            is_rolled_back: page.is_rolled_back,
         });
         Self { request: request.to_bits(), page }
     }
@@ -155,6 +189,8 @@ fn page(page: Page) -> Result<ChangesPage, WireError> {
         reached: required("changes_page.reached", page.reached)?.into(),
         has_more: page.has_more,
         may_lack_deletions: page.may_lack_deletions,
+        checkpoint: page.checkpoint.map(Into::into),
+        is_rolled_back: page.is_rolled_back,
     })
 }
 

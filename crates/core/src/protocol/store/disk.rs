@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::{Batch, KeyRange, Keyspace, ReadStore, ScanItem, StoreError, WriteOp};
 use crate::protocol::effect::{Effect, Effects, Ticket};
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Disk {
     pub(crate) synced: BTreeMap<(Keyspace, Bytes), Bytes>,
     pub(crate) unsynced: VecDeque<(Ticket, Batch)>,

@@ -1,10 +1,9 @@
 //! Shows a reader a page of a change log.
 
 use std::collections::BTreeMap;
-use std::mem::discriminant;
 use std::time::Duration;
 
-use super::rows::{Entries, Subject};
+use super::rows::{Entries, Entry, Subject};
 use super::{LEASE, fingerprint};
 use crate::object::ObjectKey;
 use crate::protocol::changes::{ChangeEntry, ChangesPage, ChangesRequest, Fingerprint};
@@ -41,8 +40,12 @@ impl Replica {
             self.commits.write(batch, out);
         }
         let (shards, reached) = (logs.settings.shards, durable.max(head.trimmed));
-        let mut page = ChangesPage { shards, reached, ..ChangesPage::default() };
-        if let Some(after) = request.after.filter(|at| (head.trimmed..=logs.last).contains(at)) {
+        let checkpoint = head.advance_checkpoint(reached);
+        let after = request.after.filter(|after| *after >= head.trimmed);
+        let is_rolled_back = after.and(request.checkpoint).is_some_and(|it| !head.has(it, store));
+        let mut page =
+            ChangesPage { shards, reached, checkpoint, is_rolled_back, ..ChangesPage::default() };
+        if let Some(after) = after.filter(|after| *after <= logs.last && !is_rolled_back) {
             let (mut entries, has_more) = head.id.entries(after, PAGE_ENTRIES, store).ok()?;
             if entries.iter().all(|(_, entry)| entry.is_some()) {
                 let has_more = keep_one_kind(&mut entries) || has_more;
@@ -112,7 +115,8 @@ impl Replica {
 /// Cuts entries off where keys follow partitions or the other way round, and returns whether it did. A page of keys may
 /// be read several times, which must not restart a scan each time.
 fn keep_one_kind(entries: &mut Entries) -> bool {
-    let kinds = entries.iter().map(|(_, it)| it.as_ref().map(|it| discriminant(&it.subject)));
+    let is_partition = |entry: &Entry| matches!(entry.subject, Subject::Partition(_));
+    let kinds = entries.iter().map(|(_, entry)| entry.as_ref().map(is_partition));
     let first = kinds.clone().next();
     let other = kinds.into_iter().position(|kind| Some(kind) != first);
     other.inspect(|&other| entries.truncate(other)).is_some()

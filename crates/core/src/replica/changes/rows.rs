@@ -3,16 +3,16 @@
 //! ```text
 //! log   = shard (1 byte) offset at which it started (16)
 //! head:   "w/h/" log          shards, bucket, trimmed, until, appended, covered partitions; empty once it has ended
-//! entry:  "w/e/" log offset   number, time, then 0 fingerprint key, or 1 partition
+//! entry:  "w/e/" log offset   number, time, then 0 fingerprint key, or 1 partition, or 2
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::object::fields::{DecodeError, Reader, put_bytes, put_number};
 use crate::object::{BucketName, Key};
-use crate::protocol::changes::{Fingerprint, Offset};
+use crate::protocol::changes::{Checkpoint, Fingerprint, Offset};
 use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError, scan_page};
 use crate::time::WallTime;
 use crate::token::Partition;
@@ -48,6 +48,8 @@ pub(super) struct Head {
     pub(super) saved: u64,
     /// The partitions in which every change gets an entry.
     pub(super) covered: BTreeSet<Partition>,
+    /// The last entries since the node's start, from one that is on disk. A new log begins with one for itself.
+    pub(super) recent: VecDeque<Checkpoint>,
 }
 
 #[derive(Debug)]
@@ -62,6 +64,8 @@ pub(super) enum Subject {
     Key(Key, Fingerprint),
     /// This node has received the whole partition.
     Partition(Partition),
+    /// The node has started. Readers get a checkpoint of this run even if nothing is written.
+    Boot,
 }
 
 /// Entries by their offsets; none for a damaged one.
@@ -144,8 +148,33 @@ impl Head {
         let trimmed = Offset { boot: row.fixed()?, micros: row.fixed()? };
         let (until, appended) = (WallTime::from_millis(row.number()?), row.number()?);
         let covered = (0..row.number()?).map(|_| partition(&mut row)).collect::<Result<_, _>>()?;
-        let read_at = WallTime::default();
-        Ok(Self { id, shards, bucket, trimmed, until, read_at, appended, saved: appended, covered })
+        let (read_at, saved, recent) = (WallTime::default(), appended, VecDeque::new());
+        Ok(Self { id, shards, bucket, trimmed, until, read_at, appended, saved, covered, recent })
+    }
+
+    /// The newest entry up to an offset that is on disk. Earlier ones are forgotten.
+    pub(super) fn advance_checkpoint(&mut self, durable: Offset) -> Option<Checkpoint> {
+        while self.recent.get(1).is_some_and(|next| next.offset <= durable) {
+            self.recent.pop_front();
+        }
+        self.recent.front().copied().filter(|first| first.offset <= durable)
+    }
+
+    /// Whether this is the log in which a reader, which has not missed any trimmed entry, got this checkpoint.
+    pub(super) fn has(&self, checkpoint: Checkpoint, store: &dyn ReadStore) -> bool {
+        if checkpoint.offset <= self.trimmed {
+            // The reader has passed the last trimmed entry, so it got no older checkpoint from this log.
+            return checkpoint.offset == self.trimmed;
+        }
+        if self.recent.front() == Some(&checkpoint) {
+            return true;
+        }
+        match store.get(Keyspace::Meta, &self.id.entry_key(checkpoint.offset)) {
+            Ok(None) => false,
+            Ok(Some(row)) => Entry::decode(row).ok().is_none_or(|it| it.at == checkpoint.written),
+            // Damage is no sign of a restore.
+            Err(_) => true,
+        }
     }
 
     pub(super) fn append(
@@ -168,8 +197,10 @@ impl Head {
                 row.put_u8(1);
                 put_number(&mut row, partition.get().into());
             }
+            Subject::Boot => row.put_u8(2),
         }
         self.appended += 1;
+        self.recent.push_back(Checkpoint { offset, written: at });
         batch.put(Keyspace::Meta, self.id.entry_key(offset), row.freeze());
     }
 }
@@ -178,11 +209,14 @@ impl Entry {
     fn decode(row: Bytes) -> Result<Self, DecodeError> {
         let mut row = Reader::new(row);
         let (number, at) = (row.number()?, WallTime::from_millis(row.number()?));
-        let subject = if row.byte()? == 0 {
-            let fingerprint = Fingerprint(row.fixed()?);
-            Subject::Key(Key::new(row.rest())?, fingerprint)
-        } else {
-            Subject::Partition(partition(&mut row)?)
+        let subject = match row.byte()? {
+            0 => {
+                let fingerprint = Fingerprint(row.fixed()?);
+                Subject::Key(Key::new(row.rest())?, fingerprint)
+            }
+            1 => Subject::Partition(partition(&mut row)?),
+            2 => Subject::Boot,
+            _ => return Err(DecodeError::NotCanonical("an unknown kind of entry")),
         };
         Ok(Self { number, at, subject })
     }

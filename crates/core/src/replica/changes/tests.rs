@@ -6,7 +6,7 @@ use crate::object::context::Context;
 use crate::protocol::changes::{ChangesPage, ChangesRequest};
 use crate::replica::Replica;
 use crate::replica::tests::{Disk, WAITER, mint, object, replica, write};
-use crate::time::WallTime;
+use crate::time::{Instant, WallTime};
 
 const WHOLE: Partition = Partition::new(0);
 const RETENTION: Duration = Duration::from_hours(1);
@@ -17,22 +17,31 @@ struct Rig {
     disk: Disk,
     out: Effects,
     offset: Option<Offset>,
+    checkpoint: Option<Checkpoint>,
 }
 
 impl Rig {
     fn new() -> Self {
-        let mut rig =
-            Self { replica: replica(1), disk: Disk::default(), out: Effects::new(), offset: None };
+        let mut rig = Self {
+            replica: replica(1),
+            disk: Disk::default(),
+            out: Effects::new(),
+            offset: None,
+            checkpoint: None,
+        };
         rig.start(1, 1);
         rig.read();
         rig
     }
 
-    fn start(&mut self, boot: u8, shards: u8) {
-        self.replica = replica(boot);
+    /// Starts the node a second after it has stopped.
+    fn start(&mut self, boot: u64, shards: u8) {
+        let wall = self.replica.changes.now.wall.after(Duration::from_secs(1));
+        self.replica = replica((wall.as_millis() / 1000 % 256) as u8);
         let settings =
-            LogSettings { shard: 0, shards, boot: BootNumber(boot.into()), retention: RETENTION };
+            LogSettings { shard: 0, shards, boot: BootNumber(boot), retention: RETENTION };
         self.replica.changes = ChangeLogs::new(settings);
+        self.replica.changes.now.wall = wall;
         self.replica.changes.load(true, &self.disk, (&mut self.replica.commits, &mut self.out));
         self.sync();
     }
@@ -57,7 +66,9 @@ impl Rig {
             );
         }
         let (node, prefix, after) = (NodeId::new(1), Bytes::new(), self.offset);
-        let request = ChangesRequest { node, shard: 0, bucket, prefix, after, may_resume: true };
+        let checkpoint = self.checkpoint;
+        let request =
+            ChangesRequest { node, shard: 0, bucket, prefix, after, checkpoint, may_resume: true };
         let page = self.replica.changes_page(&request, |_| true, &self.disk, &mut self.out);
         self.sync();
         page.expect("there is a log")
@@ -66,7 +77,8 @@ impl Rig {
     /// The keys of the next page, and `scan` for each partition.
     fn read(&mut self) -> Vec<String> {
         let page = self.page();
-        self.offset = Some(page.reached);
+        assert!(!page.is_rolled_back);
+        (self.offset, self.checkpoint) = (Some(page.reached), page.checkpoint);
         let keys = page.entries.iter().map(|entry| entry.key.to_string());
         keys.chain(page.partitions.iter().map(|_| "scan".to_owned())).collect()
     }
@@ -161,7 +173,73 @@ fn a_log_without_a_reader_makes_room_for_a_new_one() {
         changes.is_watched(&bucket)
     };
     assert!((1..MOST_LOGS).all(|number| start(&mut rig, number)) && !start(&mut rig, 0));
-    rig.replica.changes.now.wall = WallTime::default().after(2 * LEASE);
+    rig.replica.changes.now.wall = WallTime::default().after(3 * LEASE);
     assert!(start(&mut rig, 0));
     assert!(rig.read().is_empty(), "the log that lasts longest is kept");
+}
+
+#[test]
+fn a_log_from_a_cold_copy_is_rolled_back_whatever_its_boot_number_is() {
+    for (boot, gone) in [2, 3, 65_538].into_iter().flat_map(|boot| [(boot, 0), (boot, 2)]) {
+        let mut rig = Rig::new();
+        let copy = rig.disk.clone();
+        rig.start(2, 1);
+        (0..gone).for_each(|_| rig.put("carts", "gone"));
+        rig.read();
+        rig.disk = copy;
+        rig.start(boot, 1);
+        (0..4).for_each(|_| rig.put("carts", "new"));
+        assert!(rig.page().is_rolled_back, "boot {boot}, {gone} writes");
+    }
+}
+
+#[test]
+fn a_log_from_a_snapshot_is_rolled_back_only_if_it_lacks_an_entry() {
+    for is_written in [false, true] {
+        let mut rig = Rig::new();
+        rig.put("carts", "kept");
+        let snapshot = rig.disk.clone();
+        if is_written {
+            rig.put("carts", "gone");
+        }
+        rig.replica.changes.now.instant = Instant::from_micros(1000);
+        rig.read();
+        rig.disk = snapshot;
+        rig.start(65_537, 1);
+        assert_eq!(rig.page().is_rolled_back, is_written);
+    }
+}
+
+#[test]
+fn trimming_neither_hides_a_rollback_nor_looks_like_one() {
+    for is_restored in [false, true] {
+        let mut rig = Rig::new();
+        let copy = rig.disk.clone();
+        rig.start(2, 1);
+        rig.replica.changes.now.instant = Instant::from_micros(1000);
+        rig.read();
+        if is_restored {
+            rig.disk = copy;
+            rig.start(2, 1);
+            rig.put("carts", "new");
+            rig.replica.changes.now.instant = Instant::from_micros(2000);
+        }
+        rig.wait(RETENTION / 2);
+        rig.page();
+        rig.wait(RETENTION);
+        assert_eq!((rig.rows(), rig.page().is_rolled_back), (1, is_restored));
+    }
+}
+
+#[test]
+fn an_entry_that_a_crash_takes_back_was_no_checkpoint() {
+    let mut rig = Rig::new();
+    let before = rig.disk.clone();
+    let key = object("carts", b"a");
+    let put = write(&key, "x", Context::default(), 100);
+    rig.replica.mint(WallTime::default(), put, WAITER, &rig.disk, &mut rig.out).expect("minted");
+    rig.read();
+    rig.disk = before;
+    rig.start(2, 1);
+    assert!(rig.read().is_empty());
 }

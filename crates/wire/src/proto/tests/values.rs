@@ -14,7 +14,7 @@ use stator_core::object::{
     Sibling, Value, Versions,
 };
 use stator_core::protocol::changes::{
-    ChangeEntry, ChangesPage, ChangesRequest, Fingerprint, Offset,
+    ChangeEntry, ChangesPage, ChangesRequest, Checkpoint, Fingerprint, Offset,
 };
 use stator_core::protocol::collect::{Candidate, CollectAnswer, CollectAsk, CollectRound};
 use stator_core::protocol::message::{
@@ -456,12 +456,23 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
 fn changes_message() -> BoxedStrategy<ShardMessage> {
     let request = || any::<u64>().prop_map(RequestId::from_bits);
     let offset = || any::<(u64, u64)>().prop_map(|(boot, micros)| Offset { boot, micros });
-    let asked = (any::<(u64, u8, bool)>(), object_key(), option::of(offset())).prop_map(
-        |((node, shard, may_resume), key, after)| {
+    let checkpoint = || {
+        let written = any::<u64>().prop_map(WallTime::from_millis);
+        option::of((offset(), written).prop_map(|(offset, written)| Checkpoint { offset, written }))
+    };
+    let asked = (any::<(u64, u8, bool)>(), object_key(), option::of(offset()), checkpoint())
+        .prop_map(|((node, shard, may_resume), key, after, checkpoint)| {
             let (bucket, prefix) = (key.bucket().clone(), key.key().as_bytes().clone());
-            ChangesRequest { node: NodeId::new(node), shard, bucket, prefix, after, may_resume }
-        },
-    );
+            ChangesRequest {
+                node: NodeId::new(node),
+                shard,
+                bucket,
+                prefix,
+                after,
+                checkpoint,
+                may_resume,
+            }
+        });
     let entry = (offset(), object_key(), any::<(u64, bool)>()).prop_map(
         |(offset, key, (bits, is_current))| ChangeEntry {
             offset,
@@ -470,11 +481,27 @@ fn changes_message() -> BoxedStrategy<ShardMessage> {
             is_current,
         },
     );
-    let page =
-        (1..=u8::MAX, vec(entry, 0..3), vec(partition(), 0..3), offset(), any::<(bool, bool)>())
-            .prop_map(|(shards, entries, partitions, reached, (has_more, may_lack_deletions))| {
-                ChangesPage { shards, entries, partitions, reached, has_more, may_lack_deletions }
-            });
+    let page = (
+        1..=u8::MAX,
+        vec(entry, 0..3),
+        vec(partition(), 0..3),
+        offset(),
+        checkpoint(),
+        any::<[bool; 3]>(),
+    )
+        .prop_map(|(shards, entries, partitions, reached, checkpoint, flags)| {
+            let [has_more, may_lack_deletions, is_rolled_back] = flags;
+            ChangesPage {
+                shards,
+                entries,
+                partitions,
+                reached,
+                has_more,
+                may_lack_deletions,
+                checkpoint,
+                is_rolled_back,
+            }
+        });
     prop_oneof![
         (request(), asked).prop_map(|(request, asked)| ShardMessage::Changes { request, asked }),
         (request(), option::of(page))
