@@ -163,6 +163,8 @@ pub struct Shard {
     readable: Readable,
     inbound: Inbound,
     outbound: Outbound,
+    /// Answers to old owners that hand a partition over, each with the batch that must be on disk first.
+    unsynced_answers: BTreeMap<(Partition, NodeId), (Ticket, ShardMessage)>,
     /// Whether [`Timer::Move`] is set.
     is_moving: bool,
     /// The ring for which this shard has reported that all its hints are where they belong.
@@ -216,6 +218,7 @@ impl Shard {
             readable: Readable::default(),
             inbound: Inbound::default(),
             outbound: Outbound::default(),
+            unsynced_answers: BTreeMap::new(),
             is_moving: false,
             in_place_for: None,
             counts: BackgroundCounts::default(),
@@ -538,6 +541,7 @@ impl Shard {
         self.hints.stored.unsynced.release(ticket);
         self.send_agreements(ticket, env.out);
         self.moves_synced(ticket, env.out);
+        self.answers_synced(ticket, env.out);
         self.ceiling_synced(ticket, env);
         self.rounds_synced(ticket, env.out);
         for waiter in self.replica.synced(ticket) {

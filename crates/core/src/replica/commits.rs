@@ -53,6 +53,11 @@ impl CommitQueue {
         self.last
     }
 
+    /// The newest batch.
+    pub const fn last(&self) -> Ticket {
+        self.last
+    }
+
     /// Registers a waiter for the moment when `ticket` is on disk.
     pub fn wait(&mut self, ticket: Ticket, waiter: Waiter) {
         self.waiting.entry(ticket).or_default().push(waiter);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::coordinator::read_repair::ReadRepair;
 use crate::identity::NodeId;
 use crate::object::ObjectKey;
-use crate::protocol::effect::{DiskRoom, Effect, Effects};
+use crate::protocol::effect::{DiskRoom, Effect, Effects, Ticket};
 use crate::protocol::message::{
     Completeness, ExchangeAnswer, ExchangeAsk, RequestId, ShardMessage,
 };
@@ -353,7 +353,21 @@ impl Shard {
         };
         let round = self.replica.rounds.of(partition);
         let message = ShardMessage::ExchangeAnswered { request, round, has, answer };
-        env.out.push(Effect::Send { to: from, message });
+        // Trees count what is only in memory, and an owner that leaves drops whatever it finds here (rule 17).
+        let leaves = self.view.transition.as_ref().is_some_and(|it| it.leaves(from, partition));
+        if leaves && !self.replica.is_synced(partition) {
+            self.unsynced_answers.insert((partition, from), (self.replica.commits.last(), message));
+        } else {
+            env.out.push(Effect::Send { to: from, message });
+        }
+    }
+
+    /// Sends the answers that have waited for batches up to this ticket.
+    pub(super) fn answers_synced(&mut self, synced: Ticket, out: &mut Effects) {
+        let due = self.unsynced_answers.extract_if(.., |_, (ticket, _)| *ticket <= synced);
+        for ((_, to), (_, message)) in due {
+            out.push(Effect::Send { to, message });
+        }
     }
 
     /// Whether a peer's new exchange has to wait because this node has begun one of the same partition. If
