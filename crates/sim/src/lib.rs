@@ -23,6 +23,7 @@ pub mod network;
 pub mod node;
 pub mod pace;
 pub mod payload;
+mod placement;
 pub mod queue;
 pub mod report;
 pub mod seeds;

@@ -9,13 +9,14 @@ use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use stator_core::membership::effect::{
     Introduction, MembershipEffect, MembershipInput, Save, SaveId,
 };
-use stator_core::membership::facts::{Addresses, Facts};
+use stator_core::membership::facts::{Addresses, Facts, NodeFact};
 use stator_core::membership::register::Votes;
 use stator_core::membership::{Membership, MembershipConfig, Restored};
 use stator_core::ring::transfer::{MoveLevel, MoveReport};
 use stator_core::ring::view::View;
-use stator_core::ring::{Ring, Weight};
+use stator_core::ring::{Ring, RingVersion, Weight};
 use stator_core::time::{Instant, Now};
+use stator_core::token::Partition;
 
 use crate::draw::Draw;
 use crate::layout::Layout;
@@ -38,6 +39,7 @@ pub struct Member {
     view: Arc<View>,
     /// When the state machine wants to be woken.
     pub timer: Option<Instant>,
+    is_copy: bool,
 }
 
 impl Member {
@@ -50,7 +52,13 @@ impl Member {
         };
         let cluster = layout.ring.cluster;
         let identity = Identity { cluster, facts, votes: Votes::default(), unsynced: Vec::new() };
-        Self { me, machine: None, identity, view: Arc::new(View::alone(me)), timer: None }
+        let view = Arc::new(View::alone(me));
+        Self { me, machine: None, identity, view, timer: None, is_copy: false }
+    }
+
+    /// A node on a copy of an identity that has never voted. Its starts have other nonces than the original's.
+    pub fn copy(me: NodeId, layout: &Layout) -> Self {
+        Self { is_copy: true, ..Self::new(me, layout) }
     }
 
     /// Starts the state machine with the content of the disk.
@@ -63,7 +71,7 @@ impl Member {
         let config = MembershipConfig {
             me: self.me,
             boot: BootNumber(boot),
-            nonce: nonce(place, boot),
+            nonce: self.nonce(place, boot),
             name: format!("n{}", place + 1),
             zone: format!("z{}", place % 3),
             weight: Weight::DEFAULT,
@@ -145,6 +153,24 @@ impl Member {
         (facts.ring.as_ref(), facts.change_under_way().map(|(_, left)| left))
     }
 
+    /// The votes on disk.
+    pub const fn votes(&self) -> &Votes {
+        &self.identity.votes
+    }
+
+    /// What the disk says about a peer; none during a save, when the node may know more.
+    pub fn remembers(&self, peer: NodeId) -> Option<&NodeFact> {
+        self.identity.facts.nodes.get(&peer).filter(|_| self.identity.unsynced.is_empty())
+    }
+
+    /// Whether, according to the disk, the node no longer reads a partition from its owners before this ring.
+    pub fn reads_new(&self, ring: RingVersion, partition: Partition) -> bool {
+        let facts = &self.identity.facts;
+        let own = facts.nodes.get(&self.me).map(|fact| &fact.progress);
+        facts.ring.as_ref().is_some_and(|known| known.version > ring)
+            || own.is_some_and(|own| own.ring == ring && own.reads_new.contains(&partition))
+    }
+
     /// Each node's progress with the current change, according to the disk, as text.
     pub fn progress(&self) -> String {
         let nodes = self.identity.facts.nodes.iter().map(|(node, fact)| {
@@ -172,11 +198,11 @@ impl Member {
             node: self.me,
             cluster: Some(self.identity.cluster),
             boot: BootNumber(boot),
-            nonce: nonce(place, boot),
+            nonce: self.nonce(place, boot),
         }
     }
-}
 
-const fn nonce(place: usize, boot: u64) -> BootNonce {
-    BootNonce(((place as u64) << 32) | boot)
+    fn nonce(&self, place: usize, boot: u64) -> BootNonce {
+        BootNonce((u64::from(self.is_copy) << 63) | ((place as u64) << 32) | boot)
+    }
 }

@@ -13,7 +13,7 @@ use stator_core::protocol::store::Batch;
 use stator_core::replica::readable::mark_lost;
 use stator_core::ring::view::{Suspicion, View};
 use stator_core::shard::{Shard, ShardConfig, StoreStanding};
-use stator_core::time::{BytesPerSecond, Instant, Now, WallTime};
+use stator_core::time::{Instant, Now, WallTime};
 use stator_core::token::Partition;
 
 use crate::disk::Disk;
@@ -162,7 +162,7 @@ impl Node {
                 reads_ahead: pace.read_ahead.is_some(),
                 collect_every: pace.collect_every,
                 change_retention: CHANGE_RETENTION,
-                background: BytesPerSecond::DEFAULT_CEILING,
+                background: pace.background,
                 max_requests: limits.requests,
             };
             Shard::new(config, self.draw.child(&name).into_random(), Arc::clone(&view))

@@ -10,11 +10,14 @@ use std::time::Duration;
 
 use stator_core::protocol::collect::COLLECT_EVERY;
 use stator_core::shard::SCRUB_AT_MOST;
+use stator_core::time::BytesPerSecond;
 
 use crate::draw::{Chance, Draw};
 
 /// Enough bytes to cache all objects of a run.
 const ENOUGH: u64 = 1 << 20;
+/// A ceiling of background work that repairs reach.
+const TIGHT_BUDGET: BytesPerSecond = BytesPerSecond::new(32 << 10).expect("it is not 0");
 
 /// The pace of collection in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +32,8 @@ pub struct Pace {
     pub read_ahead: Option<Duration>,
     /// A shard's cache in bytes. The smaller it is, the more is read from disks, damaged or not.
     pub cache_bytes: u64,
+    /// The ceiling of a shard's background work. No run has enough data to reach the default, so some have a low one.
+    pub background: BytesPerSecond,
     /// The faults that are meant to hit rounds, if any.
     pub pressure: Option<Pressure>,
 }
@@ -50,6 +55,7 @@ impl Pace {
         scrub_at_most: SCRUB_AT_MOST,
         read_ahead: None,
         cache_bytes: ENOUGH,
+        background: BytesPerSecond::DEFAULT_CEILING,
         pressure: None,
     };
 
@@ -59,8 +65,10 @@ impl Pace {
         let cache_bytes = *draw.child("cache").pick(&[0, 8 << 10, ENOUGH]);
         let millis = *draw.child("read ahead").pick(&[None, Some(0), Some(2), Some(30)]);
         let read_ahead = millis.map(Duration::from_millis);
+        let is_tight = draw.child("tight budget").happens(Chance::percent(20));
+        let background = if is_tight { TIGHT_BUDGET } else { Self::USUAL.background };
         if draw.happens(Chance::percent(40)) {
-            return Self { read_ahead, cache_bytes, ..Self::USUAL };
+            return Self { read_ahead, cache_bytes, background, ..Self::USUAL };
         }
         let pressure = Pressure {
             late_double: Chance::percent(*draw.pick(&[1, 5, 20])),
@@ -72,6 +80,7 @@ impl Pace {
             scrub_at_most: *draw.pick(&[1, SCRUB_AT_MOST]),
             read_ahead,
             cache_bytes,
+            background,
             pressure: Some(pressure),
         }
     }

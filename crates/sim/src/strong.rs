@@ -1,9 +1,10 @@
 //! What clients of strong keys were told, and what must hold of it.
 //!
 //! Each write appends its own number to the value, so a value lists the writes before it. Some keys are only appended
-//! to, others are also deleted. The checks know nothing but numbers, versions and times.
+//! to, others are also deleted or expire. The checks know nothing but numbers, versions and times.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use stator_core::time::Instant;
 
@@ -15,6 +16,8 @@ pub enum Wish {
     /// Appends if the key has this version.
     AppendIf(u64),
     Delete,
+    /// Lets the value expire at this time.
+    Expire(Instant),
 }
 
 /// What a client was told.
@@ -70,6 +73,8 @@ pub struct StrongHistory {
     pub only_grows: Vec<bool>,
     /// Reads after everything had healed that were not answered.
     pub unanswered: Vec<usize>,
+    /// How far any two wall clocks have differed at most.
+    pub skew: Duration,
 }
 
 /// A state that a client was shown, and the call.
@@ -112,7 +117,9 @@ impl StrongHistory {
             let request = one_history(&shown);
             request.into_iter().chain(self.acknowledged_is_there(key, &shown)).collect()
         } else {
-            self.versions_only_grow(key, &shown)
+            let mut found = self.versions_only_grow(key, &shown);
+            found.extend(self.expired_is_gone(key, &shown));
+            found
         });
         found.truncate(5);
         found
@@ -165,7 +172,47 @@ impl StrongHistory {
         })
     }
 
-    /// Versions grow, across deletions too, and each stands for one value.
+    /// The calls that may have set the expiry of a key before `to`, each with that expiry.
+    fn expiries(&self, key: usize, to: Instant) -> impl Iterator<Item = (&StrongCall, Instant)> {
+        self.calls.iter().filter_map(move |call| {
+            let Wish::Expire(at) = call.wish else { return None };
+            let is_refused = matches!(call.told, Told::Refused | Told::Broken(_));
+            (call.key == key && call.began < to && !is_refused).then_some((call, at))
+        })
+    }
+
+    /// Whether a value may have been deleted, or have expired by some clock, before a later call ended.
+    fn may_be_gone(&self, key: usize, value: &Shown<'_>, later: &Shown<'_>) -> bool {
+        let (from, to) = (value.call.began, later.call.ended);
+        let was_for_another = |call: &StrongCall| {
+            let Told::State(state) = &call.told else { return false };
+            call.ended < from && state.value.iter().flatten().next() != value.writes().first()
+        };
+        self.may_be_deleted(key, from, to)
+            || (self.expiries(key, to))
+                .any(|(call, at)| at <= to.after(self.skew) && !was_for_another(call))
+    }
+
+    /// Nobody is shown a value whose time has passed by every clock, whatever was appended to it.
+    fn expired_is_gone(&self, key: usize, shown: &[Shown<'_>]) -> Vec<String> {
+        let sets_expiry = |it: &&Shown<'_>| {
+            matches!((it.call.wish, &it.call.told), (Wish::Expire(_), Told::State(_)))
+        };
+        let outlived = shown.iter().filter(sets_expiry).filter_map(|set| {
+            let is_late = |it: &&Shown<'_>| {
+                it.call.began > set.call.ended
+                    && it.writes().starts_with(set.writes())
+                    && (self.expiries(key, it.call.ended))
+                        .all(|(_, at)| at.after(self.skew) < it.call.began)
+            };
+            let (late, set) = (shown.iter().find(is_late)?.number, set.number);
+            Some(format!("#{late} was shown a value after the expiry that #{set} had set"))
+        });
+        outlived.collect()
+    }
+
+    /// Versions grow, across deletions too, and each stands for one value. A value stays until it is deleted or
+    /// expires.
     fn versions_only_grow(&self, key: usize, shown: &[Shown<'_>]) -> Vec<String> {
         let mut found = Vec::new();
         let mut values: BTreeMap<u64, &State> = BTreeMap::new();
@@ -178,9 +225,13 @@ impl StrongHistory {
         for (earlier, later) in in_order(shown, |it| it.state.version) {
             // Once the tombstone is collected, a key without a value has no version either.
             let was_absent = earlier.state.value.is_none();
-            let was_deleted = later.state.value.is_none()
-                && (was_absent || self.may_be_deleted(key, earlier.call.began, later.call.ended));
-            if earlier.state.version > later.state.version && !was_deleted {
+            let may_be_gone = || was_absent || self.may_be_gone(key, earlier, later);
+            let is_wrong = if earlier.state.version > later.state.version {
+                later.state.value.is_some() || !may_be_gone()
+            } else {
+                !later.writes().starts_with(earlier.writes()) && !may_be_gone()
+            };
+            if is_wrong {
                 found.push(differ(earlier, later));
             }
         }
@@ -257,7 +308,7 @@ mod tests {
         StrongHistory {
             calls: calls.iter().map(call).collect(),
             only_grows: vec![only_grows],
-            unanswered: Vec::new(),
+            ..StrongHistory::default()
         }
     }
 

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use stator_core::hints::{Hint, HintKey};
 use stator_core::identity::NodeId;
-use stator_core::object::{ConflictRule, ObjectKey, ObjectState};
+use stator_core::object::{ConflictRule, ObjectKey, ObjectState, StrongState};
 use stator_core::protocol::effect::Effect;
 use stator_core::protocol::message::{EncodedState, ShardMessage};
 use stator_core::protocol::observe::Observation;
@@ -150,6 +150,12 @@ pub(crate) fn durable_object(disk: &Disk, key: &ObjectKey) -> Option<ObjectState
     object_in(key, |space, at| disk.durable(space, at))?.decode().ok()
 }
 
+/// The replica's durable state of a strong key.
+pub(crate) fn durable_strong(disk: &Disk, key: &ObjectKey) -> Option<StrongState> {
+    let state = object_in(key, |space, at| disk.durable(space, at))?;
+    StrongState::decode(state.as_bytes()).ok()
+}
+
 /// The durable hint for an owner.
 pub(crate) fn durable_hint(disk: &Disk, key: &ObjectKey, owner: NodeId) -> Option<ObjectState> {
     hint_in(key, owner, |space, at| disk.durable(space, at))?.decode().ok()
@@ -192,6 +198,14 @@ pub(crate) fn written(effects: &[Effect]) -> impl Iterator<Item = &WriteOp> {
         _ => None,
     });
     batches.flatten()
+}
+
+/// The messages that a turn sends, from its effects.
+pub(crate) fn sent(effects: &[Effect]) -> impl Iterator<Item = &ShardMessage> {
+    effects.iter().filter_map(|effect| match effect {
+        Effect::Send { message, .. } => Some(message),
+        _ => None,
+    })
 }
 
 /// The hints that a turn writes, from its effects.

@@ -6,18 +6,24 @@
 //! replicas, and the checkers judge.
 
 mod backups;
+mod budgets;
 mod calls;
 mod consumers;
 mod destroy;
 mod gets;
+mod identities;
 mod judge;
 mod labels;
 mod links;
+mod logs;
 mod losses;
 mod members;
+mod moves;
 mod operators;
+mod promises;
 mod reads;
 mod refusals;
+mod rings;
 mod rounds;
 mod strike;
 mod strong;
@@ -182,6 +188,11 @@ pub struct World {
     users: Option<Users>,
     backups: Option<Backups>,
     consumers: Consumers,
+    orders: rings::Orders,
+    moves: moves::Moves,
+    promises: promises::Promises,
+    budgets: budgets::Budgets,
+    logs: logs::Logs,
 }
 
 /// The results of a run.
@@ -244,7 +255,7 @@ impl World {
         let has_strong_keys =
             scope.life == Life::Strong || has_consumers && scope.seed.is_multiple_of(5);
         let strong = if has_strong_keys {
-            StrongClients::drawn(clients)
+            StrongClients::drawn(clients, scope.life)
         } else {
             StrongClients::none(clients)
         };
@@ -331,6 +342,11 @@ impl World {
             users,
             backups,
             consumers,
+            orders: rings::Orders::default(),
+            moves: moves::Moves::default(),
+            promises: promises::Promises::default(),
+            budgets: BTreeMap::new(),
+            logs: BTreeMap::new(),
             layout,
             life: scope.life,
             tracer: Tracer::new(scope.keep),

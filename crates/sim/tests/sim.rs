@@ -199,6 +199,14 @@ fn a_put_finds_the_new_owners_of_a_partition_that_moves() {
     assert_eq!(Report::of(44, &aftermath).violations, []);
 }
 
+/// Seed 58 found that an old owner dropped its copy while a new one had the same only in memory.
+#[test]
+fn a_partition_is_dropped_only_when_the_new_owners_have_it_on_disk() {
+    let (life, keep) = (Life::Elastic, Keep::Hash);
+    let aftermath = run(Scope { seed: 58, minutes: 1, nodes: None, pace: None, life, keep });
+    assert_eq!(Report::of(58, &aftermath).violations, []);
+}
+
 /// Seed 310 found that a put which needs all three owners failed as soon as one got it late: it had been
 /// replaced and collected everywhere by then.
 #[test]

@@ -4,8 +4,9 @@
 //! value and refuses no delete. No node tells a reader anything but what it has, or answers for lost
 //! data before it has been restored (`crates/sim/src/world/reads.rs` and `losses.rs` there). Stamps
 //! rise. No node drops something from a hint, or deletes a hint that its owner does not have on disk.
-//! Collection rounds keep their promises (`rounds.rs` there). And when everything is quiet, no frame is
-//! on its way.
+//! Collection rounds keep their promises (`rounds.rs` there), and so do rings, moves, identities, budgets,
+//! the owners of strong keys and change logs (a file for each). And when everything is quiet, no frame
+//! is on its way.
 
 use std::collections::BTreeSet;
 

@@ -73,7 +73,7 @@ impl World {
             self.tell_all_shards(from, &Input::LinkUp(self.layout.nodes[to]));
             let met = self.nodes[to].member.as_ref().map(|there| there.introduction(to, boot));
             if let Some(met) = met {
-                self.tell_membership(from, MembershipInput::Introduced(met));
+                self.introduce(from, met);
             }
         }
     }

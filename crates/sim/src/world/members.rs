@@ -27,6 +27,7 @@ impl World {
     pub(super) fn heed_membership(&mut self, node: usize, effects: Vec<MembershipEffect>) {
         let at = self.nodes[node].process();
         for effect in effects {
+            self.judge_membership(node, &effect);
             match effect {
                 MembershipEffect::Send { to, message } => self.gossip(at, to, message),
                 MembershipEffect::Save { id, .. } => {

@@ -198,6 +198,7 @@ impl World {
     }
 
     pub(super) fn ask(&mut self, node: usize, request: AdminRequest) {
+        self.note_order(&request);
         self.deeds.asked += 1;
         let id = AdminId(self.deeds.asked);
         let deadline = Deadline::after(self.nodes[node].now(self.now).instant, PATIENCE);
@@ -250,7 +251,8 @@ impl World {
             return self.after(TIDY_UP, Event::Operate(Act::TidyUp));
         }
         let ring = &self.layout.ring;
-        if self.living_members().len() < ring.majority() {
+        // At the very end, an operator tries to force a ring without need, which must be refused.
+        if self.last || self.living_members().len() < ring.majority() {
             self.act(Act::Recover);
         }
         for place in 0..self.nodes.len() {

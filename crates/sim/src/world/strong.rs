@@ -13,9 +13,10 @@ use stator_core::protocol::request::{
 use stator_core::strong::{Change, Condition, Work, Write};
 use stator_core::time::Deadline;
 
-use super::World;
+use super::{Life, World};
 use crate::draw::{Chance, Draw};
 use crate::event::Event;
+use crate::faults::FaultKind;
 use crate::node::Stop;
 use crate::strong::{State, StrongCall, StrongHistory, Told, Wish};
 
@@ -29,6 +30,8 @@ const AT_A_TIME: usize = 6;
 const SPELL: Duration = Duration::from_mins(1);
 /// How much longer than its timeout a client waits.
 const PATIENCE: Duration = Duration::from_millis(500);
+/// The longest time that a client leaves a value before it expires.
+const MAX_TTL: Duration = Duration::from_secs(2);
 
 /// The clients of strong keys, and their requests.
 #[derive(Debug)]
@@ -36,6 +39,8 @@ pub(super) struct StrongClients {
     draw: Draw,
     count: usize,
     think: Duration,
+    /// Whether clients let the values of every fourth key expire.
+    sets_expiry: bool,
     keys: Vec<ObjectKey>,
     /// The last version of each key that a client was shown.
     known: Vec<u64>,
@@ -61,6 +66,7 @@ impl StrongClients {
             draw,
             count: 0,
             think: Duration::ZERO,
+            sets_expiry: false,
             keys: Vec::new(),
             known: Vec::new(),
             open: BTreeMap::new(),
@@ -76,7 +82,7 @@ impl StrongClients {
         self.count > 0
     }
 
-    pub(super) fn drawn(mut draw: Draw) -> Self {
+    pub(super) fn drawn(mut draw: Draw, life: Life) -> Self {
         let bucket = BucketName::new(Bytes::from_static(b"strong.keys")).expect("it is short");
         let key = |place| {
             let key = Key::new(Bytes::from(format!("key {place}"))).expect("it is short");
@@ -85,6 +91,7 @@ impl StrongClients {
         Self {
             count: draw.between(2, 8) as usize,
             think: Duration::from_millis(draw.between(20, 500)),
+            sets_expiry: life == Life::Strong && draw.child("expiry").happens(Chance::percent(50)),
             keys: (0..KEYS).map(key).collect(),
             known: vec![0; KEYS],
             ..Self::none(draw)
@@ -144,7 +151,15 @@ impl World {
         } else {
             (spell * AT_A_TIME + self.strong.draw.index(AT_A_TIME)) % KEYS
         };
-        let wish = self.strong.wish(key);
+        // If clocks are far apart, a value may expire when the cluster should have fallen silent.
+        let clocks_are_close =
+            self.faults.clock_skew < MAX_TTL && !self.faults.is_on(FaultKind::ClockJump);
+        let may_expire = self.strong.sets_expiry && key % 4 == 3 && clocks_are_close;
+        let wish = if may_expire && self.strong.draw.happens(Chance::percent(10)) {
+            Wish::Expire(self.now.after(self.strong.draw.duration(Duration::ZERO, MAX_TTL)))
+        } else {
+            self.strong.wish(key)
+        };
         let timeouts = [200, 1_000, 3_000, 10_000];
         let timeout = Duration::from_millis(*self.strong.draw.pick(&timeouts));
         self.strong_call(client, (key, wish), timeout);
@@ -182,6 +197,9 @@ impl World {
             Wish::Append => write(Condition::None, append()),
             Wish::AppendIf(version) => write(Condition::version(version), append()),
             Wish::Delete => write(Condition::None, Change::Delete),
+            Wish::Expire(at) => {
+                write(Condition::None, Change::Expire(Some(self.nodes[0].now(at).wall)))
+            }
         };
         let is_repeated = false;
         self.strong_request(Request { client, call, work, is_repeated, timeout });
@@ -190,6 +208,7 @@ impl World {
 
     /// Sends a request to some node that takes connections.
     fn strong_request(&mut self, request: Request) {
+        self.note_skew();
         let wanted = self.strong.draw.index(self.nodes.len());
         let takes_calls =
             |&node: &usize| self.nodes[node].is_up() && self.nodes[node].stop == Stop::NotAsked;
@@ -213,6 +232,14 @@ impl World {
 
     /// A node has answered.
     pub(super) fn strong_reply(&mut self, id: u64, reply: ClientReply) {
+        let request = self.strong.open.get(&(id - FIRST));
+        let key = request.map(|request| self.history.strong.calls[request.call].key);
+        if let (Some(key), Ok(Done::Strong(done))) = (key, &reply)
+            && let StrongReply::State(state) | StrongReply::Refused(_, state) = &done.reply
+            && self.history.strong.only_grows[key]
+        {
+            self.judge_shown(&self.strong.keys[key].clone(), state.version);
+        }
         let back = self.strong.draw.duration(Duration::from_micros(50), Duration::from_millis(1));
         self.after(back, Event::StrongAnswer(id - FIRST, Box::new(reply)));
     }
@@ -253,6 +280,7 @@ impl World {
     }
 
     fn strong_told(&mut self, request: &Request, told: Told) {
+        self.note_skew();
         let call = &mut self.history.strong.calls[request.call];
         if let Told::State(state) | Told::Broken(state) = &told {
             let is_there = state.value.is_some();
@@ -261,6 +289,13 @@ impl World {
         (call.ended, call.told) = (self.now, told);
         let pause = self.strong.draw.wait(self.strong.think);
         self.after(pause, Event::StrongThink(request.client));
+    }
+
+    /// Widens the bound on how far clocks differ: each may be off either way, and counts whole milliseconds.
+    fn note_skew(&mut self) {
+        let off = self.nodes.iter().map(|node| node.wall_ahead.unsigned_abs()).max().unwrap_or(0);
+        let skew = &mut self.history.strong.skew;
+        *skew = Duration::from_millis(2 * off + 1).max(*skew);
     }
 
     /// Reads each key after everything has healed.

@@ -65,9 +65,13 @@ impl World {
         let brought = self.brought(&input);
         let node = &mut self.nodes[at.node];
         let now = node.now(self.now);
-        node.shards[usize::from(shard)].step(now, input, &node.disk, &mut out);
+        node.shards[usize::from(shard)].step(now, input.clone(), &node.disk, &mut out);
         let effects: Vec<Effect> = out.drain().collect();
         self.look_on(at, call, &effects);
+        self.judge_move(at, shard, &input, &effects);
+        self.judge_promises(at, &input, &effects);
+        self.judge_budget(at, shard, &input, &effects);
+        self.judge_log(at, shard, &input, &effects);
         self.note_collected(at, &effects);
         self.judge_turn(at, &watched, &effects);
         self.judge_rounds(at, shard, brought, &effects);
@@ -265,11 +269,13 @@ impl World {
         }
     }
 
-    /// Records which tombstones are dropped.
+    /// Records which tombstones are collected. Those that are handed over live on.
     fn note_collected(&mut self, at: Process, effects: &[Effect]) {
         for (name, dots) in collected(effects, &self.nodes[at.node].disk) {
             let place = self.layout.keys.iter().position(|key| *key == name);
-            let Some(place) = place else { continue };
+            let Some(place) = place.filter(|_| self.handover(at, &name).is_none()) else {
+                continue;
+            };
             self.history.collected(place, self.now, &dots);
             self.tracer.remark(self.now, Concern::Key(place), || {
                 format!("n{} collects {dots:?}", at.node + 1)

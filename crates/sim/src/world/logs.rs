@@ -1,0 +1,105 @@
+//! Checks the change logs of shards (rule 23), for the checker `bounds`. A consumer's copy hides a missing entry as
+//! long as another replica logs the key, or the key changes again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use stator_core::object::{BucketName, ObjectKey};
+use stator_core::protocol::changes::{ChangesPage, Offset};
+use stator_core::protocol::effect::{Effect, Input};
+use stator_core::protocol::message::{EncodedState, ShardMessage};
+use stator_core::protocol::store::{Keyspace, WriteOp};
+use stator_core::replica::{StoreKey, decode_record};
+use stator_core::time::{Instant, WallTime};
+use stator_core::version::Dot;
+
+use super::World;
+use crate::event::Process;
+use crate::faults::FaultKind;
+use crate::witness::{object_coming, sent, written};
+
+/// How long a log certainly outlives its last reader.
+const LEASE: Duration = Duration::from_secs(30);
+
+pub(super) type Logs = BTreeMap<(Process, u8), Log>;
+
+#[derive(Debug, Default)]
+pub(super) struct Log {
+    /// When the shard last served a page of each bucket, by its own clock.
+    read_at: BTreeMap<BucketName, WallTime>,
+    /// The rows of entries that may not be on disk yet.
+    unsynced: Vec<Bytes>,
+}
+
+impl World {
+    pub(super) fn judge_log(&mut self, at: Process, shard: u8, input: &Input, effects: &[Effect]) {
+        let node = &self.nodes[at.node];
+        let log = self.logs.entry((at, shard)).or_default();
+        log.unsynced.retain(|row| node.disk.durable(Keyspace::Meta, row).is_none());
+        log.unsynced.extend(written(effects).filter_map(entry_row).cloned());
+        if let Input::Peer { message: ShardMessage::Changes { asked, .. }, .. } = input
+            && let Some(page) = sent(effects).find_map(page_in)
+        {
+            log.read_at.insert(asked.bucket.clone(), node.now(self.now).wall);
+            let is_unsynced = |offset| log.unsynced.iter().any(|row| is_row_of(row, offset));
+            if page.entries.iter().any(|entry| is_unsynced(entry.offset)) {
+                self.amiss(at.node, "showed an entry of its change log that is not on its disk");
+            }
+        }
+        if self.omits_entry(at, shard, effects) {
+            self.amiss(at.node, "changed a watched key without an entry in the same batch");
+        }
+    }
+
+    fn omits_entry(&self, at: Process, shard: u8, effects: &[Effect]) -> bool {
+        let (log, node) = (&self.logs[&(at, shard)], &self.nodes[at.node]);
+        // A clock that jumps ends logs.
+        if log.read_at.is_empty() || self.faults.is_on(FaultKind::ClockJump) {
+            return false;
+        }
+        let wall = node.now(self.now).wall;
+        // While a partition is being filled, one entry at the end stands for all of its new objects.
+        let may_be_filling = self.is_elastic() || self.struck_at > Instant::default();
+        let must_log = |key: &ObjectKey, after: &EncodedState| {
+            let before = object_coming(&node.disk, key).filter(|_| !self.is_damaged(at.node, key));
+            log.read_at.get(key.bucket()).is_some_and(|read| wall < read.after(LEASE))
+                && (before.is_some() || !may_be_filling)
+                && before.as_ref().map(dots).unwrap_or_default() != dots(after)
+        };
+        // Only a turn's first write of a key can be compared with the disk.
+        let mut seen = BTreeSet::new();
+        effects.iter().any(|effect| {
+            let Effect::Write { batch, .. } = effect else { return false };
+            let objects = batch.ops().iter().filter_map(object_put);
+            let changed =
+                objects.filter(|(key, after)| seen.insert(key.clone()) && must_log(key, after));
+            changed.count() > batch.ops().iter().filter_map(entry_row).count()
+        })
+    }
+}
+
+const fn page_in(message: &ShardMessage) -> Option<&ChangesPage> {
+    let ShardMessage::ChangesAnswered { page, .. } = message else { return None };
+    page.as_ref()
+}
+
+/// The row of the entry that a change of the store adds to a log.
+fn entry_row(op: &WriteOp) -> Option<&Bytes> {
+    let WriteOp::Put { keyspace: Keyspace::Meta, key, .. } = op else { return None };
+    key.starts_with(b"w/e/").then_some(key)
+}
+
+fn is_row_of(row: &Bytes, offset: Offset) -> bool {
+    row.ends_with(&[offset.boot.to_be_bytes(), offset.micros.to_be_bytes()].concat())
+}
+
+fn object_put(op: &WriteOp) -> Option<(ObjectKey, EncodedState)> {
+    let WriteOp::Put { keyspace: Keyspace::Objects, key, value } = op else { return None };
+    decode_record(&StoreKey::from_bytes(key.clone()), value).ok().filter(|(_, it)| !it.is_strong())
+}
+
+fn dots(state: &EncodedState) -> Vec<Dot> {
+    let state = state.decode().unwrap_or_default();
+    state.siblings().iter().map(|sibling| sibling.dot).collect()
+}
