@@ -136,6 +136,22 @@ pub(crate) enum Command {
     /// Objects that exist are kept, since they may be newer. What was deleted since the backup is stored again.
     /// Users and rights are restored with everything, not with single buckets.
     Restore(RestoreArgs),
+    /// Declare that a stopped node's data directory was restored from a snapshot or a copy
+    ///
+    /// The restored store is set aside, and the other replicas refill the node after its next start. If
+    /// all nodes were restored, run this with --whole-cluster on each of them before starting any.
+    DeclareRestore {
+        /// The node's data directory
+        #[arg(long, value_name = "DIR")]
+        data: PathBuf,
+        /// All nodes were restored: keep the store, and continue strong keys above all lost versions
+        #[arg(long)]
+        whole_cluster: bool,
+        /// A version or fencing token that later ones must exceed; needed only for a second restore
+        /// within weeks, if a store was lost in between
+        #[arg(long, value_name = "VERSION", requires = "whole_cluster", value_parser = clap::value_parser!(u64).range(..1 << 62))]
+        above: Option<u64>,
+    },
     /// Let a stopped node go on without data that its disk has lost and no other replica has
     ///
     /// Everything that is readable is kept. Objects that are known to be lost are dropped and listed. If

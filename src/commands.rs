@@ -6,6 +6,7 @@ mod backup;
 mod bucket;
 mod cert;
 mod cluster;
+mod declare_restore;
 mod delete;
 mod du;
 mod export;
@@ -49,6 +50,7 @@ pub(crate) fn run(cli: Cli) -> Ended {
             | Command::Backup(_)
             | Command::Restore(_)
             | Command::AcceptLoss { .. }
+            | Command::DeclareRestore { .. }
             | Command::Verify(_)
             | Command::Cluster(ClusterCommand::SafeToStop { .. })
     ) {
@@ -78,6 +80,9 @@ async fn carry_out(command: Command) -> Ended {
     match command {
         Command::Backup(args) => backup::run(args).await,
         Command::Restore(args) => restore::run(args).await,
+        Command::DeclareRestore { data, whole_cluster, above } => {
+            declare_restore::run(&data, whole_cluster.then_some(above.unwrap_or_default()))
+        }
         Command::AcceptLoss { data } => accept_loss::run(&data),
         Command::Demo(args) => demo::run(args).await,
         Command::Serve(args) => serve::run(*args).await,

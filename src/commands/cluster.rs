@@ -1,6 +1,7 @@
 //! `stator cluster`: shows the members, and changes them in stages.
 
 mod legacy;
+mod machines;
 mod plan;
 mod rescue;
 mod safe_to_stop;

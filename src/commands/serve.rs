@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use rustix::process::{Signal, getppid, set_parent_process_death_signal};
 use stator_core::membership::facts::Addresses;
-use stator_node::{Api, Engine, Founding, HintLimits, Node, NodeConfig, Traces};
+use stator_node::{
+    Api, Engine, Founding, HintLimits, Node, NodeConfig, Restore, Restored, Traces, declare_restore,
+};
 use stator_server::tls::Identity;
 use stator_server::{AccessControl, Audit, HttpConfig, NativeConfig, RespConfig, Tls};
 use stator_store::{DiskSettings, FjallSettings};
@@ -55,7 +57,35 @@ pub(super) async fn run(args: ServeArgs) -> Ended {
     }
     let is_empty = !settings.data.join("identity").exists();
     settings.safe(&secret, is_empty)?;
-    serve(&settings, &secret, is_empty).await
+    have_own_addresses(&settings)?;
+    let tls = tls(settings.tls.as_ref())?;
+    let mut signals = StopSignals::listen()?;
+    while serve(&settings, (&secret, &tls), &mut signals, is_empty).await? == Served::RolledBack {
+        set_store_aside(&settings)?;
+    }
+    Ok(Exit::Done)
+}
+
+/// Why a node has stopped without a failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Served {
+    Signalled,
+    /// Its store went back in time, and counts as lost (rule 19).
+    RolledBack,
+}
+
+fn set_store_aside(settings: &Settings) -> Result<(), Failure> {
+    let restored = declare_restore(&settings.data, Restore::Node).map_err(|error| {
+        Failure::new(format!("the store is older than its peers remember, and {error}"))
+    })?;
+    if let Restored::SetAside(aside) = restored {
+        tracing::error!(
+            aside = %aside.display(),
+            "the store was set aside, not deleted; the node starts again with an empty one, which the other \
+             replicas refill. If all nodes were restored, stop them and see \"Snapshots\" in docs/operating.md"
+        );
+    }
+    Ok(())
 }
 
 fn unknown(variable: &str, meant: Option<&str>) -> String {
@@ -79,10 +109,12 @@ fn have_own_addresses(settings: &Settings) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn serve(settings: &Settings, secret: &SecretSource, is_empty: bool) -> Ended {
-    have_own_addresses(settings)?;
-    let tls = tls(settings.tls.as_ref())?;
-    let mut signals = StopSignals::listen()?;
+async fn serve(
+    settings: &Settings,
+    (secret, tls): (&SecretSource, &Tls),
+    signals: &mut StopSignals,
+    is_empty: bool,
+) -> Result<Served, Failure> {
     let exporter = Exporter::start(settings)?;
     let listener = TcpListener::bind(settings.http).await.map_err(|error| {
         Failure::new(format!("can't listen on {} for HTTP: {error}", settings.http))
@@ -100,7 +132,7 @@ async fn serve(settings: &Settings, secret: &SecretSource, is_empty: bool) -> En
         // To salvage a damaged store may take hours. The next start begins that again.
         signal = signals.next() => {
             tracing::info!("{signal}: stopped before the node had started");
-            return Ok(Exit::Done);
+            return Ok(Served::Signalled);
         }
     };
     let access = access_control(settings, secret, node.handle().name())?;
@@ -109,11 +141,11 @@ async fn serve(settings: &Settings, secret: &SecretSource, is_empty: bool) -> En
     apis.spawn(stator_server::serve(
         listener,
         node.handle().through(Api::Http),
-        http_config(settings, secret, (&tls, &access)),
+        http_config(settings, secret, (tls, &access)),
         stopped(apis_stop.clone()),
     ));
     let resp = resp_listener.map(|(address, listener)| {
-        let config = resp_config(settings, &tls, &access);
+        let config = resp_config(settings, tls, &access);
         let until = stopped(apis_stop.clone());
         let node = node.handle().through(Api::Resp);
         apis.spawn(stator_server::resp::serve(listener, node, config, until));
@@ -150,15 +182,19 @@ async fn serve(settings: &Settings, secret: &SecretSource, is_empty: bool) -> En
     let ended = tokio::select! {
         signal = signals.next() => {
             tracing::info!("{signal}: finishing requests; a second signal stops the node at once");
-            Ok(Exit::Done)
+            Ok(Served::Signalled)
         }
         why = node.failed() => {
-            Err(Failure::new(format!("the node has stopped: {why}")))
+            if node.is_rolled_back() {
+                Ok(Served::RolledBack)
+            } else {
+                Err(Failure::new(format!("the node has stopped: {why}")))
+            }
         }
     };
     let drained = async {
         node.announce_stop();
-        if ended.is_ok() && !settings.shutdown_delay.is_zero() {
+        if matches!(ended, Ok(Served::Signalled)) && !settings.shutdown_delay.is_zero() {
             let seconds = settings.shutdown_delay.as_secs_f64();
             tracing::info!("/readyz fails from now on; the ports close in {seconds} s");
             tokio::time::sleep(settings.shutdown_delay).await;

@@ -34,6 +34,7 @@ mod redis;
 mod redis_import;
 mod restore;
 mod rights;
+mod snapshots;
 mod stored;
 mod strong;
 mod tls;

@@ -71,7 +71,7 @@ pub use keys::{KeyEntry, KeyStream, KeysQuery};
 pub use locate::{LocateDocument, LocatedNode};
 pub use native::order::Coordinators;
 pub use node::{
-    Detail, HintsDocument, NodeDocument, PartitionDocument, SinceStartDocument,
+    Detail, HintsDocument, NodeDocument, NodeReport, PartitionDocument, SinceStartDocument,
     UnderReplicatedDocument,
 };
 pub use object::{

@@ -103,6 +103,21 @@ pub struct NodeDocument {
     pub partitions: Vec<PartitionDocument>,
 }
 
+/// A node's condition, and that of its machine.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeReport {
+    /// The node itself.
+    #[serde(flatten)]
+    pub node: NodeDocument,
+    /// How far its system clock is ahead of the cluster's time; negative if it is behind.
+    #[serde(default)]
+    pub clock_offset_ms: i64,
+    /// Whether its disk has not answered for several seconds.
+    #[serde(default)]
+    pub disk_stalled: bool,
+}
+
 /// A partition that has fewer copies in sync than it should, as one of its owners sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = UnderReplicated))]
@@ -209,6 +224,11 @@ pub enum Detail {
 impl Client {
     /// The condition of this node.
     pub async fn node(&self, detail: Detail) -> Result<NodeDocument, ClientError> {
+        self.node_report(detail).await.map(|report| report.node)
+    }
+
+    /// The condition of this node, its clock and its disk.
+    pub async fn node_report(&self, detail: Detail) -> Result<NodeReport, ClientError> {
         let path = match detail {
             Detail::Sums => "/v1/node?partitions=no",
             Detail::Partitions => "/v1/node",

@@ -141,7 +141,7 @@ impl StrongBucket {
                 let detail = "the key has siblings: read them with an ordinary get, and replace them with a put";
                 Err(client.not_understood(detail, Effect::Read))
             }
-            _ => Ok(None),
+            Fetched::NotFound { .. } => Ok(None),
         }
     }
 

@@ -67,10 +67,24 @@ pub enum PutOrigin {
     /// A client of this node.
     Client(ClientRequestId),
     /// The node that received the put from a client, and its id for the request.
-    Forwarded { node: NodeId, request: RequestId },
+    Forwarded {
+        node: NodeId,
+        request: RequestId,
+        /// The client's deadline. It may be earlier than that of the put here, which counts from its arrival.
+        expires: Deadline,
+    },
 }
 
 impl PutOrigin {
+    /// Whether the client may have been told that its put timed out. Minted now, the put could undo the client's later
+    /// writes (rule 2).
+    fn has_expired(self, info: &RequestInfo, now: Instant) -> bool {
+        match self {
+            Self::Client(_) => info.deadline.expired(now),
+            Self::Forwarded { expires, .. } => expires.expired(now),
+        }
+    }
+
     /// Ends a put of `key`: records the outcome, and replies.
     fn end(
         self,
@@ -96,7 +110,7 @@ impl PutOrigin {
                 let reply: ClientReply = result.map(Done::Written);
                 turn.out.push(Effect::Reply { request, reply });
             }
-            Self::Forwarded { node, request } => {
+            Self::Forwarded { node, request, .. } => {
                 let message = ShardMessage::PutAnswered { request, result };
                 turn.out.push(Effect::Send { to: node, message });
             }

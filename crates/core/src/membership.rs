@@ -5,6 +5,7 @@
 //! ring (rule 15, majorities).
 
 pub mod admin;
+pub mod clocks;
 pub mod detector;
 pub mod effect;
 pub mod facts;

@@ -3,6 +3,7 @@
 pub mod budget;
 pub mod delivery;
 mod health;
+pub mod probes;
 mod sampler;
 
 pub use health::{Peers, RequestKind, TieBreak};

@@ -11,6 +11,7 @@ mod copying;
 mod handoff;
 mod messages;
 mod postpone;
+mod probing;
 mod read_ahead;
 mod serve;
 mod status;
@@ -18,6 +19,7 @@ mod strong;
 mod tasks;
 pub mod transfer;
 mod unsent;
+mod witness;
 
 pub use background::SCRUB_AT_MOST;
 
@@ -39,10 +41,12 @@ use crate::object::ObjectKey;
 use crate::object::context::Sealer;
 use crate::peers::budget::Budget;
 use crate::peers::delivery::Deliveries;
+use crate::peers::probes::PROBE_INTERVAL;
 use crate::peers::{DelaySampler, Peers};
 use crate::protocol::changes::CHANGE_RETENTION;
 use crate::protocol::collect::COLLECT_EVERY;
 use crate::protocol::effect::{DiskRoom, Effect, Effects, Input, Ticket, Timer};
+use crate::protocol::mark::Mark;
 use crate::protocol::message::{RequestId, RequestIds, ShardMessage};
 use crate::protocol::request::{
     ClientRequest, NewValue, Operation, Precedence, PutRequest, RequestError,
@@ -57,7 +61,7 @@ use crate::ring::view::View;
 use crate::ring::{Ring, RingVersion};
 use crate::shard::tasks::{MOST_TASKS, Task};
 use crate::shard::transfer::{Inbound, Outbound};
-use crate::time::{BytesPerSecond, Deadline, Now};
+use crate::time::{BytesPerSecond, Deadline, Instant, Now};
 use crate::token::Partition;
 use crate::turn::{Env, Event, TaskStep, Turn};
 use crate::types::{Change, Head};
@@ -175,6 +179,9 @@ pub struct Shard {
     undecided: Vec<(ObjectKey, RequestId)>,
     /// Requests to raise collection rounds, until that is on disk.
     raised: Vec<(Ticket, InspectId)>,
+    witness: witness::Witness,
+    /// When [`Timer::Probe`] is due, if it is set.
+    probe_timer: Option<Instant>,
     phase: Phase,
 }
 
@@ -225,6 +232,8 @@ impl Shard {
             strong: strong::StrongKeys::new(random.child("strong keys")),
             undecided: Vec::new(),
             raised: Vec::new(),
+            witness: witness::Witness::new(boot),
+            probe_timer: None,
             config,
             view,
         };
@@ -234,12 +243,16 @@ impl Shard {
 
     /// Handles one event and returns effects. The store is read during the step; writes are effects.
     pub fn step(&mut self, now: Now, input: Input, store: &dyn ReadStore, out: &mut Effects) {
+        let (now, first_effect) = (self.view.clock.correct(now), out.as_slice().len());
         let env = &mut Env { now, store, out };
         self.replica.changes.now = now;
         match input {
             Input::Client(request) => self.on_client(request, env),
             Input::Peer { from, message } => {
                 self.peers.heard(from);
+                if asks(&message).is_none() {
+                    self.peers.probes.answered(now.instant, from);
+                }
                 self.on_peer(from, message, env);
             }
             Input::NotSent { to, message } => {
@@ -271,6 +284,7 @@ impl Shard {
             Input::Stopping => self.stop(env.out),
             Input::LinkUp(peer) => {
                 self.peers.link_up(peer);
+                self.begin_probing(peer, env);
                 for message in self.answers.take(peer) {
                     env.out.push(Effect::Send { to: peer, message });
                 }
@@ -285,6 +299,7 @@ impl Shard {
                 if self.peers.dialled_in_vain(peer) {
                     self.strong_link_lost(peer, true, env);
                     self.tell_requests(&Event::Unreachable(peer), env);
+                    self.review_gate(env);
                     self.obstacles_changed(env);
                 }
             }
@@ -298,12 +313,13 @@ impl Shard {
                 self.tell_tasks(&Event::LinkDown(peer), env);
                 self.obstacles_changed(env);
             }
-            Input::Synced(ticket) => self.on_synced(ticket, env),
+            Input::Synced(ticket, mark) => self.on_synced(ticket, mark, env),
             Input::ReadAhead(scan) => self.on_read_ahead(scan, env),
             Input::Timer(timer) => self.on_timer(timer, env),
             Input::View(view) => self.on_view(view, env),
         }
         self.decide_strong(env);
+        self.note_sent(first_effect, env);
         self.adjust_budget(env);
     }
 
@@ -322,7 +338,9 @@ impl Shard {
                     || self.postponed.contains_key(&id)
                     || self.strong.awaits(id)
             }
-            Timer::Tick | Timer::Move | Timer::Budget | Timer::ForgetForwarded => true,
+            Timer::Tick | Timer::Move | Timer::Budget | Timer::Probe | Timer::ForgetForwarded => {
+                true
+            }
         }
     }
 
@@ -373,6 +391,11 @@ impl Shard {
 
     fn begin_client(&mut self, info: RequestInfo, request: ClientRequest, env: &mut Env<'_>) {
         let client = request.id;
+        if !self.witness.is_open() {
+            let what = PostponedRequest::Read(client, request.operation);
+            let (ring, obstacle) = (RingVersion::NONE, RequestError::Expired);
+            return self.postpone(Postponed { info, what, ring, obstacle }, env);
+        }
         if let Operation::Changes(asked) = &request.operation
             && asked.node == self.config.me
         {
@@ -499,7 +522,7 @@ impl Shard {
         }
         self.tell(request, Event::NotSent(to), env);
         self.tell_sender(request, Event::NotSent(to), env);
-        self.propose_after_all(request, env);
+        self.reroute((to, request), env);
     }
 
     /// Carries out the result of a machine's step: stores a machine that still waits, and continues a delete
@@ -537,7 +560,9 @@ impl Shard {
         }
     }
 
-    fn on_synced(&mut self, ticket: Ticket, env: &mut Env<'_>) {
+    fn on_synced(&mut self, ticket: Ticket, mark: Mark, env: &mut Env<'_>) {
+        self.witness.synced(ticket, mark);
+        self.announce_mark(env);
         self.hints.stored.unsynced.release(ticket);
         self.send_agreements(ticket, env.out);
         self.moves_synced(ticket, env.out);
@@ -549,7 +574,7 @@ impl Shard {
                 Waiter::Peer { node, request, partition, kept_for, since } => {
                     let round = self.replica.rounds.of(partition);
                     let held = env.now.instant.since(since);
-                    messages::acknowledge(node, request, (round, kept_for), held, env.out);
+                    self.acknowledge(node, request, (round, kept_for), held, env);
                 }
                 Waiter::Proposer { node, request, number, partition, epoch } => {
                     self.strong_synced((node, request, number), (partition, epoch), env);
@@ -577,6 +602,10 @@ impl Shard {
             Timer::Hedge(request) => self.tell(request, Event::Hedge, env),
             // The trees were saved when the shard stopped, and must stay correct.
             Timer::Tick | Timer::Move | Timer::Budget if self.phase == Phase::Stopping => {}
+            Timer::Tick | Timer::Move | Timer::Budget if !self.witness.is_open() => {
+                env.out.push(Effect::SetTimer { at: env.now.instant.after(PROBE_INTERVAL), timer });
+            }
+            Timer::Probe => self.on_probe_timer(env),
             Timer::Move => self.on_move(env),
             Timer::Tick => self.on_tick(env),
             Timer::Budget => self.on_budget(env),
@@ -593,14 +622,14 @@ impl Shard {
         &mut self,
         (from, request, ring): (NodeId, RequestId, RingVersion),
         asked: PutRequest,
-        deadline: Deadline,
+        (deadline, expires): (Deadline, Deadline),
         env: &mut Env<'_>,
     ) {
         if asked.key.bucket().is_strong() {
             // The sender is of a release that knows no strong keys.
-            return self.on_forwarded_put_of_strong((from, request), asked, deadline, env);
+            return self.on_forwarded_put_of_strong((from, request), asked, expires, env);
         }
-        let origin = PutOrigin::Forwarded { node: from, request };
+        let origin = PutOrigin::Forwarded { node: from, request, expires };
         match self.admit_forwarded((from, request), env) {
             Admission::Repeated => {}
             Admission::Full => {
@@ -636,6 +665,7 @@ const fn asks(message: &ShardMessage) -> Option<RequestId> {
         | ShardMessage::AskStrong { request, .. }
         | ShardMessage::ForwardStrong { request, .. }
         | ShardMessage::Exchange { request, .. }
+        | ShardMessage::Probe { request, .. }
         | ShardMessage::Collect { request, .. } => Some(*request),
         ShardMessage::Replicated { .. }
         | ShardMessage::ReadAnswered { .. }
@@ -645,6 +675,7 @@ const fn asks(message: &ShardMessage) -> Option<RequestId> {
         | ShardMessage::StrongAnswered { .. }
         | ShardMessage::StrongReplied { .. }
         | ShardMessage::ExchangeAnswered { .. }
+        | ShardMessage::ProbeAnswered { .. }
         | ShardMessage::Collected { .. } => None,
     }
 }

@@ -45,6 +45,11 @@ impl Deadline {
         Self(now.after(timeout.min(Self::MAX_TIMEOUT)))
     }
 
+    /// This deadline, or `limit` if that is earlier.
+    pub fn no_later_than(self, limit: Instant) -> Self {
+        Self(self.0.min(limit))
+    }
+
     /// The time at which it passes.
     pub const fn at(self) -> Instant {
         self.0
@@ -87,6 +92,58 @@ impl WallTime {
 pub struct Now {
     pub instant: Instant,
     pub wall: WallTime,
+}
+
+/// Two wall clocks agree if they differ by no more than this.
+pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(1);
+
+/// The wall time of a majority of the members, held on this node's monotonic clock (rule 7). So a step of the system's
+/// clock has no effect until a majority has made it too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClusterClock {
+    /// The cluster's wall time when this node started; none if there is nobody to compare with.
+    pub origin: Option<ClockOrigin>,
+    /// Whether this node has compared its clock since it started, with all peers that it needs and can reach.
+    pub is_checked: bool,
+}
+
+/// The reading of a wall clock at [`Instant::default`], in milliseconds since the Unix epoch. It changes only when that
+/// clock steps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClockOrigin(pub i64);
+
+impl ClockOrigin {
+    pub fn of(now: Now) -> Self {
+        let wall = i64::try_from(now.wall.0).unwrap_or(i64::MAX);
+        Self(wall.saturating_sub_unsigned(now.instant.0 / 1_000))
+    }
+
+    /// How far two clocks are apart.
+    pub const fn distance(self, other: Self) -> Duration {
+        Duration::from_millis(self.0.abs_diff(other.0))
+    }
+}
+
+impl ClusterClock {
+    /// The system's clock as it is.
+    pub const SYSTEM: Self = Self { origin: None, is_checked: true };
+
+    /// How many milliseconds the system's clock is ahead of the cluster's; negative if it is behind.
+    pub fn offset_millis(self, system: Now) -> i64 {
+        self.origin.map_or(0, |origin| ClockOrigin::of(system).0.saturating_sub(origin.0))
+    }
+
+    /// The time to act on: the system's if it agrees with the cluster's, and the cluster's otherwise.
+    pub fn correct(self, system: Now) -> Now {
+        let offset = self.offset_millis(system);
+        if Duration::from_millis(offset.unsigned_abs()) <= MAX_CLOCK_SKEW {
+            return system;
+        }
+        Now {
+            wall: WallTime(system.wall.0.saturating_add_signed(offset.saturating_neg())),
+            ..system
+        }
+    }
 }
 
 /// A reading of a hybrid logical clock: 48 bits of wall-clock milliseconds, then a 16-bit counter. The

@@ -25,7 +25,7 @@ use crate::ring::view::View;
 use crate::time::{Deadline, Instant, Now};
 
 /// A node that notices a deadline this much late was suspended or starved of CPU time.
-const STOOD_STILL: Duration = Duration::from_millis(250);
+pub(crate) const STOOD_STILL: Duration = Duration::from_millis(250);
 
 /// What the caller of a shard lends it for one step.
 pub(crate) struct Env<'a> {

@@ -5,6 +5,7 @@
 //! expected to end.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use stator_core::protocol::store::StoreError;
 use tokio::sync::watch;
@@ -12,11 +13,12 @@ use tokio::sync::watch;
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
     reason: Arc<watch::Sender<Option<String>>>,
+    is_rolled_back: Arc<AtomicBool>,
 }
 
 impl Failure {
     pub(crate) fn none() -> Self {
-        Self { reason: Arc::new(watch::Sender::new(None)) }
+        Self { reason: Arc::new(watch::Sender::new(None)), is_rolled_back: Arc::default() }
     }
 
     /// Declares that the node can't go on, for this reason.
@@ -38,6 +40,19 @@ impl Failure {
              start the node again: it recovers from its log, and the other replicas refill what it \
              can't read"
         ));
+    }
+
+    /// Declares that the store went back in time (rule 19).
+    pub(crate) fn rolled_back(&self, witness: &str) {
+        self.is_rolled_back.store(true, Ordering::Release);
+        self.fail(format!(
+            "the store lacks writes that {witness} saw it sync: it was restored from a snapshot, or has lost \
+             the end of its log"
+        ));
+    }
+
+    pub(crate) fn is_rolled_back(&self) -> bool {
+        self.is_rolled_back.load(Ordering::Acquire)
     }
 
     /// For a thread, or a task that nothing replaces, to hold while it runs.

@@ -253,10 +253,14 @@ impl NodeHandle {
         }
     }
 
-    /// The runtime of one shard's thread, taking the shards in turn; none before shards run. A
+    /// The runtime of one shard's thread, taking the shards in turn; none before shards run, and while
+    /// they may wait for a disk that hangs. A
     /// connection that is served there reaches that shard without waking another thread. The shard
     /// stands still while a task of the connection runs, so long computations belong elsewhere.
     pub fn shard_runtime(&self) -> Option<Handle> {
+        if self.shared.me.watchdog.is_stalled() {
+            return None;
+        }
         let runtimes = self.shared.shards.runtimes();
         let turn = self.shared.turns.fetch_add(1, Ordering::Relaxed);
         runtimes.get(turn.checked_rem(runtimes.len())?).cloned()
@@ -365,6 +369,9 @@ impl NodeHandle {
         if shared.in_flight.is_closed() || shared.in_flight.closes_soon() {
             return not_ready("the node is stopping");
         }
+        if shared.me.watchdog.is_stalled() {
+            return not_ready("the disk has not answered for several seconds: check the disk");
+        }
         if let Some(why) = shared.me.apart.why() {
             return Readiness::NotReady(why);
         }
@@ -402,6 +409,8 @@ impl NodeHandle {
         let mut stats = NodeStats {
             store: shared.store.upgrade().map(|store| store.stats()).unwrap_or_default(),
             uptime: shared.me.clock.uptime(),
+            clock_offset_millis: shared.me.view.load().clock.offset_millis(shared.me.clock.now()),
+            is_disk_stalled: shared.me.watchdog.is_stalled(),
             in_flight: shared.in_flight.count() as u64,
             writes_queued: shared.writes.len() as u64,
             apis: shared.counters.apis.read(),

@@ -10,8 +10,8 @@
 //! ```
 //!
 //! Invariants: a start is counted durably before the node does anything else, and membership hears of a
-//! save only once it is on disk. Each file is replaced whole ([`file`]). `identity/` must never be
-//! restored from a copy: a voter that forgot a vote could let two rings be chosen.
+//! save only once it is on disk. Each file is replaced whole ([`file`]). `identity/` must not be
+//! restored from a copy, unless the whole cluster is: a voter that forgot a vote could let two rings be chosen.
 
 mod file;
 mod saver;
@@ -243,6 +243,16 @@ impl Identity {
         self.write_node()
     }
 
+    /// Counts more starts and votes than the peers of a restored cluster can remember, since their copies may be newer.
+    pub(crate) fn skip_ahead(&mut self) -> Result<(), StartError> {
+        let mut votes = self.votes.take().unwrap_or_default();
+        votes.sequence += SKIPPED_VOTES;
+        write_save(&self.directory, &Save::Votes(votes.clone()))
+            .map_err(|error| StartError::unwritable(&self.directory, error))?;
+        (self.votes, self.boot) = (Some(votes), BootNumber(self.boot.0 + SKIPPED_STARTS));
+        self.write_node()
+    }
+
     fn read(directory: &Path, fresh: NodeId, nonce: BootNonce) -> Result<Self, StartError> {
         let damaged = |kind: FileKind, why: String| StartError::DamagedIdentity {
             path: directory.join(kind.name()),
@@ -287,6 +297,10 @@ impl Identity {
             .map_err(|error| StartError::unwritable(&self.directory, error))
     }
 }
+
+/// By how much the snapshots of a restored cluster may differ.
+const SKIPPED_STARTS: u64 = 64;
+const SKIPPED_VOTES: u64 = 1 << 16;
 
 const NODE_LEN: usize = 24;
 

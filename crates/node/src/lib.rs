@@ -35,6 +35,7 @@ pub mod open_files;
 mod owner;
 mod remains;
 mod request_tag;
+mod restore;
 mod salvage;
 mod shard;
 mod shutdown;
@@ -48,8 +49,10 @@ mod stats;
 mod store_writer;
 mod top;
 mod trace;
+mod watchdog;
 
 pub use clients::ClientConnection;
+pub use clock::cluster_time;
 pub use config::{DiskReserve, Engine, Founding, NodeConfig};
 pub use error::StartError;
 pub use handle::{NodeHandle, Readiness};
@@ -57,6 +60,7 @@ pub use log_limit::LogLimit;
 pub use node::Node;
 pub use remains::{Remains, Remnant};
 pub use request_tag::RequestTag;
+pub use restore::{Restore, Restored, declare_restore};
 pub use salvage::{AcceptedLoss, accept_loss};
 pub use span::Traces;
 #[cfg(feature = "otlp")]

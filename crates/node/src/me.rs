@@ -23,6 +23,7 @@ use crate::failure::Failure;
 use crate::lock::lock;
 use crate::shutdown::Shutdown;
 use crate::span::Traces;
+use crate::watchdog::Watchdog;
 
 /// A shard's least share of a limit on memory, in bytes: room for a value of the largest usual size (8 MiB) and
 /// for others beside it.
@@ -45,6 +46,7 @@ pub(crate) struct Me {
     /// Why the node takes no part in its cluster, if it doesn't.
     pub(crate) apart: Apart,
     pub(crate) failure: Failure,
+    pub(crate) watchdog: Watchdog,
     pub(crate) shutdown: Shutdown,
     /// Where connections of native clients go.
     pub(crate) clients: ClientListener,

@@ -63,6 +63,12 @@ impl Node {
         self.handle.shared().me.failure.wait().await
     }
 
+    /// Whether the node has failed because its store went back in time. It can start again after
+    /// [`declare_restore`](crate::declare_restore).
+    pub fn is_rolled_back(&self) -> bool {
+        self.handle.shared().me.failure.is_rolled_back()
+    }
+
     /// Reports the node as not ready from now on, while it goes on serving, so that clients and load
     /// balancers notice before [`Self::stop`].
     pub fn announce_stop(&self) {

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use stator_core::identity::{BootNumber, ClusterId, NodeId};
+use stator_core::protocol::mark::Runs;
 use stator_core::protocol::store::{Batch, Keyspace, ReadStore, Store, StoreError};
 use stator_core::replica::readable;
 use stator_core::shard::StoreStanding;
@@ -92,6 +93,7 @@ pub(crate) fn claim(
     let cluster = identity.cluster.as_ref().map(|(cluster, _)| *cluster);
     let owner = Owner { node: identity.node, cluster, boot: identity.boot };
     let mut batch = owner.batch();
+    Runs::load(store).map_err(failed)?.begin(identity.boot, &mut batch);
     if found == Found::Lost
         && let Some((_, facts)) = identity.cluster.as_ref()
         && let Some(ring) = &facts.ring
@@ -114,6 +116,12 @@ pub(crate) fn renew(store: &dyn Store, identity: &Identity) -> Result<Batch, Sto
     let ours = Owner { node: identity.node, cluster, boot: identity.store_boot };
     let owner = Owner::read(store)?.unwrap_or(ours);
     Ok(Owner { boot: owner.boot.max(ours.boot), ..owner }.batch())
+}
+
+/// The record for a restored store that is to be used, whether it is older or newer than the identity; none for an empty
+/// store.
+pub(crate) fn adopt(store: &dyn Store, identity: &Identity) -> Result<Option<Batch>, StoreError> {
+    Ok(Owner::read(store)?.map(|owner| Owner { boot: identity.boot, ..owner }.batch()))
 }
 
 fn check(data: &DataDir, identity: &Identity, owner: Owner) -> Result<(), StartError> {

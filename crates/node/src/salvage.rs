@@ -168,7 +168,7 @@ fn copy_beside(
 }
 
 /// None for a node that knows no ring, and so has stored no objects.
-fn ownership(identity: &Identity) -> Option<Ownership<'_>> {
+pub(crate) fn ownership(identity: &Identity) -> Option<Ownership<'_>> {
     let (_, facts) = identity.cluster.as_ref()?;
     let left = facts.change_under_way().map(|(_, left)| left.as_ref());
     Some(Ownership { me: identity.node, ring: identity.ring()?, left })

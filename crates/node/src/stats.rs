@@ -33,6 +33,10 @@ use histogram::{Micros, SiblingCounts};
 pub struct NodeStats {
     pub store: StoreStats,
     pub uptime: Duration,
+    /// How far the system's clock is ahead of the cluster's time; negative if it is behind.
+    pub clock_offset_millis: i64,
+    /// Whether the disk has not answered for several seconds.
+    pub is_disk_stalled: bool,
     pub apis: Vec<ApiStats>,
     pub in_flight: u64,
     pub queues: Vec<QueueStats>,
@@ -253,6 +257,15 @@ impl Counters {
                     %node,
                     "a join is staged: run `stator cluster plan` on a member, then commit it"
                 );
+            }
+            MembershipObservation::ClockWrong { offset_millis } => {
+                tracing::warn!(
+                    seconds_ahead = *offset_millis as f64 / 1000.0,
+                    "the system's clock differs from the cluster's time, which this node uses instead: check NTP"
+                );
+            }
+            MembershipObservation::ClockRight => {
+                tracing::info!("the system's clock agrees with the cluster's time again");
             }
             MembershipObservation::UsersIgnored(node) => {
                 tracing::error!(

@@ -11,14 +11,16 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use stator_core::protocol::effect::Ticket;
+use stator_core::protocol::mark::Mark;
 use stator_core::protocol::store::{Batch, Store, StoreError};
 
 use crate::failure::Failure;
 use crate::lock::lock;
 use crate::stats::WriterCounters;
+use crate::watchdog::Pulse;
 
 /// Called when a job, and all earlier jobs of the same shard, are on disk.
-pub(crate) type OnSynced = Box<dyn Fn(ShardIndex, Ticket) + Send>;
+pub(crate) type OnSynced = Box<dyn Fn(ShardIndex, Ticket, Mark) + Send>;
 
 /// The index of a shard within its node, from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -93,81 +95,78 @@ impl WriteQueue {
     }
 }
 
-/// Starts the writer's thread. It ends when the queue is closed, or at the first error, which fails the
-/// node.
-pub(crate) fn spawn(
-    queue: WriteQueue,
-    store: Arc<dyn Store>,
-    failure: Failure,
-    counters: Arc<WriterCounters>,
-    on_synced: OnSynced,
-) -> io::Result<JoinHandle<()>> {
-    std::thread::Builder::new().name("stator-store".to_owned()).spawn(move || {
-        let _guard = failure.guard();
-        while let Some(jobs) = queue.take() {
-            match write(jobs, &queue, &*store, &counters, &on_synced) {
-                Ok(()) => {}
-                // The queue was closed: what is left was never acknowledged.
-                Err(StoreError::Full(_)) => return,
-                Err(error) => {
-                    failure.store_failed(&error);
-                    queue.close();
-                    return;
-                }
-            }
-        }
-    })
+/// What the writer's thread works with.
+pub(crate) struct Writer {
+    pub(crate) queue: WriteQueue,
+    pub(crate) store: Arc<dyn Store>,
+    /// How far the store has synced. It is written with each group (rule 19, lost data).
+    pub(crate) mark: Mark,
+    pub(crate) counters: Arc<WriterCounters>,
+    pub(crate) pulse: Arc<Pulse>,
+    pub(crate) on_synced: OnSynced,
 }
 
-fn write(
-    jobs: Vec<Job>,
-    queue: &WriteQueue,
-    store: &dyn Store,
-    counters: &WriterCounters,
-    on_synced: &OnSynced,
-) -> Result<(), StoreError> {
-    let mut batches = Vec::with_capacity(jobs.iter().map(|job| job.batches.len()).sum());
-    let mut waiting: Vec<(ShardIndex, Ticket)> = Vec::new();
-    for job in jobs {
-        batches.extend(job.batches);
-        let Some((shard, ticket)) = job.waits else { continue };
-        match waiting.iter_mut().find(|(waits, _)| *waits == shard) {
-            Some((_, last)) => *last = ticket.max(*last),
-            None => waiting.push((shard, ticket)),
-        }
-    }
-    let (count, began) = (batches.len(), Instant::now());
-    write_when_there_is_room(&batches, queue, store)?;
-    let (written, synced_for) = (Instant::now(), store.synced_for());
-    store.sync()?;
-    let wrote_for = (written - began).saturating_sub(synced_for);
-    counters.synced(count, wrote_for, written.elapsed() + synced_for);
-    for (shard, ticket) in waiting {
-        on_synced(shard, ticket);
-    }
-    Ok(())
-}
-
-/// Writes batches. Without room on the disk, tries again until there is some, or until the queue is closed.
-fn write_when_there_is_room(
-    batches: &[Batch],
-    queue: &WriteQueue,
-    store: &dyn Store,
-) -> Result<(), StoreError> {
-    let mut is_told = false;
-    loop {
-        match store.write(batches) {
-            Err(StoreError::Full(why)) if !queue.is_closed() => {
-                if !is_told {
-                    tracing::error!(%why, "writes wait, since the disk is full: free some space on it");
+impl Writer {
+    /// Starts the thread. It ends when the queue is closed, or at the first error, which fails the node.
+    pub(crate) fn spawn(mut self, failure: Failure) -> io::Result<JoinHandle<()>> {
+        std::thread::Builder::new().name("stator-store".to_owned()).spawn(move || {
+            let _guard = failure.guard();
+            while let Some(jobs) = self.queue.take() {
+                match self.write(jobs) {
+                    Ok(()) => {}
+                    // The queue was closed: what is left was never acknowledged.
+                    Err(StoreError::Full(_)) => return,
+                    Err(error) => {
+                        failure.store_failed(&error);
+                        self.queue.close();
+                        return;
+                    }
                 }
-                is_told = true;
             }
-            outcome => {
-                if is_told && outcome.is_ok() {
-                    tracing::warn!("the disk has room again: writes go on");
+        })
+    }
+
+    fn write(&mut self, jobs: Vec<Job>) -> Result<(), StoreError> {
+        let mut batches = Vec::with_capacity(jobs.iter().map(|job| job.batches.len()).sum());
+        let mut waiting: Vec<(ShardIndex, Ticket)> = Vec::new();
+        for job in jobs {
+            batches.extend(job.batches);
+            let Some((shard, ticket)) = job.waits else { continue };
+            match waiting.iter_mut().find(|(waits, _)| *waits == shard) {
+                Some((_, last)) => *last = ticket.max(*last),
+                None => waiting.push((shard, ticket)),
+            }
+        }
+        self.mark.advance(&mut batches);
+        let (count, began) = (batches.len(), Instant::now());
+        self.write_when_there_is_room(&batches)?;
+        let (written, synced_for) = (Instant::now(), self.store.synced_for());
+        self.pulse.during(|| self.store.sync())?;
+        let wrote_for = (written - began).saturating_sub(synced_for);
+        self.counters.synced(count, wrote_for, written.elapsed() + synced_for);
+        for (shard, ticket) in waiting {
+            (self.on_synced)(shard, ticket, self.mark);
+        }
+        Ok(())
+    }
+
+    /// Writes batches. Without room on the disk, tries again until there is some, or until the queue is closed.
+    fn write_when_there_is_room(&self, batches: &[Batch]) -> Result<(), StoreError> {
+        let mut is_told = false;
+        loop {
+            match self.pulse.during(|| self.store.write(batches)) {
+                Err(StoreError::Full(why)) if !self.queue.is_closed() => {
+                    if !is_told {
+                        tracing::error!(%why, "writes wait, since the disk is full: free some space on it");
+                    }
+                    is_told = true;
                 }
-                return outcome;
+                outcome => {
+                    if is_told && outcome.is_ok() {
+                        tracing::warn!("the disk has room again: writes go on");
+                    }
+                    return outcome;
+                }
             }
         }
     }

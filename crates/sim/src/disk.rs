@@ -10,7 +10,7 @@
 //!   dropped completely, since a batch is atomic.
 //! - Synced data survives every crash.
 //! - A **slow** disk takes longer for commits and syncs; nothing else changes.
-//! - A **wipe** empties the disk. An **old backup** restores an earlier synced state. A **corrupt**
+//! - A **wipe** empties the disk. A **rollback** restores an earlier synced state. A **corrupt**
 //!   object reads as damaged until it is written again. A **full** disk accepts no more values. What
 //!   these faults may destroy is limited: see `crates/sim/src/world/destroy.rs`.
 
@@ -18,7 +18,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use bytes::Bytes;
+use stator_core::identity::BootNumber;
 use stator_core::protocol::effect::Ticket;
+use stator_core::protocol::mark::{Mark, Runs};
 use stator_core::protocol::store::{
     Batch, KeyRange, Keyspace, ReadStore, ScanItem, StoreError, WriteOp,
 };
@@ -33,6 +35,8 @@ pub struct Disk {
     waiting: VecDeque<Waiting>,
     unsynced: Vec<Unsynced>,
     writer: Writer,
+    /// The mark of the last commit; none if the disk keeps no marks.
+    mark: Option<Mark>,
 }
 
 /// What the store writer is doing.
@@ -82,6 +86,19 @@ const fn place(keyspace: Keyspace) -> usize {
 }
 
 impl Disk {
+    /// Records a start of the node, as production does when it claims its store.
+    pub fn begin_run(&mut self, boot: BootNumber) {
+        let mut batch = Batch::new();
+        Runs::load(self).expect("only objects are damaged").begin(boot, &mut batch);
+        self.write_now(batch);
+        self.mark = Some(Mark::first(boot));
+    }
+
+    /// The mark of the last commit, which may not be synced yet.
+    pub fn mark(&self) -> Mark {
+        self.mark.unwrap_or_default()
+    }
+
     /// Queues a batch for the writer.
     pub fn enqueue(&mut self, shard: u8, ticket: Ticket, batch: Batch) {
         self.waiting.push_back(Waiting { shard, ticket, batch });
@@ -108,7 +125,12 @@ impl Disk {
 
     /// Commits all waiting batches, which makes them visible but not durable, and begins the sync.
     pub fn commit(&mut self) {
-        while let Some(Waiting { shard, ticket, batch }) = self.waiting.pop_front() {
+        let (waiters, mut batches): (Vec<_>, Vec<_>) =
+            self.waiting.drain(..).map(|it| ((it.shard, it.ticket), it.batch)).unzip();
+        if let Some(mark) = &mut self.mark {
+            mark.advance(&mut batches);
+        }
+        for ((shard, ticket), batch) in waiters.into_iter().zip(batches) {
             let before = batch.into_ops().into_iter().map(|op| self.apply(op)).collect();
             self.unsynced.push(Unsynced { shard, ticket, before });
         }

@@ -100,6 +100,8 @@ pub enum Event {
     Cut(Direction, Instant),
     /// A suspended process continues, or a slow one recovers its speed.
     Recover(usize),
+    /// A process dies, and its store is put back to the snapshot that was taken while it ran.
+    RollBack(Process),
     /// A node stops cleanly, once it has nothing unsynced.
     Stop(Process),
     /// A node is started.
@@ -164,6 +166,9 @@ impl fmt::Display for Line<'_> {
                 write!(f, "n{} to n{} is cut until {}", way.from + 1, way.to + 1, Clock(*until))
             }
             Event::Recover(node) => write!(f, "n{} recovers", node + 1),
+            Event::RollBack(at) => {
+                write!(f, "n{}.{} is put back to a snapshot", at.node + 1, at.boot)
+            }
             Event::Stop(at) => write!(f, "n{}.{} stops", at.node + 1, at.boot),
             Event::Start(node) => write!(f, "n{} is started", node + 1),
             Event::Gossip { from, to, message } => {
@@ -318,7 +323,7 @@ pub(crate) fn show_message(message: &ShardMessage, f: &mut fmt::Formatter<'_>) -
                 other => write!(f, "{other:?}"),
             }
         }
-        ShardMessage::StrongAnswered { request, number, answer } => {
+        ShardMessage::StrongAnswered { request, number, answer, .. } => {
             write!(f, "StrongAnswered {:x}.{number} ", request.to_bits())?;
             match answer {
                 Ok(Answer::Has { state, is_durable: true }) => write!(f, "{}", Strong(state)),

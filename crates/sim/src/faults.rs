@@ -80,6 +80,12 @@ pub enum FaultKind {
     LateDouble,
     /// A node dies in the middle of a collection round, and may lose its store as well.
     CrashInRound,
+    /// A node dies, and its store is put back to a snapshot of the same run.
+    Rollback,
+    /// A node's disk answers nothing for a while, and its shards wait for it. Its connections and heartbeats work.
+    HungDisk,
+    /// The wall clock of one member is a year ahead for a while.
+    WrongClock,
 }
 
 impl FaultKind {
@@ -89,19 +95,19 @@ impl FaultKind {
 
     /// Whether the fault exists only in the life with operators.
     pub const fn comes_with_operators(self) -> bool {
-        matches!(self, Self::RingChange)
+        matches!(self, Self::RingChange | Self::WrongClock)
     }
 
     /// Whether the fault was added later and is drawn separately, so that stored seeds still draw what
     /// they drew.
     const fn draws_apart(self) -> bool {
-        matches!(self, Self::DamagedBlock)
+        matches!(self, Self::DamagedBlock | Self::Rollback | Self::HungDisk | Self::WrongClock)
     }
 
     /// Whether the fault damages a part of the stored data. Such faults occur only where rings don't
     /// change.
     pub const fn damages(self) -> bool {
-        matches!(self, Self::OldBackup | Self::CorruptObject | Self::DamagedBlock)
+        matches!(self, Self::OldBackup | Self::CorruptObject | Self::DamagedBlock | Self::Rollback)
     }
 
     /// Whether the fault depends on the pace of collection and is not drawn by itself.
@@ -122,6 +128,8 @@ impl FaultKind {
             | Self::DiskWipe
             | Self::OldBackup
             | Self::DamagedBlock
+            | Self::Rollback
+            | Self::HungDisk
             | Self::DiskFull => 60,
             Self::PowerFailure => 180,
             _ => return None,
@@ -224,13 +232,16 @@ impl Faults {
         self
     }
 
-    /// Removes the faults that damage parts of the stored data, and adds operators who change the ring.
+    /// Removes the faults that damage parts of the stored data, and adds those that need membership: operators who
+    /// change the ring, and a clock that the others outvote.
     #[must_use]
     pub fn and_changes(mut self) -> Self {
         self.on.retain(|kind, _| !kind.damages());
         self.intervals.retain(|kind, _| !kind.damages());
         self.on.insert(FaultKind::RingChange, 0);
         self.intervals.insert(FaultKind::RingChange, Duration::from_secs(15));
+        self.on.insert(FaultKind::WrongClock, 0);
+        self.intervals.insert(FaultKind::WrongClock, Duration::from_mins(1));
         self
     }
 

@@ -29,6 +29,13 @@ pub const CHANGE_RETENTION: Duration = Duration::from_secs(90);
 /// The wall clock at the beginning of a run, in milliseconds since the epoch.
 const WALL_START: u64 = 1_790_000_000_000;
 
+const YEAR: Duration = Duration::from_hours(365 * 24);
+
+/// The time that a right wall clock shows.
+pub const fn true_time(at: Instant) -> WallTime {
+    WallTime::from_millis(WALL_START + at.as_micros() / 1_000)
+}
+
 /// The progress of a clean stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stop {
@@ -49,6 +56,7 @@ pub struct Limits {
 }
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a fault of its own")]
 pub struct Node {
     pub place: usize,
     /// The number of starts.
@@ -58,12 +66,16 @@ pub struct Node {
     pub disk: Disk,
     /// When the node continues, if it is suspended.
     pub paused_until: Option<Instant>,
+    /// When the node's disk and shards continue, if the disk hangs. Its connections and heartbeats work meanwhile.
+    pub hung_until: Option<Instant>,
     /// The additional delay of everything that the node sends.
     pub slowness: Duration,
     /// The additional delay of the node's disk.
     pub disk_slowness: Duration,
     /// How far the wall clock is ahead, in milliseconds.
     pub wall_ahead: i64,
+    /// Whether the wall clock is also a year ahead, until the process ends at the latest.
+    pub is_clock_wrong: bool,
     /// Connected peers, with the start of the process that each connection leads to.
     pub connected: BTreeMap<usize, u64>,
     /// Peers that the node suspects or considers down.
@@ -96,9 +108,11 @@ impl Node {
             shards: Vec::new(),
             disk: Disk::default(),
             paused_until: None,
+            hung_until: None,
             slowness: Duration::ZERO,
             disk_slowness: Duration::ZERO,
             wall_ahead: 0,
+            is_clock_wrong: false,
             connected: BTreeMap::new(),
             suspected: BTreeMap::new(),
             open: BTreeSet::new(),
@@ -139,6 +153,7 @@ impl Node {
         self.stop = Stop::NotAsked;
         self.disk_reserved = false;
         let store = self.claim_store(layout);
+        self.disk.begin_run(BootNumber(self.boot));
         let now = self.now(at);
         let draw = self.draw.child(&format!("boot {} membership", self.boot));
         let place = (self.place, layout);
@@ -190,6 +205,8 @@ impl Node {
     pub fn die(&mut self, at: Instant) -> BTreeSet<CallId> {
         self.shards.clear();
         self.paused_until = None;
+        self.hung_until = None;
+        self.is_clock_wrong = false;
         self.slowness = Duration::ZERO;
         self.doomed = None;
         self.troubled_at = at;
@@ -213,11 +230,22 @@ impl Node {
 
     /// The node's clocks.
     pub fn now(&self, at: Instant) -> Now {
-        let wall = WALL_START + at.as_micros() / 1_000;
+        let error = if self.is_clock_wrong { YEAR } else { Duration::ZERO };
+        let wall = true_time(at).after(error).as_millis();
         Now {
             instant: Instant::from_micros(at.as_micros() - self.started.as_micros()),
             wall: WallTime::from_millis(wall.saturating_add_signed(self.wall_ahead)),
         }
+    }
+
+    /// The wall time that the node and its APIs act on: the cluster's, if its own clock is wrong.
+    pub fn wall(&self, at: Instant) -> WallTime {
+        let now = self.now(at);
+        self.member
+            .as_ref()
+            .filter(|_| self.is_up())
+            .map_or(now, |it| it.view().clock.correct(now))
+            .wall
     }
 
     /// The simulated time at which the node's own clock shows `instant`.
@@ -234,6 +262,7 @@ impl Node {
             ShardMessage::ForwardStrong { asked, .. } => layout.shard_of(self.place, &asked.key),
             ShardMessage::ForwardPut { asked, .. } => layout.shard_of(self.place, &asked.key),
             ShardMessage::Changes { asked, .. } => asked.shard,
+            ShardMessage::Probe { shard, .. } => *shard,
             ShardMessage::List { asked, .. } => self.shard_of(layout, asked.partition),
             ShardMessage::Exchange { partition, .. } | ShardMessage::Collect { partition, .. } => {
                 self.shard_of(layout, *partition)
@@ -246,6 +275,7 @@ impl Node {
             | ShardMessage::StrongAnswered { request, .. }
             | ShardMessage::StrongReplied { request, .. }
             | ShardMessage::ExchangeAnswered { request, .. }
+            | ShardMessage::ProbeAnswered { request, .. }
             | ShardMessage::Collected { request, .. } => request.shard(),
         };
         shard % layout.shards[self.place]
@@ -291,6 +321,7 @@ pub fn message_request(message: &ShardMessage) -> (u64, bool) {
         | ShardMessage::AskStrong { request, .. }
         | ShardMessage::ForwardStrong { request, .. }
         | ShardMessage::Exchange { request, .. }
+        | ShardMessage::Probe { request, .. }
         | ShardMessage::Collect { request, .. } => (request, true),
         ShardMessage::Replicated { request, .. }
         | ShardMessage::ReadAnswered { request, .. }
@@ -300,6 +331,7 @@ pub fn message_request(message: &ShardMessage) -> (u64, bool) {
         | ShardMessage::StrongAnswered { request, .. }
         | ShardMessage::StrongReplied { request, .. }
         | ShardMessage::ExchangeAnswered { request, .. }
+        | ShardMessage::ProbeAnswered { request, .. }
         | ShardMessage::Collected { request, .. } => (request, false),
     };
     (request.to_bits(), asks)

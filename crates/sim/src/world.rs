@@ -8,9 +8,11 @@
 mod backups;
 mod budgets;
 mod calls;
+mod clocks;
 mod consumers;
 mod destroy;
 mod gets;
+mod half_dead;
 mod identities;
 mod judge;
 mod labels;
@@ -24,6 +26,7 @@ mod promises;
 mod reads;
 mod refusals;
 mod rings;
+mod rollbacks;
 mod rounds;
 mod strike;
 mod strong;
@@ -41,10 +44,11 @@ use backups::Backups;
 use clap::ValueEnum;
 use consumers::Consumers;
 use losses::Loss;
+use rollbacks::Snapshot;
 use rounds::Rounds;
 use stator_core::hints::HintLimits;
 use stator_core::ring::{Ring, RingVersion};
-use stator_core::time::{Deadline, Instant, Stamp};
+use stator_core::time::{Instant, Stamp};
 use stator_core::token::Partition;
 use stator_core::types::REMEMBERED;
 use strong::StrongClients;
@@ -168,10 +172,16 @@ pub struct World {
     forwarded: BTreeSet<CallId>,
     /// For each open get, the writes that all primaries had when it began.
     due_reads: BTreeMap<CallId, Vec<usize>>,
-    /// The deadline of each call, by the clock of its node.
-    deadlines: BTreeMap<CallId, Deadline>,
+    /// The deadline of each call, in the world's time.
+    deadlines: BTreeMap<CallId, Instant>,
     /// The last stamp that each shard has minted.
     stamps: BTreeMap<(Process, u8), Stamp>,
+    /// The highest stamp that was minted for each key.
+    key_stamps: BTreeMap<usize, Stamp>,
+    /// The snapshots of nodes that are about to be put back, or have been.
+    snapshots: BTreeMap<usize, Snapshot>,
+    /// When a shard first sent a request to a node whose disk hangs, for each time that it hangs.
+    asked_in_vain: BTreeMap<(Process, u8, usize, Instant), Instant>,
     /// When a fault last destroyed copies.
     struck_at: Instant,
     /// Until when each pair of nodes could not rely on each other.
@@ -368,6 +378,9 @@ impl World {
             due_reads: BTreeMap::new(),
             deadlines: BTreeMap::new(),
             stamps: BTreeMap::new(),
+            key_stamps: BTreeMap::new(),
+            snapshots: BTreeMap::new(),
+            asked_in_vain: BTreeMap::new(),
             struck_at: Instant::default(),
             troubled: BTreeMap::new(),
             draw: draw.child("world"),
@@ -414,10 +427,13 @@ impl World {
         self.now = end;
     }
 
-    /// Delays events for a paused process until it continues.
+    /// Delays events for a paused process, or for shards whose disk hangs, until they continue.
     fn held_back(&self, event: &Event) -> Option<Instant> {
         let node = match event {
-            Event::Turn { at, .. } | Event::Committed(at) | Event::Synced(at) => at.node,
+            Event::Turn { at, .. } | Event::Committed(at) | Event::Synced(at) => {
+                let node = &self.nodes[at.node];
+                return node.paused_until.max(node.hung_until).filter(|&until| until > self.now);
+            }
             Event::Arrive { node, .. } => *node,
             Event::Gossip { to, .. } | Event::Saved(to, _) | Event::Tick(to, _) => to.node,
             Event::CheckLink(way) | Event::Detect(way) => way.from,
@@ -446,6 +462,7 @@ impl World {
             Event::Strike(kind) => self.strike(kind),
             Event::Cut(way, until) => self.cut(way, until),
             Event::Recover(node) => self.recover(node),
+            Event::RollBack(at) => self.roll_back(at),
             Event::Stop(at) => self.stop(at),
             Event::Start(node) => self.start(node),
             Event::Gossip { from, to, message } => self.hear_gossip(from, to, *message),
@@ -466,6 +483,7 @@ impl World {
             Event::Turn { at, input, from, .. } => self.call_behind(*at, input, *from),
             Event::Cut(..)
             | Event::Recover(_)
+            | Event::RollBack(_)
             | Event::Stop(_)
             | Event::Start(_)
             | Event::Operate(_) => {

@@ -216,6 +216,23 @@ fn a_put_that_arrives_after_its_collection_is_acknowledged() {
     assert_eq!(Report::of(310, &aftermath).violations, []);
 }
 
+/// These seeds fail if a get ends by a digest, a snapshot passes for a crash, a wrong clock counts, a put is minted late, or
+/// requests don't find their way around half-dead nodes.
+#[test]
+fn stalls_snapshots_and_wrong_clocks_cause_no_wrong_answer() {
+    for (life, seed) in [
+        (Life::Swarm, 0),
+        (Life::Swarm, 3),
+        (Life::Swarm, 55),
+        (Life::Elastic, 1),
+        (Life::Strong, 3),
+    ] {
+        let aftermath =
+            run(Scope { seed, minutes: 3, nodes: None, pace: None, life, keep: Keep::Hash });
+        assert_eq!(Report::of(seed, &aftermath).violations, [], "{life:?} {seed}");
+    }
+}
+
 /// Seed 174 found that a node which may no longer keep a hint kept it for ever, since the only replica of its bucket was
 /// dead. So the change of the ring never ended, and the dead node could not be removed.
 #[test]

@@ -29,6 +29,7 @@ mod field;
 pub(crate) mod hello;
 mod membership;
 mod object;
+mod probe;
 mod progress;
 mod quorum;
 mod register;

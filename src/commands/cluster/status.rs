@@ -8,15 +8,16 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use stator_client::human::counted;
 use stator_client::{
-    ClusterDocument, Detail, EnduresDocument, Health, HintsDocument, LossesDocument,
-    MemberDocument, NodeDocument, UnderReplicatedDocument,
+    ClusterDocument, EnduresDocument, Health, HintsDocument, LossesDocument, MemberDocument,
+    NodeDocument, UnderReplicatedDocument,
 };
 
 use super::legacy::{self, LegacyBucket};
+use super::machines::{self, MachineFault};
 use crate::cli::Connection;
 use crate::failure::{Ended, Exit, Failure};
 use crate::output;
-use crate::survey::{Survey, Surveyed, ask_all};
+use crate::survey::{Survey, Surveyed};
 
 const AGAIN: Duration = Duration::from_secs(2);
 /// How many groups of under-replicated partitions are shown to people.
@@ -26,15 +27,15 @@ const GROUPS: usize = 4;
 pub(super) async fn run(watch: bool, connection: Connection) -> Ended {
     let client = connection.client()?;
     loop {
-        let (survey, legacy) = tokio::join!(ask_all(&client, Detail::Sums), legacy::find(&client));
-        let survey = survey?;
+        let (survey, legacy) = tokio::join!(machines::survey(&client), legacy::find(&client));
+        let (survey, faults) = survey?;
         if watch && !connection.json && std::io::stdout().is_terminal() {
             output::bytes(b"\x1b[2J\x1b[H")?;
         }
         if connection.json {
-            output::json(&document(&survey, &legacy))?;
+            output::json(&document(&survey, &faults, &legacy))?;
         } else {
-            print(&survey, &legacy)?;
+            print(&survey, &faults, &legacy)?;
         }
         if !watch {
             return Ok(Exit::Done);
@@ -45,7 +46,7 @@ pub(super) async fn run(watch: bool, connection: Connection) -> Ended {
 
 /// The cluster's document, with each member's own report as `node`, or the error if it could not be
 /// asked.
-fn document(survey: &Survey, legacy: &[LegacyBucket]) -> Value {
+fn document(survey: &Survey, faults: &[MachineFault], legacy: &[LegacyBucket]) -> Value {
     let mut document = json!(survey.cluster);
     let mut members = Vec::new();
     for Surveyed { member, said } in &survey.nodes {
@@ -64,6 +65,7 @@ fn document(survey: &Survey, legacy: &[LegacyBucket]) -> Value {
     // The owners' joint knowledge replaces that of a single node.
     document["endures"] = json!(health.endures);
     document["health"] = json!(health);
+    document["machine_faults"] = json!(faults);
     document["legacy_buckets"] = json!(legacy);
     document
 }
@@ -73,9 +75,12 @@ fn health(survey: &Survey) -> Health {
     Health::of(&survey.cluster, said)
 }
 
-fn print(survey: &Survey, legacy: &[LegacyBucket]) -> Result<(), Failure> {
+fn print(survey: &Survey, faults: &[MachineFault], legacy: &[LegacyBucket]) -> Result<(), Failure> {
     let health = health(survey);
     output::line(&health.to_string())?;
+    for fault in faults {
+        output::line(&fault.advice())?;
+    }
     for line in under_replicated(&health.under_replicated) {
         output::line(&line)?;
     }

@@ -84,6 +84,7 @@ impl Forward {
             ring: ring.version,
             asked: self.request.clone(),
             remaining: self.info.deadline.remaining(turn.now.instant),
+            expires: turn.peers.probes.deadline_at(self.at, self.info.deadline),
         };
         turn.send(self.at, message);
     }
@@ -201,6 +202,11 @@ impl Forward {
             ) => {
                 self.note(its_own);
                 self.try_elsewhere(ring, turn)
+            }
+            // The replica is starting, or this node's reading of its clock was poor. Probes correct that.
+            Err(RequestError::Expired) => {
+                turn.peers.probes.demote(from);
+                ForwardProgress::Postponed(RequestError::Expired)
             }
             ended => self.finish(ended, turn),
         }

@@ -49,8 +49,9 @@ pub struct Get {
     quorum: QuorumOptions,
     /// The epoch at which the get is carried out: ring version and move level.
     epoch: Epoch,
-    /// The ring whose replicas are asked, if it is not the newest (rule 17, moving partitions).
-    old: Option<Arc<Ring>>,
+    /// The ring whose replicas are asked. It need not be the newest (rule 17, moving partitions), and a fallback must not
+    /// become a primary while its answer is on the way.
+    ring: Arc<Ring>,
     /// A later epoch that a replica requires. The get restarts there once this node knows that ring.
     required: Option<Epoch>,
 }
@@ -95,7 +96,7 @@ impl Get {
         let properties = turn.view.bucket(key.bucket());
         let place = turn.view.placement(newest, partition, required);
         let (epoch, ring) = (place.epoch, place.reads);
-        let old = turn.view.old_ring(ring.version);
+        let asked_ring = turn.view.old_ring(ring.version).or_else(|| turn.view.ring.clone());
         let primaries = ring.primaries(partition, properties.fixed.n);
         let existing = primaries.len() as u8;
         let quorum = properties.read_quorum(existing, asked)?;
@@ -119,15 +120,15 @@ impl Get {
             at_least,
             quorum: *asked,
             epoch,
-            old,
+            ring: asked_ring.ok_or(RequestError::NotMember)?,
             required: None,
         };
         for node in first {
-            get.ask_another(node, newest, turn);
+            get.ask_another(node, turn);
         }
         turn.set_timer(info.deadline.at(), Timer::Deadline(info.id));
         get.set_hedge(turn);
-        let progress = get.advance(newest, turn);
+        let progress = get.advance(turn);
         Ok((get, progress))
     }
 
@@ -143,8 +144,8 @@ impl Get {
 
     /// Asks a replica that has not been asked: for its state if none has arrived or is on its way, otherwise
     /// for its digest.
-    fn ask_another(&mut self, node: NodeId, ring: &Ring, turn: &mut Turn<'_>) {
-        self.tally.expect(node, self.role_of(node, ring));
+    fn ask_another(&mut self, node: NodeId, turn: &mut Turn<'_>) {
+        self.tally.expect(node, self.role_of(node));
         if node == turn.view.me {
             self.read_here(turn);
         } else if self.replies.has_state() || self.replies.awaits_state() {
@@ -154,11 +155,12 @@ impl Get {
         }
     }
 
-    fn role_of(&self, node: NodeId, ring: &Ring) -> Role {
-        let ring = self.old.as_deref().unwrap_or(ring);
-        let partition = ring.partition_of(self.key.token());
-        let primary = ring.primaries(partition, self.wanted).contains(&node);
-        if primary { Role::Primary } else { Role::Fallback }
+    fn role_of(&self, node: NodeId) -> Role {
+        if self.primaries().contains(&node) { Role::Primary } else { Role::Fallback }
+    }
+
+    fn primaries(&self) -> &[NodeId] {
+        self.ring.primaries(self.ring.partition_of(self.key.token()), self.wanted)
     }
 
     fn ask(&mut self, node: NodeId, kind: ReadKind, turn: &mut Turn<'_>) {
@@ -206,10 +208,10 @@ impl Get {
             Event::Answered(from, ShardMessage::ReadAnswered { answer, round, .. }) => {
                 self.on_answer(from, (answer, round), ring, turn)
             }
-            Event::NotSent(peer) | Event::LinkDown(peer) => self.on_unreachable(peer, ring, turn),
-            Event::Hedge => self.on_hedge(ring, turn),
+            Event::NotSent(peer) | Event::LinkDown(peer) => self.on_unreachable(peer, turn),
+            Event::Hedge => self.on_hedge(turn),
             Event::ViewChanged => self.on_view_changed(ring),
-            Event::Deadline => self.on_deadline(ring, turn),
+            Event::Deadline => self.on_deadline(turn),
             _ => GetProgress::Waiting,
         }
     }
@@ -237,26 +239,26 @@ impl Get {
             turn.peers.answered(now, (from, RequestKind::Read), now.since(asked));
         }
         self.hear(from, (round, answer));
-        self.advance(ring, turn)
+        self.advance(turn)
     }
 
     /// A replica has become unreachable, or was not reached at all.
-    fn on_unreachable(&mut self, peer: NodeId, ring: &Ring, turn: &mut Turn<'_>) -> GetProgress {
+    fn on_unreachable(&mut self, peer: NodeId, turn: &mut Turn<'_>) -> GetProgress {
         if self.tally.awaits(peer) {
             self.fail(peer);
         }
-        self.advance(ring, turn)
+        self.advance(turn)
     }
 
     /// The replicas that were asked are slower than usual, so one more is asked.
-    fn on_hedge(&mut self, ring: &Ring, turn: &mut Turn<'_>) -> GetProgress {
+    fn on_hedge(&mut self, turn: &mut Turn<'_>) -> GetProgress {
         if self.spare.is_empty() {
             return GetProgress::Waiting;
         }
         let to = self.spare.remove(0);
         let request = self.info.id;
         turn.out.push(Effect::Observe(Observation::Hedged { request, to }));
-        self.tally.expect(to, self.role_of(to, ring));
+        self.tally.expect(to, self.role_of(to));
         if to == turn.view.me {
             self.read_here(turn);
         } else {
@@ -265,7 +267,7 @@ impl Get {
             self.ask(to, kind, turn);
         }
         self.set_hedge(turn);
-        self.advance(ring, turn)
+        self.advance(turn)
     }
 
     fn set_hedge(&self, turn: &mut Turn<'_>) {
@@ -278,20 +280,19 @@ impl Get {
     }
 
     /// The deadline has passed. Replicas that have not answered are avoided from now on.
-    fn on_deadline(&mut self, ring: &Ring, turn: &mut Turn<'_>) -> GetProgress {
+    fn on_deadline(&mut self, turn: &mut Turn<'_>) -> GetProgress {
         for (peer, asked) in self.replies.silent() {
             let waited = turn.now.instant.since(asked);
             turn.suspect((peer, RequestKind::Read), waited, self.info.deadline);
         }
-        let is_enough =
-            self.tally.verdict() == Verdict::Enough && self.primaries_resolved(ring) > 0;
+        let is_enough = self.tally.verdict() == Verdict::Enough && self.answered().primaries > 0;
         let result = if is_enough { self.merged(turn) } else { Err(self.shortfall()) };
         self.finish(result, turn)
     }
 
     /// Counts the answers, fetches states that differ, and replaces replicas that have failed. Ends the
     /// get if possible.
-    fn advance(&mut self, ring: &Ring, turn: &mut Turn<'_>) -> GetProgress {
+    fn advance(&mut self, turn: &mut Turn<'_>) -> GetProgress {
         if let Some(round) = self.crossed_round() {
             self.at_least = round;
             return GetProgress::AskAgain;
@@ -300,20 +301,20 @@ impl Get {
             self.count_known_states();
             self.fetch_differing_states(turn);
             match self.tally.verdict() {
-                Verdict::Enough => match self.outcome(ring, turn) {
+                Verdict::Enough => match self.outcome(turn) {
                     Outcome::Answer => {
                         let result = self.merged(turn);
                         return self.finish(result, turn);
                     }
                     Outcome::Ask(node) => {
                         self.spare.retain(|spare| *spare != node);
-                        self.ask_another(node, ring, turn);
+                        self.ask_another(node, turn);
                     }
                     Outcome::Wait => return GetProgress::Waiting,
                     Outcome::Unknown => {
                         let needed = self.tally.needs().total;
                         let unknown = RequestError::NotEnoughReplicas { needed, reachable: 0 };
-                        return if self.may_primaries_answer_yet(ring, turn) {
+                        return if self.may_primaries_answer_yet(turn) {
                             GetProgress::Postponed(unknown)
                         } else {
                             self.finish(Err(unknown), turn)
@@ -331,7 +332,7 @@ impl Get {
                 }
                 Verdict::Impossible => {
                     let next = self.spare.remove(0);
-                    self.ask_another(next, ring, turn);
+                    self.ask_another(next, turn);
                 }
             }
         }

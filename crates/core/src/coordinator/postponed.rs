@@ -43,7 +43,7 @@ pub struct Postponed {
 #[derive(Clone, Debug)]
 pub enum PostponedRequest {
     Put(PutOrigin, PutRequest),
-    /// Read an object or a listing, or delete an object after reading it.
+    /// Any request that starts from the beginning: mostly a read, or a delete that reads first.
     Read(ClientRequestId, Operation),
 }
 

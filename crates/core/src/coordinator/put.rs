@@ -76,6 +76,9 @@ impl Put {
         ring: &Ring,
         turn: &mut Turn<'_>,
     ) -> Result<(Self, Progress), RequestError> {
+        if origin.has_expired(&info, turn.now.instant) {
+            return Err(RequestError::Expired);
+        }
         let plan = plan_write(&request, ring, turn)?;
         let minted = mint(&info, &request, &plan, turn)?;
         if !turn.view.buckets.contains_key(request.key.bucket()) {

@@ -153,4 +153,10 @@ pub enum MembershipObservation {
     Removed,
     /// A node runs a version that knows no users, although there are some.
     UsersIgnored(NodeId),
+    /// The system's clock is this far ahead of the cluster's time, which the node uses instead.
+    ClockWrong {
+        offset_millis: i64,
+    },
+    /// The system's clock agrees with the cluster's time again.
+    ClockRight,
 }

@@ -10,6 +10,7 @@
 //! | `spread` | gossip rounds, and pushes that must arrive now |
 //! | `disk` | what must be durable before something else happens |
 //! | `identity` | what this node says about itself, and the safeguards against copied identities (rule 19) |
+//! | `time` | the cluster's time (rule 7) |
 //! | `view` | the view for shards and APIs |
 //! | `moving` | the change in progress: levels of partitions that move (rule 17) |
 //! | `vote`, `commit` | choosing the next ring by majority (rule 15) |
@@ -31,6 +32,7 @@ mod planning;
 mod recover;
 mod spread;
 mod status;
+mod time;
 mod versions;
 mod view;
 mod vote;
@@ -42,6 +44,7 @@ use std::time::Duration;
 use crate::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use crate::membership::MembershipMessage;
 use crate::membership::admin::{AdminId, AdminReply};
+use crate::membership::clocks::Clocks;
 use crate::membership::effect::{MembershipEffect, MembershipInput};
 use crate::membership::facts::{Addresses, Facts, FactsDigest};
 use crate::membership::gossip::FactBase;
@@ -129,8 +132,12 @@ pub struct Membership {
     loopback: VecDeque<MembershipMessage>,
     timer: Option<Instant>,
     stopped: bool,
-    /// The time of the present step.
+    clocks: Clocks,
+    /// Whether the system's clock was last reported to be wrong.
+    is_clock_wrong: bool,
+    /// The time of the present step, by the cluster's clock and by the system's.
     now: Now,
+    system_now: Now,
     /// The effects of the present step.
     out: Vec<MembershipEffect>,
 }
@@ -159,7 +166,10 @@ impl Membership {
             loopback: VecDeque::new(),
             timer: None,
             stopped: false,
+            clocks: Clocks::default(),
+            is_clock_wrong: false,
             now: Now::default(),
+            system_now: Now::default(),
             out: Vec::new(),
             config,
             random,
@@ -168,7 +178,7 @@ impl Membership {
 
     /// Publishes what was restored, then founds a cluster or looks for one.
     pub fn start(&mut self, now: Now, out: &mut Vec<MembershipEffect>) {
-        self.now = now;
+        self.set_time(now);
         if self.check_restored() {
             self.peers.next_beat = now.instant;
             self.begin();
@@ -182,7 +192,7 @@ impl Membership {
         if self.stopped {
             return;
         }
-        self.now = now;
+        self.set_time(now);
         self.take(input);
         self.finish();
         out.append(&mut self.out);
@@ -223,7 +233,10 @@ impl Membership {
 
     fn deliver(&mut self, from: NodeId, message: MembershipMessage) {
         match message {
-            MembershipMessage::Heartbeat { sequence, heard, wants_answer, supports } => {
+            MembershipMessage::Heartbeat { sequence, heard, wants_answer, supports, clock } => {
+                if clock.is_some_and(|sample| self.clocks.take(self.now.instant, from, sample)) {
+                    self.compare_clocks();
+                }
                 self.take_version(from, supports);
                 self.take_heartbeat(from, (sequence, heard, wants_answer));
             }
@@ -283,7 +296,10 @@ impl Membership {
     }
 
     /// Sends a message. Messages to this node itself go through the loopback queue.
-    fn send(&mut self, to: NodeId, message: MembershipMessage) {
+    fn send(&mut self, to: NodeId, mut message: MembershipMessage) {
+        if let MembershipMessage::Heartbeat { clock, .. } = &mut message {
+            *clock = Some(self.clocks.sample_for(to, self.system_now));
+        }
         if to == self.config.me {
             self.loopback.push_back(message);
         } else {

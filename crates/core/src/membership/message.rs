@@ -1,11 +1,12 @@
 //! The messages between the membership machines of two nodes.
 
+use crate::membership::clocks::ClockSample;
 use crate::membership::facts::{Facts, FactsDigest};
 use crate::membership::register::RegisterMessage;
 use crate::ring::RingVersion;
 
-/// What this version supports, as its heartbeats say: 1 is users, 2 types. The first release says 0.
-pub const SUPPORTS: u32 = 2;
+/// What this version supports, as its heartbeats say: 1 is users, 2 types, 3 probes and clocks. The first release says 0.
+pub const SUPPORTS: u32 = 3;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum MembershipMessage {
@@ -21,6 +22,8 @@ pub enum MembershipMessage {
         wants_answer: bool,
         /// See [`SUPPORTS`].
         supports: u32,
+        /// Older releases send none.
+        clock: Option<ClockSample>,
     },
     /// Everything that the sender knows, as one number. A receiver that knows something else answers with
     /// [`Self::Digest`].

@@ -4,7 +4,8 @@
 //! | a peer is | if it is connected and | requests |
 //! | --- | --- | --- |
 //! | healthy | nobody suspects it | go to it first |
-//! | doubted | it has only missed a deadline | go to it if there are too few healthy ones |
+//! | healthy, but slow | it has lately missed a [probe](super::probes) | go to it after other healthy ones of its role |
+//! | doubted | it has missed a deadline, or answers no probes | go to it if there are too few healthy ones |
 //! | down | the failure detector says so | don't go to it |
 //!
 //! *Reachable* means healthy or doubted. A peer that is *connecting* may become so in a moment.
@@ -12,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::probes::Probes;
 use crate::identity::NodeId;
 use crate::object::ObjectKey;
 use crate::ring::view::{Suspicion, View};
@@ -27,6 +29,7 @@ pub struct Peers {
     /// Peers that missed a deadline, and until when they are avoided for it.
     suspected: BTreeMap<NodeId, Instant>,
     usual: BTreeMap<(NodeId, RequestKind), UsualTime>,
+    pub probes: Probes,
 }
 
 /// The kind of a request. A put waits for disks and a read does not, so the speed of one says nothing
@@ -41,8 +44,8 @@ pub enum RequestKind {
     Put,
 }
 
-/// How long a peer is avoided after a missed deadline, unless it is heard from before. After that it is tried
-/// again: if it stays silent, the failure detector considers it down by then.
+/// How long a peer is avoided after a missed deadline, unless it is heard from before. After that its
+/// probes decide. A peer of an older release answers none, and is tried again.
 const AVOIDED_FOR: Duration = Duration::from_secs(2);
 
 /// Decides which of several equally good nodes comes first.
@@ -99,6 +102,10 @@ impl Peers {
         self.connected.contains(&peer)
     }
 
+    pub fn all_connected(&self) -> impl Iterator<Item = NodeId> {
+        self.connected.iter().copied()
+    }
+
     /// Whether a connection is being made, and nothing suggests yet that this will fail.
     pub fn connecting(&self, view: &View, peer: NodeId) -> bool {
         !self.connected(peer)
@@ -117,6 +124,7 @@ impl Peers {
         self.connected(peer)
             && !view.suspected.contains_key(&peer)
             && self.suspected.get(&peer).is_none_or(|&until| until <= now)
+            && !self.probes.is_silent(peer)
     }
 
     /// Whether a peer may answer: it is connected and not considered down. Peers that have only missed a
@@ -145,6 +153,7 @@ impl Peers {
         if let Some(fastest) = healthy.iter().filter_map(micros).min() {
             healthy.sort_by_key(|node| micros(node).map(|micros| UsualTime::rank(micros, fastest)));
         }
+        healthy.sort_by_key(|&node| self.probes.is_slow(node));
         healthy
     }
 

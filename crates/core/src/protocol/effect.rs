@@ -8,6 +8,7 @@ use crate::identity::NodeId;
 use crate::object::{BucketName, ObjectKey};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::copy::{Copied, CopyRequest};
+use crate::protocol::mark::Mark;
 use crate::protocol::message::{Purpose, RequestId, ShardMessage};
 use crate::protocol::observe::Observation;
 use crate::protocol::request::{ClientReply, ClientRequest, ClientRequestId, Operation};
@@ -50,8 +51,8 @@ pub enum Input {
     LinkDown(NodeId),
     /// A peer without a connection was dialled, and did not answer.
     Unreachable(NodeId),
-    /// All batches up to this ticket are on disk.
-    Synced(Ticket),
+    /// All batches up to this ticket are on disk, and so is this mark.
+    Synced(Ticket, Mark),
     /// The page of [`Effect::ReadAhead`] was read, or can't be.
     ReadAhead(Scan),
     /// A timer has fired.
@@ -152,6 +153,8 @@ pub enum Effect {
     SetTimer { at: Instant, timer: Timer },
     /// Tell membership that a peer did not answer in time.
     Suspect(NodeId),
+    /// This peer has seen the store further on than it is. Stop the node, and start it again with an empty store (rule 19).
+    RolledBack { witness: NodeId },
     /// Tell membership that a peer knows a newer ring.
     NewerRing { at: NodeId, version: RingVersion },
     /// Tell membership that a first write has created a bucket with default properties.
@@ -203,6 +206,8 @@ pub enum Timer {
     Move,
     /// The budget allows background work again.
     Budget,
+    /// Probe the peers that are slow to answer, or lack this store's mark.
+    Probe,
     /// Forget forwarded puts that can no longer be repeated.
     ForgetForwarded,
 }
@@ -227,5 +232,9 @@ impl Effects {
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub fn as_slice(&self) -> &[Effect] {
+        &self.0
     }
 }

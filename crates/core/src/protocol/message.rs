@@ -1,7 +1,7 @@
 //! Messages between shards of different nodes.
 //!
-//! Every request between nodes names the sender's ring version (rule 16), and a forwarded put also the time
-//! that is left until its deadline. States are sent whole (rule 3) and already encoded.
+//! Every request between nodes names the sender's ring version (rule 16), and a forwarded put also its
+//! deadline. States are sent whole (rule 3) and already encoded.
 
 use std::time::Duration;
 
@@ -12,6 +12,8 @@ use crate::merkle::{BranchSet, LeafIndex, TreeSum};
 use crate::object::{Ballot, DecodeError, ObjectDigest, ObjectKey, ObjectState, StrongState};
 use crate::protocol::changes::{ChangesPage, ChangesRequest};
 use crate::protocol::collect::{CollectAnswer, CollectAsk, CollectRound};
+use crate::protocol::mark::Mark;
+use crate::protocol::probe::{ProbeAnswer, ProcessTime};
 use crate::protocol::request::{
     ListPage, ListRequest, PutReply, PutRequest, RequestError, StrongReply, StrongRequest,
 };
@@ -279,6 +281,8 @@ pub enum ShardMessage {
         held: Option<Duration>,
         /// How far the replica has processed the state, or why it refused it.
         stage: Result<AckStage, ReplicateRefusal>,
+        /// How far the replica's store has synced (rule 19).
+        mark: Mark,
     },
     /// Return what you have of an object. Answered by [`Self::ReadAnswered`].
     Read {
@@ -306,8 +310,10 @@ pub enum ShardMessage {
         /// That node's ring.
         ring: RingVersion,
         asked: PutRequest,
-        /// The time that is left until the deadline.
+        /// The time that was left until the deadline when the message was sent.
         remaining: Duration,
+        /// The deadline on the receiver's clock, after which the put is not minted (rule 2). Older releases send none.
+        expires: Option<ProcessTime>,
     },
     /// The outcome of a forwarded put.
     PutAnswered {
@@ -385,6 +391,8 @@ pub enum ShardMessage {
         number: u64,
         /// The answer, or the epoch that the owner requires, if the proposer's is too old.
         answer: Result<strong::Answer, Epoch>,
+        /// How far the owner's store has synced (rule 19).
+        mark: Mark,
     },
     /// Propose this for a client. Answered by [`Self::StrongReplied`].
     ForwardStrong {
@@ -392,8 +400,9 @@ pub enum ShardMessage {
         /// The sender's ring.
         ring: RingVersion,
         asked: StrongRequest,
-        /// The time that is left until the deadline.
+        /// As in [`Self::ForwardPut`].
         remaining: Duration,
+        expires: Option<ProcessTime>,
     },
     /// The outcome of a forwarded request for a strong key.
     StrongReplied {
@@ -409,4 +418,35 @@ pub enum ShardMessage {
         round: CollectRound,
         answer: CollectAnswer,
     },
+    /// Answer at once, and remember my mark. Answered by [`Self::ProbeAnswered`]; older releases ignore it.
+    Probe {
+        request: RequestId,
+        /// The shard that is asked, modulo the receiver's number of shards.
+        shard: u8,
+        mark: Mark,
+    },
+    /// The answer to a probe.
+    ProbeAnswered { request: RequestId, answer: ProbeAnswer },
+}
+
+impl ShardMessage {
+    /// The newest ring that the sender of a request knows (rule 16).
+    pub const fn senders_ring(&self) -> Option<RingVersion> {
+        match self {
+            Self::Replicate { epoch, .. }
+            | Self::Read { epoch, .. }
+            | Self::List { epoch, .. }
+            | Self::AskStrong { epoch, .. } => Some(epoch.ring),
+            Self::ForwardPut { ring, .. }
+            | Self::ForwardStrong { ring, .. }
+            | Self::Exchange { ring, .. }
+            | Self::Collect { ring, .. } => Some(*ring),
+            _ => None,
+        }
+    }
+
+    /// Whether this is a probe or its answer.
+    pub const fn is_probe(&self) -> bool {
+        matches!(self, Self::Probe { .. } | Self::ProbeAnswered { .. })
+    }
 }

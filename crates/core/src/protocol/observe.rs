@@ -46,6 +46,8 @@ pub enum Observation {
     },
     /// A peer did not answer in time, and is avoided from now on.
     PeerSuspected(NodeId),
+    /// The starting shard has asked the peers that it can reach, and none has seen its store further on (rule 19).
+    StoreAccepted,
     /// A read asked one more replica because another was slow.
     Hedged {
         request: RequestId,

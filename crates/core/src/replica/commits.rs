@@ -53,7 +53,7 @@ impl CommitQueue {
         self.last
     }
 
-    /// The newest batch.
+    /// The ticket of the newest batch.
     pub const fn last(&self) -> Ticket {
         self.last
     }

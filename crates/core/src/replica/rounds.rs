@@ -14,6 +14,7 @@ use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effects, Ticket};
 use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError};
 use crate::replica::Replica;
+use crate::time::WallTime;
 use crate::token::Partition;
 
 const PREFIX: &[u8] = b"round/";
@@ -86,6 +87,23 @@ impl Rounds {
             entry_key(partition),
             encode(Entry { known: true, round, ..entry }),
         );
+    }
+
+    /// Raises rounds above all versions of strong keys that were given after a snapshot was taken. The same snapshot may
+    /// be restored twice, so the round also grows with the time: by a million a second, faster than any key's version.
+    pub fn skip_restored(
+        &self,
+        batch: &mut Batch,
+        partitions: impl IntoIterator<Item = Partition>,
+        now: WallTime,
+        highest_version: u64,
+    ) {
+        for partition in partitions {
+            let entry = self.entry(partition);
+            let lost = entry.round.0.max(highest_version).saturating_add(PROMISED_AT_MOST);
+            let round = CollectRound(lost.max(now.as_millis().saturating_mul(1_000)));
+            batch.put(Keyspace::Meta, entry_key(partition), encode(Entry { round, ..entry }));
+        }
     }
 
     /// This node's round of a partition. Every state that is sent names it, and states of earlier rounds are

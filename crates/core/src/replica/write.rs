@@ -9,7 +9,7 @@ use crate::protocol::message::EncodedState;
 use crate::protocol::observe::Observation;
 use crate::protocol::request::{NewValue, Precedence};
 use crate::protocol::store::ReadStore;
-use crate::time::{Stamp, WallTime};
+use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 use crate::token::Partition;
 use crate::types::{Change, Head, Minter, TypeError};
 use crate::version::Dot;
@@ -66,10 +66,26 @@ pub enum MintError {
     Outdated,
 }
 
-/// The newest stamp that this shard has minted. The next one is higher, even if the wall clock jumps back.
+/// The newest stamp that this shard has minted. The next one is higher, unless that stamp is from the future: a wrong
+/// clock must not affect other keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamps {
     newest: Stamp,
+}
+
+impl Stamps {
+    fn newest(&mut self, wall: WallTime) -> Stamp {
+        if self.newest.wall() > wall.after(MAX_CLOCK_SKEW) {
+            self.newest = Stamp::default();
+        }
+        self.newest
+    }
+
+    fn minted(&mut self, stamp: Stamp, wall: WallTime) {
+        if stamp.wall() <= wall.after(MAX_CLOCK_SKEW) {
+            self.newest = self.newest(wall).max(stamp);
+        }
+    }
 }
 
 impl Write<'_> {
@@ -123,12 +139,12 @@ impl Write<'_> {
         };
         let stamp = match self.precedence {
             Precedence::Newest => {
-                let seen = [stamps.newest, state.newest_stamp(), self.context.stamp];
+                let seen = [stamps.newest(wall), state.newest_stamp(), self.context.stamp];
                 Stamp::mint(wall, seen)
             }
             Precedence::AboveSeen => self.context.stamp.next(),
         };
-        stamps.newest = stamps.newest.max(stamp);
+        stamps.minted(stamp, wall);
         let (dot, entries) = (mint(), state.entries().to_vec());
         state.write(self.rule, &self.context, Sibling { dot, stamp, content });
         if self.context.is_typed || !entries.is_empty() {
@@ -161,8 +177,9 @@ fn apply_typed(
     wall: WallTime,
     stamps: &mut Stamps,
 ) -> Result<(ObjectState, Dot, Context), MintError> {
-    let (dot, stamp) = (mint(), Stamp::mint(wall, [stamps.newest, state.newest_stamp()]).next());
-    stamps.newest = stamp;
+    let (dot, stamp) =
+        (mint(), Stamp::mint(wall, [stamps.newest(wall), state.newest_stamp()]).next());
+    stamps.minted(stamp, wall);
     state.begin_typed_write(rule, dot);
     change.apply(&mut state, Minter { dot: mint, stamp, wall }).map_err(MintError::Type)?;
     // The writer has not been shown the object.

@@ -10,6 +10,7 @@ use crate::identity::NodeId;
 use crate::object::BucketName;
 use crate::ring::transfer::{Epoch, MoveLevel, Placement, Transition};
 use crate::ring::{Ring, RingVersion};
+use crate::time::ClusterClock;
 use crate::token::Partition;
 
 /// How the failure detector rates a peer that may have failed.
@@ -43,6 +44,9 @@ pub struct View {
     pub hints_in_place: bool,
     /// Whether all members have been found to know typed objects (rule 24).
     pub uses_types: bool,
+    /// Peers whose release answers no probes, and neither sends marks nor compares clocks.
+    pub outdated: Arc<BTreeSet<NodeId>>,
+    pub clock: ClusterClock,
 }
 
 impl View {
@@ -62,6 +66,8 @@ impl View {
             dead: Arc::default(),
             hints_in_place: true,
             uses_types: false,
+            outdated: Arc::default(),
+            clock: ClusterClock::SYSTEM,
         }
     }
 

@@ -37,6 +37,7 @@ impl Shard {
         if self.phase == Phase::Starting {
             self.phase = Phase::Running;
         }
+        self.witness.load(env.store);
         self.replica.changes.load(true, env.store, (&mut self.replica.commits, env.out));
         if self.view.ring.is_some() {
             self.begin_ticks(env);
@@ -55,7 +56,11 @@ impl Shard {
         if !Arc::ptr_eq(&self.view.access, &view.access) {
             self.replica.limit_buckets(view.access.limited_in_size().cloned().collect());
         }
+        let has_other_releases = self.view.outdated != view.outdated;
         self.view = view;
+        if has_other_releases {
+            self.releases_changed(env);
+        }
         if after.is_some() && before != after {
             self.update_replica();
             if before.is_none() && self.phase != Phase::Starting {
@@ -77,6 +82,7 @@ impl Shard {
             self.strong_owners_changed(env);
             self.cover_partitions(env);
         }
+        self.review_gate(env);
         self.obstacles_changed(env);
     }
 
@@ -102,6 +108,7 @@ impl Shard {
     pub(super) fn stop(&mut self, out: &mut Effects) {
         self.phase = Phase::Stopping;
         self.tasks.clear();
+        self.save_marks(out);
         self.replica.save_trees(self.config.boot, out);
     }
 
@@ -151,6 +158,7 @@ impl Shard {
     }
 
     fn begin_ticks(&mut self, env: &mut Env<'_>) {
+        self.begin_check(env);
         self.recover(env);
         self.load_trees(env.store);
         self.cover_partitions(env);
@@ -162,6 +170,8 @@ impl Shard {
             self.delivery_ended(&delivery, Err(()), env);
         }
         self.hints_counted = self.hints_counted || !self.count_hints(env);
+        self.save_marks_if_due(env);
+        self.keep_probing(env);
         self.report_hints_in_place(env.out);
         self.ask_for_rounds(|_| true, env.out);
         let sending = self.deliver_hints(env);

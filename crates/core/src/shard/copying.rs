@@ -25,7 +25,8 @@ impl Shard {
             return Copied { epoch, round, answer: CopyAnswer::Unready };
         };
         self.replica.advance_round(partition, asked.round, env.out);
-        let is_whole = self.readable.contains(partition)
+        let is_whole = self.witness.is_open()
+            && self.readable.contains(partition)
             && self.replica.rounds.is_known(partition)
             && self.replica.quarantined_count(partition) == 0;
         let answer = match &asked.ask {

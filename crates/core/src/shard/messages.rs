@@ -2,40 +2,59 @@
 
 use std::time::Duration;
 
+use crate::coordinator::forwarded::Admission;
 use crate::identity::NodeId;
 use crate::object::ObjectKey;
 use crate::protocol::collect::{CollectAnswer, CollectRound};
 use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::message::{AckStage, RequestId, ShardMessage};
+use crate::protocol::probe::ProcessTime;
 use crate::ring::RingVersion;
-use crate::shard::Shard;
 use crate::shard::serve::Incoming;
 use crate::shard::strong::{Origin, Question};
+use crate::shard::{Shard, witness};
+use crate::strong::Work;
 use crate::time::Deadline;
 use crate::token::Partition;
 use crate::turn::{Env, Event};
 
-/// Tells a coordinator that its state is on disk here, as a hint for `kept_for` or as this node's own copy.
-pub(super) fn acknowledge(
-    node: NodeId,
-    request: RequestId,
-    (round, kept_for): (CollectRound, Option<NodeId>),
-    held: Duration,
-    out: &mut Effects,
-) {
-    let (stage, held) = (Ok(AckStage::Durable), Some(held));
-    let message = ShardMessage::Replicated { request, round, kept_for, held, stage };
-    out.push(Effect::Send { to: node, message });
-}
-
 impl Shard {
+    /// Tells a coordinator that its state is on disk here, as a hint for `kept_for` or as this node's own copy.
+    pub(super) fn acknowledge(
+        &mut self,
+        node: NodeId,
+        request: RequestId,
+        (round, kept_for): (CollectRound, Option<NodeId>),
+        held: Duration,
+        env: &mut Env<'_>,
+    ) {
+        let (stage, held) = (Ok(AckStage::Durable), Some(held));
+        let mark = self.witness.tell(env.now.instant, node);
+        let message = ShardMessage::Replicated { request, round, kept_for, held, stage, mark };
+        env.out.push(Effect::Send { to: node, message });
+    }
+
     pub(super) fn on_peer(&mut self, from: NodeId, message: ShardMessage, env: &mut Env<'_>) {
+        if let ShardMessage::Replicated { mark, .. } | ShardMessage::StrongAnswered { mark, .. } =
+            message
+        {
+            self.witness.saw(from, mark);
+        }
+        if let Some(ring) = message.senders_ring() {
+            self.notice_ring(from, ring, env.out);
+        }
+        if !self.witness.is_open() && !message.is_probe() {
+            return self.refuse_at_gate(from, &message, env);
+        }
         if self.delivered(from, &message, env) {
             return;
         }
         match message {
+            ShardMessage::Probe { request, mark, .. } => {
+                self.answer_probe((from, request), mark, env);
+            }
+            ShardMessage::ProbeAnswered { answer, .. } => self.probe_answered(from, answer, env),
             ShardMessage::Replicate { request, epoch, round, purpose, key, state, acks } => {
-                self.notice_ring(from, epoch.ring, env.out);
                 let partition = self.partition_of(&key);
                 let incoming = Incoming { from, request, epoch, round, purpose, acks, partition };
                 let stage = self.serve_write(&incoming, &key, &state, env);
@@ -44,19 +63,18 @@ impl Shard {
                     let kept_for = stage.ok().and_then(|_| self.kept_for(purpose, partition));
                     // The state is answered in the step in which it arrived, so no time has passed.
                     let held = stage.is_ok().then_some(Duration::ZERO);
+                    let mark = self.witness.tell(env.now.instant, from);
                     let message =
-                        ShardMessage::Replicated { request, round, kept_for, held, stage };
+                        ShardMessage::Replicated { request, round, kept_for, held, stage, mark };
                     env.out.push(Effect::Send { to: from, message });
                 }
             }
             ShardMessage::Read { request, epoch, round, key, kind } => {
-                self.notice_ring(from, epoch.ring, env.out);
                 let (answer, round) = self.serve_read(&key, kind, epoch, round, env);
                 let message = ShardMessage::ReadAnswered { request, round, answer };
                 env.out.push(Effect::Send { to: from, message });
             }
             ShardMessage::List { request, epoch, asked } => {
-                self.notice_ring(from, epoch.ring, env.out);
                 let page = self.list_here(epoch, &asked, env);
                 env.out.push(Effect::Send {
                     to: from,
@@ -68,37 +86,35 @@ impl Shard {
                 let message = ShardMessage::ChangesAnswered { request, page };
                 env.out.push(Effect::Send { to: from, message });
             }
-            ShardMessage::ForwardPut { request, ring, asked, remaining } => {
-                self.notice_ring(from, ring, env.out);
+            ShardMessage::ForwardPut { request, ring, asked, remaining, expires } => {
                 let deadline = Deadline::after(env.now.instant, remaining);
-                self.on_forwarded((from, request, ring), asked, deadline, env);
+                let deadlines = (deadline, self.senders_deadline(deadline, expires));
+                self.on_forwarded((from, request, ring), asked, deadlines, env);
             }
             ShardMessage::AskStrong { request, number, epoch, round, key, question } => {
-                self.notice_ring(from, epoch.ring, env.out);
                 let question = Question { from, request, number, epoch, round, key, question };
                 self.on_strong_question(question, env);
             }
-            ShardMessage::StrongAnswered { request, number, answer } => {
+            ShardMessage::StrongAnswered { request, number, answer, .. } => {
                 self.strong_answered(from, (request, number), answer, env);
             }
-            ShardMessage::ForwardStrong { request, ring, asked, remaining } => {
-                self.notice_ring(from, ring, env.out);
+            ShardMessage::ForwardStrong { request, asked, remaining, expires, .. } => {
                 let deadline = Deadline::after(env.now.instant, remaining);
+                let deadline =
+                    self.senders_deadline(deadline, expires.filter(|_| asked.work != Work::Read));
                 let origin = Origin::Forwarded { node: from, request };
                 self.on_forwarded_strong(origin, asked, deadline, env);
             }
             ShardMessage::StrongReplied { request, result } => {
-                self.strong_replied(request, result, env);
+                self.strong_replied((from, request), result, env);
             }
             ShardMessage::Exchange { request, ring, partition, round, ask } => {
-                self.notice_ring(from, ring, env.out);
                 // The sender accepts nothing that was read at an earlier round than its own.
                 self.replica.advance_round(partition, round, env.out);
                 let place = (ring, partition);
                 self.answer_exchange((from, request), place, &ask, env);
             }
-            ShardMessage::Collect { request, ring, partition, round, ask } => {
-                self.notice_ring(from, ring, env.out);
+            ShardMessage::Collect { request, partition, round, ask, .. } => {
                 let place = (partition, round);
                 self.answer_collect((from, request), place, ask, env);
             }
@@ -126,6 +142,24 @@ impl Shard {
             | ShardMessage::Listed { request, .. } => {
                 self.tell(request, Event::Answered(from, message), env);
             }
+        }
+    }
+
+    /// The deadline of a forwarded request's client. The remaining time alone would miss a wait in a socket.
+    fn senders_deadline(&self, remaining: Deadline, expires: Option<ProcessTime>) -> Deadline {
+        expires.map_or(remaining, |at| remaining.no_later_than(at.on_clock_of(self.config.boot)))
+    }
+
+    fn refuse_at_gate(&mut self, from: NodeId, message: &ShardMessage, env: &mut Env<'_>) {
+        // The sender will have another node mint a refused write, so a duplicate must not be minted here later.
+        if let ShardMessage::ForwardPut { request, .. }
+        | ShardMessage::ForwardStrong { request, .. } = message
+            && self.admit_forwarded((from, *request), env) == Admission::Repeated
+        {
+            return;
+        }
+        if let Some(message) = witness::refusal(message) {
+            env.out.push(Effect::Send { to: from, message });
         }
     }
 

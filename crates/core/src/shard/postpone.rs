@@ -3,6 +3,7 @@
 use super::Shard;
 use crate::coordinator::RequestInfo;
 use crate::coordinator::postponed::{Postponed, PostponedRequest};
+use crate::identity::NodeId;
 use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::RequestId;
 use crate::protocol::request::{ClientRequest, RequestError};
@@ -12,11 +13,15 @@ use crate::turn::Env;
 impl Shard {
     /// Whether a connection is being made to any node that requests may need.
     fn is_connecting(&self) -> bool {
-        let Some(ring) = &self.view.ring else { return false };
-        let left = self.view.transition.iter().filter(|moves| !moves.is_over());
-        let members = ring.members.keys().chain(left.flat_map(|moves| moves.from().members.keys()));
-        let mut others = members.filter(|&&node| node != self.config.me);
-        others.any(|&node| self.peers.connecting(&self.view, node))
+        self.other_members().any(|node| self.peers.connecting(&self.view, node))
+    }
+
+    /// The other members, also those of the previous ring while partitions move. Some are named twice.
+    pub(super) fn other_members(&self) -> impl Iterator<Item = NodeId> {
+        let moves = self.view.transition.iter().filter(|moves| !moves.is_over());
+        let members = self.view.ring.iter().flat_map(|ring| ring.members.keys());
+        let members = members.chain(moves.flat_map(|moves| moves.from().members.keys()));
+        members.copied().filter(|&node| node != self.config.me)
     }
 
     /// Connections or the view have changed, so all postponed requests are tried again at once, each in a

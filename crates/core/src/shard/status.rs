@@ -145,7 +145,8 @@ impl Shard {
     /// Whether a put and a get of any key of this shard would succeed now with default settings: enough
     /// replicas can be reached, in both rings while a partition moves.
     pub fn serves(&self) -> bool {
-        let Some(ring) = self.view.ring_as_member().filter(|_| self.phase == Phase::Running) else {
+        let is_running = self.phase == Phase::Running && self.witness.is_open();
+        let Some(ring) = self.view.ring_as_member().filter(|_| is_running) else {
             return false;
         };
         self.partitions_here().all(|partition| {

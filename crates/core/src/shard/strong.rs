@@ -1,11 +1,11 @@
 //! Strong keys ([`crate::strong`]): proposes changes for clients, and answers proposers as an owner.
 //!
-//! A client's request goes to the first owner of the key that can be reached, so that mostly one node proposes. Any
-//! node may.
+//! Any node may propose; `routing` chooses one.
 
 mod glance;
 mod owner;
 mod reply;
+mod routing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +18,8 @@ use crate::identity::NodeId;
 use crate::object::{Ballot, ObjectKey, WriteId};
 use crate::peers::RequestKind;
 use crate::protocol::effect::{Effect, Timer};
-use crate::protocol::message::{RequestId, ShardMessage};
-use crate::protocol::request::{RequestError, StrongReply, StrongRequest};
+use crate::protocol::message::RequestId;
+use crate::protocol::request::{RequestError, StrongRequest};
 use crate::random::Random;
 use crate::replica::StoreKey;
 use crate::ring::transfer::Epoch;
@@ -75,7 +75,7 @@ struct Pending {
 enum Place {
     /// By the proposer with this id.
     Here(RequestId),
-    At(NodeId, Work),
+    Forwarded(Box<routing::Forwarded>),
     Glance(glance::Glance),
 }
 
@@ -140,50 +140,12 @@ impl Shard {
                 return self.reply_strong((info, origin), &key, refused, env);
             }
         }
-        let (needed, reachable) = self.reachable_owners(&key);
-        if reachable < needed {
-            let refused = Err(RequestError::NotEnoughReplicas { needed, reachable });
-            return self.reply_strong((info, origin), &key, refused, env);
-        }
         env.out.push(Effect::SetTimer { at: info.deadline.at(), timer: Timer::Deadline(info.id) });
         let may_glance = work == Work::Read && origin.is_client();
         match may_glance.then(|| self.second_owner(&key, env)).flatten() {
             Some(other) => self.glance((info, origin), key, other, env),
-            None => self.pass_to_proposer((info, origin), key, work, env),
+            None => self.route((info, origin), key, work, routing::Tried::default(), env),
         }
-    }
-
-    /// Has the owner that usually proposes carry out a request, which may be this node.
-    fn pass_to_proposer(
-        &mut self,
-        (info, origin): (RequestInfo, Origin),
-        key: ObjectKey,
-        work: Work,
-        env: &mut Env<'_>,
-    ) {
-        let other =
-            origin.is_client().then(|| self.usual_proposer(&key, env.now.instant)).flatten();
-        let Some(node) = other else { return self.propose((info, origin), key, work, env) };
-        let message = ShardMessage::ForwardStrong {
-            request: info.id,
-            ring: self.view.epoch(self.partition_of(&key)).ring,
-            asked: StrongRequest { key: key.clone(), work: work.clone(), context: None },
-            remaining: info.deadline.remaining(env.now.instant),
-        };
-        let at = Place::At(node, work);
-        self.strong.requests.insert(info.id, Pending { info, origin, key, at });
-        env.out.push(Effect::Send { to: node, message });
-    }
-
-    /// The first owner of a key that can be reached; none if that is this node.
-    fn usual_proposer(&self, key: &ObjectKey, now: Instant) -> Option<NodeId> {
-        let (ring, partition) = (self.view.ring.as_ref()?, self.partition_of(key));
-        let owners = &self.view.placement(ring, partition, None).reads.table[partition.index()];
-        let answers = |node: NodeId| {
-            (node == self.config.me && !self.readable.is_lost(partition))
-                || self.peers.healthy(&self.view, now, node)
-        };
-        owners.iter().copied().find(|&node| answers(node)).filter(|&node| node != self.config.me)
     }
 
     /// Has this node's proposer carry out a request.
@@ -205,7 +167,7 @@ impl Shard {
         let id = self.proposer_of(&key);
         let at = Place::Here(id);
         self.strong.requests.insert(info.id, Pending { info, origin, key, at });
-        let request = Request { number: info.id.to_bits(), work };
+        let request = Request { number: info.id.to_bits(), deadline: info.deadline, work };
         self.step_proposer(id, env, |proposer, draw, now, step| {
             proposer.request(request, draw, now, step);
         });
@@ -250,21 +212,6 @@ impl Shard {
         if has_majority { owners.iter().copied().collect() } else { living }
     }
 
-    /// How many owners have to agree, and how many of them may answer.
-    fn reachable_owners(&self, key: &ObjectKey) -> (u8, u8) {
-        let (_, owners) = self.strong_owners(key, None);
-        let may_answer =
-            |node: &NodeId| *node == self.config.me || self.peers.may_answer_yet(&self.view, *node);
-        let counts = owners.iter().map(|owners| {
-            let needed = owners.len() as u8 / 2 + 1;
-            (needed, owners.iter().filter(|node| may_answer(node)).count() as u8)
-        });
-        // The set that lacks most.
-        counts
-            .min_by_key(|(needed, there)| i16::from(*there) - i16::from(*needed))
-            .unwrap_or((1, 0))
-    }
-
     /// Lets a proposer take a step, and carries out what follows from it.
     fn step_proposer(
         &mut self,
@@ -293,7 +240,7 @@ impl Shard {
     /// A proposer's timer has fired.
     pub(super) fn strong_again(&mut self, id: RequestId, env: &mut Env<'_>) {
         let Some(proposing) = self.strong.proposers.get_mut(&id) else {
-            return self.end_glance(id, env);
+            return self.hedge_strong_read(id, env);
         };
         if proposing.timer.take_if(|timer| *timer <= env.now.instant).is_some() {
             self.step_proposer(id, env, Proposer::on_timer);
@@ -371,80 +318,13 @@ impl Shard {
                 let late = RequestError::ReadTimeout { needed: self.majority(&key), answered: 1 };
                 self.reply_strong((info, origin), &key, Err(late), env);
             }
-            Place::At(node, _) => {
+            Place::Forwarded(ref forwarded) => {
+                let node = forwarded.to;
                 let (waited, deadline) =
                     (env.now.instant.since(pending.info.began), pending.info.deadline);
                 self.turn(env).suspect((node, RequestKind::Put), waited, deadline);
                 self.strong_lost(id, env);
             }
-        }
-    }
-
-    /// Nobody knows what became of a request that was forwarded.
-    fn strong_lost(&mut self, id: RequestId, env: &mut Env<'_>) {
-        let Some(Pending { key, at: Place::At(_, work), .. }) = self.strong.requests.get(&id)
-        else {
-            return;
-        };
-        let needed = self.majority(key);
-        let error = match work {
-            Work::Read | Work::Repair => RequestError::ReadTimeout { needed, answered: 0 },
-            Work::Write(_) => RequestError::Indeterminate { needed, acked: 0 },
-        };
-        self.strong_replied(id, Err(error), env);
-    }
-
-    /// A node to which requests may have been forwarded has lost its connection. A read is carried out here. A write
-    /// may have been carried out there, so it waits for the answer, unless the node can't be reached any more.
-    pub(super) fn strong_link_lost(&mut self, node: NodeId, is_gone: bool, env: &mut Env<'_>) {
-        let there = self.strong.requests.iter().filter_map(|(id, pending)| match &pending.at {
-            Place::At(at, work) if *at == node => Some((*id, matches!(work, Work::Write(_)))),
-            Place::Glance(glance) if glance.other == node => Some((*id, false)),
-            Place::At(..) | Place::Here(_) | Place::Glance(_) => None,
-        });
-        let there: Vec<(RequestId, bool)> = there.collect();
-        for (id, is_write) in there {
-            match (is_write, is_gone) {
-                (false, _) => self.propose_after_all(id, env),
-                (true, true) => self.strong_lost(id, env),
-                (true, false) => {}
-            }
-        }
-    }
-
-    /// Carries out a request here that no other node has begun.
-    pub(super) fn propose_after_all(&mut self, id: RequestId, env: &mut Env<'_>) {
-        let is_elsewhere = |pending: &Pending| matches!(pending.at, Place::At(..));
-        if !self.strong.requests.get(&id).is_some_and(is_elsewhere) {
-            return self.end_glance(id, env);
-        }
-        if let Some(Pending { info, origin, key, at: Place::At(_, work) }) =
-            self.strong.requests.remove(&id)
-        {
-            self.propose((info, origin), key, work, env);
-        }
-    }
-
-    /// The node to which a request was forwarded has replied.
-    pub(super) fn strong_replied(
-        &mut self,
-        id: RequestId,
-        result: Result<StrongReply, RequestError>,
-        env: &mut Env<'_>,
-    ) {
-        let Some(Pending { at: Place::At(..), .. }) = self.strong.requests.get(&id) else { return };
-        let is_its_own = matches!(
-            result,
-            Err(RequestError::NotMember
-                | RequestError::Overloaded
-                | RequestError::DiskReserve
-                | RequestError::NotEnoughReplicas { .. })
-        );
-        if is_its_own {
-            return self.propose_after_all(id, env);
-        }
-        if let Some(Pending { info, origin, key, .. }) = self.strong.requests.remove(&id) {
-            self.reply_strong((info, origin), &key, result, env);
         }
     }
 

@@ -31,7 +31,18 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
     pub number: u64,
+    /// A write is not proposed after this, since its client may have moved on.
+    pub deadline: Deadline,
     pub work: Work,
+}
+
+impl Request {
+    fn timed_out(&self) -> (u64, Outcome) {
+        match &self.work {
+            Work::Write(write) if write.may_be_done => (self.number, Outcome::Indeterminate),
+            _ => (self.number, Outcome::Unavailable),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -263,12 +274,7 @@ impl Proposer {
             }
             found = Some(writing.requests.remove(place));
         }
-        let Some(request) = found else { return };
-        let outcome = match &request.work {
-            Work::Write(write) if write.may_be_done => Outcome::Indeterminate,
-            _ => Outcome::Unavailable,
-        };
-        step.outcomes.push((number, outcome));
+        step.outcomes.extend(found.as_ref().map(Request::timed_out));
     }
 
     /// Begins with what waits, if nothing of its kind is under way.
@@ -419,6 +425,9 @@ impl Proposer {
         now: Now,
         step: &mut Step,
     ) {
+        // After a pause of this node, answers may be handled before the timers that are overdue.
+        let late = requests.extract_if(.., |request| request.deadline.expired(now.instant));
+        step.outcomes.extend(late.map(|request| request.timed_out()));
         let mut state = base.clone();
         let mut version = ballot.round;
         if state.has_expired(now.wall) {

@@ -12,7 +12,7 @@ use super::*;
 use crate::identity::NodeId;
 use crate::object::WriteId;
 use crate::random::Random;
-use crate::time::{Instant, Now, WallTime};
+use crate::time::{Deadline, Instant, Now, WallTime};
 
 const AT: &[u8] = b"key";
 const NODES: u64 = 5;
@@ -190,7 +190,7 @@ impl World {
         let (number, node) = (self.requests, self.any_up());
         let work = write.clone().map_or(Work::Read, Work::Write);
         self.clients.insert(number, Client { node, began, write, again });
-        let request = Request { number, work };
+        let request = Request { number, deadline: never(), work };
         self.propose(node, |proposer, draw, now, step| proposer.request(request, draw, now, step));
     }
 
@@ -456,7 +456,12 @@ fn a_new_version_is_above_the_one_that_it_replaces() {
         change: Change::Append("x".into()),
     };
     let mut step = Step::default();
-    proposer.request(Request { number: 1, work: Work::Write(write) }, 7, now, &mut step);
+    proposer.request(
+        Request { number: 1, deadline: never(), work: Work::Write(write) },
+        7,
+        now,
+        &mut step,
+    );
     let ballot = Ballot { round: 1, draw: 0 };
     let state = StrongState { ballot, version: 50, ..StrongState::default() };
     let asked = step.asks.pop().expect("it prepares").number;
@@ -467,3 +472,7 @@ fn a_new_version_is_above_the_one_that_it_replaces() {
 }
 
 mod legacy;
+
+fn never() -> Deadline {
+    Deadline::after(Instant::from_micros(u64::MAX), Deadline::MAX_TIMEOUT)
+}

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use stator_core::bucket::{BucketFact, BucketProperties, LastChanges};
-use stator_core::identity::{ClusterId, NodeId};
+use stator_core::identity::{BootNumber, ClusterId, NodeId};
 use stator_core::object::context::{ContextKey, SealedContext, Sealer};
 use stator_core::object::{BucketName, Content, Key, Metadata, ObjectKey, Value};
 use stator_core::protocol::effect::{Effect, Effects, Input, Ticket, Timer};
+use stator_core::protocol::mark::Mark;
 use stator_core::protocol::message::ShardMessage;
 use stator_core::protocol::request::{
     ClientReply, ClientRequest, ClientRequestId, Done, GetReply, Operation, Precedence, PutReply,
@@ -237,7 +238,8 @@ impl<W: Watch> Cluster<W> {
                 node.disk.write(batch);
                 synced = ticket;
             }
-            self.step(id, Input::Synced(synced));
+            // As large as after some hours of load.
+            self.step(id, Input::Synced(synced, Mark { boot: BootNumber(1), syncs: 1 << 24 }));
         }
     }
 
@@ -272,7 +274,10 @@ impl<W: Watch> Cluster<W> {
         match effect {
             Effect::Send { to, message } => {
                 self.watch.codec(|| proto::encode_shard(&message, &mut self.encoded));
-                self.watch.sent(&message, self.encoded.len());
+                // A peer is probed once in 100 ms at most, however many requests there are.
+                if !message.is_probe() {
+                    self.watch.sent(&message, self.encoded.len());
+                }
                 self.on_their_way.push_back((id, to, Bytes::copy_from_slice(&self.encoded)));
                 self.encoded.clear();
             }
@@ -283,7 +288,9 @@ impl<W: Watch> Cluster<W> {
                 node.unsynced.push_back((ticket, batch));
             }
             Effect::SetTimer { at, timer } => {
-                self.watch.timer(timer);
+                if timer != Timer::Probe {
+                    self.watch.timer(timer);
+                }
                 if let Some(timers) = &mut self.timers {
                     timers.insert((at, id, timer));
                 }

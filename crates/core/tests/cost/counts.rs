@@ -74,6 +74,7 @@ fn bytes_of(op: &WriteOp) -> u64 {
 
 const fn kind(message: &ShardMessage) -> &'static str {
     match message {
+        ShardMessage::Probe { .. } | ShardMessage::ProbeAnswered { .. } => "probe",
         ShardMessage::Replicate { purpose: Purpose::Write, .. } => "write",
         ShardMessage::Replicate { purpose: Purpose::Hint { .. }, .. } => "hint",
         ShardMessage::Replicate { purpose: Purpose::Repair, .. } => "repair",

@@ -22,8 +22,9 @@ const PUT: Bounds = Bounds {
     // none is worth it.
     messages: &[("acknowledged", 2), ("write", 2)],
     // Twice the value, and of each of the four messages the key, an epoch, a round, two versions:
-    // a state that travels with more than one value is not what this put asked for.
-    message_bytes_at_most: 2 * SIZE + 180,
+    // a state that travels with more than one value is not what this put asked for. Each acknowledgement has 9 bytes
+    // for its store's mark (rule 19).
+    message_bytes_at_most: 2 * SIZE + 198,
     // One on each replica: object, tree and cache change together (rule 12). A second batch is a
     // second record in the journal, and perhaps a second sync.
     batches: 3,
@@ -70,8 +71,9 @@ const FIRST_PUT: Bounds = Bounds {
 const FORWARDED_PUT: Bounds = Bounds {
     // Those of a put, and there and back between the coordinator and the minting replica.
     messages: &[("acknowledged", 2), ("forward", 1), ("forward answered", 1), ("write", 2)],
-    // The value travels once more. The next replica in turn may mint, so that a state names two.
-    message_bytes_at_most: 3 * SIZE + 360,
+    // The value travels once more. The next replica in turn may mint, so that a state names two. The deadline on
+    // the replica's clock takes 9 bytes (rule 2).
+    message_bytes_at_most: 3 * SIZE + 387,
     written_bytes_at_most: 3 * (SIZE + 76),
     // The coordinator's deadline and the replica's own; and with a fourth node there is somebody to stand
     // in for a slow replica.

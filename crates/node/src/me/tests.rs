@@ -24,6 +24,7 @@ pub(crate) fn me(node: NodeId, secret: &[u8]) -> Me {
         view: ArcSwap::from_pointee(View::alone(node)),
         apart: Apart::default(),
         failure: Failure::none(),
+        watchdog: Watchdog::new(2),
         shutdown: Shutdown::new(),
         clients: ClientListener::default(),
         traces: Traces::default(),

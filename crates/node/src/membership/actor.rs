@@ -219,6 +219,7 @@ impl Actor {
     }
 
     async fn publish(&mut self, view: Arc<View>, addresses: &Arc<BTreeMap<NodeId, String>>) {
+        self.setup.me.clock.share(view.clock);
         self.setup.me.view.store(Arc::clone(&view));
         self.peers.publish(addresses);
         self.peers.send_away(&view);

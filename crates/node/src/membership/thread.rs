@@ -52,6 +52,7 @@ pub(crate) fn spawn(setup: Setup) -> io::Result<JoinHandle<()>> {
                 biased;
                 () = me.shutdown.begun() => {}
                 _ = me.failure.wait() => {}
+                () = me.watchdog.run() => {}
                 () = Actor::new(setup, machine).run() => {}
             }
         }));

@@ -14,6 +14,7 @@ use stator_core::identity::{BootNonce, ClusterId, NodeId};
 use stator_core::membership::facts::Addresses;
 use stator_core::membership::{FoundCluster, MembershipConfig, Restored};
 use stator_core::protocol::effect::Input;
+use stator_core::protocol::mark::Mark;
 use stator_core::protocol::store::Store;
 use stator_core::random::Random;
 use stator_core::ring::view::View;
@@ -41,8 +42,9 @@ use crate::shard::{ShardParts, Shards};
 use crate::shutdown::Shutdown;
 use crate::slow::SlowLog;
 use crate::stats::{ApiCounters, Counters, WriterCounters};
-use crate::store_writer::{self, ShardIndex, WriteQueue};
+use crate::store_writer::{ShardIndex, WriteQueue, Writer};
 use crate::top::Top;
+use crate::watchdog::Watchdog;
 
 /// The blocking part of a start.
 pub(super) fn start(mut config: NodeConfig) -> Result<Node, StartError> {
@@ -275,7 +277,7 @@ impl Parts {
             store_dir: self.data.store(),
             standing: self.standing,
         }));
-        let writer = self.spawn_writer(&writes, &shards, &counters.writer, &me.failure)?;
+        let writer = self.spawn_writer(&writes, &shards, &counters.writer, &me)?;
         let (saver, saver_thread) = {
             let mailbox = mailbox.clone();
             spawn_saver(self.data.identity(), me.failure.clone(), move |id| mailbox.saved(id))
@@ -338,6 +340,7 @@ impl Parts {
             cluster,
             view: ArcSwap::from_pointee(View::alone(identity.node)),
             failure: Failure::none(),
+            watchdog: Watchdog::new(config.shards),
             shutdown: Shutdown::new(),
             clients: ClientListener::default(),
             traces: config.traces.clone(),
@@ -353,18 +356,24 @@ impl Parts {
         writes: &WriteQueue,
         shards: &Arc<Shards>,
         counters: &Arc<WriterCounters>,
-        failure: &Failure,
+        me: &Me,
     ) -> Result<JoinHandle<()>, StartError> {
         let shards = Arc::clone(shards);
-        let on_synced = Box::new(move |ShardIndex(shard), ticket| {
+        let on_synced = Box::new(move |ShardIndex(shard), ticket, mark| {
             if let Some(mailbox) = shards.mailboxes().get(usize::from(shard)) {
-                let event = ShardEvent::Input(Box::new(Input::Synced(ticket)));
+                let event = ShardEvent::Input(Box::new(Input::Synced(ticket, mark)));
                 let _ = mailbox.events.blocking_send(event);
             }
         });
-        let (store, counters) = (Arc::clone(&self.store), Arc::clone(counters));
-        store_writer::spawn(writes.clone(), store, failure.clone(), counters, on_synced)
-            .map_err(no_thread)
+        let writer = Writer {
+            queue: writes.clone(),
+            store: Arc::clone(&self.store),
+            mark: Mark::first(me.boot),
+            counters: Arc::clone(counters),
+            pulse: Arc::clone(&me.watchdog.writer),
+            on_synced,
+        };
+        writer.spawn(me.failure.clone()).map_err(no_thread)
     }
 
     fn membership_config(&mut self, peer_address: SocketAddr) -> MembershipConfig {

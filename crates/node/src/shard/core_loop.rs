@@ -208,13 +208,18 @@ impl CoreLoop {
     }
 
     fn turn(&mut self) {
-        let now = self.setup.me.clock.now();
-        self.step_returned(now);
+        let me = Arc::clone(&self.setup.me);
+        me.watchdog.shards[usize::from(self.setup.index.0)].during(|| self.take_inputs());
+    }
+
+    fn take_inputs(&mut self) {
         for _ in 0..PER_TURN {
             let Ok(event) = self.mail.events.try_recv() else { break };
             self.take_event(event);
-            self.step_returned(now);
         }
+        // Read after all messages of this turn have arrived, so that a deadline is never judged by an earlier time.
+        let now = self.setup.me.clock.now();
+        self.step_returned(now);
         for _ in 0..INBOX {
             let Some(input) = self.inbox.pop() else { break };
             self.step(now, input);
@@ -270,7 +275,7 @@ impl CoreLoop {
             let result = Err(RequestError::Overloaded);
             return self.send(from, ShardMessage::PutAnswered { request, result });
         }
-        if let Input::Synced(ticket) = input {
+        if let Input::Synced(ticket, _) = input {
             self.unsynced.synced(ticket);
         }
         if input.is_for_a_client() {
@@ -280,7 +285,12 @@ impl CoreLoop {
         let may_serve_now = !self.has_served
             && matches!(
                 &input,
-                Input::Started | Input::LinkUp(_) | Input::View(_) | Input::Timer(Timer::Tick)
+                Input::Started
+                    | Input::LinkUp(_)
+                    | Input::Unreachable(_)
+                    | Input::View(_)
+                    | Input::Timer(Timer::Tick | Timer::Probe)
+                    | Input::Peer { message: ShardMessage::ProbeAnswered { .. }, .. }
             );
         let mut effects = std::mem::take(&mut self.effects);
         self.core.step(now, input, &self.setup.parts.store, &mut effects);
@@ -379,6 +389,9 @@ impl CoreLoop {
             Effect::ReadAhead { scan, page } => self.read_ahead(scan, page),
             Effect::SetTimer { at, timer } => self.set_timer(at, timer),
             Effect::Suspect(peer) => membership.suspect(peer),
+            Effect::RolledBack { witness } => {
+                self.setup.me.failure.rolled_back(&self.setup.me.name_of(witness));
+            }
             Effect::NewerRing { at, version } => membership.newer_ring(at, version),
             Effect::BucketCreated(bucket) => membership.bucket_made(bucket),
             Effect::Moved(progress) => membership.shard_moved(self.setup.index.0, progress),

@@ -25,6 +25,7 @@ pub(super) fn home(message: &ShardMessage, ring: Option<&Ring>, shards: u8) -> H
         ShardMessage::ForwardStrong { asked, .. } => of_key(&asked.key, ring, shards),
         ShardMessage::ForwardPut { asked, .. } => of_key(&asked.key, ring, shards),
         ShardMessage::Changes { asked, .. } => Home::Shard(of_partition(asked.partition(), shards)),
+        ShardMessage::Probe { shard, .. } => Home::Shard(ShardIndex(shard % shards)),
         ShardMessage::List { asked, .. } => Home::Shard(of_partition(asked.partition, shards)),
         ShardMessage::Exchange { partition, .. } | ShardMessage::Collect { partition, .. } => {
             Home::Shard(of_partition(*partition, shards))
@@ -37,6 +38,7 @@ pub(super) fn home(message: &ShardMessage, ring: Option<&Ring>, shards: u8) -> H
         | ShardMessage::StrongAnswered { request, .. }
         | ShardMessage::StrongReplied { request, .. }
         | ShardMessage::ExchangeAnswered { request, .. }
+        | ShardMessage::ProbeAnswered { request, .. }
         | ShardMessage::Collected { request, .. } => {
             if request.shard() < shards {
                 Home::Shard(ShardIndex(request.shard()))
@@ -62,6 +64,7 @@ mod tests {
     use crate::me::tests::{key, member};
     use stator_core::identity::{ClusterId, NodeId};
     use stator_core::protocol::collect::CollectRound;
+    use stator_core::protocol::mark::Mark;
     use stator_core::protocol::message::{AckStage, ReadKind, RequestId};
     use stator_core::ring::RingVersion;
     use stator_core::ring::transfer::Epoch;
@@ -86,6 +89,7 @@ mod tests {
             round: CollectRound::default(),
             kept_for: None,
             held: None,
+            mark: Mark::default(),
             stage: Ok(AckStage::Durable),
         };
         assert_eq!(home(&answer(2), Some(&ring), 3), Home::Shard(ShardIndex(2)));

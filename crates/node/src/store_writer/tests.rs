@@ -81,8 +81,11 @@ fn writer(
 ) -> (JoinHandle<()>, mpsc::Receiver<(u8, u64)>) {
     let (said, synced) = mpsc::channel();
     let on_synced: OnSynced =
-        Box::new(move |shard, ticket| said.send((shard.0, ticket.0)).expect("open"));
-    let thread = spawn(queue.clone(), store.clone(), failure, Arc::default(), on_synced);
+        Box::new(move |shard, ticket, _| said.send((shard.0, ticket.0)).expect("open"));
+    let (counters, pulse, mark) = Default::default();
+    let writer =
+        Writer { queue: queue.clone(), store: store.clone(), mark, counters, pulse, on_synced };
+    let thread = writer.spawn(failure);
     (thread.expect("a thread"), synced)
 }
 

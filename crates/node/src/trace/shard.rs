@@ -102,7 +102,7 @@ impl ShardTracer {
                 Step::Begins(Origin::Client(request.id), title)
             }
             Input::Peer { from, message } => self.takes_message(*from, message),
-            Input::Synced(ticket) => {
+            Input::Synced(ticket, _) => {
                 self.synced(*ticket);
                 Step::Other
             }

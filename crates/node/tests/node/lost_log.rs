@@ -17,9 +17,9 @@ use crate::rig::{
     until_writes_reach, values, w,
 };
 
-/// A value that stays in the log, and is found there by its text.
+/// A value that stays in the log, and is found there by its text. Its segment is so full that it is not cleaned.
 fn large(text: &str) -> Vec<u8> {
-    format!("<{text}>{:1000}", "").into_bytes()
+    format!("<{text}>{:16000}", "").into_bytes()
 }
 
 /// Writes so much that what comes next is in a later segment.

@@ -17,8 +17,8 @@ pub(super) async fn livez(_front: Shared, request: Request) -> Answer {
     Ok(text("alive\n"))
 }
 
-/// A node is ready when it can carry out a put and a get with default settings. Later failures don't
-/// change that.
+/// A node is ready when it can carry out a put and a get with default settings. Later failures of peers
+/// don't change that, but a disk that hangs does.
 pub(super) async fn readyz(front: Shared, request: Request) -> Answer {
     Problem::unless_read(request.method())?;
     match front.backend.readiness() {

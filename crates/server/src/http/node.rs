@@ -47,7 +47,12 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
     let found = status.whole.partitions.values().map(|partition| &partition.found);
     let replicas = std::mem::take(&mut node.partitions).into_iter().zip(found).map(Replica::of);
     let partitions = (listed == Listed::Yes).then(|| replicas.collect());
-    Ok(json::response(StatusCode::OK, &Document { node, partitions }))
+    let stats = front.backend.stats();
+    let (clock_offset_ms, disk_stalled) = (stats.clock_offset_millis, stats.is_disk_stalled);
+    Ok(json::response(
+        StatusCode::OK,
+        &Document { node, clock_offset_ms, disk_stalled, partitions },
+    ))
 }
 
 /// The condition of this node.
@@ -70,6 +75,11 @@ pub(super) struct Document {
     #[serde(flatten)]
     #[cfg_attr(test, schema(inline))]
     node: NodeDocument,
+    /// How far its system clock is ahead of the cluster's time; negative if it is behind. Beyond a second, the node uses
+    /// the cluster's time.
+    clock_offset_ms: i64,
+    /// Whether its disk has not answered for several seconds.
+    disk_stalled: bool,
     /// Each replica; missing with `partitions=no`.
     #[serde(skip_serializing_if = "Option::is_none")]
     partitions: Option<Vec<Replica>>,

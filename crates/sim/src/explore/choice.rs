@@ -61,7 +61,9 @@ impl fmt::Display for Choice {
             Self::Fire(node, Timer::Tick) => write!(f, "n{} looks around", node + 1),
             Self::Fire(node, Timer::Move) => write!(f, "n{} goes on moving", node + 1),
             Self::Fire(node, Timer::Budget) => write!(f, "n{} goes on", node + 1),
-            Self::Fire(node, Timer::ForgetForwarded) => write!(f, "n{} forgets", node + 1),
+            Self::Fire(node, Timer::Probe | Timer::ForgetForwarded) => {
+                write!(f, "n{} forgets", node + 1)
+            }
         }
     }
 }

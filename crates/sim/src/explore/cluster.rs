@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use stator_core::protocol::effect::Input;
+use stator_core::protocol::mark::Mark;
 use stator_core::time::Instant;
 
 use super::choice::Choice;
@@ -316,7 +317,7 @@ impl Cluster {
         tickets: impl Iterator<Item = stator_core::protocol::effect::Ticket>,
     ) {
         for ticket in tickets {
-            self.turn(node, Input::Synced(ticket), None);
+            self.turn(node, Input::Synced(ticket, Mark::default()), None);
         }
     }
 

@@ -71,6 +71,8 @@ impl Host {
         let view = View {
             ring: Some(Arc::clone(&layout.ring)),
             buckets: Arc::clone(&layout.buckets),
+            // Probes would only multiply the possible orders.
+            outdated: Arc::new(layout.nodes.iter().copied().collect()),
             ..View::alone(me)
         };
         let config = ShardConfig::usual(me, layout.sealer.clone());

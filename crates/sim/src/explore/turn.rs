@@ -88,6 +88,7 @@ impl Cluster {
             // Not needed here: every node knows the only ring, buckets keep their defaults, and the
             // shard itself remembers its suspicions.
             Effect::Suspect(_)
+            | Effect::RolledBack { .. }
             | Effect::NewerRing { .. }
             | Effect::BucketCreated(_)
             | Effect::Moved(_)

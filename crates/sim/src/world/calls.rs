@@ -160,7 +160,7 @@ impl World {
             }
             Err(RequestError::NotEnoughReplicas { .. }) => self.judge_refusal(at.node, call),
             Err(RequestError::Moving { .. }) => self.judge_moving(at.node, call),
-            Err(RequestError::Indeterminate { .. }) => self.judge_doubt(at.node, call),
+            Err(RequestError::Indeterminate { .. }) => self.judge_doubt(call),
             Err(RequestError::DiskReserve) if self.deletes(call) => {
                 let refused = format!("the delete #{} was refused for want of disk", call.0);
                 self.history.amiss.push(refused);
@@ -260,6 +260,7 @@ impl World {
         let healthy = node.is_up()
             && node.troubled_at < asked.began
             && node.paused_until.is_none()
+            && node.hung_until.is_none()
             && node.slowness.is_zero();
         if healthy {
             self.history.unanswered.push(call);

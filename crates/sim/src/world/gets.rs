@@ -1,6 +1,7 @@
 //! The lower bound of every get, whatever its quorum (rule 10, reads), for the checker `bounds`: a get that heard a
 //! primary returns at least what every primary had when it began, and only a primary can say "never written".
 
+use stator_core::object::ObjectState;
 use stator_core::protocol::request::GetReply;
 
 use super::World;
@@ -23,7 +24,7 @@ impl World {
         let states: Option<Vec<_>> =
             disks.map(|disk| durable_object(disk, &history.name)).collect();
         let Some(states) = states else { return };
-        let dots = states.iter().take(1).flat_map(|state| state.siblings()).map(|it| it.dot);
+        let dots = states.iter().take(1).flat_map(ObjectState::siblings).map(|it| it.dot);
         let common = dots.filter(|&dot| states.iter().all(|state| state.vector().covers(dot)));
         let writes = common.filter_map(|dot| history.dots.get(&dot).copied().flatten()).collect();
         self.due_reads.insert(call, writes);

@@ -111,14 +111,10 @@ impl World {
         node.disk_reserved && node.shards.iter().all(|shard| shard.status().disk_reserved)
     }
 
-    /// Checks that a last-write-wins version is newer than everything its writer was shown, and than
-    /// everything its shard has minted, whatever the wall clocks say (rule 7, last write wins).
+    /// Checks that a last-write-wins version is newer than everything its writer was shown, whatever the wall clocks
+    /// say (rule 7, last write wins).
     pub(super) fn judge_stamp(&mut self, at: Process, key: usize, call: CallId, stamp: Stamp) {
-        let shard = self.layout.shard_of(at.node, &self.layout.keys[key]);
-        let last = self.stamps.insert((at, shard), stamp);
-        if last.is_some_and(|last| last >= stamp) {
-            self.amiss(at.node, &format!("minted #{} not above what it had minted last", call.0));
-        }
+        self.judge_time_of_stamp(at, key, call, stamp);
         let history = &self.history.keys[key];
         let Some((_, place)) = self.history.write_of(call) else { return };
         let shown = history.writes[place].must.iter();
@@ -126,6 +122,14 @@ impl World {
         if history.rule == ConflictRule::LastWriteWins && stamps.max() >= Some(stamp) {
             let what = format!("minted #{} not above what its writer had been shown", call.0);
             self.amiss(at.node, &what);
+        }
+    }
+
+    /// Checks that a write is not minted after its client's deadline (rule 2, minted once).
+    pub(super) fn judge_deadline(&mut self, node: usize, call: Option<CallId>) {
+        let is_late = |call: &CallId| self.deadlines.get(call).is_some_and(|&at| at <= self.now);
+        if let Some(call) = call.filter(is_late) {
+            self.amiss(node, &format!("minted #{} after its deadline", call.0));
         }
     }
 

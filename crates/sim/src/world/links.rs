@@ -133,6 +133,7 @@ impl World {
         if self.nodes[node].is_up() || self.nodes[node].is_away {
             return;
         }
+        self.restore_snapshot(node);
         let effects = self.nodes[node].start(self.now, &self.layout, self.limits, self.pace);
         self.tell_all_shards(node, &Input::Started);
         self.heed_membership(node, effects);

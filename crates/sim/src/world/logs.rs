@@ -41,7 +41,7 @@ impl World {
         if let Input::Peer { message: ShardMessage::Changes { asked, .. }, .. } = input
             && let Some(page) = sent(effects).find_map(page_in)
         {
-            log.read_at.insert(asked.bucket.clone(), node.now(self.now).wall);
+            log.read_at.insert(asked.bucket.clone(), node.wall(self.now));
             let is_unsynced = |offset| log.unsynced.iter().any(|row| is_row_of(row, offset));
             if page.entries.iter().any(|entry| is_unsynced(entry.offset)) {
                 self.amiss(at.node, "showed an entry of its change log that is not on its disk");
@@ -58,7 +58,7 @@ impl World {
         if log.read_at.is_empty() || self.faults.is_on(FaultKind::ClockJump) {
             return false;
         }
-        let wall = node.now(self.now).wall;
+        let wall = node.wall(self.now);
         // While a partition is being filled, one entry at the end stands for all of its new objects.
         let may_be_filling = self.is_elastic() || self.struck_at > Instant::default();
         let must_log = |key: &ObjectKey, after: &EncodedState| {

@@ -38,6 +38,7 @@ impl World {
                 }
                 MembershipEffect::Publish { view, .. } => {
                     self.note_ring(&view);
+                    self.keep_clocks_in_minority();
                     self.note_users(node, &view.access);
                     if self.nodes[node].is_up() {
                         self.tell_all_shards(node, &Input::View(view));

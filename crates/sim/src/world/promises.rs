@@ -40,7 +40,7 @@ impl World {
             self.promises.note(at, message);
         }
         for message in sent(effects) {
-            let ShardMessage::StrongAnswered { request, number, answer } = message else {
+            let ShardMessage::StrongAnswered { request, number, answer, .. } = message else {
                 continue;
             };
             let proposal = self.promises.in_flight.remove(&(at, *request, *number));

@@ -11,7 +11,7 @@ use crate::history::WriteKind;
 use crate::payload::CallId;
 
 /// How long after the end of a trouble other nodes may still act on it.
-const NOTICED: Duration = Duration::from_secs(10);
+pub(super) const NOTICED: Duration = Duration::from_secs(10);
 /// How long after the end of a trouble nodes need to reconnect.
 const CONNECTED: Duration = Duration::from_secs(1);
 
@@ -67,12 +67,11 @@ impl World {
 
     /// Checks a put that was called indeterminate before its deadline: that is wrong if all nodes could
     /// be relied on, accepted values and hints, and had no damaged objects. Any obstacle would have passed.
-    pub(super) fn judge_doubt(&mut self, coordinator: usize, call: CallId) {
+    pub(super) fn judge_doubt(&mut self, call: CallId) {
         let Some((key, _)) = self.history.write_of(call) else { return };
         let partition = self.layout.ring.partition_of(self.layout.keys[key].token());
         let owners = self.owners_in_use(partition);
-        let now = self.nodes[coordinator].now(self.now).instant;
-        let is_early = self.deadlines.get(&call).is_some_and(|deadline| !deadline.expired(now));
+        let is_early = self.deadlines.get(&call).is_some_and(|&deadline| self.now < deadline);
         let counts =
             |node: &usize| !self.nodes[*node].is_away || owners.contains(&self.layout.nodes[*node]);
         let places = || (0..self.nodes.len()).filter(counts);
@@ -114,15 +113,16 @@ impl World {
     }
 
     /// Whether a node has run without trouble for this long.
-    fn is_reliable(&self, node: usize, long: Duration) -> bool {
+    pub(super) fn is_reliable(&self, node: usize, long: Duration) -> bool {
         let node = &self.nodes[node];
         node.is_up()
             && node.paused_until.is_none()
+            && node.hung_until.is_none()
             && node.slowness.is_zero()
             && node.troubled_at.after(long) < self.now
     }
 
-    fn can_rely(&self, a: usize, b: usize, long: Duration) -> bool {
+    pub(super) fn can_rely(&self, a: usize, b: usize, long: Duration) -> bool {
         let troubled = self.troubled.get(&(a.min(b), a.max(b)));
         self.is_reliable(b, long)
             && self.network.passes(self.now, a, b)

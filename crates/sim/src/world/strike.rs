@@ -73,6 +73,9 @@ impl World {
             FaultKind::CorruptObject => self.corrupt(node),
             // A store restored from a backup is set aside at the start, so its node has lost it.
             FaultKind::DiskWipe | FaultKind::OldBackup => self.lose_store(node),
+            FaultKind::Rollback => self.take_snapshot(node),
+            FaultKind::HungDisk => self.hang_disk(node),
+            FaultKind::WrongClock => self.set_clock_wrong(node),
             FaultKind::DamagedBlock => self.lose_partition(node),
             FaultKind::DiskFull => self.fill_disk(node),
             FaultKind::RingChange => self.change_ring(),
@@ -195,10 +198,12 @@ impl World {
         true
     }
 
-    /// Ends a pause, a slow node or a slow disk.
+    /// Ends a pause, a slow node, a wrong clock, or a disk that is slow or hangs.
     pub(super) fn recover(&mut self, node: usize) {
         let was_paused =
             self.nodes[node].paused_until.take_if(|until| *until <= self.now).is_some();
+        self.nodes[node].hung_until.take_if(|until| *until <= self.now);
+        self.nodes[node].is_clock_wrong = false;
         self.nodes[node].slowness = Duration::ZERO;
         self.nodes[node].disk_slowness = Duration::ZERO;
         if std::mem::take(&mut self.nodes[node].disk_reserved) && self.nodes[node].is_up() {

@@ -7,8 +7,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use stator_core::object::{BucketName, Key, ObjectKey, StrongState, WriteId};
 use stator_core::protocol::effect::Input;
 use stator_core::protocol::request::{
-    ClientReply, ClientRequest, ClientRequestId, Done, Operation, Outcome, StrongReply,
-    StrongRequest,
+    ClientReply, ClientRequest, ClientRequestId, Done, Operation, Outcome, RequestError,
+    StrongReply, StrongRequest,
 };
 use stator_core::strong::{Change, Condition, Work, Write};
 use stator_core::time::Deadline;
@@ -58,6 +58,8 @@ struct Request {
     /// Whether an earlier attempt has had no answer.
     is_repeated: bool,
     timeout: Duration,
+    /// The node that was asked.
+    node: Option<usize>,
 }
 
 impl StrongClients {
@@ -184,7 +186,7 @@ impl World {
             Work::Write(Write {
                 id,
                 is_named: true,
-                asked: self.nodes[0].now(now).wall,
+                asked: self.nodes[0].wall(now),
                 may_be_done: false,
                 condition,
                 fence: None,
@@ -198,21 +200,22 @@ impl World {
             Wish::AppendIf(version) => write(Condition::version(version), append()),
             Wish::Delete => write(Condition::None, Change::Delete),
             Wish::Expire(at) => {
-                write(Condition::None, Change::Expire(Some(self.nodes[0].now(at).wall)))
+                write(Condition::None, Change::Expire(Some(self.nodes[0].wall(at))))
             }
         };
         let is_repeated = false;
-        self.strong_request(Request { client, call, work, is_repeated, timeout });
+        self.strong_request(Request { client, call, work, is_repeated, timeout, node: None });
         call
     }
 
     /// Sends a request to some node that takes connections.
-    fn strong_request(&mut self, request: Request) {
+    fn strong_request(&mut self, mut request: Request) {
         self.note_skew();
         let wanted = self.strong.draw.index(self.nodes.len());
         let takes_calls =
             |&node: &usize| self.nodes[node].is_up() && self.nodes[node].stop == Stop::NotAsked;
         let node = (wanted..self.nodes.len()).chain(0..wanted).find(takes_calls);
+        request.node = node;
         self.strong.requests += 1;
         let number = self.strong.requests;
         self.after(request.timeout + PATIENCE, Event::StrongPatience(number));
@@ -246,6 +249,10 @@ impl World {
 
     pub(super) fn strong_answer(&mut self, number: u64, reply: ClientReply) {
         let Some(request) = self.strong.open.remove(&number) else { return };
+        if let (Err(RequestError::NotEnoughReplicas { .. }), Some(node)) = (&reply, request.node) {
+            let key = self.strong.keys[self.history.strong.calls[request.call].key].clone();
+            self.judge_strong_refusal(node, &key);
+        }
         let told = match reply {
             Ok(Done::Strong(done)) => match done.reply {
                 StrongReply::State(state) => Told::State(state_of(&state)),

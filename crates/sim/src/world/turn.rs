@@ -58,16 +58,21 @@ impl World {
         }
         let call = self.call_behind(at, &input, from);
         if let (Input::Client(request), Some(call)) = (&input, call) {
-            self.deadlines.insert(call, request.deadline);
+            self.deadlines.insert(call, self.nodes[at.node].world_time(request.deadline.at()));
         }
         let mut out = Effects::new();
         let watched = self.watch(at.node, shard, &input);
         let brought = self.brought(&input);
+        self.note_witness(at, &input);
         let node = &mut self.nodes[at.node];
         let now = node.now(self.now);
         node.shards[usize::from(shard)].step(now, input.clone(), &node.disk, &mut out);
         let effects: Vec<Effect> = out.drain().collect();
+        if self.declares_restore(at.node, &effects) {
+            return;
+        }
         self.look_on(at, call, &effects);
+        self.judge_proposals(at.node, &effects);
         self.judge_move(at, shard, &input, &effects);
         self.judge_promises(at, &input, &effects);
         self.judge_budget(at, shard, &input, &effects);
@@ -168,6 +173,7 @@ impl World {
             Effect::Moved(progress) => {
                 self.tell_membership(at.node, MembershipInput::ShardMoved { shard, progress });
             }
+            Effect::RolledBack { .. } => self.set_store_aside(at.node),
             Effect::Copied { copied, .. } => self.copied(*copied),
             Effect::Inspected { .. }
             | Effect::ObjectInspected { .. }
@@ -193,8 +199,10 @@ impl World {
                 .or_else(|| self.delete_that_read(at, &asked.key)),
             _ => None,
         });
-        if matches!(message, ShardMessage::ForwardPut { .. }) {
-            self.forwarded.extend(call);
+        if let (ShardMessage::ForwardPut { asked, .. }, Some(call)) = (&message, call)
+            && self.forwarded.insert(call)
+        {
+            self.judge_target((at, shard), peer, &asked.key);
         }
         if let Some(call) = call
             && asks
@@ -259,6 +267,7 @@ impl World {
             if let Some((call, stamp)) = call.zip(minting.mint.stamp) {
                 self.judge_stamp(at, place, call, stamp);
             }
+            self.judge_deadline(at.node, call);
             self.history.minted(place, call, minting.mint, &minting.beside);
             self.note_minted(at.node, place, dot);
             self.judge_mint(at, place, call, (is_there, siblings));
@@ -300,9 +309,8 @@ impl World {
         name: &ObjectKey,
         remaining: Duration,
     ) -> Option<CallId> {
-        let now = self.nodes[at.node].now(self.now);
-        let deadline = now.instant.after(remaining);
-        let has_it = |call: &CallId| self.deadlines.get(call).is_some_and(|of| of.at() == deadline);
+        let deadline = self.now.after(remaining);
+        let has_it = |call: &CallId| self.deadlines.get(call) == Some(&deadline);
         self.open_deletes(at, name).into_iter().find(has_it)
     }
 
@@ -351,20 +359,23 @@ impl World {
             return;
         }
         for (shard, ticket) in self.nodes[at.node].disk.sync() {
-            let turn = Event::turn(at, shard, Input::Synced(ticket));
+            let turn =
+                Event::turn(at, shard, Input::Synced(ticket, self.nodes[at.node].disk.mark()));
             self.after(Duration::ZERO, turn);
         }
         self.start_writer(at);
     }
 }
 
-/// Whether a frame only compares or collects. Replicas compare their trees for ever, so this is no sign
+/// Whether a frame only probes, compares or collects. Replicas compare their trees for ever, so this is no sign
 /// of unrest.
 fn is_a_check(message: &ShardMessage) -> bool {
     matches!(
         message,
         ShardMessage::Collect { .. }
             | ShardMessage::Collected { .. }
+            | ShardMessage::Probe { .. }
+            | ShardMessage::ProbeAnswered { .. }
             | ShardMessage::Changes { .. }
             | ShardMessage::ChangesAnswered { .. }
             | ShardMessage::Exchange { ask: ExchangeAsk::Root(_), .. }

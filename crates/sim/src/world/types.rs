@@ -122,7 +122,7 @@ impl World {
             object,
             wish,
             began: self.now,
-            sent: self.nodes[0].now(self.now).wall,
+            sent: self.nodes[0].wall(self.now),
             records,
             is_repeated: false,
         });
@@ -149,7 +149,7 @@ impl World {
             _ => {
                 // Ids are remembered for minutes, which a clock that jumps by an hour cuts short.
                 let has_id = is_counter && chosen < 15 && !self.faults.is_on(FaultKind::ClockJump);
-                let now = self.nodes[0].now(self.now).wall;
+                let now = self.nodes[0].wall(self.now);
                 let is_recent = |last: &Tally| last.since.after(REPEATABLE / 2) > now;
                 let last = tallies.remove(&(client, place)).filter(is_recent);
                 let new = Tally { writer: draw.bits(), sequence: 0, total: 0.into(), since: now };
@@ -284,7 +284,7 @@ impl World {
                 object,
                 wish,
                 began: self.now,
-                sent: self.nodes[0].now(self.now).wall,
+                sent: self.nodes[0].wall(self.now),
                 records,
                 is_repeated: false,
             });

@@ -127,12 +127,13 @@ impl Cluster {
     /// What a machine has said comes back from a mirror as the mirror's own word.
     fn mirror(&mut self, from: usize, to: usize, message: MembershipMessage) {
         let message = match message {
-            MembershipMessage::Heartbeat { sequence, supports, .. } => {
+            MembershipMessage::Heartbeat { sequence, supports, clock, .. } => {
                 MembershipMessage::Heartbeat {
                     sequence,
                     heard: sequence,
                     wants_answer: false,
                     supports,
+                    clock,
                 }
             }
             probe @ MembershipMessage::Probe { .. } => probe,

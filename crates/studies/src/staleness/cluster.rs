@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use stator_core::protocol::effect::{Effect, Effects, Input};
+use stator_core::protocol::mark::Mark;
 use stator_core::protocol::message::ShardMessage;
 use stator_core::protocol::request::{ClientReply, ClientRequest, ClientRequestId, Operation};
 use stator_core::staleness::WriteDelays;
@@ -32,6 +33,8 @@ pub struct Cluster {
     agenda: Queue<Event>,
     path: Path,
     frames: Draw,
+    /// Drawn apart, since they are no part of the study.
+    probes: Draw,
     disks: Draw,
     replies: Vec<(ClientRequestId, ClientReply)>,
 }
@@ -60,6 +63,7 @@ impl Cluster {
             agenda: Queue::new(),
             path,
             frames: draw.child("frames"),
+            probes: draw.child("probes"),
             disks: draw.child("disks"),
             replies: Vec::new(),
             layout,
@@ -103,7 +107,7 @@ impl Cluster {
             }
             Event::Synced(node) => {
                 for ticket in self.nodes[node].disk.sync().into_values() {
-                    self.tell(node, self.now, Input::Synced(ticket));
+                    self.tell(node, self.now, Input::Synced(ticket, Mark::default()));
                 }
                 self.start_writer(node);
             }
@@ -143,7 +147,8 @@ impl Cluster {
     }
 
     fn send(&mut self, from: usize, to: usize, message: ShardMessage) {
-        let at = self.now.after(self.path.draw(&mut self.frames));
+        let draw = if message.is_probe() { &mut self.probes } else { &mut self.frames };
+        let at = self.now.after(self.path.draw(draw));
         self.tell(to, at, Input::Peer { from: self.layout.nodes[from], message });
     }
 

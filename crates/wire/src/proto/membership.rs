@@ -2,8 +2,10 @@
 
 use prost::Message;
 use stator_core::membership::MembershipMessage;
+use stator_core::membership::clocks::ClockSample;
 use stator_core::membership::facts::FactsDigest;
 use stator_core::ring::RingVersion;
+use stator_core::time::{Instant, Now, WallTime};
 
 use super::facts::{FactsDigestMessage, FactsMessage};
 use super::field::{known, required};
@@ -46,6 +48,35 @@ struct Heartbeat {
     /// The first release sends none.
     #[prost(uint32, tag = "4")]
     supports: u32,
+    #[prost(message, optional, tag = "5")]
+    clock: Option<Clock>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+struct Clock {
+    /// The sender's monotonic time in microseconds.
+    #[prost(uint64, tag = "1")]
+    instant: u64,
+    /// Milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "2")]
+    wall: u64,
+    #[prost(uint64, optional, tag = "3")]
+    echo: Option<u64>,
+}
+
+impl From<ClockSample> for Clock {
+    fn from(ClockSample { sent, echo }: ClockSample) -> Self {
+        let echo = echo.map(Instant::as_micros);
+        Self { instant: sent.instant.as_micros(), wall: sent.wall.as_millis(), echo }
+    }
+}
+
+impl From<Clock> for ClockSample {
+    fn from(Clock { instant, wall, echo }: Clock) -> Self {
+        let sent =
+            Now { instant: Instant::from_micros(instant), wall: WallTime::from_millis(wall) };
+        Self { sent, echo: echo.map(Instant::from_micros) }
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -75,8 +106,15 @@ struct Register {
 impl From<&MembershipMessage> for MembershipFrame {
     fn from(message: &MembershipMessage) -> Self {
         let kind = match message {
-            &MembershipMessage::Heartbeat { sequence, heard, wants_answer, supports } => {
-                MembershipKind::Heartbeat(Heartbeat { sequence, heard, wants_answer, supports })
+            &MembershipMessage::Heartbeat { sequence, heard, wants_answer, supports, clock } => {
+                let clock = clock.map(Into::into);
+                MembershipKind::Heartbeat(Heartbeat {
+                    sequence,
+                    heard,
+                    wants_answer,
+                    supports,
+                    clock,
+                })
             }
             &MembershipMessage::Probe { fingerprint } => MembershipKind::Probe(fingerprint),
             MembershipMessage::Digest(digest) => MembershipKind::Digest(digest.into()),
@@ -101,9 +139,19 @@ impl TryFrom<MembershipFrame> for MembershipMessage {
 
     fn try_from(frame: MembershipFrame) -> Result<Self, WireError> {
         Ok(match known("membership_message.kind", frame.kind)? {
-            MembershipKind::Heartbeat(Heartbeat { sequence, heard, wants_answer, supports }) => {
-                Self::Heartbeat { sequence, heard, wants_answer, supports }
-            }
+            MembershipKind::Heartbeat(Heartbeat {
+                sequence,
+                heard,
+                wants_answer,
+                supports,
+                clock,
+            }) => Self::Heartbeat {
+                sequence,
+                heard,
+                wants_answer,
+                supports,
+                clock: clock.map(Into::into),
+            },
             MembershipKind::Probe(fingerprint) => Self::Probe { fingerprint },
             MembershipKind::Digest(digest) => Self::Digest(digest.try_into()?),
             MembershipKind::Delta(Delta { facts, wants }) => Self::Delta {

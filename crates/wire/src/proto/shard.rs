@@ -14,6 +14,7 @@ use super::code::{Code, from_refusal};
 use super::collect::{Collect, Collected};
 use super::exchange::{Exchange, ExchangeAnswered};
 use super::field::{from_digest, from_object_key};
+use super::probe::{MarkMessage, Probe, ProbeAnswered, ProcessTimeMessage, from_mark};
 use super::request::{ListPageMessage, ListRequestMessage, PutReplyMessage, PutRequestMessage};
 use super::request_error::RequestErrorMessage;
 use super::span::Span;
@@ -23,7 +24,7 @@ use strong::{AskStrong, ForwardStrong, StrongAnswered, StrongReplied};
 pub(super) struct ShardFrame {
     #[prost(
         oneof = "ShardKind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20"
     )]
     pub(super) kind: Option<ShardKind>,
 }
@@ -66,6 +67,10 @@ pub(super) enum ShardKind {
     Changes(Changes),
     #[prost(message, tag = "18")]
     ChangesAnswered(ChangesAnswered),
+    #[prost(message, tag = "19")]
+    Probe(Probe),
+    #[prost(message, tag = "20")]
+    ProbeAnswered(ProbeAnswered),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -118,6 +123,8 @@ pub(super) struct Replicated {
     /// How long the replica had the state before it answered, in microseconds.
     #[prost(uint64, optional, tag = "7")]
     held: Option<u64>,
+    #[prost(message, optional, tag = "8")]
+    mark: Option<MarkMessage>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -191,6 +198,8 @@ pub(super) struct ForwardPut {
     asked: Option<PutRequestMessage>,
     #[prost(message, optional, tag = "4")]
     remaining: Option<Span>,
+    #[prost(message, optional, tag = "5")]
+    expires: Option<ProcessTimeMessage>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -257,7 +266,7 @@ impl From<&ShardMessage> for ShardKind {
                     },
                 })
             }
-            ShardMessage::Replicated { request, round, kept_for, held, stage } => {
+            ShardMessage::Replicated { request, round, kept_for, held, stage, mark } => {
                 Self::Replicated(Replicated {
                     request: request.to_bits(),
                     round: round.0,
@@ -270,6 +279,7 @@ impl From<&ShardMessage> for ShardKind {
                         Ok(_) | Err(_) => None,
                     },
                     kept_for: kept_for.map(NodeId::get),
+                    mark: from_mark(*mark),
                     held: held.map(|held| u64::try_from(held.as_micros()).unwrap_or(u64::MAX)),
                 })
             }
@@ -292,12 +302,13 @@ impl From<&ShardMessage> for ShardKind {
                     answer: Some(answer.into()),
                 })
             }
-            ShardMessage::ForwardPut { request, ring, asked, remaining } => {
+            ShardMessage::ForwardPut { request, ring, asked, remaining, expires } => {
                 Self::ForwardPut(ForwardPut {
                     request: request.to_bits(),
                     ring: ring.0,
                     asked: Some(asked.into()),
                     remaining: Some((*remaining).into()),
+                    expires: expires.map(Into::into),
                 })
             }
             ShardMessage::PutAnswered { request, result } => Self::PutAnswered(PutAnswered {
@@ -335,14 +346,25 @@ impl From<&ShardMessage> for ShardKind {
             ShardMessage::AskStrong { request, number, epoch, round, key, question } => {
                 Self::AskStrong(AskStrong::of((*request, *number), (*epoch, *round), key, question))
             }
-            ShardMessage::StrongAnswered { request, number, answer } => {
-                Self::StrongAnswered(StrongAnswered::of(*request, *number, answer))
+            ShardMessage::StrongAnswered { request, number, answer, mark } => {
+                Self::StrongAnswered(StrongAnswered::of(*request, *number, answer, *mark))
             }
-            ShardMessage::ForwardStrong { request, ring, asked, remaining } => {
-                Self::ForwardStrong(ForwardStrong::of(*request, *ring, asked, *remaining))
+            ShardMessage::ForwardStrong { request, ring, asked, remaining, expires } => {
+                Self::ForwardStrong(ForwardStrong::of(
+                    *request,
+                    *ring,
+                    asked,
+                    (*remaining, *expires),
+                ))
             }
             ShardMessage::StrongReplied { request, result } => {
                 Self::StrongReplied(StrongReplied::of(*request, result))
+            }
+            ShardMessage::Probe { request, shard, mark } => {
+                Self::Probe(Probe::of(*request, *shard, *mark))
+            }
+            ShardMessage::ProbeAnswered { request, answer } => {
+                Self::ProbeAnswered(ProbeAnswered::of(*request, *answer))
             }
             ShardMessage::Collected { request, partition, round, answer } => {
                 Self::Collected(Collected::of(*request, (*partition, *round), answer))

@@ -16,7 +16,6 @@ use crate::protocol::effect::Effect;
 use crate::protocol::message::EncodedState;
 use crate::protocol::observe::Observation;
 use crate::protocol::request::{Answered, GetReply, RequestError};
-use crate::ring::Ring;
 use crate::turn::Turn;
 
 /// What to do when enough replicas have answered.
@@ -33,16 +32,16 @@ pub(super) enum Outcome {
 }
 
 impl Get {
-    pub(super) fn outcome(&self, ring: &Ring, turn: &Turn<'_>) -> Outcome {
-        let is_primary = |node: &&NodeId| self.role_of(**node, ring) == Role::Primary;
-        let primaries = self.primaries_resolved(ring);
+    pub(super) fn outcome(&self, turn: &Turn<'_>) -> Outcome {
+        let is_primary = |node: &&NodeId| self.role_of(**node) == Role::Primary;
+        let primaries = self.answered().primaries;
         let is_fetched = |node: NodeId| self.tally.awaits(node) && is_primary(&&node);
         if primaries == 0 && self.replies.heard().any(|(node, ..)| is_fetched(node)) {
             // A primary has sent a digest, so it has something else than the fallbacks.
             return Outcome::Wait;
         }
         let is_found = self.replies.resolved().any(|(_, heard)| heard.digest().is_some());
-        if is_found || primaries >= usize::from(self.tally.needs().total) {
+        if is_found || primaries >= self.tally.needs().total {
             return Outcome::Answer;
         }
         if let Some(&primary) = self.spare.iter().find(is_primary) {
@@ -63,17 +62,9 @@ impl Get {
     }
 
     /// Whether a connection to a primary is being made.
-    pub(super) fn may_primaries_answer_yet(&self, ring: &Ring, turn: &Turn<'_>) -> bool {
-        let ring = self.old.as_deref().unwrap_or(ring);
-        let primaries = ring.primaries(ring.partition_of(self.key.token()), self.wanted);
+    pub(super) fn may_primaries_answer_yet(&self, turn: &Turn<'_>) -> bool {
         let me = turn.view.me;
-        primaries.iter().any(|&node| node != me && turn.peers.connecting(turn.view, node))
-    }
-
-    /// How many primaries have answered with a state that is at hand.
-    pub(super) fn primaries_resolved(&self, ring: &Ring) -> usize {
-        let resolved = self.replies.resolved().map(|(node, _)| node);
-        resolved.filter(|&node| self.role_of(node, ring) == Role::Primary).count()
+        self.primaries().iter().any(|&node| node != me && turn.peers.connecting(turn.view, node))
     }
 
     /// All states that have arrived, merged.
@@ -132,7 +123,7 @@ impl Get {
         ReadRepair::new(self.info.id, self.wanted, found, turn)
     }
 
-    fn answered(&self) -> Answered {
+    pub(super) fn answered(&self) -> Answered {
         self.tally.answered(self.wanted, self.existing)
     }
 

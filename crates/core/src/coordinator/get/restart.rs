@@ -46,7 +46,7 @@ impl Get {
     ) -> GetProgress {
         if required <= self.epoch {
             self.fail(from);
-            return self.advance(ring, turn);
+            return self.advance(turn);
         }
         self.required = self.required.max(Some(required));
         if required.ring > ring.version {

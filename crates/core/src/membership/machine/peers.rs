@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::versions::PROBES;
 use super::{Membership, MembershipConfig};
 use crate::identity::NodeId;
 use crate::membership::detector::Detector;
@@ -45,6 +46,8 @@ pub(super) struct Peers {
     detectors: BTreeMap<NodeId, Detector>,
     /// What the version of each peer supports that has sent a heartbeat since this node started.
     versions: BTreeMap<NodeId, u32>,
+    /// See [`View::outdated`](crate::ring::view::View).
+    pub(super) outdated: Arc<BTreeSet<NodeId>>,
     /// Nodes of other clusters.
     pub(super) foreign: BTreeSet<NodeId>,
     /// Nodes that are not watched, and when they were last heard.
@@ -64,6 +67,7 @@ impl Peers {
             edition: None,
             detectors: BTreeMap::new(),
             versions: BTreeMap::new(),
+            outdated: Arc::default(),
             foreign: BTreeSet::new(),
             visitors: BTreeMap::new(),
             suspected: Arc::default(),
@@ -103,6 +107,10 @@ impl Peers {
     pub(super) fn supports(&mut self, peer: NodeId, supports: u32) {
         if self.detectors.contains_key(&peer) {
             self.versions.insert(peer, supports);
+            if self.outdated.contains(&peer) != (supports < PROBES) {
+                let outdated = self.versions.iter().filter(|(_, version)| **version < PROBES);
+                self.outdated = Arc::new(outdated.map(|(&node, _)| node).collect());
+            }
         }
     }
 
@@ -179,10 +187,10 @@ impl Peers {
     }
 
     /// A heartbeat outside the rounds, for a peer that has just connected or has asked for one.
-    fn out_of_turn(&mut self, node: NodeId) -> Option<MembershipMessage> {
+    fn out_of_turn(&mut self, node: NodeId, wants_answer: bool) -> Option<MembershipMessage> {
         let heard = self.detectors.get(&node)?.sequence();
         self.sequence += 1;
-        Some(heartbeat(self.sequence, heard, false))
+        Some(heartbeat(self.sequence, heard, wants_answer))
     }
 
     /// Judges all peers again. Returns which of them went down or came up.
@@ -208,8 +216,9 @@ impl Peers {
     }
 }
 
+/// A heartbeat without its clock, which is added when it is sent.
 const fn heartbeat(sequence: u64, heard: u64, wants_answer: bool) -> MembershipMessage {
-    MembershipMessage::Heartbeat { sequence, heard, wants_answer, supports: SUPPORTS }
+    MembershipMessage::Heartbeat { sequence, heard, wants_answer, supports: SUPPORTS, clock: None }
 }
 
 /// In how many intervals each of this many peers gets one heartbeat.
@@ -227,7 +236,7 @@ impl Membership {
     ) {
         if self.peers.detector(from).is_some() {
             self.peers.heartbeat(self.now.instant, from, sequence, heard);
-            if wants_answer && let Some(answer) = self.peers.out_of_turn(from) {
+            if wants_answer && let Some(answer) = self.peers.out_of_turn(from, false) {
                 self.send(from, answer);
             }
             return;
@@ -247,6 +256,7 @@ impl Membership {
         if !self.disk.knows_cluster {
             return;
         }
+        self.compare_clocks();
         for (to, message) in heartbeats {
             self.send(to, message);
         }
@@ -309,7 +319,8 @@ impl Membership {
         }
         // The peer needs this node's present address before it can send anything to it.
         self.send_fact_about(self.config.me, peer.node);
-        if let Some(heartbeat) = self.peers.out_of_turn(peer.node) {
+        let wants_clock = !self.clocks.has_measured(peer.node);
+        if let Some(heartbeat) = self.peers.out_of_turn(peer.node, wants_clock) {
             self.send(peer.node, heartbeat);
         }
         self.level_with(peer.node);

@@ -9,6 +9,8 @@ use crate::ring::{Plan, StagedChange};
 /// What a version must support to know users, and typed objects.
 pub(super) const USERS: u32 = 1;
 pub(super) const TYPES: u32 = 2;
+/// What it must support to answer probes and to compare clocks.
+pub(super) const PROBES: u32 = 3;
 
 impl Membership {
     /// Fails unless every member has said that its version supports a feature.
@@ -43,7 +45,7 @@ impl Membership {
         nodes.map(|node| self.name_of(node)).collect()
     }
 
-    fn lacks(&self, node: NodeId, feature: u32) -> bool {
+    pub(super) fn lacks(&self, node: NodeId, feature: u32) -> bool {
         self.peers.version(node).is_some_and(|version| version < feature)
     }
 

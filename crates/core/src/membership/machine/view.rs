@@ -34,6 +34,8 @@ impl Membership {
             dead: self.dead_to_show(),
             hints_in_place,
             uses_types: self.facts.facts().uses_types,
+            outdated: Arc::clone(&self.peers.outdated),
+            clock: self.cluster_clock(),
         };
         let same_view = match &self.shown.view {
             Some(shown) => is_same(shown, &view),
@@ -104,6 +106,8 @@ fn is_same(one: &View, other: &View) -> bool {
     let version = |view: &View| view.ring.as_ref().map(|ring| ring.version);
     version(one) == version(other)
         && one.suspected == other.suspected
+        && one.clock == other.clock
+        && Arc::ptr_eq(&one.outdated, &other.outdated)
         && Arc::ptr_eq(&one.buckets, &other.buckets)
         && Arc::ptr_eq(&one.access, &other.access)
         && Arc::ptr_eq(&one.dead, &other.dead)

@@ -3,6 +3,7 @@
 //! carries out the read.
 
 use super::owner::Question;
+use super::routing::Tried;
 use super::{Origin, Pending, Place};
 use crate::coordinator::RequestInfo;
 use crate::identity::NodeId;
@@ -118,7 +119,7 @@ impl Shard {
             .is_some_and(|pending| matches!(pending.at, Place::Glance(_)))
             && let Some(Pending { info, origin, key, .. }) = self.strong.requests.remove(&id)
         {
-            self.pass_to_proposer((info, origin), key, Work::Read, env);
+            self.route((info, origin), key, Work::Read, Tried::default(), env);
         }
     }
 }

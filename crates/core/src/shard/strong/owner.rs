@@ -145,7 +145,8 @@ impl Shard {
         if node == self.config.me {
             return self.strong_answered(node, (request, number), answer, env);
         }
-        let message = ShardMessage::StrongAnswered { request, number, answer };
+        let mark = self.witness.tell(env.now.instant, node);
+        let message = ShardMessage::StrongAnswered { request, number, answer, mark };
         env.out.push(Effect::Send { to: node, message });
     }
 
@@ -164,6 +165,7 @@ impl Shard {
     /// Whether this node's answers count for a partition.
     pub(super) fn has_voice(&self, partition: Partition) -> bool {
         self.phase == Phase::Running
+            && self.witness.is_open()
             && self.view.is_replica(partition)
             && !self.view.dead.contains(&self.config.me)
             && !self.readable.is_lost(partition)

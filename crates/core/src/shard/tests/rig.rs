@@ -10,6 +10,7 @@ use crate::identity::{BootNumber, ClusterId, NodeId};
 use crate::object::context::{ContextKey, SealedContext, Sealer};
 use crate::protocol::collect::{CollectAnswer, CollectRound};
 use crate::protocol::effect::{DiskRoom, Effect, Effects, Input, Timer};
+use crate::protocol::mark::Mark;
 use crate::protocol::message::{
     Completeness, EncodedState, ExchangeAnswer, ExchangeAsk, Purpose, ReadAnswer, RequestId,
     ShardMessage,
@@ -59,6 +60,8 @@ pub(super) struct Rig {
     down: Vec<NodeId>,
     /// Lost connections that are being made again.
     broken: Vec<(NodeId, NodeId)>,
+    /// Connections that lose everything, unnoticed.
+    cut: Vec<(NodeId, NodeId)>,
     now: Instant,
     trace: Vec<String>,
     contexts: BTreeMap<String, SealedContext>,
@@ -172,6 +175,7 @@ impl Rig {
                 self.broken.push((from, to));
                 self.step(from, Input::LinkDown(to));
             }
+            ["cut", links @ ..] => self.cut.extend(links.iter().map(|link| parse_link(link))),
             ["mend", link] => {
                 let (from, to) = parse_link(link);
                 self.broken.retain(|broken| *broken != (from, to));
@@ -232,6 +236,10 @@ impl Rig {
                 self.step(node(which), Input::Disk(room));
             }
             ["wait", millis] => self.wait(millis.parse().expect("milliseconds")),
+            ["pause", millis] => {
+                self.now =
+                    self.now.after(Duration::from_millis(millis.parse().expect("milliseconds")));
+            }
             ["stall", millis] => {
                 let millis = Duration::from_millis(millis.parse().expect("milliseconds"));
                 self.now = self.now.after(millis);
@@ -340,12 +348,15 @@ impl Rig {
 
     fn carry_out(&mut self, id: NodeId, effect: Effect) {
         match effect {
+            Effect::Send { to, message } if message.is_probe() => {
+                self.pass_probe((id, to), message);
+            }
             Effect::Send { to, message } => {
                 self.trace.push(format!("{} > {}: {}", name(id), name(to), brief(&message)));
                 let is_broken = self.broken.contains(&(id, to));
                 if is_broken || self.down.contains(&to) || self.down.contains(&id) {
                     self.step(id, Input::NotSent { to, message });
-                } else {
+                } else if !self.cut.contains(&(id, to)) {
                     self.links.entry((id, to)).or_default().push_back(message);
                 }
             }
@@ -379,11 +390,22 @@ impl Rig {
                 self.trace.push(format!("{} counts again in partition {partition}", name(id)));
             }
             Effect::BucketCreated(_)
+            | Effect::RolledBack { .. }
             | Effect::Moved(_)
             | Effect::Copied { .. }
             | Effect::RoundsRaised(_)
             | Effect::StoredInspected { .. }
             | Effect::Observe(_) => {}
+        }
+    }
+
+    /// Probes arrive at once and are not shown, except on links that are cut.
+    fn pass_probe(&mut self, (from, to): (NodeId, NodeId), message: ShardMessage) {
+        let is_down = self.down.contains(&to) || self.down.contains(&from);
+        if is_down || self.broken.contains(&(from, to)) {
+            self.step(from, Input::NotSent { to, message });
+        } else if !self.cut.contains(&(from, to)) {
+            self.step(to, Input::Peer { from, message });
         }
     }
 
@@ -455,7 +477,7 @@ impl Rig {
             let node = self.nodes.get_mut(&id).expect("a node of the script");
             if let Some(ticket) = node.disk.sync() {
                 self.trace.push(format!("{} is synced", name(id)));
-                self.step(id, Input::Synced(ticket));
+                self.step(id, Input::Synced(ticket, Mark::default()));
             }
         }
     }
@@ -585,6 +607,7 @@ fn brief(message: &ShardMessage) -> String {
             Err(error) => format!("the put is {:?}", error.outcome()),
         },
         ShardMessage::Changes { .. } | ShardMessage::ChangesAnswered { .. } => "changes".to_owned(),
+        ShardMessage::Probe { .. } | ShardMessage::ProbeAnswered { .. } => "probe".to_owned(),
         ShardMessage::List { .. } => "list".to_owned(),
         ShardMessage::Exchange { ask, .. } => format!("compare {}", brief_ask(ask)),
         ShardMessage::ExchangeAnswered { answer, has, .. } => {

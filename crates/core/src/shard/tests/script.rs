@@ -14,6 +14,7 @@
 //! down n1 / up n1                its connections break / are made again
 //! break n1>n2                    n1's connection to n2 is lost, and a new one is being made
 //! mend n1>n2 / unreachable n1>n2 it is made / n2 was dialled in vain
+//! cut n1>n2 ...                  these connections lose everything from now on, and nobody notices
 //! forget-round n1                as a node that has just joined, n1 does not know the collection round
 //! restart n1                     kill -9: what was not synced is lost, actor ids are fresh
 //! started n1                     its background work begins
@@ -25,6 +26,7 @@
 //! hints 1                        nodes started from now on hold no more hints than this
 //! wait 50                        milliseconds pass; timers come due
 //! stall 3000                     all nodes stand still for so long; timers come late
+//! pause 3000                     the same, but messages come before the timers
 //! ```
 
 use super::rig::Rig;

@@ -39,7 +39,7 @@ impl Owners {
         let nodes = [1, 2, 3].map(NodeId::new);
         let mut proposer = Proposer::new(nodes[0], vec![nodes.into()], 0);
         let (mut now, mut step) = (Now { instant: Instant::default(), wall: NOW }, Step::default());
-        proposer.request(Request { number: 1, work }, 7, now, &mut step);
+        proposer.request(Request { number: 1, deadline: super::never(), work }, 7, now, &mut step);
         while step.outcomes.is_empty() {
             let asks = std::mem::take(&mut step.asks);
             if asks.is_empty() {

@@ -2,6 +2,7 @@ use std::sync::Mutex;
 
 use stator_core::object::ObjectState;
 use stator_core::protocol::collect::CollectRound;
+use stator_core::protocol::mark::Mark;
 use stator_core::protocol::message::{AckMode, EncodedState};
 use stator_core::protocol::request::{ClientRequest, Operation};
 use stator_core::quorum::QuorumOptions;
@@ -58,6 +59,7 @@ fn replicate(request: RequestId, purpose: Purpose) -> Input {
 
 fn replicated(request: RequestId, stage: AckStage) -> ShardMessage {
     ShardMessage::Replicated {
+        mark: Mark::default(),
         request,
         round: CollectRound::default(),
         kept_for: None,
@@ -79,10 +81,10 @@ fn a_replicas_work_ends_when_the_state_is_on_disk_and_acknowledged() {
     tracer.takes(&replicate(request, Purpose::Write));
     tracer.writes(Ticket(3));
     tracer.sends(PEER, &replicated(request, AckStage::Received));
-    tracer.takes(&Input::Synced(Ticket(2)));
+    tracer.takes(&Input::Synced(Ticket(2), Mark::default()));
     assert_eq!(spans.take(), []);
 
-    tracer.takes(&Input::Synced(Ticket(3)));
+    tracer.takes(&Input::Synced(Ticket(3), Mark::default()));
     tracer.sends(PEER, &replicated(request, AckStage::Durable));
     let [sync, work] = &spans.take()[..] else { panic!("two spans") };
     assert_eq!((sync.title, work.title), ("sync", "replicate"));

@@ -52,6 +52,11 @@ pub(super) fn write(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
         )],
     )?;
     page.gauge("stator_uptime_seconds", "Time since the start.", seconds(reading.stats.uptime))?;
+    page.gauge(
+        "stator_clock_offset_seconds",
+        "How far the system's clock is ahead of the cluster's time; beyond 1 s either way, the node uses the cluster's.",
+        reading.stats.clock_offset_millis as f64 / 1000.0,
+    )?;
     page.gauges(
         "stator_certificate_expiry_timestamp_seconds",
         "When the certificate for TLS expires, in seconds since 1970.",

@@ -59,6 +59,11 @@ fn store(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
         [(Labels::new(), &writer.write_micros)],
     )?;
     page.gauge(
+        "stator_disk_stalled",
+        "1 while the disk has not answered for 5 s; the node is not ready then.",
+        flag(reading.stats.is_disk_stalled),
+    )?;
+    page.gauge(
         "stator_disk_reserve_reached",
         "1 while new values are refused because the disk is nearly full.",
         flag(reading.condition.whole.disk_reserved),

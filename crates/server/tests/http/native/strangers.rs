@@ -75,6 +75,7 @@ fn messages_of_peers() -> Vec<(&'static str, BytesMut)> {
                 heard: 1,
                 wants_answer: false,
                 supports: 1,
+                clock: None,
             },
         ),
         ("probe", MembershipMessage::Probe { fingerprint: 1 }),

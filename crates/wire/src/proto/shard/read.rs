@@ -14,6 +14,7 @@ use stator_core::ring::transfer::Epoch;
 
 use super::super::code::{BEHIND, Code, refusal};
 use super::super::field::{digest, known, object_key, required};
+use super::super::probe::mark;
 use super::{Answer, PurposeKind, PutResult, ShardFrame, ShardKind, Stage};
 use crate::error::WireError;
 
@@ -40,6 +41,7 @@ impl TryFrom<ShardFrame> for ShardMessage {
                 round: CollectRound(message.round),
                 kept_for: message.kept_for.map(NodeId::new),
                 held: message.held.map(Duration::from_micros),
+                mark: mark(message.mark),
                 stage: match known("replicated.stage", message.stage)? {
                     Stage::Reached(code) => Ok(Code::of_code("replicated.stage", code)?),
                     Stage::Refused(BEHIND) => {
@@ -67,6 +69,7 @@ impl TryFrom<ShardFrame> for ShardMessage {
                 asked: required("forward_put.asked", message.asked)?.try_into()?,
                 remaining: required("forward_put.remaining", message.remaining)?
                     .duration("forward_put.remaining")?,
+                expires: message.expires.map(Into::into),
             },
             ShardKind::PutAnswered(message) => Self::PutAnswered {
                 request: RequestId::from_bits(message.request),
@@ -84,6 +87,8 @@ impl TryFrom<ShardFrame> for ShardMessage {
                 request: RequestId::from_bits(message.request),
                 page: message.page.map(TryInto::try_into).transpose()?,
             },
+            ShardKind::Probe(message) => message.into(),
+            ShardKind::ProbeAnswered(message) => message.into(),
             ShardKind::Changes(message) => message.try_into()?,
             ShardKind::ChangesAnswered(message) => message.try_into()?,
             ShardKind::Exchange(message) => message.try_into()?,

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use prost::Message;
 use stator_core::object::{Ballot, Content, ObjectKey, ObjectState, StrongState, WriteId};
 use stator_core::protocol::collect::CollectRound;
+use stator_core::protocol::mark::Mark;
 use stator_core::protocol::message::{RequestId, ShardMessage};
+use stator_core::protocol::probe::ProcessTime;
 use stator_core::protocol::request::{RequestError, StrongReply, StrongRequest};
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
@@ -19,6 +21,7 @@ use crate::error::WireError;
 use crate::proto::code::Code;
 use crate::proto::field::{Field, from_object_key, known, object_key, required};
 use crate::proto::object::ContentMessage;
+use crate::proto::probe::{MarkMessage, ProcessTimeMessage, from_mark, mark};
 use crate::proto::request_error::RequestErrorMessage;
 use crate::proto::span::Span;
 
@@ -84,6 +87,8 @@ pub(in crate::proto) struct StrongAnswered {
     number: u64,
     #[prost(oneof = "AnswerKind", tags = "3, 4, 5, 6, 7, 8")]
     answer: Option<AnswerKind>,
+    #[prost(message, optional, tag = "15")]
+    mark: Option<MarkMessage>,
     /// The siblings of the state, if it has any: an encoded object.
     #[prost(bytes = "bytes", optional, tag = "20")]
     legacy: Option<Bytes>,
@@ -121,6 +126,8 @@ pub(in crate::proto) struct ForwardStrong {
     /// None for a read.
     #[prost(message, optional, tag = "6")]
     write: Option<WriteMessage>,
+    #[prost(message, optional, tag = "7")]
+    expires: Option<ProcessTimeMessage>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -347,7 +354,12 @@ impl TryFrom<AskStrong> for ShardMessage {
 }
 
 impl StrongAnswered {
-    pub(super) fn of(request: RequestId, number: u64, answer: &Result<Answer, Epoch>) -> Self {
+    pub(super) fn of(
+        request: RequestId,
+        number: u64,
+        answer: &Result<Answer, Epoch>,
+        mark: Mark,
+    ) -> Self {
         let legacy = match answer {
             Ok(Answer::Has { state, .. }) => legacy(state),
             _ => None,
@@ -364,7 +376,13 @@ impl StrongAnswered {
             Ok(Answer::Outbid(ballot)) => AnswerKind::Outbid((*ballot).into()),
             Err(epoch) => AnswerKind::Behind((*epoch).into()),
         };
-        Self { request: request.to_bits(), number, answer: Some(answer), legacy }
+        Self {
+            request: request.to_bits(),
+            number,
+            answer: Some(answer),
+            mark: from_mark(mark),
+            legacy,
+        }
     }
 }
 
@@ -381,6 +399,7 @@ impl TryFrom<StrongAnswered> for ShardMessage {
         Ok(Self::StrongAnswered {
             request: RequestId::from_bits(message.request),
             number: message.number,
+            mark: mark(message.mark),
             answer: match known("strong_answered.answer", message.answer)? {
                 AnswerKind::Durable(bytes) => Ok(has(&bytes, true)?),
                 AnswerKind::Received(bytes) => Ok(has(&bytes, false)?),
@@ -467,7 +486,7 @@ impl ForwardStrong {
         request: RequestId,
         ring: RingVersion,
         asked: &StrongRequest,
-        remaining: Duration,
+        (remaining, expires): (Duration, Option<ProcessTime>),
     ) -> Self {
         let (bucket, key) = from_object_key(&asked.key);
         let write = match &asked.work {
@@ -475,7 +494,15 @@ impl ForwardStrong {
             Work::Write(write) => Some(write.into()),
         };
         let (request, remaining) = (request.to_bits(), Some(remaining.into()));
-        Self { request, ring: ring.0, remaining, bucket, key, write }
+        Self {
+            request,
+            ring: ring.0,
+            remaining,
+            bucket,
+            key,
+            write,
+            expires: expires.map(Into::into),
+        }
     }
 }
 
@@ -495,6 +522,7 @@ impl TryFrom<ForwardStrong> for ShardMessage {
             },
             remaining: required("forward_strong.remaining", message.remaining)?
                 .duration("forward_strong.remaining")?,
+            expires: message.expires.map(Into::into),
         })
     }
 }

@@ -13,12 +13,14 @@ use stator_core::access::{
 use stator_core::bucket::{BucketFact, FixedProperties, LastChanges, Moment, MutableProperties};
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use stator_core::membership::MembershipMessage;
+use stator_core::membership::clocks::ClockSample;
 use stator_core::membership::facts::{
     Addresses, ChangeDigest, ChangeFacts, FactVersion, Facts, FactsDigest, NodeFact, StagedFact,
 };
 use stator_core::membership::register::{Ballot, RegisterMessage, Votes};
 use stator_core::ring::transfer::MoveReport;
 use stator_core::ring::{Member, Ring, StageSlot, StagedChange, Walks, Weight};
+use stator_core::time::{Instant, Now, WallTime};
 use stator_core::token::{Partition, PartitionCount};
 
 use super::values::{bucket, conflict_rule, duration, node, quorum, ring_version, stamp};
@@ -280,11 +282,23 @@ pub(super) fn votes() -> BoxedStrategy<Votes> {
 pub(super) fn membership_message() -> BoxedStrategy<MembershipMessage> {
     let boxed_facts = || facts().prop_map(Box::new);
     prop_oneof![
-        (any::<u64>(), any::<u64>(), any::<bool>(), any::<u32>()).prop_map(
-            |(sequence, heard, wants_answer, supports)| {
-                MembershipMessage::Heartbeat { sequence, heard, wants_answer, supports }
-            }
-        ),
+        (
+            any::<u64>(),
+            any::<u64>(),
+            any::<bool>(),
+            any::<u32>(),
+            any::<Option<(u64, u64, Option<u64>)>>()
+        )
+            .prop_map(|(sequence, heard, wants_answer, supports, clock)| {
+                let clock = clock.map(|(instant, wall, echo)| ClockSample {
+                    sent: Now {
+                        instant: Instant::from_micros(instant),
+                        wall: WallTime::from_millis(wall),
+                    },
+                    echo: echo.map(Instant::from_micros),
+                });
+                MembershipMessage::Heartbeat { sequence, heard, wants_answer, supports, clock }
+            }),
         any::<u64>().prop_map(|fingerprint| MembershipMessage::Probe { fingerprint }),
         facts_digest().prop_map(MembershipMessage::Digest),
         (boxed_facts(), option::of(facts_digest()))

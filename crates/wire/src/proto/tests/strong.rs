@@ -137,13 +137,22 @@ pub(super) fn message() -> BoxedStrategy<ShardMessage> {
                 ShardMessage::AskStrong { request, number, epoch, round, key, question }
             }
         ),
-        (request(), any::<u64>(), answered).prop_map(|(request, number, answer)| {
-            ShardMessage::StrongAnswered { request, number, answer }
-        }),
-        (request(), values::ring_version(), values::object_key(), work, values::duration())
-            .prop_map(|(request, ring, key, work, remaining)| {
+        (request(), any::<u64>(), answered, values::mark()).prop_map(
+            |(request, number, answer, mark)| {
+                ShardMessage::StrongAnswered { request, number, answer, mark }
+            }
+        ),
+        (
+            request(),
+            values::ring_version(),
+            values::object_key(),
+            work,
+            values::duration(),
+            proptest::option::of(values::process_time())
+        )
+            .prop_map(|(request, ring, key, work, remaining, expires)| {
                 let asked = StrongRequest { key, work, context: None };
-                ShardMessage::ForwardStrong { request, ring, asked, remaining }
+                ShardMessage::ForwardStrong { request, ring, asked, remaining, expires }
             }),
         (request(), result)
             .prop_map(|(request, result)| ShardMessage::StrongReplied { request, result }),

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use proptest::collection::{btree_set, vec};
 use proptest::option;
 use proptest::prelude::{BoxedStrategy, Just, Strategy, any, prop_oneof};
+use stator_core::identity::BootNumber;
 use stator_core::identity::{ActorId, NodeId};
 use stator_core::merkle::{BranchSet, FAN_OUT, LEAVES, LeafIndex, TreeSum};
 use stator_core::object::context::{Context, ContextError, SealedContext};
@@ -17,10 +18,12 @@ use stator_core::protocol::changes::{
     ChangeEntry, ChangesPage, ChangesRequest, Checkpoint, Fingerprint, Offset,
 };
 use stator_core::protocol::collect::{Candidate, CollectAnswer, CollectAsk, CollectRound};
+use stator_core::protocol::mark::Mark;
 use stator_core::protocol::message::{
     AckMode, AckStage, Completeness, EncodedState, ExchangeAnswer, ExchangeAsk, LeafItem,
     MAX_LEAVES_ASKED, Purpose, ReadAnswer, ReadKind, ReplicateRefusal, RequestId, ShardMessage,
 };
+use stator_core::protocol::probe::{ProbeAnswer, ProcessTime};
 use stator_core::protocol::request::{
     Answered, ListEntry, ListPage, ListPosition, ListRequest, MembersOf, NewValue, Precedence,
     PutReply, PutRequest, RequestError,
@@ -28,6 +31,7 @@ use stator_core::protocol::request::{
 use stator_core::quorum::{ImpossibleQuorum, Level, QuorumMode, QuorumOptions};
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::{Epoch, MoveLevel};
+use stator_core::time::Instant;
 use stator_core::time::{Stamp, WallTime};
 use stator_core::token::{Partition, PartitionCount, Token};
 use stator_core::types::{Change, Update};
@@ -378,8 +382,9 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
                 acks,
             }
         ),
-        (request(), round(), option::of(node()), option::of(any::<u64>()), stage).prop_map(
-            |(request, round, kept_for, held, stage)| ShardMessage::Replicated {
+        (request(), round(), option::of(node()), option::of(any::<u64>()), stage, mark()).prop_map(
+            |(request, round, kept_for, held, stage, mark)| ShardMessage::Replicated {
+                mark,
                 request,
                 round,
                 kept_for,
@@ -433,8 +438,22 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
                 answer,
             }
         ),
-        (request(), ring(), put_request(), duration()).prop_map(
-            |(request, ring, asked, remaining)| ShardMessage::ForwardPut {
+        (request(), any::<u8>(), mark()).prop_map(|(request, shard, mark)| ShardMessage::Probe {
+            request,
+            shard,
+            mark
+        }),
+        (request(), any::<(u8, u8)>(), process_time(), mark()).prop_map(
+            |(request, (shard, shards), time, witnessed)| {
+                ShardMessage::ProbeAnswered {
+                    request,
+                    answer: ProbeAnswer { shard, shards, time, witnessed },
+                }
+            }
+        ),
+        (request(), ring(), put_request(), duration(), option::of(process_time())).prop_map(
+            |(request, ring, asked, remaining, expires)| ShardMessage::ForwardPut {
+                expires,
                 request,
                 ring,
                 asked,
@@ -508,4 +527,17 @@ fn changes_message() -> BoxedStrategy<ShardMessage> {
             .prop_map(|(request, page)| ShardMessage::ChangesAnswered { request, page }),
     ]
     .boxed()
+}
+
+pub(super) fn mark() -> impl Strategy<Value = Mark> {
+    let some = any::<(u64, u64)>().prop_map(|(boot, syncs)| Mark { boot: BootNumber(boot), syncs });
+    prop_oneof![Just(Mark::default()), some]
+}
+
+pub(super) fn process_time() -> impl Strategy<Value = ProcessTime> {
+    let some = any::<(u64, u64)>().prop_map(|(boot, micros)| ProcessTime {
+        boot: BootNumber(boot),
+        instant: Instant::from_micros(micros),
+    });
+    prop_oneof![Just(ProcessTime::default()), some]
 }

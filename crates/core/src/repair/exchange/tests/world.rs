@@ -12,6 +12,7 @@ use crate::object::context::{ContextKey, Sealer};
 use crate::object::{ConflictRule, Content, Metadata, ObjectKey, ObjectState, Sibling, Value};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effect, Effects, Input, Timer};
+use crate::protocol::mark::Mark;
 use crate::protocol::message::{
     AckMode, AckStage, EncodedState, ExchangeAnswer, ExchangeAsk, Purpose, ReadAnswer, ReadKind,
     ReplicateRefusal, RequestId, ShardMessage,
@@ -221,7 +222,9 @@ impl World {
         for effect in out.drain() {
             match effect {
                 Effect::Send { to, message } => {
-                    self.sent.push((id, to, message.clone()));
+                    if !message.is_probe() {
+                        self.sent.push((id, to, message.clone()));
+                    }
                     if self.ring.members.contains_key(&to) {
                         self.flying.push((id, to, message));
                     }
@@ -304,13 +307,14 @@ impl World {
     fn sync(&mut self, id: NodeId) {
         let node = self.nodes.get_mut(&id).expect("a node");
         if let Some(ticket) = node.disk.sync() {
-            self.step(id, Input::Synced(ticket));
+            self.step(id, Input::Synced(ticket, Mark::default()));
         }
     }
 
     fn deliver(&mut self, index: usize) {
         let (from, to, message) = self.flying.swap_remove(index);
-        let fate = self.random.below(100);
+        // Lost probes would keep exchanges from beginning.
+        let fate = if message.is_probe() { 100 } else { self.random.below(100) };
         if fate < self.weather.lost {
             return;
         }

@@ -1,0 +1,119 @@
+//! Compares wall clocks on heartbeats, and finds the time of the majority (rule 7).
+//!
+//! Every heartbeat has the sender's system time and echoes the receiver's monotonic time, as in NTP's symmetric mode
+//! (RFC 5905). A sample counts only if the round trip was short: a heartbeat that has waited in a socket shows a time that
+//! is long past. Nodes vote with their system clocks, never with the corrected time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::identity::NodeId;
+use crate::time::{ClockOrigin, Instant, MAX_CLOCK_SKEW, Now};
+
+/// A sample is wrong by at most half of its round trip.
+const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
+/// How long a sample counts. In a large cluster, each peer's turn comes every few seconds.
+const MAX_AGE: Duration = Duration::from_mins(1);
+/// Smaller changes are noise.
+const RESOLUTION: Duration = Duration::from_millis(100);
+
+/// The clocks of a heartbeat's sender.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClockSample {
+    /// Its monotonic and its system time.
+    pub sent: Now,
+    /// The receiver's monotonic time in its last heartbeat, plus the time since that arrived.
+    pub echo: Option<Instant>,
+}
+
+/// What a node knows of its peers' clocks.
+#[derive(Clone, Debug, Default)]
+pub struct Clocks {
+    peers: BTreeMap<NodeId, PeerClock>,
+    origin: Option<ClockOrigin>,
+    has_had_majority: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PeerClock {
+    /// When the peer sent its last heartbeat, by its clock, and when that arrived.
+    sent: Instant,
+    arrived: Instant,
+    /// The peer's system clock, and when that was measured.
+    measured: Option<(ClockOrigin, Instant)>,
+}
+
+impl Clocks {
+    /// The sample for a heartbeat to a peer.
+    pub fn sample_for(&self, peer: NodeId, system: Now) -> ClockSample {
+        let echo = |peer: &PeerClock| peer.sent.after(system.instant.since(peer.arrived));
+        ClockSample { sent: system, echo: self.peers.get(&peer).map(echo) }
+    }
+
+    /// Takes the sample of a peer's heartbeat. Returns whether it shows something new about that clock.
+    pub fn take(&mut self, now: Instant, peer: NodeId, sample: ClockSample) -> bool {
+        let before = self.peers.get(&peer).and_then(|peer| peer.measured);
+        // An echo of an earlier process may be ahead. Drift makes one a little ahead.
+        let echo = sample.echo.filter(|echo| *echo <= now.after(RESOLUTION));
+        let measured = echo.filter(|&echo| now.since(echo) <= MAX_ROUND_TRIP).map(|echo| {
+            let instant = echo.after(now.since(echo) / 2);
+            (ClockOrigin::of(Now { instant, wall: sample.sent.wall }), now)
+        });
+        let clock =
+            PeerClock { sent: sample.sent.instant, arrived: now, measured: measured.or(before) };
+        self.peers.insert(peer, clock);
+        measured
+            .is_some_and(|(new, _)| before.is_none_or(|(old, _)| old.distance(new) > RESOLUTION))
+    }
+
+    pub fn has_measured(&self, peer: NodeId) -> bool {
+        self.peers.get(&peer).is_some_and(|peer| peer.measured.is_some())
+    }
+
+    /// Follows the majority of the members, or keeps the last time if there is none. `me` need not be a member.
+    pub fn compare(&mut self, system: Now, me: NodeId, members: &[NodeId]) {
+        self.peers.retain(|_, peer| system.instant.since(peer.arrived) <= MAX_AGE);
+        if members.iter().all(|&member| member == me) {
+            self.origin = None;
+            return;
+        }
+        let own = ClockOrigin::of(system);
+        let vote = |member: &NodeId| {
+            if *member == me {
+                return Some(own);
+            }
+            let (origin, at) = self.peers.get(member)?.measured?;
+            (system.instant.since(at) <= MAX_AGE).then_some(origin)
+        };
+        let majority = majority_time(members.iter().filter_map(vote).collect(), members.len());
+        self.has_had_majority |= majority.is_some();
+        let next = match majority {
+            Some(time) if time.distance(own) > MAX_CLOCK_SKEW => time,
+            Some(_) => own,
+            None => self.origin.unwrap_or(own),
+        };
+        if self.origin.is_none_or(|origin| origin.distance(next) > RESOLUTION) {
+            self.origin = Some(next);
+        }
+    }
+
+    /// See [`ClusterClock::origin`](crate::time::ClusterClock).
+    pub const fn origin(&self) -> Option<ClockOrigin> {
+        self.origin
+    }
+
+    pub const fn has_had_majority(&self) -> bool {
+        self.has_had_majority
+    }
+}
+
+/// The median of the closest majority of clocks, if these agree.
+fn majority_time(mut votes: Vec<ClockOrigin>, members: usize) -> Option<ClockOrigin> {
+    votes.sort_unstable();
+    let spread = |clocks: &&[ClockOrigin]| clocks[0].distance(clocks[clocks.len() - 1]);
+    let closest = votes.windows(members / 2 + 1).min_by_key(spread)?;
+    (spread(&closest) <= MAX_CLOCK_SKEW).then(|| closest[closest.len() / 2])
+}
+
+#[cfg(test)]
+mod tests;

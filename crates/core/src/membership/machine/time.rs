@@ -1,0 +1,46 @@
+//! Keeps the cluster's time ([`crate::membership::clocks`]), and reports a system clock that disagrees with it.
+
+use super::Membership;
+use super::versions::PROBES;
+use crate::identity::NodeId;
+use crate::membership::effect::{MembershipEffect, MembershipObservation};
+use crate::time::{ClusterClock, Now};
+
+impl Membership {
+    /// Begins a step at this time of the system's clocks.
+    pub(super) fn set_time(&mut self, system: Now) {
+        self.system_now = system;
+        self.now = ClusterClock { origin: self.clocks.origin(), is_checked: true }.correct(system);
+    }
+
+    pub(super) fn compare_clocks(&mut self) {
+        let members: Vec<NodeId> = self.members().collect();
+        self.clocks.compare(self.system_now, self.config.me, &members);
+        self.set_time(self.system_now);
+        let is_wrong = self.now != self.system_now;
+        if std::mem::replace(&mut self.is_clock_wrong, is_wrong) != is_wrong {
+            let offset_millis = self.cluster_clock().offset_millis(self.system_now);
+            self.out.push(MembershipEffect::Observe(if is_wrong {
+                MembershipObservation::ClockWrong { offset_millis }
+            } else {
+                MembershipObservation::ClockRight
+            }));
+        }
+    }
+
+    /// The clock for the view.
+    pub(super) fn cluster_clock(&self) -> ClusterClock {
+        let is_awaited = |peer: NodeId| {
+            peer != self.config.me
+                && !self.clocks.has_measured(peer)
+                && !self.peers.suspected.contains_key(&peer)
+                && !self.lacks(peer, PROBES)
+        };
+        let is_checked = self.clocks.has_had_majority() || !self.members().any(is_awaited);
+        ClusterClock { origin: self.clocks.origin(), is_checked }
+    }
+
+    fn members(&self) -> impl Iterator<Item = NodeId> {
+        self.facts.ring().into_iter().flat_map(|ring| ring.members.keys().copied())
+    }
+}

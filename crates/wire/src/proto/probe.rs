@@ -1,0 +1,106 @@
+//! Probes between shards, and the marks and deadlines that other messages carry.
+
+use prost::Message;
+use stator_core::identity::BootNumber;
+use stator_core::protocol::mark::Mark;
+use stator_core::protocol::message::{RequestId, ShardMessage};
+use stator_core::protocol::probe::{ProbeAnswer, ProcessTime};
+use stator_core::time::Instant;
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct MarkMessage {
+    #[prost(uint64, tag = "1")]
+    boot: u64,
+    #[prost(uint64, tag = "2")]
+    syncs: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct ProcessTimeMessage {
+    #[prost(uint64, tag = "1")]
+    boot: u64,
+    #[prost(uint64, tag = "2")]
+    micros: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Probe {
+    #[prost(fixed64, tag = "1")]
+    request: u64,
+    #[prost(uint32, tag = "2")]
+    shard: u32,
+    #[prost(message, optional, tag = "3")]
+    mark: Option<MarkMessage>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct ProbeAnswered {
+    #[prost(fixed64, tag = "1")]
+    request: u64,
+    #[prost(uint32, tag = "2")]
+    shard: u32,
+    #[prost(uint32, tag = "3")]
+    shards: u32,
+    #[prost(message, optional, tag = "4")]
+    time: Option<ProcessTimeMessage>,
+    #[prost(message, optional, tag = "5")]
+    witnessed: Option<MarkMessage>,
+}
+
+pub(super) fn from_mark(mark: Mark) -> Option<MarkMessage> {
+    (mark != Mark::default()).then_some(MarkMessage { boot: mark.boot.0, syncs: mark.syncs })
+}
+
+/// Older releases send no mark.
+pub(super) fn mark(message: Option<MarkMessage>) -> Mark {
+    message.map(|it| Mark { boot: BootNumber(it.boot), syncs: it.syncs }).unwrap_or_default()
+}
+
+impl From<ProcessTime> for ProcessTimeMessage {
+    fn from(time: ProcessTime) -> Self {
+        Self { boot: time.boot.0, micros: time.instant.as_micros() }
+    }
+}
+
+impl From<ProcessTimeMessage> for ProcessTime {
+    fn from(time: ProcessTimeMessage) -> Self {
+        Self { boot: BootNumber(time.boot), instant: Instant::from_micros(time.micros) }
+    }
+}
+
+impl Probe {
+    pub(super) fn of(request: RequestId, shard: u8, mark: Mark) -> Self {
+        Self { request: request.to_bits(), shard: shard.into(), mark: from_mark(mark) }
+    }
+}
+
+impl From<Probe> for ShardMessage {
+    fn from(message: Probe) -> Self {
+        let request = RequestId::from_bits(message.request);
+        Self::Probe { request, shard: message.shard as u8, mark: mark(message.mark) }
+    }
+}
+
+impl ProbeAnswered {
+    pub(super) fn of(request: RequestId, answer: ProbeAnswer) -> Self {
+        Self {
+            request: request.to_bits(),
+            shard: answer.shard.into(),
+            shards: answer.shards.into(),
+            time: Some(answer.time.into()),
+            witnessed: from_mark(answer.witnessed),
+        }
+    }
+}
+
+impl From<ProbeAnswered> for ShardMessage {
+    fn from(message: ProbeAnswered) -> Self {
+        let answer = ProbeAnswer {
+            shard: message.shard as u8,
+            shards: message.shards as u8,
+            time: message.time.map(Into::into).unwrap_or_default(),
+            witnessed: mark(message.witnessed),
+        };
+        Self::ProbeAnswered { request: RequestId::from_bits(message.request), answer }
+    }
+}
