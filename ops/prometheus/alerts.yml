@@ -263,6 +263,24 @@ groups:
           reason: "Less than the reserve is free. Reads, deletes and repair go on; fallbacks stand in."
           action: "Free some space, or give it a larger disk. It then accepts values again automatically."
 
+      - alert: StatorDiskStalled
+        expr: stator_disk_stalled == 1
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} does not answer"
+          reason: "A read, write or sync has not returned. The node is not ready, and the others avoid it."
+          action: "Check the disk. If it stays silent, stop the node and replace the disk."
+
+      - alert: StatorClockWrong
+        expr: abs(stator_clock_offset_seconds) > 1
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from the cluster's time"
+          reason: "The node uses the majority's time meanwhile. If most clocks went wrong alike, it would follow them."
+          action: "Check NTP on that machine. The node need not be restarted."
+
       - alert: StatorSyncsSlow
         expr: >-
           histogram_quantile(0.99, sum by (job, instance, le)

@@ -130,3 +130,18 @@ tests:
                 Writes to these partitions depend on fallbacks, reads miss data that only the nodes that are
                 down have, and strict requests are refused.
               action: Restart a node, or replace nodes that will not come back; see `stator cluster status`.
+
+  - name: a clock that is an hour behind, and one that is a little ahead
+    interval: 15s
+    input_series:
+      - { series: 'stator_clock_offset_seconds{job="stator", instance="a"}', values: "-3600x40" }
+      - { series: 'stator_clock_offset_seconds{job="stator", instance="b"}', values: "0.2x40" }
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: StatorClockWrong
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: stator, instance: a }
+            exp_annotations:
+              summary: "The clock of a differs from the cluster's time"
+              reason: "The node uses the majority's time meanwhile. If most clocks went wrong alike, it would follow them."
+              action: "Check NTP on that machine. The node need not be restarted."
