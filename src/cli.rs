@@ -147,8 +147,8 @@ pub(crate) enum Command {
         /// All nodes were restored: keep the store, and continue strong keys above all lost versions
         #[arg(long)]
         whole_cluster: bool,
-        /// A version or fencing token that later ones must exceed; needed only for a second restore
-        /// within weeks, if a store was lost in between
+        /// A version or fencing token that later ones must exceed; needed only if a store was lost in
+        /// the weeks since an earlier restore
         #[arg(long, value_name = "VERSION", requires = "whole_cluster", value_parser = clap::value_parser!(u64).range(..1 << 62))]
         above: Option<u64>,
     },

@@ -6,7 +6,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use stator_client::{Client, ClientError, ClusterDocument, Detail, MemberDocument, NodeDocument};
+use stator_client::{
+    Client, ClientError, ClusterDocument, Detail, MemberDocument, NodeDocument, NodeReport,
+};
 use tokio::time::timeout;
 
 /// How long a node may take to answer.
@@ -38,8 +40,32 @@ impl<T> Survey<T> {
 
 /// Asks one node for the members, and then all of them for their condition.
 pub(crate) async fn ask_all(first: &Client, detail: Detail) -> Result<Survey, ClientError> {
-    let question = async |client: Client| client.node(detail).await;
-    ask_each(first, question, |said| (&said.id, &said.name)).await
+    ask_for_reports(first, detail).await.map(Survey::from)
+}
+
+/// Like [`ask_all`], with the condition of each machine.
+pub(crate) async fn ask_for_reports(
+    first: &Client,
+    detail: Detail,
+) -> Result<Survey<NodeReport>, ClientError> {
+    let question = async |client: Client| client.node_report(detail).await;
+    ask_each(first, question, |said| (&said.node.id, &said.node.name)).await
+}
+
+impl From<Survey<NodeReport>> for Survey {
+    /// A node whose disk hangs counts as one that can't be asked, since nothing may rely on its copies.
+    fn from(reports: Survey<NodeReport>) -> Self {
+        let usable = |report: NodeReport| {
+            if report.disk_stalled {
+                Err("its disk does not answer".to_owned())
+            } else {
+                Ok(report.node)
+            }
+        };
+        let nodes = reports.nodes.into_iter();
+        let nodes = nodes.map(|it| Surveyed { member: it.member, said: it.said.and_then(usable) });
+        Self { cluster: reports.cluster, nodes: nodes.collect() }
+    }
 }
 
 /// Asks one node for the members, and then all of them the same question at once. `who` reads the id and

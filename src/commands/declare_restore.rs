@@ -13,7 +13,7 @@ pub(super) fn run(data: &Path, highest_version: Option<u64>) -> Ended {
         .map_or(Restore::Node, |highest_version| Restore::Cluster { highest_version });
     match declare_restore(data, restore).map_err(Failure::new)? {
         Restored::Accepted => line(
-            "The restored store is kept. Do the same on every other node, then start them all.",
+            "The restored store is kept. Once this is done for every node of the cluster, start them.",
         )?,
         Restored::SetAside(aside) => line(&format!(
             "The restored store is now {}. Start the node: the other replicas refill it. Then delete that directory.",

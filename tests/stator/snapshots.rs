@@ -118,3 +118,24 @@ fn a_cluster_that_is_declared_restored_keeps_its_data_and_repeats_no_token() {
         token = next;
     }
 }
+
+#[test]
+fn tokens_rise_with_each_restore_also_of_copies_from_after_a_restore() {
+    let (_dir, mut node) = Node::alone(&[]);
+    let mut token = put(&node, LOCK, "first").expect("a version");
+    node.kill();
+    let mut copies = vec![copy(&node.data, "before")];
+    for restored in [0, 1, 1, 0] {
+        put_back(&mut node, &copies[restored]);
+        succeeds(&declare(&node, &["--whole-cluster"]));
+        node.start(&[]);
+        node.wait_ready();
+        let next = put(&node, LOCK, "next").expect("a version");
+        assert!(next > token, "{next} follows {token}");
+        token = next;
+        node.kill();
+        if copies.len() == 1 {
+            copies.push(copy(&node.data, "after"));
+        }
+    }
+}

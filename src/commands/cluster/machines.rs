@@ -6,7 +6,7 @@ use serde::Serialize;
 use stator_client::{Client, ClientError, Detail, NodeReport};
 use stator_core::time::MAX_CLOCK_SKEW;
 
-use crate::survey::{Survey, Surveyed, ask_each};
+use crate::survey::{Survey, ask_for_reports};
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "fault", rename_all = "snake_case")]
@@ -44,12 +44,9 @@ impl MachineFault {
 
 /// Asks all nodes for their condition.
 pub(super) async fn survey(first: &Client) -> Result<(Survey, Vec<MachineFault>), ClientError> {
-    let question = async |client: Client| client.node_report(Detail::Sums).await;
-    let reports = ask_each(first, question, |said| (&said.node.id, &said.node.name)).await?;
+    let reports = ask_for_reports(first, Detail::Sums).await?;
     let faults = reports.answers().flat_map(MachineFault::of).collect();
-    let nodes = reports.nodes.into_iter();
-    let nodes = nodes.map(|it| Surveyed { member: it.member, said: it.said.map(|said| said.node) });
-    Ok((Survey { cluster: reports.cluster, nodes: nodes.collect() }, faults))
+    Ok((reports.into(), faults))
 }
 
 #[cfg(test)]

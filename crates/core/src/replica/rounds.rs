@@ -89,8 +89,9 @@ impl Rounds {
         );
     }
 
-    /// Raises rounds above all versions of strong keys that were given after a snapshot was taken. The same snapshot may
-    /// be restored twice, so the round also grows with the time: by a million a second, faster than any key's version.
+    /// Raises rounds above all versions of strong keys that were given after a snapshot was taken. Any snapshot may
+    /// be restored again later, so the round is the time in microseconds, which grows faster than any key's version. Only
+    /// the loss of a store takes a round beyond that.
     pub fn skip_restored(
         &self,
         batch: &mut Batch,
@@ -100,8 +101,13 @@ impl Rounds {
     ) {
         for partition in partitions {
             let entry = self.entry(partition);
-            let lost = entry.round.0.max(highest_version).saturating_add(PROMISED_AT_MOST);
-            let round = CollectRound(lost.max(now.as_millis().saturating_mul(1_000)));
+            let (known, time) =
+                (entry.round.0.max(highest_version), now.as_millis().saturating_mul(1_000));
+            let round = CollectRound(if known < time {
+                time
+            } else {
+                known.saturating_add(PROMISED_AT_MOST)
+            });
             batch.put(Keyspace::Meta, entry_key(partition), encode(Entry { round, ..entry }));
         }
     }

@@ -143,6 +143,13 @@ impl Shard {
             // Long vectors of actors that are all in use, for example.
             self.replica.searched_in_vain(partition);
         }
+        if ended.decided {
+            // Only this node has folded counters, and an owner may have missed the last message.
+            let owners = self.view.ring.iter().flat_map(|ring| &ring.table[partition.index()]);
+            for &owner in owners.filter(|&&owner| owner != self.config.me) {
+                self.schedule.after(now.instant, AGAIN, (partition, owner));
+            }
+        }
     }
 
     fn again(&self) -> Duration {
