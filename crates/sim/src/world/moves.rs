@@ -163,7 +163,13 @@ fn check_answer(view: &View, request: &ShardMessage, effects: &[Effect]) -> Opti
         }
         ShardMessage::Read { key, epoch, .. } => {
             let refuses = sent(effects).any(|answer| {
-                matches!(answer, ShardMessage::ReadAnswered { answer: ReadAnswer::Behind(_), .. })
+                matches!(
+                    answer,
+                    ShardMessage::ReadAnswered {
+                        answer: ReadAnswer::Behind(_) | ReadAnswer::Unknown,
+                        ..
+                    }
+                )
             });
             let moved = Epoch { ring: ring.version, level: MoveLevel::ReadNew };
             (level(key) >= Some(moved.level) && *epoch < moved && !refuses)
