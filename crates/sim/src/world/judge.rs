@@ -19,7 +19,8 @@ use crate::witness::{
 
 impl World {
     /// Collects, before a turn, what is needed to judge it.
-    pub(super) fn watch(&self, node: usize, shard: u8, input: &Input) -> Watched {
+    pub(super) fn watch(&self, at: Process, shard: u8, input: &Input) -> Watched {
+        let node = at.node;
         let must_refuse = match input {
             Input::Peer { message: ShardMessage::Replicate { purpose, state, .. }, .. } => {
                 *purpose != Purpose::Repair && self.says_reserve(node) && holds_value(state)
@@ -28,7 +29,7 @@ impl World {
         };
         let core = &self.nodes[node].shards[usize::from(shard)];
         let unawaited = matches!(input, Input::Timer(timer) if !core.awaits(*timer));
-        Watched { may_tell: self.may_tell(node, shard, input), must_refuse, unawaited }
+        Watched { may_tell: self.may_tell(at, shard, input), must_refuse, unawaited }
     }
 
     /// Reports what no turn may do: see the checker `bounds`.

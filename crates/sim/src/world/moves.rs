@@ -93,9 +93,14 @@ impl World {
         }
     }
 
+    /// The view that a shard was given last. While its disk hangs, the node's own view runs ahead.
+    pub(super) fn view_of_shard(&self, at: Process, shard: u8) -> Option<&View> {
+        self.moves.views.get(&(at, shard)).map(Arc::as_ref)
+    }
+
     /// The move in which a node hands an object over, if it may do so now.
     pub(super) fn handover(&self, at: Process, name: &ObjectKey) -> Option<&Transition> {
-        let view = self.moves.views.get(&(at, self.layout.shard_of(at.node, name)))?;
+        let view = self.view_of_shard(at, self.layout.shard_of(at.node, name))?;
         let partition = self.layout.ring.partition_of(name.token());
         view.transition.as_deref().filter(|change| {
             change.leaves(view.me, partition) && change.level(partition) == Some(MoveLevel::New)

@@ -9,6 +9,7 @@ use stator_core::protocol::store::{Keyspace, ReadStore};
 use stator_core::replica::{StoreKey, quarantine_row};
 
 use super::World;
+use crate::event::Process;
 use crate::witness::{hint_coming, object_coming};
 
 /// What a turn may tell a reader.
@@ -24,12 +25,13 @@ pub(super) enum MayTell {
 
 impl World {
     /// What a turn may tell a reader, determined before the turn.
-    pub(super) fn may_tell(&self, node: usize, shard: u8, input: &Input) -> MayTell {
+    pub(super) fn may_tell(&self, at: Process, shard: u8, input: &Input) -> MayTell {
         let Input::Peer { message: ShardMessage::Read { key, .. }, .. } = input else {
             return MayTell::NotAsked;
         };
+        let node = at.node;
         let (me, disk) = (self.layout.nodes[node], &self.nodes[node].disk);
-        let is_owner = match self.view_of(node) {
+        let is_owner = match self.view_of_shard(at, shard).or_else(|| self.view_of(node)) {
             Some(view) => view.is_replica(self.layout.ring.partition_of(key.token())),
             None => self.owners_of(key).contains(&me),
         };

@@ -61,7 +61,7 @@ impl World {
             self.deadlines.insert(call, self.nodes[at.node].world_time(request.deadline.at()));
         }
         let mut out = Effects::new();
-        let watched = self.watch(at.node, shard, &input);
+        let watched = self.watch(at, shard, &input);
         let brought = self.brought(&input);
         self.note_witness(at, &input);
         let node = &mut self.nodes[at.node];
