@@ -11,6 +11,11 @@ use crate::http::problem::{Kind, kind};
 
 /// `GET /v1/node`.
 pub(super) fn node() -> Described {
+    let partition = json!({
+        "partition": 0, "root": "9fbf261b62c1d7c00db73afb81dd97fd", "counts": true,
+        "in_sync": ["n1", "n2", "n3"], "wanted": 3, "compared_ms": 812_000, "bytes": 4096, "round": 1, "tombstones": 0, "oldest_tombstone_unix_ms": null,
+        "longest_vector": 3, "actor": "2e4f7a90c1b3d586", "set_aside": 0,
+    });
     let example = json!({
         "name": "n1", "id": "0123456789abcdef", "ring_version": 2, "ring_partitions": 256,
         "removed": false, "version": "0.1.0", "uptime_seconds": 3600, "disk_bytes": 1_048_576,
@@ -22,13 +27,10 @@ pub(super) fn node() -> Described {
         "counting_hints": false, "misplaced_hints": false, "replicas": 1, "trees_building": 0, "not_counting": 0,
         "set_aside": 0, "compared_within_seconds": 812, "comparisons_outstanding": 0,
         "scrubbed_within_seconds": 3600, "under_replicated": [], "disk_reserved": false, "unencrypted": [],
+        "disk_stalled": false, "clock_offset_ms": 0,
         "open_to_all": [],
         "since_start": { "exchanges": 12, "hints_delivered": 3 },
-        "partitions": [{
-            "partition": 0, "root": "9fbf261b62c1d7c00db73afb81dd97fd", "counts": true,
-            "in_sync": ["n1", "n2", "n3"], "wanted": 3, "compared_ms": 812_000, "bytes": 4096, "round": 1, "tombstones": 0, "oldest_tombstone_unix_ms": null,
-            "longest_vector": 3, "actor": "2e4f7a90c1b3d586", "set_aside": 0,
-        }],
+        "partitions": [partition],
     });
     let node = operation(
         "node",
