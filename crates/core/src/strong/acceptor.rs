@@ -11,8 +11,9 @@ use bytes::Bytes;
 use super::{Answer, Question};
 use crate::object::{Ballot, StrongState};
 
-/// How far a ceiling is raised at a time.
-const STEP: u64 = 1 << 20;
+/// How far a ceiling is raised at a time. Versions jump by this much with each start, and a restore continues from the
+/// time in microseconds. A step is 4 ms, less than any start takes, so restarts can't carry versions ahead of that time.
+const STEP: u64 = 1 << 12;
 /// How many promises are kept. When there are more, the highest of them counts for all keys.
 const MOST_PROMISES: usize = 1 << 16;
 
