@@ -42,6 +42,18 @@ impl World {
         self.rings_in_use().all(|ring| ring.members.len() > 1)
     }
 
+    /// Forgets a node's last stamps if its clock has fallen behind them. A shard does so at its next write, even one
+    /// that no checker sees, and does not recall them when the clock has caught up.
+    pub(super) fn forget_future_stamps(&mut self, at: Process) {
+        let limit = self.nodes[at.node].wall(self.now).after(MAX_CLOCK_SKEW);
+        let stamps = self.stamps.range((at, 0)..=(at, u8::MAX));
+        let future: Vec<_> =
+            stamps.filter(|(_, stamp)| stamp.wall() > limit).map(|(shard, _)| *shard).collect();
+        for shard in future {
+            self.stamps.remove(&shard);
+        }
+    }
+
     /// Checks a new stamp: it is above its shard's last one, and from the future only if its key had such a stamp.
     pub(super) fn judge_time_of_stamp(
         &mut self,

@@ -35,6 +35,7 @@ impl World {
     /// Reports what no turn may do: see the checker `bounds`.
     pub(super) fn judge_turn(&mut self, at: Process, watched: &Watched, effects: &[Effect]) {
         self.judge_told(at.node, &watched.may_tell, effects);
+        self.forget_future_stamps(at);
         let mut amiss = Vec::new();
         if watched.must_refuse && effects.iter().any(|e| matches!(e, Effect::Write { .. })) {
             amiss.push("took a value into the reserve of its disk");
