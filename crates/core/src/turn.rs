@@ -134,10 +134,16 @@ impl Turn<'_> {
         found.map_err(|_| CantTell)
     }
 
-    /// Sends a replica a state that it lacks. The state was read at `round`, perhaps by other nodes. Returns
-    /// `false` without sending if too much is on its way to that peer, if it has no connection, or if the
-    /// budget of background work is spent. The budget never stops a read repair, which is small and part of
-    /// a request.
+    /// Whether a peer is connected, has room for another state, and the budget of background work allows it. The budget never
+    /// stops a read repair, which is small and part of a request.
+    pub fn may_deliver(&mut self, to: NodeId, reason: Reason) -> bool {
+        self.peers.connected(to)
+            && self.deliveries.has_room(to)
+            && (reason == Reason::ReadRepair || self.budget.allows(self.now.instant))
+    }
+
+    /// Sends a replica a state that it lacks, if [`Self::may_deliver`] allows it, and returns whether it did. The state was
+    /// read at `round`, perhaps by other nodes.
     pub fn deliver(
         &mut self,
         round: CollectRound,
@@ -146,13 +152,10 @@ impl Turn<'_> {
         reason: Reason,
     ) -> bool {
         let Some(ring) = &self.view.ring else { return false };
-        if !self.peers.connected(to) || !self.deliveries.has_room(to) {
+        if !self.may_deliver(to, reason) {
             return false;
         }
         let now = self.now.instant;
-        if reason != Reason::ReadRepair && !self.budget.allows(now) {
-            return false;
-        }
         self.budget.spend(now, state.as_bytes().len() as u64);
         let request = self.ids.next();
         let delivery = Delivery {

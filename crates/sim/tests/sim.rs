@@ -233,6 +233,14 @@ fn stalls_snapshots_and_wrong_clocks_cause_no_wrong_answer() {
     }
 }
 
+/// An exchange read a state, waited for its budget, and sent the state after a collection round had pruned it.
+#[test]
+fn an_exchange_does_not_undo_a_collection() {
+    let (life, keep) = (Life::Strong, Keep::Hash);
+    let aftermath = run(Scope { seed: 5, minutes: 2, nodes: None, pace: None, life, keep });
+    assert_eq!(Report::of(5, &aftermath).violations, []);
+}
+
 /// Seed 174 found that a node which may no longer keep a hint kept it for ever, since the only replica of its bucket was
 /// dead. So the change of the ring never ended, and the dead node could not be removed.
 #[test]

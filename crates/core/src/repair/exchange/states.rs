@@ -30,8 +30,9 @@ pub(super) struct StateTransfer {
     peer: NodeId,
     pull: BTreeMap<Token, Pull>,
     push: VecDeque<Token>,
-    /// The objects of the token that is being pushed.
-    outbox: VecDeque<(ObjectKey, EncodedState)>,
+    /// Objects of the last token that found no room. They are read again: a state that waits may be deleted and collected,
+    /// and must not come back (rule 13).
+    deferred: VecDeque<ObjectKey>,
     /// States that were merged here and are not on disk yet.
     unsynced: usize,
     /// Strong keys that are being decided by a majority.
@@ -57,7 +58,7 @@ impl StateTransfer {
             peer,
             pull: BTreeMap::new(),
             push: VecDeque::new(),
-            outbox: VecDeque::new(),
+            deferred: VecDeque::new(),
             unsynced: 0,
             undecided: 0,
             sent: 0,
@@ -158,38 +159,53 @@ impl StateTransfer {
 
     /// Sends what the peer lacks, as long as there is room on the way to it. Returns how many states were sent.
     pub(super) fn push(&mut self, aim: Aim, turn: &mut Turn<'_>) -> usize {
-        let (before, round) = (self.sent, turn.replica.rounds.of(self.partition));
-        // The new owners have what a majority decided before they voted alone. And while this node is refilled it has no
-        // vote, which a majority may lack.
-        let keeps_strong = aim == Aim::HandOver || turn.readable.is_lost(self.partition);
-        while let Some((key, state)) = self.next_to_push(turn) {
-            if state.is_strong() && keeps_strong {
-                continue;
+        let before = self.sent;
+        while self.has_more_to_push() && self.has_room(turn) {
+            let Some(states) = self.next_to_push(turn) else { break };
+            for (key, state) in states {
+                if self.has_room(turn) {
+                    self.push_state(aim, key, &state, turn);
+                } else {
+                    self.deferred.push_back(key);
+                }
             }
-            if state.is_strong() && self.undecided < DECIDED_AT_ONCE {
-                self.decide(key, turn);
-                continue;
-            }
-            if state.is_strong() {
-                self.outbox.push_front((key, state));
-                break;
-            }
-            if !turn.deliver(round, self.peer, (&key, &state), Reason::Task(self.id)) {
-                self.outbox.push_front((key, state));
-                break;
-            }
-            turn.counts.exchanged_bytes += state.as_bytes().len() as u64;
-            self.sent += 1;
         }
         self.sent - before
     }
 
-    fn next_to_push(&mut self, turn: &Turn<'_>) -> Option<(ObjectKey, EncodedState)> {
-        while self.outbox.is_empty() {
-            let token = self.push.pop_front()?;
-            self.outbox = turn.replica.states_at(token, turn.store).into();
+    fn has_more_to_push(&self) -> bool {
+        !self.push.is_empty() || !self.deferred.is_empty()
+    }
+
+    fn has_room(&self, turn: &mut Turn<'_>) -> bool {
+        self.undecided < DECIDED_AT_ONCE && turn.may_deliver(self.peer, Reason::Task(self.id))
+    }
+
+    /// The current states of the next deferred key or token.
+    fn next_to_push(&mut self, turn: &Turn<'_>) -> Option<Vec<(ObjectKey, EncodedState)>> {
+        let deferred = self.deferred.pop_front();
+        let token = deferred.as_ref().map(ObjectKey::token).or_else(|| self.push.pop_front())?;
+        let mut states = turn.replica.states_at(token, turn.store);
+        states.retain(|(key, _)| deferred.as_ref().is_none_or(|deferred| deferred == key));
+        Some(states)
+    }
+
+    fn push_state(&mut self, aim: Aim, key: ObjectKey, state: &EncodedState, turn: &mut Turn<'_>) {
+        if state.is_strong() {
+            // The new owners have what a majority decided before they voted alone. And while this node is refilled it has
+            // no vote, which a majority may lack.
+            if aim != Aim::HandOver && !turn.readable.is_lost(self.partition) {
+                self.decide(key, turn);
+            }
+            return;
         }
-        self.outbox.pop_front()
+        let round = turn.replica.rounds.of(self.partition);
+        if turn.deliver(round, self.peer, (&key, state), Reason::Task(self.id)) {
+            turn.counts.exchanged_bytes += state.as_bytes().len() as u64;
+            self.sent += 1;
+        } else {
+            self.not_pushed += 1;
+        }
     }
 
     /// Another merged state is on disk.
@@ -226,11 +242,7 @@ impl StateTransfer {
     }
 
     pub(super) fn is_over(&self) -> bool {
-        self.pull.is_empty()
-            && self.push.is_empty()
-            && self.outbox.is_empty()
-            && self.sent == 0
-            && !self.is_waiting()
+        self.pull.is_empty() && !self.has_more_to_push() && self.sent == 0 && !self.is_waiting()
     }
 
     /// Whether everything that was requested is on disk here.

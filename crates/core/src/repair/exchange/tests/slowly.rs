@@ -2,6 +2,7 @@
 
 use super::world::{World, node, object, written};
 use super::*;
+use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::Input;
 use crate::protocol::request::{ClientRequest, ClientRequestId, Operation};
 use crate::quorum::QuorumOptions;
@@ -80,4 +81,36 @@ fn slow_answers_to_gets_shrink_the_allowance_and_fast_ones_restore_it() {
         _ => None,
     });
     assert_eq!(told.collect::<Vec<_>>()[..2], ["cut", "restored"]);
+}
+
+/// A state that waits for the budget may be deleted and collected meanwhile. Sent as it was, it would bring the object back.
+#[test]
+fn a_state_that_waited_for_the_budget_is_read_when_it_is_sent() {
+    let mut world = World::with_ceiling(2, 7, BytesPerSecond::new(VALUE as u64).expect("not 0"));
+    let names: Vec<String> = (0..20).map(|number| format!("key {number}")).collect();
+    for at in [node(1), node(2)] {
+        // Each side lacks something, so whichever begins has to push.
+        for name in &names {
+            let state = EncodedState::of(&written(1, vec![7; VALUE].into()));
+            world.store(at, &object(&format!("{name} of {at}")), &state);
+        }
+    }
+    world.start();
+    let is_push = |(_, _, message): &(_, _, _)| matches!(message, ShardMessage::Replicate { .. });
+    assert!(world.until(LONG, |world| world.sent.iter().any(is_push)));
+    let (pusher, ..) = *world.sent.iter().find(|sent| is_push(sent)).expect("a push");
+
+    let newer = EncodedState::of(&written(2, Bytes::from_static(b"newer")));
+    for name in &names {
+        world.offer(pusher, (&format!("{name} of {pusher}"), &newer), CollectRound::default());
+    }
+    world.sent.clear();
+    world.pass(seconds(60));
+    let siblings = world.sent.iter().filter_map(|(from, _, message)| match message {
+        ShardMessage::Replicate { state, .. } if *from == pusher => {
+            Some(state.decode().expect("a state").siblings().len())
+        }
+        _ => None,
+    });
+    assert_eq!(siblings.collect::<Vec<_>>(), [2; 19]);
 }
