@@ -29,7 +29,7 @@ impl Shard {
         env: &mut Env<'_>,
     ) {
         let (stage, held) = (Ok(AckStage::Durable), Some(held));
-        let mark = self.witness.tell(env.now.instant, node);
+        let mark = self.witness.mark_for(env.now.instant, node);
         let message = ShardMessage::Replicated { request, round, kept_for, held, stage, mark };
         env.out.push(Effect::Send { to: node, message });
     }
@@ -63,7 +63,7 @@ impl Shard {
                     let kept_for = stage.ok().and_then(|_| self.kept_for(purpose, partition));
                     // The state is answered in the step in which it arrived, so no time has passed.
                     let held = stage.is_ok().then_some(Duration::ZERO);
-                    let mark = self.witness.tell(env.now.instant, from);
+                    let mark = self.witness.mark_for(env.now.instant, from);
                     let message =
                         ShardMessage::Replicated { request, round, kept_for, held, stage, mark };
                     env.out.push(Effect::Send { to: from, message });

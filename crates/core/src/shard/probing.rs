@@ -32,7 +32,7 @@ impl Shard {
     /// Probes a peer: the shard that reads this one's connection, and those whose mark of this store is still to be heard.
     pub(super) fn probe(&mut self, peer: NodeId, env: &mut Env<'_>) {
         let (request, mark) =
-            (RequestId::new(self.config.shard, 0), self.witness.tell(env.now.instant, peer));
+            (RequestId::new(self.config.shard, 0), self.witness.mark_for(env.now.instant, peer));
         let mut shards = self.witness.unheard_shards(peer);
         if shards.is_empty() {
             shards.push(self.config.shard);

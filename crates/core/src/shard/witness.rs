@@ -37,7 +37,8 @@ pub(super) struct Witness {
     /// How far this node's store had synced with this shard's batch `synced`.
     mark: Mark,
     synced: Ticket,
-    runs: Runs,
+    /// None while they can't be read. The gate stays closed until then.
+    runs: Option<Runs>,
     gate: Gate,
     peers: BTreeMap<NodeId, PeerMarks>,
     saved_at: Instant,
@@ -73,16 +74,16 @@ impl Witness {
         Self {
             mark: Mark::first(boot),
             synced: Ticket::default(),
-            runs: Runs::default(),
+            runs: Some(Runs::default()),
             gate: Gate::Open,
             peers: BTreeMap::new(),
             saved_at: Instant::default(),
         }
     }
 
-    /// Reads the marks of earlier runs. If they are damaged, the scrub and the next start find that.
+    /// Reads the marks of earlier runs, and those of peers. A peer whose mark can't be read has its other witnesses.
     pub(super) fn load(&mut self, store: &dyn ReadStore) {
-        self.runs = Runs::load(store).unwrap_or_default();
+        self.runs = Runs::load(store).ok();
         for (peer, mark) in mark::load_witnessed(store).unwrap_or_default() {
             self.saw(peer, mark);
         }
@@ -123,7 +124,7 @@ impl Witness {
     }
 
     /// The mark for a message to a peer.
-    pub(super) fn tell(&mut self, now: Instant, peer: NodeId) -> Mark {
+    pub(super) fn mark_for(&mut self, now: Instant, peer: NodeId) -> Mark {
         if self.mark.syncs > 0 {
             let peer = self.peers.entry(peer).or_default();
             if peer.told < self.mark {
@@ -183,7 +184,7 @@ impl Witness {
     }
 
     fn has_run_before(&self) -> bool {
-        self.runs.has_run_before(self.mark.boot)
+        self.runs.as_ref().is_none_or(|runs| runs.has_run_before(self.mark.boot))
     }
 
     fn has_heard(&self, peer: NodeId) -> bool {
@@ -215,6 +216,9 @@ impl Shard {
     /// Opens the gate if nobody is left to wait for.
     pub(super) fn review_gate(&mut self, env: &mut Env<'_>) {
         let Gate::Checking { until } = self.witness.gate else { return };
+        if self.witness.runs.is_none() {
+            return self.reload_runs(env);
+        }
         let is_awaited = |peer: NodeId| {
             !self.witness.has_heard(peer)
                 && !self.view.outdated.contains(&peer)
@@ -229,13 +233,25 @@ impl Shard {
         self.obstacles_changed(env);
     }
 
+    /// Reads this store's marks again after a failure, and then asks the peers again: their answers could not be compared.
+    fn reload_runs(&mut self, env: &mut Env<'_>) {
+        self.witness.load(env.store);
+        if self.witness.runs.is_some() {
+            self.witness.gate = Gate::Checking { until: env.now.instant.after(MAX_WAIT) };
+            for peer in self.peers.all_connected().collect::<Vec<_>>() {
+                self.begin_probing(peer, env);
+            }
+        }
+    }
+
     /// A shard of a peer has said which mark of this store it remembers.
     pub(super) fn hear_witness(&mut self, from: NodeId, answer: ProbeAnswer, env: &mut Env<'_>) {
         let witness = &mut self.witness;
+        let Some(runs) = &witness.runs else { return };
         if !witness.has_run_before() || witness.gate == Gate::Closed {
             return;
         }
-        if witness.runs.is_behind(self.config.boot, answer.witnessed) {
+        if runs.is_behind(self.config.boot, answer.witnessed) {
             witness.gate = Gate::Closed;
             return env.out.push(Effect::RolledBack { witness: from });
         }

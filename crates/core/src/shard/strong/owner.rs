@@ -145,7 +145,7 @@ impl Shard {
         if node == self.config.me {
             return self.strong_answered(node, (request, number), answer, env);
         }
-        let mark = self.witness.tell(env.now.instant, node);
+        let mark = self.witness.mark_for(env.now.instant, node);
         let message = ShardMessage::StrongAnswered { request, number, answer, mark };
         env.out.push(Effect::Send { to: node, message });
     }

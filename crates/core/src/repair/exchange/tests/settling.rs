@@ -6,6 +6,7 @@ use super::*;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::message::{AckStage, ReadAnswer};
 use crate::protocol::observe::Observation;
+use crate::protocol::store::Keyspace;
 use crate::ring::RingVersion;
 use crate::ring::transfer::Epoch;
 
@@ -206,4 +207,19 @@ fn an_only_owner_counts_at_once() {
     world.restart(LOST, StoreStanding::Lost);
     assert!(is_settled(&world));
     assert_eq!(answer(&mut world, LOST), ReadAnswer::State(None));
+}
+
+/// Without its marks, a store can't be told from one that went back in time.
+#[test]
+fn a_shard_answers_only_once_it_has_read_its_marks() {
+    let mut world = three_with_data(9);
+    let row = Bytes::from([&b"mark/"[..], &[0; 8]].concat());
+    world.disk(node(1)).synced.insert((Keyspace::Meta, row.clone()), Bytes::from_static(&[0; 8]));
+    world.disk(node(1)).damaged.push(row);
+    world.restart(node(1), StoreStanding::Kept);
+    world.pass(seconds(10));
+    assert_eq!(answer(&mut world, node(1)), ReadAnswer::Unknown);
+    world.disk(node(1)).damaged.clear();
+    world.pass(seconds(1));
+    assert!(matches!(answer(&mut world, node(1)), ReadAnswer::State(_)));
 }

@@ -162,6 +162,10 @@ impl World {
         disk.synced.insert((Keyspace::Objects, place.as_bytes().clone()), record);
     }
 
+    pub(crate) fn disk(&mut self, at: NodeId) -> &mut Disk {
+        &mut self.nodes.get_mut(&at).expect("a node").disk
+    }
+
     /// Starts every node and connects all of them.
     pub(crate) fn start(&mut self) {
         let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
