@@ -274,10 +274,7 @@ impl<W: Watch> Cluster<W> {
         match effect {
             Effect::Send { to, message } => {
                 self.watch.codec(|| proto::encode_shard(&message, &mut self.encoded));
-                // A peer is probed once in 100 ms at most, however many requests there are.
-                if !message.is_probe() {
-                    self.watch.sent(&message, self.encoded.len());
-                }
+                self.watch.sent(&message, self.encoded.len());
                 self.on_their_way.push_back((id, to, Bytes::copy_from_slice(&self.encoded)));
                 self.encoded.clear();
             }
@@ -288,9 +285,7 @@ impl<W: Watch> Cluster<W> {
                 node.unsynced.push_back((ticket, batch));
             }
             Effect::SetTimer { at, timer } => {
-                if timer != Timer::Probe {
-                    self.watch.timer(timer);
-                }
+                self.watch.timer(timer);
                 if let Some(timers) = &mut self.timers {
                     timers.insert((at, id, timer));
                 }

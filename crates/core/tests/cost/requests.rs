@@ -67,6 +67,18 @@ const FIRST_PUT: Bounds = Bounds {
     ..PUT
 };
 
+/// The first put of a new cluster. Time stands still in these tests, so no later request may send a probe.
+const PUT_AFTER_PAUSE: Bounds = Bounds {
+    // The coordinator sends its mark to both replicas, and they answer (rule 19).
+    messages: &[("acknowledged", 2), ("probe", 4), ("write", 2)],
+    message_bytes_at_most: FIRST_PUT.message_bytes_at_most + 100,
+    // The deadline, and the coordinator's timer for probes.
+    timers: 2,
+    // As counted: most maps and lists get their first entry.
+    step_allocations_at_most: 72,
+    ..FIRST_PUT
+};
+
 /// A put at a node that is no replica of the object: one of them mints it (rule 2, minted once).
 const FORWARDED_PUT: Bounds = Bounds {
     // Those of a put, and there and back between the coordinator and the minting replica.
@@ -230,8 +242,9 @@ fn a_first_put_looks_once_on_every_replica() {
         cluster.put(1, &key, value(number), None);
         cluster.watch.take()
     };
-    let counts: Vec<Counts> = (0..OBJECTS).map(put).collect();
-    FIRST_PUT.hold("FIRST_PUT in requests.rs", &counts);
+    let counts: Vec<Counts> = (0..=OBJECTS).map(put).collect();
+    PUT_AFTER_PAUSE.hold("PUT_AFTER_PAUSE in requests.rs", &counts[..1]);
+    FIRST_PUT.hold("FIRST_PUT in requests.rs", &counts[1..]);
 }
 
 #[test]

@@ -42,15 +42,12 @@ impl World {
         self.rings_in_use().all(|ring| ring.members.len() > 1)
     }
 
-    /// Forgets a node's last stamps if its clock has fallen behind them. A shard does so at its next write, even one
-    /// that no checker sees, and does not recall them when the clock has caught up.
-    pub(super) fn forget_future_stamps(&mut self, at: Process) {
+    /// Forgets the last stamp of a shard that writes while its clock is behind that stamp. The shard does so at any mint,
+    /// also one that is never answered, and does not recall the stamp when the clock has caught up.
+    pub(super) fn forget_future_stamp(&mut self, at: Process, shard: u8) {
         let limit = self.nodes[at.node].wall(self.now).after(MAX_CLOCK_SKEW);
-        let stamps = self.stamps.range((at, 0)..=(at, u8::MAX));
-        let future: Vec<_> =
-            stamps.filter(|(_, stamp)| stamp.wall() > limit).map(|(shard, _)| *shard).collect();
-        for shard in future {
-            self.stamps.remove(&shard);
+        if self.stamps.get(&(at, shard)).is_some_and(|stamp| stamp.wall() > limit) {
+            self.stamps.remove(&(at, shard));
         }
     }
 

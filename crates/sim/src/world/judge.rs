@@ -29,13 +29,15 @@ impl World {
         };
         let core = &self.nodes[node].shards[usize::from(shard)];
         let unawaited = matches!(input, Input::Timer(timer) if !core.awaits(*timer));
-        Watched { may_tell: self.may_tell(at, shard, input), must_refuse, unawaited }
+        Watched { shard, may_tell: self.may_tell(at, shard, input), must_refuse, unawaited }
     }
 
     /// Reports what no turn may do: see the checker `bounds`.
     pub(super) fn judge_turn(&mut self, at: Process, watched: &Watched, effects: &[Effect]) {
         self.judge_told(at.node, &watched.may_tell, effects);
-        self.forget_future_stamps(at);
+        if effects.iter().any(|effect| matches!(effect, Effect::Write { .. })) {
+            self.forget_future_stamp(at, watched.shard);
+        }
         let mut amiss = Vec::new();
         if watched.must_refuse && effects.iter().any(|e| matches!(e, Effect::Write { .. })) {
             amiss.push("took a value into the reserve of its disk");
@@ -168,6 +170,7 @@ impl World {
 
 /// What was true before a turn.
 pub(super) struct Watched {
+    shard: u8,
     /// What the turn may tell a reader.
     may_tell: MayTell,
     /// Whether the turn is about a value that the disk has no room for.
