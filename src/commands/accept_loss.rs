@@ -16,7 +16,7 @@ pub(super) fn run(data: &Path) -> Ended {
     }
     if let Some(aside) = &aside {
         line(&format!(
-            "Kept all that is readable. The damaged store is now {}: delete it once you no longer need it.",
+            "Kept all readable data. The damaged store is now {}: delete it once you no longer need it.",
             aside.display()
         ))?;
     }

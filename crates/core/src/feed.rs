@@ -160,7 +160,7 @@ impl Reader {
         }
         self.logs.follow(ring);
         self.logs.settle_gaps(ring)?;
-        // Until then, the position may still turn out to be too old, and the client must get no event before it is told.
+        // Until then the position may prove too old, and that error must precede any event.
         if self.logs.were_all_asked() {
             self.report(now);
             asks.extend(self.scan.ask(now, &self.watched, ring.partitions));

@@ -60,7 +60,7 @@ pub enum StartError {
     #[error("the store {} is damaged, and its readable part could not be copied to a new store beside it ({source}): free as much disk space as the store uses, or move the store away to start with an empty one, which the other replicas refill", store.display())]
     Salvage { store: PathBuf, source: StoreError },
     /// The store has lost data that no other replica has, and the keys are not known.
-    #[error("the store in {path} is damaged: {why}. No other replica has the lost data, and any object may be missing or outdated. Put the missing files back if you have them; otherwise run `stator accept-loss --data {path}` to go on with all that is readable", path = path.display())]
+    #[error("the store in {path} is damaged: {why}. No other replica has the lost data, and any object may be missing or outdated. Put the missing files back if you have them; otherwise run `stator accept-loss --data {path}` to continue with the readable data", path = path.display())]
     DataLost { path: PathBuf, why: String },
     /// The data directory is empty, and the operator named no cluster.
     #[error("{} is empty and no cluster is given: create a new one with --init, or name members of an existing one with --join", path.display())]

@@ -13,7 +13,7 @@ use crate::time::{Instant, Now};
 
 struct Owners {
     stored: [StrongState; 3],
-    /// The first so many answer, in their order.
+    /// How many owners answer, from the first on.
     up: usize,
     acceptors: [Acceptor; 3],
 }
