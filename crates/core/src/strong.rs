@@ -18,7 +18,7 @@ mod write;
 
 pub use acceptor::{Acceptor, Held, Verdict};
 pub use proposer::{Ask, Outcome, Proposer, Request, Step, Work};
-pub use write::{Change, Condition, MEMORY, Refusal, Write};
+pub use write::{Change, Condition, MEMORY, Refusal, Revision, Write};
 
 use crate::object::{Ballot, StrongState};
 

@@ -39,6 +39,37 @@ pub enum Condition {
     Exists,
     /// Its value has these bytes.
     Equals(Bytes),
+    /// Nothing was written since a read.
+    Unchanged(Revision),
+}
+
+/// Tells the states of a key apart. The version that clients see is not enough: a new expiry keeps it, since it is the
+/// fencing token, and it is 0 before a key is created and after it is deleted again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Revision {
+    /// The stored version, which a tombstone has too.
+    pub version: u64,
+    pub has_value: bool,
+    pub expires_at: Option<WallTime>,
+    /// Differs even if an expiry was set and then removed again.
+    pub last_write: WriteId,
+}
+
+impl Revision {
+    pub fn of(state: &StrongState) -> Self {
+        let last_write = state.recent.iter().rfind(|write| !write.is_refused);
+        Self {
+            version: state.version,
+            has_value: state.value().is_some(),
+            expires_at: state.value().and_then(|value| value.metadata.expires_at),
+            last_write: last_write.map(|write| write.id).unwrap_or_default(),
+        }
+    }
+
+    /// The version that clients see.
+    pub const fn shown_version(self) -> u64 {
+        if self.has_value { self.version } else { 0 }
+    }
 }
 
 impl Condition {
@@ -59,6 +90,7 @@ impl Condition {
             Self::Not(versions) => !versions.contains(&state.shown_version()),
             Self::Exists => state.value().is_some(),
             Self::Equals(bytes) => state.value().is_some_and(|value| value.bytes == *bytes),
+            Self::Unchanged(revision) => *revision == Revision::of(state),
         }
     }
 }
@@ -75,6 +107,15 @@ pub enum Change {
     Append(Bytes),
     /// Sets when the value expires. The version stays.
     Expire(Option<WallTime>),
+}
+
+impl From<Content> for Change {
+    fn from(content: Content) -> Self {
+        match content {
+            Content::Value(value) => Self::Put(value),
+            Content::Tombstone => Self::Delete,
+        }
+    }
 }
 
 /// Why a write changed nothing.
@@ -104,6 +145,17 @@ pub(super) enum Applied {
 }
 
 impl Write {
+    /// A write that is asked for now, for the first time. The shard draws its id.
+    pub fn new(now: WallTime, condition: Condition, change: Change) -> Self {
+        let id = WriteId::default();
+        Self { id, is_named: false, asked: now, may_be_done: false, condition, fence: None, change }
+    }
+
+    /// The content that this write would leave.
+    pub fn preview(&self, state: &StrongState, now: WallTime) -> Result<Content, Refusal> {
+        self.result(state, now).map(|(content, ..)| content)
+    }
+
     /// Carries out the write on a state. A changed value gets this version.
     ///
     /// An earlier attempt of a repeated write may still be on its way. So the state also remembers a repeated write that
@@ -348,6 +400,28 @@ mod tests {
             let mut state =
                 StrongState { content: Content::Value(value), ..StrongState::default() };
             assert_eq!(add(1, 1).apply(&mut state, 1, NOW), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_key_is_unchanged_only_if_nothing_was_written() {
+        let later = Change::Expire(Some(WallTime::from_millis(2_000_000)));
+        let create = Change::Append("a".into());
+        for (first, others) in [
+            (Some(create.clone()), vec![later.clone()]),
+            (Some(create.clone()), vec![later, Change::Expire(None)]),
+            (None, vec![create, Change::Delete]),
+        ] {
+            let mut state = StrongState::default();
+            if let Some(first) = first {
+                write(100, 1, first).apply(&mut state, 1, NOW);
+            }
+            let condition = Condition::Unchanged(Revision::of(&state));
+            assert!(condition.holds(&state));
+            for (id, change) in (101..).zip(&others) {
+                write(id, 1, change.clone()).apply(&mut state, id as u64, NOW);
+            }
+            assert!(!condition.holds(&state), "{others:?}");
         }
     }
 

@@ -9,7 +9,7 @@ use super::{Pending, Place};
 use crate::coordinator::RequestInfo;
 use crate::identity::{ActorId, NodeId};
 use crate::object::context::{Context, SealedContext};
-use crate::object::{Content, ObjectDigest, ObjectKey, Remembered, StrongState, WriteId};
+use crate::object::{Content, ObjectDigest, ObjectKey, Remembered, StrongState};
 use crate::peers::budget::Foreground;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::Effect;
@@ -49,7 +49,8 @@ pub(in crate::shard) enum Origin {
 pub(in crate::shard) enum Form {
     Get,
     Put,
-    Strong,
+    StrongRead,
+    StrongWrite,
 }
 
 impl Origin {
@@ -85,7 +86,9 @@ impl Shard {
     ) -> Option<Result<(Form, StrongRequest), RequestError>> {
         Some(match operation {
             Operation::Strong(request) => {
-                self.with_context(request.clone()).map(|it| (Form::Strong, it))
+                let is_write = matches!(request.work, Work::Write(_));
+                let form = if is_write { Form::StrongWrite } else { Form::StrongRead };
+                self.with_context(request.clone()).map(|request| (form, request))
             }
             Operation::Get { key, quorum } if key.bucket().is_strong() => {
                 let request = StrongRequest { key: key.clone(), work: Work::Read, context: None };
@@ -205,7 +208,7 @@ impl Shard {
         let answered = self.answered(key);
         let error = result.as_ref().err().cloned();
         let reply: ClientReply = match form {
-            Form::Strong => result.map(|reply| {
+            Form::StrongRead | Form::StrongWrite => result.map(|reply| {
                 let context = self.seal_version(key, version_of(&reply));
                 Done::Strong(StrongDone { reply, context, answered })
             }),
@@ -217,7 +220,7 @@ impl Shard {
                 result.and_then(|reply| self.written(key, &reply, answered)).map(Done::Written)
             }
         };
-        let is_read = form == Form::Get;
+        let is_read = matches!(form, Form::Get | Form::StrongRead);
         let what = if is_read { Foreground::Get } else { Foreground::Put };
         self.turn(env).tell_budget(what, took, error.as_ref());
         let key = key.clone();
@@ -299,15 +302,7 @@ fn write(
             return Err(TypeError::Invalid("a strong key has no rows".to_owned()).into());
         }
     };
-    let write = Write {
-        id: WriteId::default(),
-        is_named: false,
-        asked: now.wall,
-        may_be_done: false,
-        condition: Condition::None,
-        fence: None,
-        change,
-    };
+    let write = Write::new(now.wall, Condition::None, change);
     Ok(StrongRequest { key: key.clone(), work: Work::Write(write), context })
 }
 

@@ -14,7 +14,7 @@ use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::request::{RequestError, StrongReply, StrongRequest};
 use crate::shard::Shard;
-use crate::strong::Work;
+use crate::strong::{Condition, Work};
 use crate::time::Instant;
 use crate::turn::Env;
 
@@ -58,6 +58,12 @@ impl Shard {
         env: &mut Env<'_>,
     ) {
         let now = env.now.instant;
+        if matches!(&work, Work::Write(write) if matches!(write.condition, Condition::Unchanged(_)))
+        {
+            // Older releases would compare only the version.
+            let outdated = self.view.outdated.iter().filter(|node| !tried.nodes.contains(node));
+            tried.nodes.extend(outdated.copied().collect::<Vec<_>>());
+        }
         let next =
             origin.is_client().then(|| self.next_proposer(&key, &tried.nodes, now)).flatten();
         let Some(to) = next.filter(|&node| node != self.config.me) else {

@@ -12,7 +12,7 @@ use stator_core::protocol::probe::ProcessTime;
 use stator_core::protocol::request::{RequestError, StrongReply, StrongRequest};
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
-use stator_core::strong::{Answer, Change, Condition, Question, Refusal, Work, Write};
+use stator_core::strong::{Answer, Change, Condition, Question, Refusal, Revision, Work, Write};
 use stator_core::time::WallTime;
 
 use super::FootingMessage;
@@ -149,6 +149,46 @@ struct WriteMessage {
     condition: Option<ConditionKind>,
     #[prost(oneof = "ChangeKind", tags = "10, 11, 12, 13, 14")]
     change: Option<ChangeKind>,
+    /// Replaces the condition, which has the shown version for releases that don't know this field.
+    #[prost(message, optional, tag = "17")]
+    revision: Option<RevisionMessage>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct RevisionMessage {
+    #[prost(uint64, tag = "1")]
+    version: u64,
+    #[prost(bool, tag = "2")]
+    has_value: bool,
+    #[prost(uint64, optional, tag = "3")]
+    expires_at: Option<u64>,
+    #[prost(fixed64, tag = "4")]
+    last_write_high: u64,
+    #[prost(fixed64, tag = "5")]
+    last_write_low: u64,
+}
+
+impl From<Revision> for RevisionMessage {
+    fn from(revision: Revision) -> Self {
+        Self {
+            version: revision.version,
+            has_value: revision.has_value,
+            expires_at: revision.expires_at.map(WallTime::as_millis),
+            last_write_high: (revision.last_write.0 >> 64) as u64,
+            last_write_low: revision.last_write.0 as u64,
+        }
+    }
+}
+
+impl From<RevisionMessage> for Revision {
+    fn from(message: RevisionMessage) -> Self {
+        Self {
+            version: message.version,
+            has_value: message.has_value,
+            expires_at: message.expires_at.map(WallTime::from_millis),
+            last_write: joined(message.last_write_high, message.last_write_low),
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -432,7 +472,14 @@ impl From<&Write> for WriteMessage {
                 }
                 Condition::Exists => ConditionKind::Exists(()),
                 Condition::Equals(bytes) => ConditionKind::Equals(bytes.clone()),
+                Condition::Unchanged(revision) => ConditionKind::Versions(VersionsMessage {
+                    versions: vec![revision.shown_version()],
+                }),
             }),
+            revision: match write.condition {
+                Condition::Unchanged(revision) => Some(revision.into()),
+                _ => None,
+            },
             change: Some(match &write.change {
                 Change::Put(value) => ChangeKind::Put((&Content::Value(value.clone())).into()),
                 Change::Delete => ChangeKind::Put((&Content::Tombstone).into()),
@@ -459,6 +506,7 @@ impl TryFrom<WriteMessage> for Write {
             is_named: write.is_named,
             fence: write.fence,
             condition: match known("write.condition", write.condition)? {
+                _ if let Some(revision) = write.revision => Condition::Unchanged(revision.into()),
                 ConditionKind::Always(()) => Condition::None,
                 ConditionKind::Versions(message) => Condition::Versions(message.versions),
                 ConditionKind::Not(message) => Condition::Not(message.versions),

@@ -7,7 +7,7 @@ use stator_core::object::{Ballot, Content, Remembered, StrongState, WriteId};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::message::{RequestId, ShardMessage};
 use stator_core::protocol::request::{StrongReply, StrongRequest};
-use stator_core::strong::{Answer, Change, Condition, Question, Refusal, Work, Write};
+use stator_core::strong::{Answer, Change, Condition, Question, Refusal, Revision, Work, Write};
 use stator_core::time::WallTime;
 
 use super::values;
@@ -81,6 +81,16 @@ fn write() -> BoxedStrategy<Write> {
         vec(any::<u64>(), 0..3).prop_map(Condition::Versions),
         vec(any::<u64>(), 0..3).prop_map(Condition::Not),
         Just(Condition::Exists),
+        (any::<(u64, bool, u128)>(), option::of(time())).prop_map(
+            |((version, has_value, id), expires_at)| {
+                Condition::Unchanged(Revision {
+                    version,
+                    has_value,
+                    expires_at,
+                    last_write: WriteId(id),
+                })
+            }
+        ),
         values::bytes(20).prop_map(Condition::Equals),
     ];
     let change = prop_oneof![
