@@ -17,6 +17,8 @@ use crate::version::Dot;
 
 /// The most bytes of values in a row. Nodes send each other rows of at most 64 MiB, and a merge can double one.
 const MOST_BYTES: usize = 32 << 20;
+/// An upper bound for the encoded entry of a client that counts with an id.
+const ID_BYTES: usize = 128;
 /// Of how many runs of nodes a marker keeps the steps, beside those that its own delete has seen. Nodes begin a new
 /// run as soon as they hear of a delete.
 const NODES_REMEMBERED: usize = 16;
@@ -134,7 +136,8 @@ impl Change {
 
     /// Applies the change to a row into which [`Self::seen`] was merged. After an error the state must be dropped.
     pub fn apply(&self, state: &mut ObjectState, minter: Minter<'_>) -> Result<(), TypeError> {
-        let before = size(state);
+        let wall = minter.wall;
+        let before = size(state, wall);
         let upto = state.newest_stamp();
         // A late update that meets entries from after a delete is after that delete, too.
         let sinces = state.entries().iter().map(|entry| entry.since);
@@ -158,7 +161,7 @@ impl Change {
             // This replica alone may be behind.
             done.map_err(|error| if self.seen.is_none() { TypeError::Unsure } else { error })?;
         }
-        let (entries, bytes) = size(state);
+        let (entries, bytes) = size(state, wall);
         let is_full = entries > MOST_ENTRIES.max(before.0) || bytes > MOST_BYTES.max(before.1);
         if is_full { Err(TypeError::Full) } else { Ok(()) }
     }
@@ -239,13 +242,19 @@ impl Change {
     }
 }
 
-/// How many entries clients have put into a row, and the size of their values.
-fn size(state: &ObjectState) -> (usize, usize) {
+/// How many entries clients have put into a row, and the size of their values. An id that can't be repeated any more counts
+/// only by its size, since no collection round folds it while a node is down.
+fn size(state: &ObjectState, wall: WallTime) -> (usize, usize) {
     let is_of_nodes =
         |cell: &Cell| matches!(cell, Cell::Count(step) if step.writer != Writer::Client);
     let values = state.entries().iter().filter(|it| it.cell.is_value() && !is_of_nodes(&it.cell));
-    let bytes = |entry: &Entry| entry.cell.bytes() + entry.slot.as_ref().map_or(0, Bytes::len);
-    (values.clone().count(), values.map(bytes).sum())
+    let is_id = |entry: &Entry| matches!(entry.cell, Cell::Count(_));
+    let is_old_id = |entry: &&Entry| is_id(entry) && entry.stamp.wall().after(REMEMBERED) <= wall;
+    let bytes = |entry: &Entry| {
+        let value = if is_id(entry) { ID_BYTES } else { entry.cell.bytes() };
+        value + entry.slot.as_ref().map_or(0, Bytes::len)
+    };
+    (values.clone().filter(|entry| !is_old_id(entry)).count(), values.map(bytes).sum())
 }
 
 /// A row while a change is applied.
