@@ -21,6 +21,7 @@ use std::time::Duration;
 
 pub use change::{Change, Edit, Minter, Seen};
 pub use document::{Document, Kind, Tally, TypeError, Update, score};
+pub(crate) use row::base;
 pub use row::{Head, member_value};
 pub use tidy::{is_spent, tidied};
 

@@ -1,9 +1,10 @@
 //! A client's write: the checks before it is minted, its effect on a state, and minting at a replica (rules 2, 4
 //! and 7). Hints are minted with the same checks and effect.
 
+use super::members::Members;
 use super::{Cause, Replica, StoreKey, Unreadable, Waiter};
 use crate::object::context::Context;
-use crate::object::{ConflictRule, Content, ObjectKey, ObjectState, Sibling, Versions};
+use crate::object::{Amount, ConflictRule, Content, ObjectKey, ObjectState, Sibling, Versions};
 use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::message::EncodedState;
 use crate::protocol::observe::Observation;
@@ -11,7 +12,7 @@ use crate::protocol::request::{NewValue, Precedence};
 use crate::protocol::store::ReadStore;
 use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 use crate::token::Partition;
-use crate::types::{Change, Head, Minter, TypeError};
+use crate::types::{Change, Document, Head, Minter, TypeError, base};
 use crate::version::Dot;
 
 /// The size of an object above which no sibling is added. Nodes send each other whole objects of at most 64 MiB, and a
@@ -137,6 +138,9 @@ impl Write<'_> {
                 return apply_typed(*change, self.rule, state, mint, wall, stamps);
             }
         };
+        if self.rule == ConflictRule::Siblings && self.context == Context::default() {
+            check_not_added(&state, &content, wall)?;
+        }
         let stamp = match self.precedence {
             Precedence::Newest => {
                 let seen = [stamps.newest(wall), state.newest_stamp(), self.context.stamp];
@@ -154,6 +158,23 @@ impl Write<'_> {
         let context = self.context.after_put(dot, &state);
         Ok((state, dot, context))
     }
+}
+
+/// Refuses a number that would silently become the base of a counter: after a put of 5, a counter at 1 would read 6.
+fn check_not_added(
+    state: &ObjectState,
+    content: &Content,
+    wall: WallTime,
+) -> Result<(), MintError> {
+    let Content::Value(value) = content else { return Ok(()) };
+    if state.entries().is_empty() || Amount::parse(&value.bytes).is_none() {
+        return Ok(());
+    }
+    if !matches!(Head::of(state).live(wall), Some(Document::Counter(_))) {
+        return Ok(());
+    }
+    let why = r#"this is a counter, which a put without a context can't replace: read it and put with its context, or send the update {"set": N}"#;
+    Err(MintError::Type(TypeError::Invalid(why.to_owned())))
 }
 
 /// Merges what the writer of a typed change has read, since the change replaces only entries that are there (rule 24).
@@ -202,7 +223,8 @@ impl Replica {
             self.before_mint(&at, &write, store, out).map_err(MintError::Unreadable)?;
         write.check_siblings(&current)?;
         let (key, partition) = (write.key, write.partition);
-        if matches!(write.value, NewValue::Typed(_)) {
+        let is_plain = !matches!(write.value, NewValue::Typed(_));
+        if !is_plain {
             self.check_not_lost(key).map_err(MintError::Unreadable)?;
         }
         let may_replace_lost = !self.quarantine.is_empty() && self.sole.contains(&partition);
@@ -221,7 +243,28 @@ impl Replica {
         if floor.is_some_and(|floor| Head::of(&state).floor > floor) {
             self.drop_lost_members(key, out);
         }
-        Ok(Minted { dot, encoded, context, versions: state.count_shown(wall).several() })
+        let mut versions = state.count_shown(wall);
+        versions.values += u32::from(is_plain && self.has_typed_sibling(key, &state, wall, store));
+        Ok(Minted { dot, encoded, context, versions: versions.several() })
+    }
+
+    /// Whether readers see a typed value beside the plain ones.
+    fn has_typed_sibling(
+        &self,
+        key: &ObjectKey,
+        state: &ObjectState,
+        wall: WallTime,
+        store: &dyn ReadStore,
+    ) -> bool {
+        if state.entries().is_empty() || state.rule() != ConflictRule::Siblings {
+            return false;
+        }
+        let head = Head::of(state);
+        // A counter takes the place of the number that it adds to.
+        let is_separate =
+            |value: &Document| !matches!(value, Document::Counter(_)) || base(state).is_none();
+        head.live(wall).is_some_and(is_separate)
+            && (head.container(wall).is_none() || self.members(key, &head, store) == Members::Some)
     }
 }
 

@@ -149,7 +149,7 @@ pub fn member_value(state: &ObjectState, floor: Stamp) -> Option<Document> {
 
 /// The plain value to which increments are added, and its number. Once a counter has begun that is the oldest one, so
 /// that the total does not fall when a sibling appears.
-pub(super) fn base(state: &ObjectState) -> Option<(&Sibling, Amount)> {
+pub(crate) fn base(state: &ObjectState) -> Option<(&Sibling, Amount)> {
     if state.entries().iter().any(|entry| matches!(entry.cell, Cell::Register(_))) {
         return None;
     }
