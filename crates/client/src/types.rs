@@ -17,7 +17,7 @@
 //! # }
 //! ```
 
-pub mod json;
+pub use stator_db::json;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -57,9 +57,6 @@ pub mod coordinator;
 // 4.7: replicas are compared and healed, tombstones collected.
 pub mod repair;
 
-// A typed object is read and updated row by row.
-pub mod typed_object;
-
 // A backup reads the owners as another replica would.
 pub mod backup;
 

@@ -25,6 +25,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{timeout, timeout_at};
 
 use crate::copying::{Copying, Source};
+use crate::key_locks::{KeyGuard, KeyLocks};
 use crate::mail::{AdminCall, ClientCall, MembershipMailbox, ShardEvent, Stages};
 use crate::me::Me;
 use crate::membership::Gate;
@@ -72,6 +73,7 @@ pub(crate) struct Shared {
     pub(crate) top: Top,
     /// Counts calls of [`NodeHandle::shard_runtime`], which takes the shards in turn.
     pub(crate) turns: AtomicUsize,
+    pub(crate) key_locks: KeyLocks,
     /// In the order of the shards.
     pub(crate) copying: Box<[Copying]>,
 }
@@ -208,6 +210,11 @@ impl NodeHandle {
     /// measure.
     pub fn top(&self, most: usize) -> TopKeys {
         self.shared.top.keys(most, self.shared.me.clock.instant())
+    }
+
+    /// Waits until no other client of this node holds the key, through whichever API.
+    pub async fn lock_key(&self, key: ObjectKey) -> KeyGuard {
+        self.shared.key_locks.lock(key).await
     }
 
     /// Whether the context `found` includes all that `wanted` has seen. Both were sealed for the same

@@ -17,6 +17,7 @@ use stator_core::protocol::request::{ClientReply, Operation};
 use stator_core::protocol::status::{NodeStatus, OwnCopy};
 use stator_core::protocol::stored::StoredPart;
 use stator_core::ring::view::View;
+use stator_db::KeyLock;
 use stator_node::{NodeStats, Readiness, TopKeys};
 use tokio::runtime::Handle;
 
@@ -32,6 +33,11 @@ pub type Reply<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 pub trait Backend: Send + Sync + 'static {
     /// Sends an operation to the shard of its key, which answers within `timeout`.
     fn request(&self, operation: Operation, timeout: Duration) -> Reply<'_, ClientReply>;
+
+    /// Waits until no other client of this node holds the key. A node without clients of its own need not lock.
+    fn lock(&self, _key: ObjectKey) -> Reply<'_, KeyLock> {
+        Box::pin(std::future::ready(Box::new(()) as KeyLock))
+    }
 
     /// Whether the context `found` of an object covers everything that `wanted` covers.
     fn has_seen(

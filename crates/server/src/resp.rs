@@ -5,16 +5,12 @@
 //! request     parses requests, within limits; inline commands
 //! batch       pipelined commands that may run at the same time
 //! window, reads   how many operations one connection, and all reads, may have at the node at a time
-//! table       every command: its arguments, its keys, and what answers it
-//! rights      what each command requires of its user
-//! client      what a connection has chosen: protocol, database, name, user
-//! queue       the commands of a transaction, until `EXEC`
-//! call, failure   what a command needs from the node, and the one table of error prefixes
-//! turns       who changes a strong key next
-//! scripts     the scripts of clients, and how many run at a time
+//! executor    runs the commands of stator-redis for one connection
+//! commands    the commands that are about a connection or its node
+//! rights      checks the permissions that a command's row requires
+//! client      what a connection has chosen: protocol, database, name, user, transaction
+//! scripts     the scripts of clients, and the threads that run them
 //! notifications, subscriptions   what has happened to keys, and which connections hear of it
-//! reply       encodes replies in RESP2 and RESP3
-//! commands    the commands themselves
 //! ```
 //!
 //! Database `i` is the bucket `redis.i`, which is last-write-wins from its creation (rule 7). An
@@ -23,23 +19,17 @@
 //! error that says so, never answered wrongly.
 
 mod batch;
-mod call;
 mod client;
 mod commands;
 mod connection;
-mod failure;
+mod executor;
 mod front;
-mod glob;
 mod notifications;
-mod queue;
 mod reads;
-mod reply;
 mod request;
 mod rights;
 mod scripts;
 mod subscriptions;
-mod table;
-mod turns;
 mod window;
 
 pub use connection::{serve, serve_within};

@@ -22,6 +22,7 @@ use stator_core::version::Dot;
 
 use crate::event::Short;
 use crate::history::{History, KeyHistory};
+use crate::redis::CommandHistory;
 use crate::types::ValueHistory;
 
 /// A broken rule.
@@ -71,6 +72,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     report("feed", history.feed.clone());
     report("strong", history.strong.check());
     report("types", history.typed.iter().flat_map(ValueHistory::check).collect());
+    report("commands", history.commands.iter().filter_map(CommandHistory::check).collect());
     found
 }
 

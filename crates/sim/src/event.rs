@@ -84,8 +84,12 @@ pub enum Event {
     StrongPatience(u64),
     /// A client of typed objects makes its next call.
     TypedThink(usize),
-    /// That client stops waiting for the requests from this id on.
-    TypedPatience(u64),
+    /// A client sends its next Redis command.
+    CommandThink(usize),
+    /// The sleep of a task is over.
+    TaskWakes(u64),
+    /// A task's client waits no longer for this request.
+    TaskTimeout(u64),
     /// The next step of a backup is due.
     BackUp,
     /// The next step of a consumer of the change feed is due.
@@ -179,7 +183,9 @@ impl fmt::Display for Line<'_> {
             Event::Tick(at, _) => write!(f, "n{}.{} is woken", at.node + 1, at.boot),
             Event::Operate(act) => write!(f, "an operator: {act:?}"),
             Event::TypedThink(client) => write!(f, "client {client} of typed objects goes on"),
-            Event::TypedPatience(first) => write!(f, "the wait for request {first:x} ends"),
+            Event::CommandThink(client) => write!(f, "client {client} of Redis goes on"),
+            Event::TaskWakes(wait) => write!(f, "the sleep {wait:x} ends"),
+            Event::TaskTimeout(wait) => write!(f, "the wait for request {wait:x} ends"),
             Event::Consume(consumer) => write!(f, "consumer {consumer} goes on"),
             Event::BackUp => write!(f, "a backup goes on"),
         }

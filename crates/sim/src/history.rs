@@ -18,6 +18,7 @@ mod bits;
 mod reading;
 
 use crate::payload::CallId;
+use crate::redis::CommandHistory;
 use crate::strong::StrongHistory;
 use crate::types::ValueHistory;
 use std::collections::BTreeMap;
@@ -219,6 +220,8 @@ pub struct History {
     pub strong: StrongHistory,
     /// The calls of each value of the typed objects.
     pub typed: Vec<ValueHistory>,
+    /// The Redis commands on each key.
+    pub commands: Vec<CommandHistory>,
     /// Forbidden things that nodes were seen to do.
     pub amiss: Vec<String>,
     /// How the copies that consumers of the change feed have built differ from their buckets.

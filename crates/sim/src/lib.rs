@@ -25,6 +25,7 @@ pub mod pace;
 pub mod payload;
 mod placement;
 pub mod queue;
+pub mod redis;
 pub mod report;
 pub mod seeds;
 pub mod story;

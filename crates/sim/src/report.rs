@@ -126,6 +126,8 @@ fn ring_changes(deeds: &Deeds) -> BTreeMap<&'static str, u64> {
         ("typed_calls", deeds.typed_calls),
         ("increments_repeated", deeds.increments_repeated),
         ("counters_folded", deeds.counters_folded),
+        ("commands", deeds.commands),
+        ("commands_replied", deeds.commands_replied),
     ])
 }
 

@@ -9,6 +9,7 @@ mod backups;
 mod budgets;
 mod calls;
 mod clocks;
+mod commands;
 mod consumers;
 mod destroy;
 mod gets;
@@ -30,6 +31,7 @@ mod rollbacks;
 mod rounds;
 mod strike;
 mod strong;
+mod tasks;
 mod turn;
 mod types;
 mod users;
@@ -42,6 +44,7 @@ pub use operators::Deeds;
 
 use backups::Backups;
 use clap::ValueEnum;
+use commands::CommandClients;
 use consumers::Consumers;
 use losses::Loss;
 use rollbacks::Snapshot;
@@ -52,6 +55,7 @@ use stator_core::time::{Instant, Stamp};
 use stator_core::token::Partition;
 use stator_core::types::REMEMBERED;
 use strong::StrongClients;
+use tasks::Tasks;
 use types::TypedClients;
 use users::Users;
 
@@ -93,6 +97,8 @@ pub enum Life {
     Feed,
     /// Counters, sets and maps as well: as swarm with odd seeds, as elastic with even ones
     Types,
+    /// Real Redis commands as well: as swarm with odd seeds, as elastic with even ones
+    Commands,
 }
 
 impl Life {
@@ -101,7 +107,7 @@ impl Life {
         match self {
             Self::Elastic | Self::Users => !kind.damages(),
             Self::Swarm | Self::Service | Self::TwoLosses => !kind.comes_with_operators(),
-            Self::Strong | Self::Backups | Self::Feed | Self::Types => true,
+            Self::Strong | Self::Backups | Self::Feed | Self::Types | Self::Commands => true,
         }
     }
 }
@@ -195,6 +201,8 @@ pub struct World {
     deeds: Deeds,
     strong: StrongClients,
     typed: TypedClients,
+    commands: CommandClients,
+    tasks: Tasks,
     users: Option<Users>,
     backups: Option<Backups>,
     consumers: Consumers,
@@ -271,14 +279,23 @@ impl World {
         };
         // These lives add clients to another one.
         let life = match scope.life {
-            Life::Strong | Life::Backups | Life::Types if scope.seed % 2 == 1 => Life::Swarm,
+            Life::Strong | Life::Backups | Life::Types | Life::Commands if scope.seed % 2 == 1 => {
+                Life::Swarm
+            }
             Life::Feed if scope.seed % 4 == 3 => Life::Swarm,
-            Life::Strong | Life::Backups | Life::Users | Life::Feed | Life::Types => Life::Elastic,
+            Life::Strong
+            | Life::Backups
+            | Life::Users
+            | Life::Feed
+            | Life::Types
+            | Life::Commands => Life::Elastic,
             life => life,
         };
         let users = (scope.life == Life::Users).then(|| Users::new(draw.child("users")));
         let backups = (scope.life == Life::Backups).then(|| Backups::new(draw.child("backups")));
         let typed = TypedClients::new(scope.life == Life::Types, draw.child("typed clients"));
+        let commands =
+            CommandClients::new(scope.life == Life::Commands, draw.child("command clients"));
         let scope = Scope { life, ..scope };
         let mut size = draw.child("size");
         let drawn = *size.pick(&[3, 4, 5, 5, 5, 7]);
@@ -349,6 +366,8 @@ impl World {
             },
             strong,
             typed,
+            commands,
+            tasks: Tasks::default(),
             users,
             backups,
             consumers,
@@ -399,6 +418,7 @@ impl World {
         }
         self.begin_strong();
         self.begin_typed();
+        self.begin_commands();
         self.begin_users();
         self.begin_backups();
         self.begin_consumers();
@@ -407,6 +427,10 @@ impl World {
             self.strike_later(kind);
         }
         self.skew_clocks();
+    }
+
+    const fn has_typed_objects(&self) -> bool {
+        self.typed.are_there() || self.commands.are_there()
     }
 
     /// Schedules an event `delay` from now.
@@ -450,7 +474,9 @@ impl World {
             Event::StrongAnswer(number, reply) => self.strong_answer(number, *reply),
             Event::StrongPatience(number) => self.strong_patience(number),
             Event::TypedThink(client) => self.typed_think(client),
-            Event::TypedPatience(first) => self.typed_patience(first),
+            Event::CommandThink(client) => self.command_think(client),
+            Event::TaskWakes(wait) => self.resume_task(wait, None),
+            Event::TaskTimeout(wait) => self.time_out_task(wait),
             Event::Arrive { call, node, request } => self.arrive(call, node, *request),
             Event::Answer(call, reply) => self.answer(call, *reply),
             Event::ConnectionLost(call) => self.connection_lost(call),
@@ -526,7 +552,7 @@ impl World {
     /// once no earlier frame can still be on its way.
     fn converge(&mut self, end: Instant) {
         // Typed rows are tidied once nobody can repeat their updates.
-        let tidying = if self.typed.are_there() { REMEMBERED + HEALING } else { Duration::ZERO };
+        let tidying = if self.has_typed_objects() { REMEMBERED + HEALING } else { Duration::ZERO };
         let rest = end.after(self.faults.longest_cut() + RESTING + tidying);
         let (mut looked, mut agree_since) = (end, None);
         while looked < rest || (agree_since.is_none() && looked < rest.after(HEALING)) {
@@ -551,7 +577,7 @@ impl World {
             self.run_until(self.now.after(Duration::from_secs(10)));
             self.history.restless_frames = self.frames - frames;
             // The sum that a round's leader has folded reaches the other owners with the next exchange.
-            let spreads_sums = self.typed.are_there() && self.history.restless_frames > 0;
+            let spreads_sums = self.has_typed_objects() && self.history.restless_frames > 0;
             if collections == self.history.collections && !spreads_sums {
                 break;
             }

@@ -17,7 +17,7 @@ use crate::quorum::{ImpossibleQuorum, QuorumOptions};
 use crate::strong::{Refusal, Work};
 use crate::time::Deadline;
 use crate::token::Partition;
-use crate::types::{Change, TypeError};
+use crate::types::{Change, Seen, TypeError};
 
 /// Identifies a request from this node's own APIs, so that the reply reaches the right connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -214,6 +214,24 @@ pub struct GetReply {
     pub round: CollectRound,
 }
 
+impl GetReply {
+    /// The reply for an object that no replica has.
+    pub fn unwritten() -> Self {
+        Self {
+            state: ObjectState::default(),
+            context: None,
+            digest: ObjectDigest::new([0; 16]),
+            answered: Answered::default(),
+            round: CollectRound::default(),
+        }
+    }
+
+    /// What a change of this row has seen.
+    pub fn seen(&self) -> Seen {
+        Seen { round: self.round.0, state: self.state.clone() }
+    }
+}
+
 /// Which replicas answered a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Answered {
@@ -299,6 +317,9 @@ pub enum RequestError {
     /// The node has reached its limit of concurrent requests. Nothing was sent.
     #[error("the node has reached its limit of concurrent requests: try again shortly")]
     Overloaded,
+    /// An API has no memory for the answer. Nothing was written. Shards never answer this.
+    #[error("the values of other requests use all the memory reserved for them: try again shortly")]
+    NoMemory,
     /// The partition is about to change owners. Nothing was sent.
     #[error("partition {0} is about to change owners: try again shortly", partition.get())]
     Moving { partition: Partition },

@@ -180,14 +180,19 @@ impl Document {
         }
     }
 
+    /// How many members a set or a map has; 0 for other types.
+    pub fn len(&self) -> usize {
+        match self {
+            Self::Set(members) => members.len(),
+            Self::Sorted(members) => members.len(),
+            Self::Map(fields) => fields.len(),
+            _ => 0,
+        }
+    }
+
     /// Whether this is a set or a map without members. Such a value does not exist.
     pub fn is_empty(&self) -> bool {
-        match self {
-            Self::Set(members) => members.is_empty(),
-            Self::Sorted(members) => members.is_empty(),
-            Self::Map(fields) => fields.is_empty(),
-            _ => false,
-        }
+        self.kind().container().is_some() && self.len() == 0
     }
 
     /// About how much memory it takes.

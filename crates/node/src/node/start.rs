@@ -32,6 +32,7 @@ use crate::error::StartError;
 use crate::failure::Failure;
 use crate::handle::{InFlight, NodeCounters, NodeHandle, Shared};
 use crate::identity::{DataDir, Identity, spawn_saver};
+use crate::key_locks::KeyLocks;
 use crate::mail::{MembershipMailbox, ShardEvent};
 use crate::me::{Apart, Me, Strangers};
 use crate::membership::{self, Gate};
@@ -315,6 +316,7 @@ impl Parts {
             slow: SlowLog::new(self.config.slow_after),
             in_flight: InFlight::default(),
             turns: AtomicUsize::new(0),
+            key_locks: KeyLocks::default(),
             top,
             copying,
         });

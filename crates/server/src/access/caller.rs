@@ -26,12 +26,6 @@ pub(crate) enum Needs {
     Nothing,
     /// To be a user, with whatever rights.
     User,
-    /// Rights on each key that the request names.
-    Keys(&'static [Right]),
-    /// Rights on some keys of a bucket. The others are left out of the answer.
-    Some(&'static [Right]),
-    /// Rights on all keys of a bucket.
-    All(&'static [Right]),
     /// A right that is about the cluster.
     Cluster(Right),
 }

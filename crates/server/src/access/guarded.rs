@@ -21,6 +21,7 @@ use stator_core::protocol::status::{NodeStatus, OwnCopy};
 use stator_core::protocol::stored::StoredPart;
 use stator_core::ring::view::View;
 use stator_core::strong::{Change, Condition, Work};
+use stator_db::KeyLock;
 use stator_node::{NodeStats, Readiness, TopKeys};
 use tokio::runtime::Handle;
 
@@ -58,6 +59,10 @@ fn rights(operation: &Operation) -> &'static [Right] {
                     || write.fence.is_some()
                     || context.is_some();
                 match (&write.change, asks) {
+                    // The last member of a set goes with its key. Commands that delete have checked that right before.
+                    (Change::Delete, _) if matches!(write.condition, Condition::Unchanged(_)) => {
+                        &[Right::Read, Right::Write]
+                    }
                     (Change::Put(_), false) => &[Right::Write],
                     (Change::Delete, false) => &[Right::Delete],
                     (Change::Delete, true) => &[Right::Read, Right::Delete],
@@ -143,9 +148,7 @@ impl Guarded {
         let checked = match needs {
             Needs::Nothing => Ok(()),
             Needs::Cluster(right) => caller.may(&access, right, On::Cluster),
-            Needs::User | Needs::Keys(_) | Needs::Some(_) | Needs::All(_) => {
-                caller.is_somebody(&access)
-            }
+            Needs::User => caller.is_somebody(&access),
         };
         self.noted(checked, || match needs {
             Needs::Cluster(right) => right.to_string(),
@@ -170,6 +173,11 @@ impl Guarded {
         let caller = self.caller.load();
         self.enforced()
             .is_none_or(|access| rights.iter().all(|&right| caller.may(&access, right, on).is_ok()))
+    }
+
+    /// Whether the client has a right that it may never use, so that a refusal is not audited.
+    pub(crate) fn peek(&self, right: Right, on: On<'_>) -> Result<(), Denied> {
+        self.enforced().map_or(Ok(()), |access| self.caller.load().may(&access, right, on))
     }
 
     /// Whether the client may follow the changes of all keys with this prefix.
@@ -335,6 +343,10 @@ impl Backend for Guarded {
             }
             Ok(done)
         })
+    }
+
+    fn lock(&self, key: ObjectKey) -> Reply<'_, KeyLock> {
+        self.node.lock(key)
     }
 
     fn has_seen(

@@ -14,6 +14,7 @@ use stator_core::protocol::request::{ClientReply, Operation};
 use stator_core::protocol::status::{NodeStatus, OwnCopy};
 use stator_core::protocol::stored::StoredPart;
 use stator_core::ring::view::View;
+use stator_db::KeyLock;
 use stator_node::{NodeHandle, NodeStats, Readiness, TopKeys};
 use tokio::runtime::Handle;
 
@@ -22,6 +23,10 @@ use super::{Backend, Reply};
 impl Backend for NodeHandle {
     fn request(&self, operation: Operation, timeout: Duration) -> Reply<'_, ClientReply> {
         Box::pin(NodeHandle::request(self, operation, timeout))
+    }
+
+    fn lock(&self, key: ObjectKey) -> Reply<'_, KeyLock> {
+        Box::pin(async move { Box::new(self.lock_key(key).await) as KeyLock })
     }
 
     fn has_seen(

@@ -13,11 +13,12 @@ use http::HeaderMap;
 use http::header::CONTENT_LENGTH;
 use http_body_util::BodyExt;
 use serde_json::{Map, Value};
+use stator_db::SizeLimit;
 use tokio::time::{Instant, timeout_at};
 
 use crate::http::front::Front;
 use crate::http::problem::{Kind, Problem, kind};
-use crate::largest::Largest;
+use crate::http::query::DbOptions;
 use crate::memory::{Memory, Part, Standing};
 
 /// Bodies up to this size, in bytes, are never cut off because others need their memory.
@@ -47,14 +48,14 @@ pub(super) struct Held {
 /// The maximum size of a body, and the error if it is exceeded.
 #[derive(Clone, Copy, Debug)]
 struct Limit {
-    most: Largest,
+    most: SizeLimit,
     kind: Kind,
 }
 
 impl Limit {
     fn exceeded(self) -> Problem {
-        let Largest { bytes, what } = self.most;
-        let detail = format!("the body has more than {bytes} bytes, which is {what}");
+        let SizeLimit { bytes, name } = self.most;
+        let detail = format!("the body has more than {bytes} bytes, which is {name}");
         Problem::new(self.kind, detail)
     }
 }
@@ -65,7 +66,7 @@ pub(super) async fn object(
     headers: &HeaderMap,
     body: &mut Body,
 ) -> Result<Held, Problem> {
-    let most = Largest::value(&*front.backend, front.config.max_object_bytes);
+    let most = front.db(DbOptions::default()).size_limit();
     read(front, headers, body, Limit { most, kind: kind::OBJECT_TOO_LARGE }).await
 }
 
@@ -75,7 +76,7 @@ pub(super) async fn batch(
     headers: &HeaderMap,
     body: &mut Body,
 ) -> Result<Held, Problem> {
-    let most = Largest::of(front.config.max_batch_bytes());
+    let most = SizeLimit::of(front.config.max_batch_bytes());
     let limit = Limit { most, kind: kind::BATCH_TOO_LARGE };
     let mut held = read(front, headers, body, limit).await?;
     if !held.part.grow_to(2 * held.bytes.len(), &front.memory) {
@@ -90,7 +91,7 @@ pub(super) async fn document(
     headers: &HeaderMap,
     body: &mut Body,
 ) -> Result<Map<String, Value>, Problem> {
-    let limit = Limit { most: Largest::of(DOCUMENT_BYTES), kind: kind::BODY_TOO_LARGE };
+    let limit = Limit { most: SizeLimit::of(DOCUMENT_BYTES), kind: kind::BODY_TOO_LARGE };
     let held = read(front, headers, body, limit).await?;
     if held.bytes.is_empty() {
         return Ok(Map::new());

@@ -19,17 +19,17 @@ use stator_core::feed::{FeedError, FeedEvent, InvalidPosition, Position, Since, 
 use stator_core::identity::{ClusterId, NodeId};
 use stator_core::object::ObjectKey;
 use stator_core::protocol::request::{GetReply, RequestError};
-use stator_core::quorum::QuorumOptions;
+use stator_db::{Error, context, outline};
 
+use crate::clock;
 use crate::feed::Feed;
 use crate::http::front::Shared;
 use crate::http::kv::strong;
 use crate::http::kv::told::Version;
 use crate::http::path::{self, PREFIX, Target};
 use crate::http::problem::{Answer, Intent, Problem, kind};
-use crate::http::query::QueryParams;
+use crate::http::query::{DbOptions, QueryParams};
 use crate::http::{accept, body, json};
-use crate::{clock, context, typed};
 
 pub(super) const PARAMS: &[&str] = &[PREFIX, "since", "follow"];
 
@@ -181,18 +181,14 @@ impl Changes {
     async fn line(&mut self, event: FeedEvent) -> Result<Line, Problem> {
         Ok(match event {
             FeedEvent::Changed(key, reply) => {
-                let requests =
-                    typed::Requests::new(&*self.front.backend, self.front.config.request_timeout);
-                let shown = match requests
-                    .shown(key.clone(), QuorumOptions::default(), GetReply::clone(&reply))
-                    .await
-                {
+                let db = self.front.db(DbOptions::default());
+                let shown = match db.complete(&key, GetReply::clone(&reply)).await {
                     // A set or a map that is too large to be sent must not hold up the feed.
-                    Err(RequestError::Type(_)) => GetReply {
-                        state: typed::outline(reply.state.clone(), false),
+                    Err(Error::Request(RequestError::Type(_))) => GetReply {
+                        state: outline(reply.state.clone(), false),
                         ..GetReply::clone(&reply)
                     },
-                    shown => shown.map_err(|error| Problem::of_request(error, Intent::Read))?,
+                    shown => shown.map_err(Problem::of_read)?,
                 };
                 changed(&key, &shown)
             }

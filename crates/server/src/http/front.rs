@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use stator_client::StalenessDocument;
 use stator_core::access::Right;
 use stator_core::object::ObjectKey;
-use stator_core::protocol::request::{Done, Operation};
+use stator_db::Db;
 use stator_node::RequestTag;
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
@@ -22,10 +22,11 @@ use crate::http::HttpConfig;
 use crate::http::console_state::ConsoleState;
 use crate::http::counted::Counted;
 use crate::http::history::History;
-use crate::http::problem::{Answer, Intent, Problem};
+use crate::http::problem::{Answer, Problem};
+use crate::http::query::DbOptions;
 use crate::http::requests::Requests;
+use crate::local::LocalNode;
 use crate::memory::Memory;
-use crate::typed;
 
 pub(super) type Shared = Arc<Front>;
 
@@ -34,6 +35,7 @@ pub(super) struct Front {
     pub(super) backend: Arc<dyn Backend>,
     /// The same, to ask what the client may do.
     pub(super) client: Arc<Guarded>,
+    node: LocalNode,
     common: Arc<Common>,
 }
 
@@ -89,7 +91,8 @@ impl Front {
 
     fn with(client: Guarded, common: Arc<Common>) -> Shared {
         let client = Arc::new(client);
-        Arc::new(Self { backend: Arc::<Guarded>::clone(&client), client, common })
+        let node = LocalNode(Arc::<Guarded>::clone(&client));
+        Arc::new(Self { backend: Arc::<Guarded>::clone(&client), client, node, common })
     }
 
     /// The API for a client at this address.
@@ -98,15 +101,10 @@ impl Front {
         Self::with(Guarded::new(node, access, (caller, from)), Arc::clone(&self.common))
     }
 
-    /// Asks a shard, by way of `typed`, which leaves plain values as they are. An error is described in the terms of a read or of a write, as `intent` says.
-    pub(super) async fn ask(
-        &self,
-        operation: Operation,
-        timeout: Duration,
-        intent: Intent,
-    ) -> Result<Done, Problem> {
-        let reply = typed::Requests::new(&*self.backend, timeout).carry_out(operation).await;
-        reply.map_err(|error| Problem::of_request(error, intent))
+    /// The database, as this client may use it. A timeout in `options` begins now.
+    pub(super) fn db(&self, options: DbOptions) -> Db<'_> {
+        let db = Db::new(&self.node, self.config.request_timeout, self.config.max_object_bytes);
+        options.timeout.map_or(db, |timeout| db.within(timeout)).with_quorum(options.quorum)
     }
 
     /// Refuses a client without these rights on an object.

@@ -15,7 +15,8 @@ use axum::response::Response;
 use http::header::ALLOW;
 use http::{HeaderValue, Method, StatusCode};
 use stator_core::access::Right;
-use stator_core::protocol::request::{Answered, Done};
+use stator_core::protocol::request::{Answered, PutReply};
+use stator_db::Written;
 
 use crate::http::front::Shared;
 use crate::http::listing;
@@ -80,16 +81,23 @@ fn no_key(method: &Method) -> Problem {
         .with_header(ALLOW, HeaderValue::from_static("GET, HEAD"))
 }
 
-/// The answer to a write that was acknowledged.
-fn written(done: Done) -> Answer {
-    let Done::Written(reply) = done else { return Err(Problem::mismatched(Intent::Write)) };
+/// The answer to a write. `is_sum` says whether the client has asked for the new number.
+fn respond(written: Written, is_sum: bool) -> Answer {
+    match written {
+        Written::Object(reply) => Ok(acknowledged(&reply)),
+        Written::Typed(updated) => Ok(typed::updated(&updated, is_sum)),
+        Written::Strong(done) => strong::respond(&done, is_sum),
+    }
+}
+
+fn acknowledged(reply: &PutReply) -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
     let headers = response.headers_mut();
     headers.insert(headers::CONTEXT, headers::context_value(&reply.context));
     headers.insert(headers::REPLICAS, replicas(reply.answered, Intent::Write));
     headers.extend(reply.versions.and_then(headers::versions));
-    Ok(response)
+    response
 }
 
 /// The header `Stator-Replicas`: which replicas answered, and how many exist if that is fewer than

@@ -21,19 +21,19 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use stator_core::object::BucketName;
 use stator_core::protocol::request::ListPage;
+use stator_db::{Scan, ThrottledScan};
 
 use self::line::{Include, Names};
 use crate::clock;
 use crate::http::front::Shared;
 use crate::http::path::Target;
 use crate::http::problem::{Answer, Intent, Problem, kind};
-use crate::http::query::QueryParams;
+use crate::http::query::{DbOptions, QueryParams};
 use crate::http::{body, json};
-use crate::scan::{Scan, Scanned, Unhurried};
 
 pub(super) const PARAMS: &[&str] = &["limit", "after", "include", "r", "pr", "quorum", "timeout"];
 
-const PAGE: u32 = Unhurried::PAGE;
+const PAGE: u32 = ThrottledScan::PAGE;
 
 /// Marks the answer as a scan of the whole bucket, whose cost grows with the bucket.
 const SCAN: HeaderName = HeaderName::from_static("stator-scan");
@@ -67,7 +67,9 @@ struct Listing {
     names: Names,
     /// How many lines are still wanted; none for all keys.
     left: Option<u64>,
-    scan: Unhurried,
+    scan: ThrottledScan,
+    /// For each page.
+    options: DbOptions,
 }
 
 impl Listing {
@@ -83,12 +85,12 @@ impl Listing {
             return Err(Problem::new(kind::NOT_MEMBER, detail));
         };
         let after = params.get("after").map(cursor::read).transpose()?;
-        let (quorum, timeout) = (params.quorum()?, params.timeout(front.config.request_timeout)?);
         Ok(Self {
+            options: params.db_options()?,
             include: Include::parse(params.get("include"))?,
             names,
             left: params.number("limit", 1..=u64::MAX)?,
-            scan: Unhurried::new(Scan::new(ring, Scanned { bucket, quorum, timeout }, after)),
+            scan: ThrottledScan::new(Scan::new(ring, bucket, after)),
             front,
         })
     }
@@ -103,7 +105,8 @@ impl Listing {
             (Some(left), true) => u32::try_from(left).unwrap_or(PAGE).min(PAGE),
             _ => PAGE,
         };
-        let page = self.scan.page(&*self.front.backend, limit).await.map_err(Problem::of_scan)?;
+        let page =
+            self.scan.page(&self.front.db(self.options), limit).await.map_err(Problem::of_read)?;
         let Some(lines) = self.lines(&page) else { return Ok(None) };
         // The lines may wait for a slow client, and keys may be long.
         let part = self.front.memory.take(lines.len()).ok_or_else(body::no_memory)?;

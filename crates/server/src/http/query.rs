@@ -39,6 +39,14 @@ pub(super) struct QueryParams {
     found: Vec<(&'static str, String)>,
 }
 
+/// The parameters that every request for data takes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct DbOptions {
+    pub(super) quorum: QuorumOptions,
+    /// For the whole request. Without it, each step gets the node's default.
+    pub(super) timeout: Option<Duration>,
+}
+
 impl QueryParams {
     pub(super) fn parse(raw: &[u8], known: &'static [&'static str]) -> Result<Self, Problem> {
         let mut params = Self::default();
@@ -103,6 +111,12 @@ impl QueryParams {
             );
             Problem::new(kind::QUERY_INVALID, detail)
         })
+    }
+
+    pub(super) fn db_options(&self) -> Result<DbOptions, Problem> {
+        let quorum = self.quorum()?;
+        let timeout = self.get("timeout").map(|_| self.timeout(Duration::ZERO)).transpose()?;
+        Ok(DbOptions { quorum, timeout })
     }
 
     pub(super) fn quorum(&self) -> Result<QuorumOptions, Problem> {

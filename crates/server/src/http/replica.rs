@@ -80,7 +80,7 @@ fn document(front: &Front, copy: OwnCopy) -> ReplicaDocument {
 }
 
 fn state_of(encoded: &EncodedState) -> Result<StateDocument, String> {
-    let state = crate::typed::outline(encoded.decode().map_err(|error| error.to_string())?, false);
+    let state = stator_db::outline(encoded.decode().map_err(|error| error.to_string())?, false);
     let entry = |&(actor, counter): &_| entry_of(Dot { actor, counter });
     Ok(StateDocument {
         digest: encoded.digest().to_string(),

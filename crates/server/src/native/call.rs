@@ -5,21 +5,22 @@ use std::time::{Duration, Instant};
 
 use stator_core::access::Denied;
 use stator_core::object::{Content, Key, Metadata, NameError, ObjectKey, Sibling};
-use stator_core::protocol::request::{
-    Done, GetReply, NewValue, Operation, PutRequest, RequestError,
-};
+use stator_core::protocol::request::{GetReply, NewValue, PutReply, PutRequest, RequestError};
+use stator_core::quorum::QuorumOptions;
 use stator_core::ring::RingVersion;
 use stator_core::time::WallTime;
+use stator_core::types::TypeError;
+use stator_db::{Db, Error, Expiry, Put};
 use stator_wire::client::{Answer, Ask, CallError, ClientCall, Denial, Got, GotSibling, Large};
+use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 
 use super::front::Shared;
 use super::{picture, session};
 use crate::access::{Credentials, Guarded, Needs};
 use crate::clock;
-use crate::largest::Largest;
+use crate::local::LocalNode;
 use crate::memory::Part;
-use crate::typed::Requests;
 
 /// Values up to this size are sent without a reservation of memory.
 const FREE_BYTES: usize = 4096;
@@ -48,7 +49,7 @@ impl Call {
     /// Carries out the call. Returns its number, the newest ring known by then, and the result.
     pub(super) async fn carry_out(self) -> (u64, RingVersion, Outcome) {
         let Self { front, node, id, until, ask } = self;
-        let asking = Asking { front, node, until };
+        let asking = Asking { front, local: LocalNode(Arc::<Guarded>::clone(&node)), node, until };
         let outcome = match asking.answer(ask).await {
             Ok(answer) => asking.with_memory(answer).await,
             Err(CallError::Request(RequestError::Denied(denied))) => (Err(told(&denied)), None),
@@ -63,6 +64,7 @@ pub(super) struct Asking {
     pub(super) front: Shared,
     /// The node, as this client may use it.
     pub(super) node: Arc<Guarded>,
+    local: LocalNode,
     until: Instant,
 }
 
@@ -74,13 +76,11 @@ impl Asking {
                 let reply = session::get(self, key, quorum, seen).await?;
                 Ok(Answer::Got(got(reply, clock::now())))
             }
-            Ask::Put { asked: request, ttl } => {
-                let request = self.checked(request, ttl)?;
-                self.write(Operation::Put(request)).await
-            }
+            Ask::Put { asked, ttl } => self.put(asked, ttl).await.map(Answer::Written),
             Ask::Delete { key, quorum } => {
                 self.check_key(&key)?;
-                self.write(Operation::Delete { key, quorum }).await
+                let _room = self.room().await?;
+                self.db(quorum).delete(key, None).await.map(Answer::Written).map_err(call_error)
             }
             Ask::Bucket(bucket) => {
                 self.node.may_see(&bucket).map_err(|denied| told(&denied))?;
@@ -116,19 +116,44 @@ impl Asking {
         self.until.saturating_duration_since(Instant::now())
     }
 
-    /// Asks a shard once there is room for another operation. After the deadline nothing is asked.
-    pub(super) async fn ask(&self, operation: Operation) -> Result<Done, CallError> {
+    /// Waits until there is room for another call. After the deadline nothing is asked.
+    async fn room(&self) -> Result<Option<SemaphorePermit<'_>>, CallError> {
         let room = timeout(self.remaining(), self.front.under_way.acquire()).await;
-        let _room = room.map_err(|_| RequestError::Overloaded)?;
-        Ok(Requests::new(&*self.node, self.remaining()).carry_out(operation).await?)
+        Ok(room.map_err(|_| RequestError::Overloaded)?.ok())
     }
 
-    async fn write(&self, operation: Operation) -> Result<Answer, CallError> {
-        match self.ask(operation).await? {
-            Done::Written(reply) => Ok(Answer::Written(reply)),
-            // The outcome of the write is unknown.
-            _ => Err(RequestError::Indeterminate { needed: 1, acked: 0 }.into()),
+    fn db(&self, quorum: QuorumOptions) -> Db<'_> {
+        let (timeout, max_bytes) = (self.remaining(), self.front.config.max_object_bytes);
+        Db::new(&self.local, timeout, max_bytes).within(timeout).with_quorum(quorum)
+    }
+
+    pub(super) async fn get(
+        &self,
+        key: &ObjectKey,
+        quorum: QuorumOptions,
+    ) -> Result<GetReply, CallError> {
+        let _room = self.room().await?;
+        self.db(quorum).get(key).await.map_err(call_error)
+    }
+
+    async fn put(&self, request: PutRequest, ttl: Option<Duration>) -> Result<PutReply, CallError> {
+        let PutRequest { key, context, value, quorum, precedence } = request;
+        self.check_key(&key)?;
+        let _room = self.room().await?;
+        let db = self.db(quorum);
+        let NewValue::Value(value) = value else {
+            return db.put_row(key, context, value, precedence).await.map_err(call_error);
+        };
+        let size = size_of_metadata(&value.metadata);
+        if size > METADATA_BYTES {
+            let text = format!(
+                "content type and metadata have {size} bytes together: at most {METADATA_BYTES} \
+                 are allowed"
+            );
+            return Err(CallError::TooLarge { what: Large::Metadata, text });
         }
+        let expiry = ttl.map_or(Expiry::Default, |ttl| Expiry::At(db.now().after(ttl)));
+        db.put(Put { key, context, value, expiry, precedence }).await.map_err(call_error)
     }
 
     fn check_key(&self, key: &ObjectKey) -> Result<(), CallError> {
@@ -139,33 +164,6 @@ impl Asking {
         }
         let text = NameError::TooLong { what: "key", len, max }.to_string();
         Err(CallError::TooLarge { what: Large::Key, text })
-    }
-
-    /// Checks a put against the limits, and sets when its value expires.
-    fn checked(
-        &self,
-        mut request: PutRequest,
-        ttl: Option<Duration>,
-    ) -> Result<PutRequest, CallError> {
-        self.check_key(&request.key)?;
-        let usual = || self.front.backend.view().bucket(request.key.bucket()).mutable.ttl;
-        let NewValue::Value(value) = &mut request.value else { return Ok(request) };
-        let most = Largest::value(&*self.front.backend, self.front.config.max_object_bytes).bytes;
-        if value.bytes.len() > most {
-            let found = value.bytes.len();
-            let text = format!("the value has {found} bytes: at most {most} are allowed");
-            return Err(CallError::TooLarge { what: Large::Object, text });
-        }
-        let size = size_of_metadata(&value.metadata);
-        if size > METADATA_BYTES {
-            let text = format!(
-                "content type and metadata have {size} bytes together: at most {METADATA_BYTES} \
-                 are allowed"
-            );
-            return Err(CallError::TooLarge { what: Large::Metadata, text });
-        }
-        value.metadata.expires_at = ttl.or_else(usual).map(|ttl| clock::now().after(ttl));
-        Ok(request)
     }
 
     /// Reserves memory for a large answer. If there is none, the call is refused.
@@ -179,6 +177,18 @@ impl Asking {
             Some(part) => (Ok(answer), Some(part)),
             None => (Err(RequestError::Overloaded.into()), None),
         }
+    }
+}
+
+fn call_error(error: Error) -> CallError {
+    match error {
+        Error::Request(error) => error.into(),
+        Error::TooLarge { .. } => {
+            CallError::TooLarge { what: Large::Object, text: error.to_string() }
+        }
+        Error::Mismatched => RequestError::Indeterminate { needed: 1, acked: 0 }.into(),
+        // Plain gets, puts and deletes meet none of the others.
+        other => RequestError::Type(TypeError::Invalid(other.to_string())).into(),
     }
 }
 

@@ -13,7 +13,7 @@
 
 use stator_core::object::ObjectKey;
 use stator_core::object::context::SealedContext;
-use stator_core::protocol::request::{Done, GetReply, Operation, RequestError};
+use stator_core::protocol::request::{GetReply, RequestError};
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_wire::client::CallError;
 
@@ -26,14 +26,14 @@ pub(super) async fn get(
     quorum: QuorumOptions,
     seen: Option<SealedContext>,
 ) -> Result<GetReply, CallError> {
-    let reply = read(asking, key.clone(), quorum).await?;
+    let reply = asking.get(&key, quorum).await?;
     // A majority has what any other majority was shown.
     let Some(seen) = seen.filter(|_| !key.bucket().is_strong()) else { return Ok(reply) };
     if includes(asking, &key, &reply, &seen)? {
         return Ok(reply);
     }
     let all = QuorumOptions { r: Some(Level::All), ..quorum };
-    let reply = match read(asking, key.clone(), all).await {
+    let reply = match asking.get(&key, all).await {
         Err(CallError::Request(
             RequestError::NotEnoughReplicas { .. } | RequestError::ReadTimeout { .. },
         )) => return Err(CallError::Behind),
@@ -44,17 +44,6 @@ pub(super) async fn get(
         return Ok(reply);
     }
     Err(CallError::Behind)
-}
-
-async fn read(
-    asking: &Asking,
-    key: ObjectKey,
-    quorum: QuorumOptions,
-) -> Result<GetReply, CallError> {
-    match asking.ask(Operation::Get { key, quorum }).await? {
-        Done::Got(reply) => Ok(reply),
-        _ => Err(RequestError::ReadTimeout { needed: 1, answered: 0 }.into()),
-    }
 }
 
 /// Whether an answer includes everything that the reader has seen.

@@ -8,34 +8,18 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesOrdered, StreamExt};
-
-use super::failure::Answer;
+use stator_redis::{Access, Answer};
 
 /// The most commands that one connection may run at a time.
 const MOST_COMMANDS: usize = 64;
 /// The most bytes that their arguments may have together; further commands wait.
 const MOST_BYTES: usize = 1024 * 1024;
 
-/// A command that is being carried out.
-pub(super) type UnderWay = Pin<Box<dyn Future<Output = Answer> + Send>>;
+/// A command that is being executed.
+pub(super) type InFlight = Pin<Box<dyn Future<Output = Answer> + Send>>;
 
-/// How a command accesses keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Access {
-    /// Reads the keys that it names.
-    Reads,
-    /// Writes the keys that it names.
-    Writes,
-    /// Reads all keys.
-    Scans,
-    /// Deletes all keys.
-    Clears,
-}
-
-impl Access {
-    const fn is_of_all(self) -> bool {
-        matches!(self, Self::Scans | Self::Clears)
-    }
+const fn is_of_all(access: Access) -> bool {
+    matches!(access, Access::Scans | Access::Clears)
 }
 
 /// The keys that a command accesses.
@@ -50,8 +34,8 @@ pub(super) struct Touched {
 #[derive(Default)]
 pub(super) struct Batch {
     /// The only command, as is usual: it can't conflict with others, and its reply needs no order.
-    alone: Option<(Touched, UnderWay)>,
-    under_way: FuturesOrdered<UnderWay>,
+    alone: Option<(Touched, InFlight)>,
+    under_way: FuturesOrdered<InFlight>,
     /// Answers that came while the connection waited for its client.
     answered: VecDeque<Answer>,
     /// The keys that these commands access, and whether they are written.
@@ -77,13 +61,13 @@ impl Batch {
             Some(_) => true,
         };
         !self.scans
-            && !touched.access.is_of_all()
+            && !is_of_all(touched.access)
             && self.under_way.len() < MOST_COMMANDS
             && self.bytes + touched.bytes <= MOST_BYTES
             && !touched.keys.iter().any(is_in_the_way)
     }
 
-    pub(super) fn add(&mut self, touched: Touched, command: UnderWay) {
+    pub(super) fn add(&mut self, touched: Touched, command: InFlight) {
         if self.is_empty() {
             self.alone = Some((touched, command));
             return;
@@ -98,8 +82,8 @@ impl Batch {
         }
     }
 
-    fn push(&mut self, touched: Touched, command: UnderWay) {
-        self.scans |= touched.access.is_of_all();
+    fn push(&mut self, touched: Touched, command: InFlight) {
+        self.scans |= is_of_all(touched.access);
         self.bytes += touched.bytes;
         for key in touched.keys {
             self.keys.insert(key, touched.access);

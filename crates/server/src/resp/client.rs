@@ -1,25 +1,12 @@
 //! What a connection has chosen so far.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use stator_redis::{Plan, Protocol, Transaction};
 
-use super::batch::UnderWay;
-use super::call::Call;
-use super::queue::{Queued, Transaction};
-use super::reply::Protocol;
 use super::subscriptions::Subscriptions;
 use crate::access::Guarded;
-
-pub(super) type Next = Box<dyn FnOnce(Call) -> UnderWay + Send>;
-
-/// The key that a client watches. A transaction is carried out only if it has not changed since.
-pub(super) struct Watched {
-    pub(super) database: u8,
-    pub(super) name: Bytes,
-    /// Its version; none as long as it was not read.
-    pub(super) version: Arc<OnceLock<u64>>,
-}
 
 /// The state of a client's connection.
 pub(super) struct Client {
@@ -33,13 +20,8 @@ pub(super) struct Client {
     /// The name that the client gave; empty if it gave none.
     pub(super) name: Bytes,
     pub(super) transaction: Transaction,
-    /// Commands that `EXEC` has released. The connection carries them out next.
-    pub(super) due: Vec<Queued>,
-    /// The operation at the node that answers the command, if its reply is [`Reply::Later`].
-    ///
-    /// [`Reply::Later`]: super::reply::Reply::Later
-    pub(super) next: Option<Next>,
-    pub(super) watched: Option<Watched>,
+    /// The rest of an `EXEC` or a `WATCH`, which the connection executes next.
+    pub(super) next: Option<Plan>,
     pub(super) subscriptions: Subscriptions,
     /// Whether the connection ends after the reply to this command.
     pub(super) leaves: bool,
@@ -54,9 +36,7 @@ impl Client {
             database: 0,
             name: Bytes::new(),
             transaction: Transaction::default(),
-            due: Vec::new(),
             next: None,
-            watched: None,
             subscriptions: Subscriptions::default(),
             leaves: false,
         }

@@ -17,6 +17,8 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
+use stator_core::protocol::request::RequestError;
+use stator_redis::{Access, Answer, Command, Failure, Plan, Queued, Reply};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -24,18 +26,13 @@ use tokio::time::{sleep_until, timeout};
 
 use self::stream::{Moved, Stream, Waits};
 use super::RespConfig;
-use super::batch::{Access, Batch, Touched};
-use super::call::Call;
+use super::batch::{Batch, Touched};
 use super::client::Client;
-use super::commands;
-use super::failure::{Answer, Failure};
+use super::executor::Executor;
 use super::front::{Front, Shared};
-use super::queue::Queued;
-use super::reply::{HeldValue, Reply};
 use super::request::{Parser, Request, Taken};
-use super::table::{Answerer, Command};
-use super::window::Window;
-use crate::access::{Caller, Guarded};
+use super::{commands, rights};
+use crate::access::{Caller, Guarded, Needs};
 use crate::backend::Backend;
 use crate::listener::{self, ConnectionLimits};
 use crate::memory::{Part, Standing};
@@ -123,7 +120,7 @@ struct Connection {
     read: BytesMut,
     written: BytesMut,
     batch: Batch,
-    window: Arc<Window>,
+    executor: Arc<Executor>,
     /// The memory reserved for requests that were read and replies that were not accepted.
     part: Option<Part>,
     standing: Arc<Standing>,
@@ -144,12 +141,12 @@ impl Connection {
         Self {
             stream: Stream::new(stream, front.limits, closing, Arc::clone(&standing)),
             standing,
+            executor: Arc::new(Executor::new(Arc::clone(&front), Arc::clone(&node))),
             client: Client::new(front.next_client(), node),
             parser: Parser::new(front.request_limits()),
             read: BytesMut::new(),
             written: BytesMut::new(),
             batch: Batch::default(),
-            window: Arc::new(Window::new()),
             part: None,
             _presence: front.presence(),
             has_ended: false,
@@ -176,7 +173,7 @@ impl Connection {
             if !self.has_memory() {
                 self.send_all().await?;
                 if !self.has_memory() && !self.finds_memory().await {
-                    return self.leave(Failure::no_memory()).await;
+                    return self.leave(RequestError::NoMemory.into()).await;
                 }
                 // Meanwhile more may have arrived.
                 continue;
@@ -262,92 +259,85 @@ impl Connection {
     async fn take(&mut self, request: Request) -> io::Result<()> {
         self.front.count_command();
         let Request { arguments } = request;
-        let command = Command::of(&arguments).and_then(|command| {
-            commands::subscribe::check_context(&self.client, command.name).map(|()| command)
-        });
-        let command = match command {
+        let database = self.database_of_the_next();
+        let command = match self.admit(database, &arguments) {
             Ok(command) => command,
-            Err(failure) => {
+            Err(answer) => {
                 self.client.transaction.refuse();
-                return self.answer_in_turn(Err(failure), &arguments).await;
+                return self.answer_in_turn(answer, &arguments).await;
             }
         };
-        let database = self.database_of_the_next();
-        if let Err(denied) = command.check(&self.client.node, database, &arguments) {
-            self.client.transaction.refuse();
-            return self.answer_in_turn(Err(denied.into()), &arguments).await;
-        }
-        if self.client.transaction.takes(command, database) {
-            let most = self.front.request_limits().request_bytes;
-            let answer = self.client.transaction.add(Queued { command, arguments }, most);
+        if self.client.transaction.queues(command) {
+            let max_bytes = self.front.request_limits().request_bytes;
+            let answer = self.client.transaction.add(Queued { command, arguments }, max_bytes);
             return self.answer(answer).await;
         }
-        self.start(command, arguments, database).await?;
-        if let Some(next) = self.client.next.take() {
-            // No other command runs meanwhile, whichever key this is about.
-            let touched = Touched { access: Access::Clears, keys: Vec::new(), bytes: 0 };
-            self.batch.add(touched, next(self.call(Vec::new())));
-        }
-        for Queued { command, arguments } in std::mem::take(&mut self.client.due) {
-            let database = self.front.database(self.client.database);
-            self.start(command, arguments, database).await?;
-            self.settle().await?;
+        self.start(command, arguments).await?;
+        match self.client.next.take() {
+            Some(Plan::Atomic(step)) => {
+                // No other command runs meanwhile, whichever key this is about.
+                let touched = Touched { access: Access::Clears, keys: Vec::new(), bytes: 0 };
+                self.batch.add(touched, Arc::clone(&self.executor).run(database, step));
+            }
+            Some(Plan::InOrder(queued)) => {
+                for Queued { command, arguments } in queued {
+                    self.start(command, arguments).await?;
+                    self.settle().await?;
+                }
+            }
+            None => {}
         }
         Ok(())
     }
 
-    /// Starts a command: at once, or after those that it must not overtake.
-    async fn start(
-        &mut self,
-        command: &'static Command,
-        arguments: Vec<Bytes>,
-        database: u8,
-    ) -> io::Result<()> {
-        match command.answerer(database) {
-            Answerer::Connection(answer) => {
-                self.settle().await?;
-                let node = Arc::clone(&self.client.node);
-                if let Err(failure) = sign_in(&node, command, &arguments).await {
-                    return self.answer(Err(failure)).await;
-                }
-                let answer = answer(&self.front, &mut self.client, &arguments);
-                self.client.subscriptions.begun().await;
-                self.answer(answer).await
-            }
-            Answerer::Nobody(needs) => {
-                self.client.transaction.refuse();
-                let failure = Failure::err(format!("{} {needs}", command.name));
-                self.answer_in_turn(Err(failure), &arguments).await
-            }
-            // Refused or turned into the next above.
-            Answerer::OfStrong(_) => Ok(()),
-            Answerer::Node(access, answer) => {
-                let touched =
-                    command.touched(access, self.front.database(self.client.database), &arguments);
-                if !self.batch.has_room_for(&touched) {
-                    self.settle().await?;
-                }
-                let call = self.call(arguments);
-                self.batch.add(touched, answer(call));
-                Ok(())
-            }
+    /// The command of a request, or the answer if it is not executed.
+    fn admit(&self, database: u8, arguments: &[Bytes]) -> Result<&'static Command, Answer> {
+        let command = Command::of(arguments).map_err(Err)?;
+        if let Some(answer) = commands::answer_subscriber(&self.client, command, arguments) {
+            return Err(answer);
         }
+        // A command that the database lacks requires no rights beside being signed in.
+        if let Err(unsupported) = command.check_supported(database) {
+            return Err(Err(self
+                .client
+                .node
+                .may(Needs::User)
+                .map_or_else(Failure::from, |()| unsupported)));
+        }
+        rights::check(&self.client.node, command, database, arguments)
+            .map_err(|denied| Err(denied.into()))?;
+        Ok(command)
+    }
+
+    /// Starts a command: at once, or after those that it must not overtake.
+    async fn start(&mut self, command: &'static Command, arguments: Vec<Bytes>) -> io::Result<()> {
+        if let Some(session) = command.session() {
+            self.settle().await?;
+            let node = Arc::clone(&self.client.node);
+            if let Err(failure) = sign_in(&node, command, &arguments).await {
+                return self.answer(Err(failure)).await;
+            }
+            let answer = commands::answer(session, &self.front, &mut self.client, &arguments);
+            self.client.subscriptions.begun().await;
+            return self.answer(answer).await;
+        }
+        let database = self.front.database(self.client.database);
+        let touched = Touched {
+            access: command.access,
+            keys: command.keys.qualified(database, &arguments),
+            bytes: arguments.iter().map(Bytes::len).sum(),
+        };
+        if !self.batch.has_room_for(&touched) {
+            self.settle().await?;
+        }
+        self.batch.add(touched, Arc::clone(&self.executor).execute(database, command, arguments));
+        Ok(())
     }
 
     /// The database of the next command, which a `SELECT` may have chosen that waits for `EXEC`.
     fn database_of_the_next(&self) -> u8 {
         let chosen = self.client.transaction.database();
         self.front.database(chosen.unwrap_or(self.client.database))
-    }
-
-    fn call(&self, arguments: Vec<Bytes>) -> Call {
-        Call {
-            front: Arc::clone(&self.front),
-            arguments: arguments.into(),
-            database: self.front.database(self.client.database),
-            node: Arc::clone(&self.client.node),
-            window: Arc::clone(&self.window),
-        }
     }
 
     /// Replies to a command that is not carried out, after the replies to earlier ones.
@@ -388,18 +378,18 @@ impl Connection {
     /// its memory.
     async fn answer(&mut self, answer: Answer) -> io::Result<()> {
         let reply: Reply = answer.unwrap_or_else(Failure::into_reply);
-        if let Reply::Value(value) = &reply
-            && value.bytes().len() >= SENT_AT
+        if let Reply::Reserved(value) = &reply
+            && value.len() >= SENT_AT
         {
             // A large value is sent without copying it.
-            value.write_head(&mut self.written);
+            Reply::write_bulk_head(value.len(), &mut self.written);
             self.standing.holds(true);
-            let mut bytes = value.bytes().clone();
+            let mut bytes = value.clone();
             while bytes.has_remaining() {
                 self.exchange(&mut bytes).await?;
             }
             self.standing.holds(self.part.is_some());
-            HeldValue::write_end(&mut self.written);
+            Reply::write_bulk_end(&mut self.written);
             return Ok(());
         }
         reply.write(self.client.protocol, &mut self.written);
@@ -426,7 +416,7 @@ impl Connection {
         let ahead = self.reads_ahead().then_some(&mut self.read);
         let mut out = Buf::chain(&mut self.written, value);
         let exchange = self.stream.exchange(&mut out, ahead);
-        let moved = self.window.close_until(self.batch.go_on_until(exchange)).await?;
+        let moved = self.executor.window.close_until(self.batch.go_on_until(exchange)).await?;
         self.has_ended |= moved == Moved::Ended;
         Ok(())
     }
@@ -500,7 +490,7 @@ impl Connection {
 
 /// Signs the client in if the command has a password or a token, and the cluster has users.
 async fn sign_in(node: &Guarded, command: &Command, arguments: &[Bytes]) -> Result<(), Failure> {
-    match commands::connection::credentials(command.name, arguments) {
+    match commands::credentials(command.name, arguments) {
         Some(given) if node.is_enforced() => {
             node.sign_in(given).await.map_err(|_| Failure::wrong_password())
         }

@@ -4,15 +4,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use stator_redis::database::FIRST_STRONG;
 use tokio::sync::Semaphore;
 
 use super::RespConfig;
-use super::call::FIRST_STRONG;
 use super::notifications::Notifier;
 use super::reads::Reads;
 use super::request::RequestLimits;
 use super::scripts::Scripts;
-use super::turns::Turns;
 use crate::backend::Backend;
 use crate::listener::ConnectionLimits;
 use crate::memory::Memory;
@@ -36,7 +35,6 @@ pub(super) struct Front {
     /// Limits the reads among them.
     pub(super) reads: Reads,
     pub(super) scripts: Scripts,
-    pub(super) turns: Turns,
     pub(super) notifier: Notifier,
     pub(super) opened: Instant,
     /// As the ring says, once there is one.
@@ -62,7 +60,6 @@ impl Front {
             reads: Reads::new(&config),
             config,
             scripts: Scripts::new(),
-            turns: Turns::new(),
             opened: Instant::now(),
             strong_databases: OnceLock::new(),
             clients: AtomicU64::new(0),

@@ -9,9 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use stator_core::feed::{FeedError, FeedEvent, Since, Watched};
 use stator_core::object::{BucketName, Content, ObjectKey, ObjectState};
-use stator_core::quorum::QuorumOptions;
+use stator_core::protocol::request::GetReply;
 use stator_core::time::WallTime;
-use stator_core::types::Head;
+use stator_db::outline;
 use tokio::runtime::Handle;
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
@@ -21,7 +21,7 @@ use self::expiries::Expiries;
 use crate::backend::Backend;
 use crate::clock;
 use crate::feed::Feed;
-use crate::typed;
+use crate::local::LocalNode;
 
 /// The events that there are.
 pub(super) const EVENTS: [&str; 4] = ["set", "expire", "del", "expired"];
@@ -150,8 +150,8 @@ impl Database {
                 stage.send_if_modified(|stage| stage.advance_to(Stage::Following));
                 match event {
                     Ok(FeedEvent::Changed(key, reply)) => {
-                        let is_emptied = self.is_emptied(&key, &reply.state).await;
-                        self.changed(&key, &typed::outline(reply.state, is_emptied));
+                        let is_emptied = self.is_emptied(&key, &reply).await;
+                        self.changed(&key, &outline(reply.state, is_emptied));
                     }
                     Ok(FeedEvent::Position { position, .. }) => since = Since::Position(position),
                     Err(error) => break error,
@@ -164,18 +164,25 @@ impl Database {
         }
     }
 
-    /// Whether a set or a map has lost its last member, which its head does not show.
-    async fn is_emptied(&self, key: &ObjectKey, head: &ObjectState) -> bool {
-        let requests = typed::Requests::new(&*self.backend, self.timeout);
-        let Ok(object) = requests.object(key.clone(), QuorumOptions::default()) else {
-            return false;
-        };
-        object.is_emptied(&Head::of(head)).await == Ok(true)
+    /// Whether a set or a map has lost its last member. A failed read is repeated, since it tells neither.
+    async fn is_emptied(&self, key: &ObjectKey, head: &GetReply) -> bool {
+        let node = LocalNode(Arc::clone(&self.backend));
+        while !head.state.entries().is_empty() {
+            match node.reader(self.timeout).is_emptied(key, head.clone()).await {
+                Err(error) if error.is_unavailable() => sleep(PAUSE).await,
+                is_emptied => return is_emptied == Ok(true),
+            }
+        }
+        false
     }
 
     fn changed(&self, key: &ObjectKey, state: &ObjectState) {
         let (expiry, now) = (expiry(state), clock::now());
-        let was_due = self.expiries().set(key, expiry).is_some_and(|at| at <= now);
+        let due = self.expiries().set(key, expiry).filter(|at| *at <= now);
+        let was_due = due.is_some();
+        if due.is_some_and(|due| is_written_after(state, due)) {
+            self.notify(key, "expired");
+        }
         match newest(state) {
             Some(Content::Value(_)) => self.notify(key, "set"),
             // A strong key expires by being deleted.
@@ -197,6 +204,11 @@ impl Database {
 
 fn newest(state: &ObjectState) -> Option<&Content> {
     state.siblings().iter().max_by_key(|it| (it.stamp, it.dot)).map(|it| &it.content)
+}
+
+/// Whether a key got its value after this time, so that an earlier one has expired then. A renewal is no new value.
+fn is_written_after(state: &ObjectState, time: WallTime) -> bool {
+    matches!(newest(state), Some(Content::Value(_))) && state.newest_stamp().wall() >= time
 }
 
 fn expiry(state: &ObjectState) -> Option<WallTime> {

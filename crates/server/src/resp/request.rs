@@ -11,6 +11,7 @@ mod inline;
 
 use bytes::{Buf, Bytes, BytesMut};
 use memchr::memchr;
+use stator_redis::integer;
 
 /// The longest line that declares a count or a length, as in Redis.
 const HEAD_BYTES: usize = 64 * 1024;
@@ -298,13 +299,6 @@ fn head(buffer: &mut BytesMut) -> Head {
 /// Where the first line ends, if it ends within this many bytes.
 fn line_end(buffer: &[u8], most: usize) -> Option<usize> {
     memchr(b'\n', &buffer[..buffer.len().min(most)])
-}
-
-/// Parses a decimal integer as Redis does: no sign but a minus, no leading zeros, no spaces.
-pub(super) fn integer(text: &[u8]) -> Option<i64> {
-    let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let plain = matches!(digits, [b'0'] | [b'1'..=b'9', ..]) && text != b"-0";
-    std::str::from_utf8(text).ok().filter(|_| plain)?.parse().ok()
 }
 
 #[cfg(test)]

@@ -5,13 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use stator_redis::{Failure, Reply, glob};
 use tokio::sync::broadcast::Receiver;
 use tokio::time::timeout;
 
-use super::failure::Failure;
-use super::glob;
 use super::notifications::{EVENTS, Follower, Notification, Notifier};
-use super::reply::Reply;
 use crate::access::{Guarded, On, WATCH};
 
 /// How many bytes the subscriptions of one connection may take, and how many each takes beside its name.

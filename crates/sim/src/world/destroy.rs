@@ -32,7 +32,7 @@ impl World {
         }
         // A cluster that has shrunk to one node has one copy of everything.
         let has_one_copy = self.rings_in_use().any(|ring| ring.table[0].len() == 1);
-        if has_one_copy && (self.strong.are_there() || self.typed.are_there()) {
+        if has_one_copy && (self.strong.are_there() || self.has_typed_objects()) {
             return false;
         }
         if self.struck.is_some_and(|struck| struck != node)

@@ -48,6 +48,9 @@ pub struct Deeds {
     pub typed_calls: u64,
     pub increments_repeated: u64,
     pub counters_folded: u64,
+    /// Redis commands and transactions that were sent, and those whose replies were checked.
+    pub commands: u64,
+    pub commands_replied: u64,
 }
 
 impl World {

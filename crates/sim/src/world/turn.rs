@@ -11,7 +11,7 @@ use stator_core::protocol::observe::Observation;
 
 use super::rounds::{has_agreed, is_of_a_round};
 use super::strong::FIRST;
-use super::{World, consumers, types};
+use super::{World, consumers, tasks};
 use crate::disk::Writer;
 use crate::draw::Chance;
 use crate::event::{Event, Process, show_message};
@@ -129,8 +129,8 @@ impl World {
             Effect::Reply { request, reply } if request.0 >= consumers::FIRST => {
                 self.consumer_reply(request.0, reply);
             }
-            Effect::Reply { request, reply } if request.0 >= types::FIRST => {
-                self.typed_reply(request.0, reply);
+            Effect::Reply { request, reply } if request.0 >= tasks::FIRST => {
+                self.resume_task(request.0, Some(reply));
             }
             Effect::Reply { request, reply } if request.0 >= FIRST => {
                 self.strong_reply(request.0, reply);

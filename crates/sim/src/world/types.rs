@@ -6,29 +6,22 @@ mod object;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use stator_core::protocol::effect::Input;
-use stator_core::protocol::request::{
-    ClientReply, ClientRequest, ClientRequestId, Outcome, RequestError,
-};
-use stator_core::time::{Deadline, Instant, WallTime};
+use stator_core::protocol::request::Outcome;
+use stator_core::quorum::{Level, QuorumOptions};
+use stator_core::time::{Instant, WallTime};
 use stator_core::types::{REPEATABLE, Tally};
+use stator_db::Error;
 
-use self::call::{Attempt, Shown, Step, Wish};
+use self::call::{Shown, Wish};
 use self::object::Object;
 use super::World;
 use crate::draw::{Chance, Draw};
-use crate::event::{Event, Process};
+use crate::event::Event;
 use crate::faults::FaultKind;
-use crate::node::Stop;
 use crate::types::{Act, DIGITS, Meaning, TypedCall, TypedRead};
 
-/// The ids of these clients' requests begin here, above those of strong keys.
-pub(super) const FIRST: u64 = 3 << 61;
 /// After so many calls clients turn to a new object. They still use the older ones now and then.
 const CALLS_PER_OBJECT: u64 = 25;
-/// How long a client waits for the replies to one step, and how long nodes have for it.
-const PATIENCE: Duration = Duration::from_millis(2_500);
-const TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct TypedClients {
@@ -36,9 +29,6 @@ pub(super) struct TypedClients {
     count: usize,
     think: Duration,
     objects: Vec<Object>,
-    /// The calls in progress, by the id of the first request of their current step.
-    open: BTreeMap<u64, Open>,
-    requests: u64,
     /// The last acknowledged tally of each client for each counter.
     tallies: BTreeMap<(usize, usize), Tally>,
 }
@@ -57,14 +47,6 @@ struct Call {
     is_repeated: bool,
 }
 
-#[derive(Debug)]
-struct Open {
-    call: Call,
-    at: Process,
-    attempt: Attempt,
-    replies: Vec<Option<ClientReply>>,
-}
-
 impl TypedClients {
     pub(super) fn new(are_there: bool, mut draw: Draw) -> Self {
         Self {
@@ -72,8 +54,6 @@ impl TypedClients {
             think: Duration::from_millis(draw.between(50, 800)),
             draw,
             objects: Vec::new(),
-            open: BTreeMap::new(),
-            requests: 0,
             tallies: BTreeMap::new(),
         }
     }
@@ -162,64 +142,18 @@ impl World {
     /// Begins a call at some node that takes connections.
     fn typed_attempt(&mut self, call: Call) {
         let wanted = self.typed.draw.index(self.nodes.len());
-        let is_member = |node: usize| {
-            self.rings_in_use().all(|ring| ring.members.contains_key(&self.layout.nodes[node]))
-        };
-        let takes_calls = |&node: &usize| {
-            self.nodes[node].is_up()
-                && self.nodes[node].stop == Stop::NotAsked
-                && (!self.last || is_member(node))
-        };
-        let node = (wanted..self.nodes.len()).chain(0..wanted).find(takes_calls).unwrap_or(wanted);
-        let object = &self.typed.objects[call.object];
-        let attempt =
-            Attempt::new(object, self.last, self.layout.ring.partitions, call.wish.clone());
-        let at = self.nodes[node].process();
-        self.typed_step(Open { call, at, attempt, replies: Vec::new() });
+        let (key, wish) = (self.typed.objects[call.object].key.clone(), call.wish.clone());
+        let quorum =
+            QuorumOptions { r: self.last.then_some(Level::All), ..QuorumOptions::default() };
+        self.spawn(
+            self.node_for_task(wanted),
+            key.clone(),
+            |node| async move { wish.execute(&node.db().with_quorum(quorum), key).await },
+            |world, result| world.typed_ended(call, result),
+        );
     }
 
-    /// Gives an attempt its replies, and sends its next requests.
-    fn typed_step(&mut self, mut open: Open) {
-        let now = self.nodes[open.at.node].now(self.now);
-        let replies = open.replies.drain(..).flatten().collect();
-        let operations = match open.attempt.step(now.wall, replies) {
-            Step::Asks(operations) => operations,
-            Step::Ended(result) => return self.typed_ended(open.call, Some(result)),
-        };
-        let first = FIRST + self.typed.requests;
-        open.replies.resize(operations.len(), None);
-        let shard = self.layout.shard_of(open.at.node, &self.typed.objects[open.call.object].key);
-        for operation in operations {
-            let (id, deadline) =
-                (FIRST + self.typed.requests, Deadline::after(now.instant, TIMEOUT));
-            self.typed.requests += 1;
-            let input =
-                Input::Client(ClientRequest { id: ClientRequestId(id), operation, deadline });
-            self.after(Duration::from_micros(20), Event::turn(open.at, shard, input));
-        }
-        self.after(PATIENCE, Event::TypedPatience(first));
-        self.typed.open.insert(first, open);
-    }
-
-    pub(super) fn typed_reply(&mut self, id: u64, reply: ClientReply) {
-        let Some((&first, open)) = self.typed.open.range_mut(..=id).next_back() else { return };
-        let Some(place) = open.replies.get_mut((id - first) as usize) else { return };
-        *place = Some(reply);
-        if open.replies.iter().all(Option::is_some)
-            && let Some(open) = self.typed.open.remove(&first)
-        {
-            self.typed_step(open);
-        }
-    }
-
-    /// A client has waited for too long.
-    pub(super) fn typed_patience(&mut self, first: u64) {
-        if let Some(open) = self.typed.open.remove(&first) {
-            self.typed_ended(open.call, None);
-        }
-    }
-
-    fn typed_ended(&mut self, call: Call, result: Option<Result<Shown, RequestError>>) {
+    fn typed_ended(&mut self, call: Call, result: Option<Result<Shown, Error>>) {
         let is_refused = matches!(&result, Some(Err(error)) if error.outcome() == Outcome::Refused);
         match result {
             Some(Ok(shown)) => self.typed_done(&call, &shown),
@@ -288,9 +222,7 @@ impl World {
                 records,
                 is_repeated: false,
             });
-            while !self.typed.open.is_empty() {
-                self.run_until(self.now.after(Duration::from_millis(10)));
-            }
+            self.finish_tasks();
         }
     }
 }

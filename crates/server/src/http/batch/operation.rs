@@ -3,7 +3,6 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -14,15 +13,15 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error, Visitor};
 use serde_json::value::RawValue;
 use stator_core::object::ObjectKey;
-use stator_core::protocol::request::Operation;
+use stator_core::object::context::SealedContext;
+use stator_db::Put;
 
 use super::outcome::Outcome;
 use crate::http::front::Front;
 use crate::http::kv::{headers, put};
 use crate::http::path;
 use crate::http::problem::{Intent, Problem, kind};
-use crate::http::query::QueryParams;
-use crate::largest::Largest;
+use crate::http::query::{DbOptions, QueryParams};
 
 /// What an operation does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -143,8 +142,15 @@ pub(super) struct Ordered {
 #[derive(Debug)]
 struct Ask {
     key: ObjectKey,
-    operation: Operation,
-    timeout: Duration,
+    action: Action,
+    options: DbOptions,
+}
+
+#[derive(Debug)]
+enum Action {
+    Get,
+    Put(Box<Put>),
+    Delete(Option<SealedContext>),
 }
 
 impl Ordered {
@@ -169,14 +175,23 @@ impl Ordered {
 
     pub(super) async fn carry_out(self, front: &Front) -> Outcome {
         let Self { intent, ask } = self;
-        let Ask { key, operation, timeout } = match ask {
+        let Ask { key, action, options } = match ask {
             Ok(ask) => ask,
             Err(problem) => return Outcome::problem(problem, intent),
         };
-        match front.ask(operation, timeout, intent).await {
-            Ok(done) => Outcome::of(key, done, intent, &front.memory),
-            Err(problem) => Outcome::problem(problem, intent),
-        }
+        let db = front.db(options);
+        let outcome = match action {
+            Action::Get => db
+                .get(&key)
+                .await
+                .map(|reply| Outcome::got(key, reply, &front.memory))
+                .map_err(Problem::of_read),
+            Action::Put(put) => db.put(*put).await.map(Outcome::Written).map_err(Problem::of_write),
+            Action::Delete(context) => {
+                db.delete(key, context).await.map(Outcome::Written).map_err(Problem::of_write)
+            }
+        };
+        outcome.unwrap_or_else(|problem| Outcome::problem(problem, intent))
     }
 }
 
@@ -189,22 +204,24 @@ impl Written<'_> {
         let key = path::object(self.bucket.as_bytes(), self.key.as_bytes(), max_key)?;
         let verb = self.op;
         let params = QueryParams::said(self.params(), params);
-        let (quorum, timeout) = (params.quorum()?, params.timeout(front.config.request_timeout)?);
-        let operation = match (verb, value) {
-            (Verb::Get, _) => Operation::Get { key: key.clone(), quorum },
-            (Verb::Delete, _) => {
-                put::delete_operation(key.clone(), headers::context(&described)?, quorum)
-            }
+        let options = params.db_options()?;
+        let action = match (verb, value) {
+            (Verb::Get, _) => Action::Get,
+            (Verb::Delete, _) => Action::Delete(headers::context(&described)?),
             (Verb::Put, None) => {
                 return Err(malformed("a put requires text, json or value (any bytes in base64)"));
             }
             (Verb::Put, Some(bytes)) => {
-                let put = put::put_request(front, key.clone(), &described, quorum, bytes)?;
-                Operation::Put(put)
+                let (value, expiry) = put::value(&described, bytes)?;
+                Action::Put(Box::new(Put::new(
+                    key.clone(),
+                    headers::context(&described)?,
+                    value,
+                    expiry,
+                )))
             }
         };
-        check_size(&operation, front)?;
-        Ok(Ask { key, operation, timeout })
+        Ok(Ask { key, action, options })
     }
 
     /// The value to store. Text and JSON determine the content type unless the operation has one.
@@ -287,20 +304,6 @@ impl Written<'_> {
         said.extend(self.timeout.map(|timeout| ("timeout", timeout.text())));
         said
     }
-}
-
-fn check_size(operation: &Operation, front: &Front) -> Result<(), Problem> {
-    let Operation::Put(request) = operation else { return Ok(()) };
-    let stator_core::protocol::request::NewValue::Value(value) = &request.value else {
-        return Ok(());
-    };
-    let Largest { bytes, what } = Largest::value(&*front.backend, front.config.max_object_bytes);
-    let found = value.bytes.len();
-    if found <= bytes {
-        return Ok(());
-    }
-    let detail = format!("the value has {found} bytes, but {bytes} is {what}");
-    Err(Problem::new(kind::OBJECT_TOO_LARGE, detail))
 }
 
 fn header_value(name: &str, text: &str) -> Result<HeaderValue, Problem> {

@@ -3,10 +3,9 @@
 use bytes::Bytes;
 use serde::Serialize;
 use stator_core::object::{Content, ObjectKey, Sibling};
-use stator_core::protocol::request::{Done, GetReply, PutReply};
+use stator_core::protocol::request::{GetReply, PutReply};
 use stator_core::time::WallTime;
 
-use crate::context;
 use crate::http::kv::get::nothing;
 use crate::http::kv::headers;
 use crate::http::kv::strong;
@@ -14,6 +13,7 @@ use crate::http::kv::told::{Count, Replicas, Version};
 use crate::http::problem::{Document, Intent, Problem};
 use crate::http::{body, json};
 use crate::memory::{Memory, Part};
+use stator_db::context;
 
 /// The outcome of an operation.
 pub(super) enum Outcome {
@@ -62,15 +62,11 @@ impl Outcome {
         Self::Problem(problem, intent)
     }
 
-    /// The outcome of an answered operation. A get is refused if there is no memory for its values.
-    pub(super) fn of(key: ObjectKey, done: Done, intent: Intent, memory: &Memory) -> Self {
-        match (done, intent) {
-            (Done::Got(reply), Intent::Read) => match memory.take(size(&reply)) {
-                Some(part) => Self::Got { key, reply, part },
-                None => Self::Problem(body::no_memory(), intent),
-            },
-            (Done::Written(reply), Intent::Write) => Self::Written(reply),
-            _ => Self::Problem(Problem::mismatched(intent), intent),
+    /// The outcome of a get, which is refused if there is no memory for its values.
+    pub(super) fn got(key: ObjectKey, reply: GetReply, memory: &Memory) -> Self {
+        match memory.take(size(&reply)) {
+            Some(part) => Self::Got { key, reply, part },
+            None => Self::Problem(body::no_memory(), Intent::Read),
         }
     }
 

@@ -8,7 +8,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderValue, StatusCode};
 use stator_core::object::{ObjectKey, Sibling, Value};
-use stator_core::protocol::request::{Done, GetReply, Operation};
+use stator_core::protocol::request::GetReply;
 use stator_core::time::WallTime;
 
 use super::siblings::{self, Form};
@@ -27,11 +27,7 @@ pub(super) async fn get(
     headers: &HeaderMap,
 ) -> Answer {
     no_conditions(headers, &[IF_MATCH, IF_UNMODIFIED_SINCE])?;
-    let (quorum, timeout) = (params.quorum()?, params.timeout(front.config.request_timeout)?);
-    let operation = Operation::Get { key: key.clone(), quorum };
-    let Done::Got(reply) = front.ask(operation, timeout, Intent::Read).await? else {
-        return Err(Problem::mismatched(Intent::Read));
-    };
+    let reply = front.db(params.db_options()?).get(&key).await.map_err(Problem::of_read)?;
     respond(&key, &reply, headers, clock::now())
 }
 

@@ -10,10 +10,11 @@ use stator_client::human;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Metadata, ObjectDigest, Sibling, Value, Versions};
 use stator_core::time::WallTime;
+use stator_db::Expiry;
 
-use crate::context;
 use crate::http::problem::{Problem, kind};
 use crate::http::when;
+use stator_db::context;
 
 pub(in crate::http) const CONTEXT: HeaderName = HeaderName::from_static("stator-context");
 pub(super) const REPLICAS: HeaderName = HeaderName::from_static("stator-replicas");
@@ -109,20 +110,12 @@ fn user(headers: &HeaderMap) -> Result<Vec<(Bytes, Bytes)>, Problem> {
     Ok(found.into_iter().map(own).collect())
 }
 
-/// When the value of a put expires.
-pub(in crate::http) enum Expiry {
-    /// As its bucket says.
-    Usual,
-    Never,
-    At(WallTime),
-}
-
 /// The expiry in a put's headers: its own, or that of an earlier answer, sent back.
 pub(in crate::http) fn expiry(headers: &HeaderMap, now: WallTime) -> Result<Expiry, Problem> {
     let ttl = ttl(headers)?;
     let mut values = headers.get_all(EXPIRES).iter();
     let Some(value) = values.next() else {
-        return Ok(ttl.map_or(Expiry::Usual, |ttl| Expiry::At(now.after(ttl))));
+        return Ok(ttl.map_or(Expiry::Default, |ttl| Expiry::At(now.after(ttl))));
     };
     if ttl.is_some() || values.next().is_some() {
         let detail = "send either Stator-Expires or Stator-TTL, and only once";

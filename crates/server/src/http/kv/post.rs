@@ -3,18 +3,20 @@
 use std::time::Duration;
 
 use axum::extract::Request;
+use http::HeaderMap;
+use http::header::CONTENT_TYPE;
 use stator_client::human;
 use stator_core::object::{Amount, ObjectKey};
-use stator_core::protocol::request::RequestError;
-use stator_core::quorum::QuorumOptions;
-use stator_core::strong::Change;
+use stator_core::time::WallTime;
+use stator_core::types::Update;
+use stator_db::{Mutation, json};
 
-use super::put::{CONDITIONS, PARTS, expiry};
-use super::{no_conditions, strong, typed};
+use super::strong::Conditions;
+use super::{headers, respond};
 use crate::clock;
 use crate::http::front::Front;
 use crate::http::path::Target;
-use crate::http::problem::{Answer, Intent, Problem, kind};
+use crate::http::problem::{Answer, Problem, kind};
 use crate::http::query::{POST_PARAMS, QueryParams};
 use crate::http::{body, when};
 
@@ -22,52 +24,57 @@ use crate::http::{body, when};
 pub(super) async fn post(front: &Front, key: ObjectKey, request: Request) -> Answer {
     let params = QueryParams::parse(Target::of(&request).query, POST_PARAMS)?;
     let (parts, mut body) = request.into_parts();
-    let (asked, is_strong) = ((&parts.headers, &params), key.bucket().is_strong());
-    let (add, renew) = (params.get("add"), params.get("renew"));
-    if is_strong && params.quorum()? != QuorumOptions::default() {
-        return Err(Problem::of_request(RequestError::MajorityOnly, Intent::Write));
-    }
-    let has_conditions = is_strong && add.or(renew).is_some();
-    no_conditions(&parts.headers, if has_conditions { &PARTS } else { &CONDITIONS })?;
-    let wrong = |detail: &str| Problem::new(kind::QUERY_INVALID, detail);
+    let (add, renew, options) = (params.get("add"), params.get("renew"), params.db_options()?);
+    front.db(options).check_quorum(&key).map_err(Problem::of_write)?;
+    let conditions = match (add, renew) {
+        (None, None) => Conditions::of_update(&parts.headers)?,
+        (Some(_), _) => Conditions::of_add(&key, &parts.headers)?,
+        (None, Some(_)) => Conditions::parse(&key, &parts.headers)?,
+    };
     let held = body::object(front, &parts.headers, &mut body).await?;
-    let is_one = [add.is_some(), renew.is_some(), !held.bytes.is_empty()]
-        .into_iter()
-        .filter(|it| *it)
-        .count()
-        == 1;
-    if !is_one {
-        return Err(wrong(
-            "a POST does one thing: write ?add=N, or ?renew=SECONDS, or send an update such as {\"insert\": [\"apple\"]}",
+    let expiry = || headers::expiry(&parts.headers, clock::now());
+    let mutation = match (add, renew, &held.bytes[..]) {
+        (Some(text), None, []) => Mutation::Add(amount(text)?, expiry()?),
+        (None, Some(text), []) => Mutation::Renew(time(text)?),
+        (None, None, body @ [_, ..]) => Mutation::Update(update(&parts.headers, body)?, expiry()?),
+        _ => {
+            return Err(invalid(
+                "a POST does one thing: write ?add=N, or ?renew=SECONDS, or send an update such as {\"insert\": [\"apple\"]}",
+            ));
+        }
+    };
+    let guard = conditions.guard(front, &parts.headers, &params, &mutation);
+    let written = front.db(options).write(key, mutation, guard).await;
+    respond(written.map_err(Problem::of_write)?, add.is_some())
+}
+
+fn invalid(detail: &str) -> Problem {
+    Problem::new(kind::QUERY_INVALID, detail)
+}
+
+fn amount(text: &str) -> Result<Amount, Problem> {
+    let amount = Amount::parse(text.strip_prefix('+').unwrap_or(text).as_bytes());
+    amount.ok_or_else(|| invalid("add takes a number of at most 64 bits, such as 1, -1 or 0.5"))
+}
+
+fn time(text: &str) -> Result<Option<WallTime>, Problem> {
+    let duration = human::duration(text, Duration::from_secs).filter(|time| !time.is_zero());
+    let at = duration.map(|duration| clock::now().after(duration)).or_else(|| when::parse(text));
+    if at.is_none() && text != "never" {
+        return Err(invalid(
+            "renew takes a time above 0, such as 30 or 5m, a date in UTC such as 2030-01-31T12:00:00Z, or never",
         ));
     }
-    let change = match (add, renew) {
-        (Some(text), None) if is_strong => {
-            let number = text.parse().map_err(|_| {
-                wrong("in a strong bucket, add takes a whole number such as 1 or -1")
-            })?;
-            Change::Add { number, expires_at: expiry(front, &key, &parts.headers)? }
-        }
-        (Some(text), None) => {
-            let amount = Amount::parse(text.as_bytes()).ok_or_else(|| {
-                wrong("add takes a number of at most 64 bits, such as 1, -1 or 0.5")
-            })?;
-            return typed::add(front, key, asked, amount).await;
-        }
-        (None, Some(text)) => {
-            let time = human::duration(text, Duration::from_secs).filter(|time| !time.is_zero());
-            let at = time.map(|time| clock::now().after(time)).or_else(|| when::parse(text));
-            if at.is_none() && text != "never" {
-                return Err(wrong(
-                    "renew takes a time above 0, such as 30 or 5m, a date in UTC such as 2030-01-31T12:00:00Z, or never",
-                ));
-            }
-            if !is_strong {
-                return typed::renew(front, key, &params, at).await;
-            }
-            Change::Expire(at)
-        }
-        _ => return typed::update(front, key, asked, &held.bytes).await,
-    };
-    strong::change(front, key, asked, change).await
+    Ok(at)
+}
+
+/// An update, or a set or a map whose members are added.
+fn update(headers: &HeaderMap, body: &[u8]) -> Result<Update, Problem> {
+    let update =
+        if headers.get(CONTENT_TYPE).is_some_and(|media_type| media_type == json::MEDIA_TYPE) {
+            json::read(body).map(Update::with_members_of)
+        } else {
+            json::read_update(body)
+        };
+    update.map_err(Problem::of_write)
 }

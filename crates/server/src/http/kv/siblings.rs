@@ -16,8 +16,8 @@ use stator_core::time::WallTime;
 pub(super) use self::form::Form;
 use self::pieces::Pieces;
 use super::{headers, told};
-use crate::context;
 use crate::http::json;
+use stator_db::context;
 
 /// All versions, in the form that the request prefers. If it accepts neither form, the answer is
 /// `multipart/mixed`, since an answer in the wrong form is better than none.

@@ -6,59 +6,87 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
-use http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
+use http::header::{
+    CONTENT_RANGE, CONTENT_TYPE, ETAG, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE,
+    IF_UNMODIFIED_SINCE,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use stator_core::object::{ObjectDigest, ObjectKey, StrongState, WriteId};
-use stator_core::protocol::request::{Done, Operation, StrongDone, StrongReply, StrongRequest};
-use stator_core::strong::{Change, Condition, Refusal, Work, Write};
+use stator_core::protocol::request::{StrongDone, StrongReply};
+use stator_core::strong::{Condition, Refusal};
 use stator_core::time::WallTime;
+use stator_db::{Guard, HAS_SIBLINGS, Idempotency, Mutation};
 
-use super::{headers, replicas};
+use super::{headers, no_conditions, replicas};
 use crate::clock;
 use crate::http::front::Front;
 use crate::http::problem::{Answer, Intent, Problem, kind};
 use crate::http::query::QueryParams;
-use crate::typed::HAS_SIBLINGS;
 
-pub(super) const FENCE: HeaderName = HeaderName::from_static("stator-fence");
+const FENCE: HeaderName = HeaderName::from_static("stator-fence");
 /// How far a client's clock may be ahead.
 const MOST_AHEAD: Duration = Duration::from_mins(1);
 const ONCE: HeaderName = HeaderName::from_static("idempotency-key");
 
-/// Changes a strong key, under the conditions in these headers.
-pub(super) async fn change(
-    front: &Front,
-    key: ObjectKey,
-    (asked, params): (&HeaderMap, &QueryParams),
-    change: Change,
-) -> Answer {
-    let timeout = params.timeout(front.config.request_timeout)?;
-    let context = headers::context(asked)?;
-    let condition = condition(asked)?;
-    if context.is_some() && condition != Condition::None {
-        let detail = "send either Stator-Context or If-Match and If-None-Match, not both";
-        return Err(Problem::new(kind::CONTEXT_INVALID, detail));
-    }
-    let fence = fence(asked)?;
-    let once = once(asked, &change)?;
-    let is_sum = matches!(change, Change::Add { .. });
-    let write = Write {
-        id: once.map_or_else(WriteId::default, |(id, _)| id),
-        is_named: once.is_some(),
-        asked: once.map_or_else(clock::now, |(_, asked)| asked),
-        // Nobody knows whether the client has sent this before.
-        may_be_done: once.is_some(),
-        condition,
-        fence,
-        change,
-    };
-    let request = StrongRequest { key, work: Work::Write(write), context };
-    let done = front.ask(Operation::Strong(request), timeout, Intent::Write).await?;
-    let Done::Strong(done) = done else { return Err(Problem::mismatched(Intent::Write)) };
-    respond(&done, is_sum)
+/// Headers that no write supports: conditions on dates, and changes to a part of a value.
+static UNSUPPORTED: [HeaderName; 4] =
+    [IF_MODIFIED_SINCE, IF_UNMODIFIED_SINCE, IF_RANGE, CONTENT_RANGE];
+/// Headers that only strong keys support.
+static CONDITIONS: [HeaderName; 3] = [IF_MATCH, IF_NONE_MATCH, FENCE];
+
+/// The headers of a write that limit when it applies.
+pub(super) struct Conditions {
+    guard: Guard,
+    /// The `Idempotency-Key`, and when it was drawn.
+    idempotency_key: Option<(u128, WallTime)>,
 }
 
-fn respond(done: &StrongDone, is_sum: bool) -> Answer {
+impl Conditions {
+    /// Parses the headers that a key supports, and refuses other conditions: none must be ignored.
+    pub(super) fn parse(key: &ObjectKey, headers: &HeaderMap) -> Result<Self, Problem> {
+        if !key.bucket().is_strong() {
+            no_conditions(headers, &CONDITIONS)?;
+            no_conditions(headers, &UNSUPPORTED)?;
+            let guard = Guard { context: headers::context(headers)?, ..Guard::default() };
+            return Ok(Self { guard, idempotency_key: None });
+        }
+        no_conditions(headers, &UNSUPPORTED)?;
+        let (condition, context) = (condition(headers)?, headers::context(headers)?);
+        if context.is_some() && condition != Condition::None {
+            let detail = "send either Stator-Context or If-Match and If-None-Match, not both";
+            return Err(Problem::new(kind::CONTEXT_INVALID, detail));
+        }
+        let guard = Guard { context, condition, fence: fence(headers)?, idempotency: None };
+        Ok(Self { guard, idempotency_key: idempotency_key(headers)? })
+    }
+
+    /// An update of a typed object has no conditions in any bucket, but may be repeated.
+    pub(super) fn of_update(headers: &HeaderMap) -> Result<Self, Problem> {
+        no_conditions(headers, &CONDITIONS)?;
+        no_conditions(headers, &UNSUPPORTED)?;
+        Ok(Self { guard: Guard::default(), idempotency_key: idempotency_key(headers)? })
+    }
+
+    pub(super) fn of_add(key: &ObjectKey, headers: &HeaderMap) -> Result<Self, Problem> {
+        if key.bucket().is_strong() { Self::parse(key, headers) } else { Self::of_update(headers) }
+    }
+
+    pub(super) fn guard(
+        self,
+        front: &Front,
+        headers: &HeaderMap,
+        params: &QueryParams,
+        mutation: &Mutation,
+    ) -> Guard {
+        let idempotency = self.idempotency_key.map(|(key, sent)| {
+            let is_mixed = !front.backend.view().outdated.is_empty();
+            Idempotency { key, sent, id: write_id(key, headers, params, mutation, is_mixed) }
+        });
+        Guard { idempotency, ..self.guard }
+    }
+}
+
+pub(super) fn respond(done: &StrongDone, is_sum: bool) -> Answer {
     let StrongDone { reply, context, answered } = done;
     let (version, sum) = match reply {
         StrongReply::State(state) => {
@@ -136,7 +164,7 @@ pub(in crate::http) fn tag_of(digest: &ObjectDigest) -> HeaderValue {
 }
 
 /// The condition in `If-Match` or `If-None-Match` (RFC 9110, 13.1).
-pub(super) fn condition(headers: &HeaderMap) -> Result<Condition, Problem> {
+fn condition(headers: &HeaderMap) -> Result<Condition, Problem> {
     let (matches, differs) = (listed(headers, &IF_MATCH), listed(headers, &IF_NONE_MATCH));
     // An empty variable in a script must not make a write unconditional.
     let is_empty =
@@ -183,13 +211,12 @@ fn version(tag: &[u8]) -> Option<u64> {
 
 fn fence(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
     let Some(value) = headers.get(FENCE) else { return Ok(None) };
-    let token = value.to_str().ok().and_then(|text| text.parse().ok());
-    let detail = "Stator-Fence is a fencing token: the version that a lock had when it was taken";
-    token.map(Some).ok_or_else(|| Problem::new(kind::CONDITION_INVALID, detail))
+    let detail = "Stator-Fence is a fencing token: the ETag that a lock had when it was taken, such as \"17\"";
+    version(value.as_bytes()).map(Some).ok_or_else(|| Problem::new(kind::CONDITION_INVALID, detail))
 }
 
 /// The id of a request that may be repeated, and when it was first sent. A `UUIDv7` has both.
-pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<(u128, WallTime)>, Problem> {
+fn idempotency_key(headers: &HeaderMap) -> Result<Option<(u128, WallTime)>, Problem> {
     let Some(value) = headers.get(ONCE) else { return Ok(None) };
     let text: String = value.to_str().unwrap_or_default().replace(['-', '"'], "");
     let id = u128::from_str_radix(&text, 16).ok().filter(|_| text.len() == 32);
@@ -206,20 +233,33 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<(u128, WallT
     Ok(Some((id, at)))
 }
 
-/// The id of a write that may be repeated, which also depends on what is written.
-fn once(asked: &HeaderMap, change: &Change) -> Result<Option<(WriteId, WallTime)>, Problem> {
-    let Some((id, at)) = idempotency_key(asked)? else { return Ok(None) };
-    let headers =
-        [IF_MATCH, IF_NONE_MATCH, headers::CONTEXT, FENCE, headers::TTL, headers::EXPIRES];
-    let headers = headers.iter().map(|name| asked.get(name).map_or(&[][..], HeaderValue::as_bytes));
-    let number = if let Change::Add { number, .. } = change { *number } else { 0 }.to_be_bytes();
-    let change: [&[u8]; 2] = match change {
-        Change::Put(value) => [b"put", &value.bytes],
-        Change::Delete => [b"delete", b""],
-        Change::Add { .. } => [b"add", &number],
-        Change::Append(more) => [b"append", more],
-        Change::Expire(_) => [b"renew", b""],
-    };
-    let parts: Vec<&[u8]> = headers.chain(change).collect();
-    Ok(Some((WriteId::of_request(id, &parts), at)))
+/// The id of a write that may be repeated, which also depends on what is written. While the cluster `is_mixed`, it leaves out
+/// the parts that older releases don't cover, so that a repetition at another node has the same id.
+fn write_id(
+    key: u128,
+    headers: &HeaderMap,
+    params: &QueryParams,
+    mutation: &Mutation,
+    is_mixed: bool,
+) -> WriteId {
+    let names = [IF_MATCH, IF_NONE_MATCH, headers::CONTEXT, FENCE, headers::TTL, headers::EXPIRES];
+    let number = if let Mutation::Add(amount, _) = mutation { amount.whole() } else { None };
+    let number = number.unwrap_or_default().to_be_bytes();
+    let mut parts: Vec<&[u8]> =
+        names.iter().map(|name| headers.get(name).map_or(&[][..], HeaderValue::as_bytes)).collect();
+    parts.extend(match mutation {
+        Mutation::Put(value, _) => [&b"put"[..], &value.bytes],
+        Mutation::Delete => [&b"delete"[..], b""],
+        Mutation::Add(..) => [&b"add"[..], &number],
+        Mutation::Renew(_) => [&b"renew"[..], b""],
+        Mutation::Update(..) => [&b"update"[..], b""],
+    });
+    if !is_mixed {
+        parts.extend(params.get("renew").map(str::as_bytes));
+        if let Mutation::Put(value, _) = mutation {
+            parts.push(&value.metadata.content_type);
+            parts.extend(value.metadata.user.iter().flat_map(|(name, text)| [&name[..], text]));
+        }
+    }
+    WriteId::of_request(key, &parts)
 }

@@ -8,9 +8,9 @@ use stator_core::membership::admin::AdminError;
 use stator_core::object::NameError;
 use stator_core::protocol::request::{Outcome, RequestError};
 use stator_core::types::TypeError;
+use stator_db::Error;
 
 use super::{Intent, Kind, Problem, kind};
-use crate::scan::ScanError;
 
 impl From<NameError> for Problem {
     fn from(error: NameError) -> Self {
@@ -52,11 +52,30 @@ impl From<&Denied> for Problem {
 }
 
 impl Problem {
-    pub(crate) fn of_scan(error: ScanError) -> Self {
-        match error {
-            ScanError::Request(error) => Self::of_request(error, Intent::Read),
-            ScanError::Mismatched => Self::mismatched(Intent::Read),
-        }
+    pub(crate) fn of_read(error: Error) -> Self {
+        Self::of_db(error, Intent::Read)
+    }
+
+    pub(crate) fn of_write(error: impl Into<Error>) -> Self {
+        Self::of_db(error.into(), Intent::Write)
+    }
+
+    fn of_db(error: Error, intent: Intent) -> Self {
+        let kind = match error {
+            Error::Request(error) => return Self::of_request(error, intent),
+            Error::Mismatched => return Self::mismatched(intent),
+            Error::TooLarge { bytes, limit } => {
+                let detail =
+                    format!("the value has {bytes} bytes, but {} is {}", limit.bytes, limit.name);
+                return Self::new(kind::OBJECT_TOO_LARGE, detail);
+            }
+            Error::Contended => kind::REFUSED,
+            Error::NotStrong => kind::NOT_BUILT,
+            Error::NotWhole => kind::QUERY_INVALID,
+            Error::NotFound => kind::NOT_FOUND,
+            Error::NotRenewable | Error::NoMembers => kind::WRONG_TYPE,
+        };
+        Self::new(kind, error.to_string())
     }
 
     pub(crate) fn of_request(error: RequestError, intent: Intent) -> Self {

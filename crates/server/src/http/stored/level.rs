@@ -14,11 +14,12 @@ use stator_core::protocol::stored::Stored;
 use stator_core::quorum::{Level as Replicas, QuorumOptions};
 use stator_core::time::WallTime;
 use stator_core::token::Token;
+use stator_db::{Scan, ThrottledScan};
 use tokio::time::Instant;
 
 use crate::http::front::Front;
 use crate::http::problem::{Problem, kind};
-use crate::scan::{Scan, Scanned, Unhurried};
+use crate::http::query::DbOptions;
 
 /// The most prefixes that are counted separately, and the most bytes of their names. Keys come in the order of their
 /// hashes, so large prefixes are found first.
@@ -116,7 +117,7 @@ impl Level {
 
 /// Reads a bucket's keys until the time is up.
 pub(in crate::http) struct Reading {
-    scan: Unhurried,
+    scan: ThrottledScan,
     began: u64,
     until: Instant,
 }
@@ -133,13 +134,10 @@ impl Reading {
             let detail = "the node doesn't know the ring yet: commit its join, or ask another node";
             return Err(Problem::new(kind::NOT_MEMBER, detail));
         };
-        // One replica is enough for an overview.
-        let quorum = QuorumOptions { r: Some(Replicas::One), ..QuorumOptions::default() };
-        let scanned = Scanned { bucket, quorum, timeout: front.config.request_timeout };
-        let scan = Scan::new(ring, scanned, after);
+        let scan = Scan::new(ring, bucket, after);
         Ok(Self {
             began: scan.reached(),
-            scan: Unhurried::new(scan),
+            scan: ThrottledScan::new(scan),
             until: Instant::now() + patience,
         })
     }
@@ -153,8 +151,13 @@ impl Reading {
         if self.is_at_end() || has_begun && Instant::now() >= self.until {
             return Ok(None);
         }
-        let page = self.scan.page(&*front.backend, Unhurried::PAGE).await;
-        page.map(Some).map_err(Problem::of_scan)
+        // One replica is enough for an overview.
+        let quorum = QuorumOptions { r: Some(Replicas::One), ..QuorumOptions::default() };
+        let page = self
+            .scan
+            .page(&front.db(DbOptions { quorum, timeout: None }), ThrottledScan::PAGE)
+            .await;
+        page.map(Some).map_err(Problem::of_read)
     }
 
     pub(in crate::http) fn is_at_end(&self) -> bool {

@@ -1,6 +1,6 @@
 use futures_util::FutureExt;
+use stator_redis::Reply;
 
-use super::super::reply::Reply;
 use super::*;
 
 fn touched(access: Access, keys: &[&'static str]) -> Touched {

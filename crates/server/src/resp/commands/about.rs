@@ -1,24 +1,16 @@
 //! Commands that describe the node, its settings and its commands.
 
-#![expect(
-    clippy::unnecessary_wraps,
-    reason = "the table has one signature for all answers, and some can't fail"
-)]
-
 use std::fmt::Write;
 
 use bytes::Bytes;
+use stator_client::LocatedNode;
+use stator_core::object::BucketName;
 use stator_node::Readiness;
+use stator_redis::database::DATABASES;
+use stator_redis::{Access, Answer, Command, Failure, Handler, Reply, commands, glob, object_key};
 
-use super::super::batch::Access;
-use super::super::client::Client;
-use super::super::failure::{Answer, Failure};
-use super::super::front::Front;
-use super::super::reply::Reply;
-use super::super::table::{Answerer, COMMANDS, Command, find};
-use super::connection::DATABASES;
-use crate::clock;
-use crate::resp::glob;
+use crate::locate::location;
+use crate::resp::front::Front;
 
 /// The version of Redis that the replies follow. Clients use it to decide which commands they send.
 pub(super) const REDIS_VERSION: &str = "7.2.0";
@@ -46,29 +38,19 @@ pub(super) fn other_subcommand(
     Err(Failure::err(format!("unknown subcommand '{name}'. Try {command} HELP.")))
 }
 
-/// `TIME`.
-pub(crate) fn time(_front: &Front, _client: &mut Client, _arguments: &[Bytes]) -> Answer {
-    Ok(now())
+/// A supported command with its group.
+type Row = (&'static str, &'static Command);
+
+fn known() -> impl Iterator<Item = Row> {
+    commands().filter(|(_, command)| !matches!(command.handler, Handler::Unsupported(_)))
 }
 
-/// The time of day, in seconds and microseconds.
-pub(super) fn now() -> Reply {
-    let millis = clock::now().as_millis();
-    let parts = [millis / 1000, millis % 1000 * 1000];
-    Reply::Array(parts.map(|part| Reply::text(part.to_string())).into())
-}
-
-/// Commands that are supported.
-fn known() -> impl Iterator<Item = &'static Command> {
-    COMMANDS.iter().filter(|command| !matches!(command.answerer, Answerer::Nobody(_)))
-}
-
-fn known_by_name(name: &Bytes) -> Option<&'static Command> {
-    find(name).filter(|command| !matches!(command.answerer, Answerer::Nobody(_)))
+fn known_by_name(name: &Bytes) -> Option<Row> {
+    known().find(|(_, command)| name.eq_ignore_ascii_case(command.name.as_bytes()))
 }
 
 /// `COMMAND [COUNT | DOCS name … | INFO name … | LIST]`.
-pub(crate) fn command(_front: &Front, _client: &mut Client, arguments: &[Bytes]) -> Answer {
+pub(super) fn command(arguments: &[Bytes]) -> Answer {
     let Some(subcommand) = arguments.get(1) else {
         return Ok(Reply::Array(known().map(described).collect()));
     };
@@ -78,7 +60,7 @@ pub(crate) fn command(_front: &Front, _client: &mut Client, arguments: &[Bytes])
         return Ok(Reply::count(known().count()));
     }
     if is(b"LIST") && names.is_empty() {
-        return Ok(Reply::Array(known().map(lower_name).collect()));
+        return Ok(Reply::Array(known().map(|(_, command)| lower_name(command)).collect()));
     }
     if is(b"INFO") {
         if names.is_empty() {
@@ -104,19 +86,17 @@ fn lower_name(command: &Command) -> Reply {
 
 /// Name, arity, flags, positions of keys; then categories, tips, key specifications and subcommands,
 /// which are left empty.
-fn described(command: &'static Command) -> Reply {
-    let flags = match command.answerer {
-        Answerer::Node(Access::Writes | Access::Clears, _) | Answerer::OfStrong(_) => {
-            vec![Reply::Simple("write")]
-        }
-        Answerer::Node(..) => vec![Reply::Simple("readonly")],
-        _ => vec![Reply::Simple("fast")],
+fn described((_, command): Row) -> Reply {
+    let flag = match command.access {
+        Access::Writes | Access::Clears => "write",
+        Access::Reads | Access::Scans => "readonly",
+        Access::None => "fast",
     };
     let (first, last, step) = command.keys.places();
     let mut told = vec![
         lower_name(command),
         Reply::Integer(command.arity.number()),
-        Reply::Array(flags),
+        Reply::Array(vec![Reply::Simple(flag)]),
         Reply::Integer(first),
         Reply::Integer(last),
         Reply::Integer(step),
@@ -125,18 +105,14 @@ fn described(command: &'static Command) -> Reply {
     Reply::Array(told)
 }
 
-fn documented(command: &'static Command) -> (Reply, Reply) {
+fn documented((group, command): Row) -> (Reply, Reply) {
     let pair = |key: &str, value: &str| (Reply::text(key), Reply::text(value));
-    let told = vec![
-        pair("summary", command.summary),
-        pair("since", "1.0.0"),
-        pair("group", command.group),
-    ];
+    let told = vec![pair("summary", command.summary), pair("since", "1.0.0"), pair("group", group)];
     (lower_name(command), Reply::Map(told))
 }
 
 /// `CONFIG GET pattern …`: returns the settings that clients ask for, with their values here.
-pub(crate) fn config(front: &Front, _client: &mut Client, arguments: &[Bytes]) -> Answer {
+pub(super) fn config(front: &Front, arguments: &[Bytes]) -> Answer {
     // Libraries turn notifications on before they subscribe. Here they are always on.
     if let [_, set, name, _] = arguments
         && set.eq_ignore_ascii_case(b"SET")
@@ -171,7 +147,7 @@ pub(crate) fn config(front: &Front, _client: &mut Client, arguments: &[Bytes]) -
 }
 
 /// `INFO [section …]`.
-pub(crate) fn info(front: &Front, _client: &mut Client, arguments: &[Bytes]) -> Answer {
+pub(super) fn info(front: &Front, arguments: &[Bytes]) -> Reply {
     let sections = arguments.get(1..).unwrap_or_default();
     let every = ["all", "default", "everything"];
     let is_asked = |name: &str| {
@@ -195,7 +171,7 @@ pub(crate) fn info(front: &Front, _client: &mut Client, arguments: &[Bytes]) -> 
             let _ = write!(text, "{key}:{value}\r\n");
         }
     }
-    Ok(Reply::text(text))
+    Reply::text(text)
 }
 
 type Lines = Vec<(&'static str, String)>;
@@ -251,4 +227,27 @@ fn told(front: &Front) -> [(&'static str, Lines); 7] {
             ],
         ),
     ]
+}
+
+/// `STATOR.LOCATE bucket key`: returns the token, the partition and the preference list.
+pub(super) fn locate(front: &Front, arguments: &[Bytes]) -> Answer {
+    let [_, bucket, name] = arguments else { return Err(Failure::Syntax) };
+    let key = object_key(BucketName::new(bucket.clone())?, name, front.config.max_key_bytes)?;
+    let located = location(&front.backend.view(), &key).ok_or_else(Failure::not_member)?;
+    let pair = |key: &str, value| (Reply::text(key), value);
+    let place = |node: &LocatedNode| {
+        Reply::Map(vec![
+            pair("name", Reply::text(&node.name)),
+            pair("state", Reply::text(&node.state)),
+        ])
+    };
+    let places = |nodes: &[LocatedNode]| Reply::Array(nodes.iter().map(place).collect());
+    let version = i64::try_from(located.ring_version).unwrap_or(i64::MAX);
+    Ok(Reply::Map(vec![
+        pair("token", Reply::text(located.token)),
+        pair("partition", Reply::Integer(i64::from(located.partition))),
+        pair("ring_version", Reply::Integer(version)),
+        pair("primaries", places(&located.primaries)),
+        pair("fallbacks", places(&located.fallbacks)),
+    ]))
 }

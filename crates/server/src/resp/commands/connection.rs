@@ -1,61 +1,34 @@
 //! Commands about the connection itself: the handshake, and what a client can choose.
 
-#![expect(
-    clippy::unnecessary_wraps,
-    reason = "the table has one signature for all answers, and some can't fail"
-)]
-
 use std::sync::Arc;
 
 use bytes::Bytes;
 use stator_core::access::{Right, User, UserName};
+use stator_redis::database::DATABASES;
+use stator_redis::{Answer, Failure, Protocol, Reply, integer};
 
-use super::super::call::FIRST_STRONG;
-use super::super::client::Client;
-use super::super::failure::{Answer, Failure};
-use super::super::front::Front;
-use super::super::reply::{Protocol, Reply};
-use super::super::request::integer;
 use super::about;
 use crate::access::{Caller, Credentials, Needs};
-
-pub(crate) const DATABASES: u8 = 2 * FIRST_STRONG;
-
-/// `PING [message]`.
-pub(crate) fn ping(_front: &Front, client: &mut Client, arguments: &[Bytes]) -> Answer {
-    match arguments {
-        [_] | [_, _] if client.only_listens() => {
-            let message = Reply::Bulk(arguments.get(1).cloned().unwrap_or_default());
-            Ok(Reply::Array(vec![Reply::text("pong"), message]))
-        }
-        [_] => Ok(Reply::Simple("PONG")),
-        [_, message] => Ok(Reply::Bulk(message.clone())),
-        _ => Err(Failure::wrong_number("ping")),
-    }
-}
-
-/// `ECHO message`.
-pub(crate) fn echo(_front: &Front, _client: &mut Client, arguments: &[Bytes]) -> Answer {
-    Ok(Reply::Bulk(arguments.get(1).cloned().unwrap_or_default()))
-}
+use crate::resp::client::Client;
+use crate::resp::front::Front;
 
 /// `QUIT`.
-pub(crate) fn quit(_front: &Front, client: &mut Client, _arguments: &[Bytes]) -> Answer {
+pub(super) fn quit(client: &mut Client) -> Reply {
     client.leaves = true;
-    Ok(Reply::OK)
+    Reply::OK
 }
 
 /// `RESET`.
-pub(crate) fn reset(_front: &Front, client: &mut Client, _arguments: &[Bytes]) -> Answer {
+pub(super) fn reset(client: &mut Client) -> Reply {
     client.node.become_somebody_else(Caller::Anonymous);
     *client = Client::new(client.id, Arc::clone(&client.node));
-    Ok(Reply::Simple("RESET"))
+    Reply::Simple("RESET")
 }
 
 /// `SELECT index`.
-pub(crate) fn select(_front: &Front, client: &mut Client, arguments: &[Bytes]) -> Answer {
+pub(super) fn select(client: &mut Client, arguments: &[Bytes]) -> Answer {
     let number = arguments.get(1).and_then(|text| integer(text));
-    let number = number.ok_or_else(Failure::not_an_integer)?;
+    let number = number.ok_or(Failure::NotAnInteger)?;
     let database = u8::try_from(number).ok().filter(|&database| database < DATABASES);
     client.database = database.ok_or_else(|| Failure::err("DB index is out of range"))?;
     Ok(Reply::OK)
@@ -80,7 +53,7 @@ pub(crate) fn credentials<'a>(command: &str, arguments: &'a [Bytes]) -> Option<C
 
 /// `AUTH [username] password`. The connection has signed the client in already if the cluster has users. Without
 /// users, this answers as a Redis without passwords does, where the default user may log in with any.
-pub(crate) fn auth(_front: &Front, client: &mut Client, arguments: &[Bytes]) -> Answer {
+pub(super) fn auth(client: &mut Client, arguments: &[Bytes]) -> Answer {
     match arguments {
         [_, _] | [_, _, _] if client.node.is_enforced() => Ok(Reply::OK),
         [_, _] => Err(Failure::err(
@@ -88,7 +61,7 @@ pub(crate) fn auth(_front: &Front, client: &mut Client, arguments: &[Bytes]) -> 
              sure your configuration is correct?",
         )),
         [_, user, _] => log_in(client, user).map(|()| Reply::OK),
-        _ => Err(Failure::syntax()),
+        _ => Err(Failure::Syntax),
     }
 }
 
@@ -101,7 +74,7 @@ fn log_in(client: &Client, user: &[u8]) -> Result<(), Failure> {
 }
 
 /// `ACL WHOAMI | USERS | LIST`.
-pub(crate) fn acl(front: &Front, client: &mut Client, arguments: &[Bytes]) -> Answer {
+pub(super) fn acl(front: &Front, client: &mut Client, arguments: &[Bytes]) -> Answer {
     let subcommand = arguments.get(1).map(|word| word.to_ascii_uppercase()).unwrap_or_default();
     let access = Arc::clone(&front.backend.view().access);
     let only_for_operators = || client.node.may(Needs::Cluster(Right::Cluster));
@@ -129,13 +102,13 @@ pub(crate) fn acl(front: &Front, client: &mut Client, arguments: &[Bytes]) -> An
 
 /// `HELLO [version [AUTH username password] [SETNAME name]]`. If any part is invalid, nothing
 /// changes.
-pub(crate) fn hello(_front: &Front, client: &mut Client, arguments: &[Bytes]) -> Answer {
+pub(super) fn hello(client: &mut Client, arguments: &[Bytes]) -> Answer {
     let protocol = match arguments.get(1) {
         None => client.protocol,
         Some(version) => match integer(version) {
             Some(2) => Protocol::Resp2,
             Some(3) => Protocol::Resp3,
-            Some(_) => return Err(Failure::as_redis("NOPROTO unsupported protocol version")),
+            Some(_) => return Err(Failure::other("NOPROTO", "unsupported protocol version")),
             None => {
                 let text = "Protocol version is not an integer or out of range";
                 return Err(Failure::err(text));
@@ -161,8 +134,9 @@ pub(crate) fn hello(_front: &Front, client: &mut Client, arguments: &[Bytes]) ->
         };
     }
     if client.node.may(Needs::User).is_err() {
-        return Err(Failure::as_redis(
-            "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH \
+        return Err(Failure::other(
+            "NOAUTH",
+            "HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH \
              <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the \
              same time",
         ));
@@ -185,7 +159,7 @@ fn id(client: &Client) -> Reply {
 }
 
 /// `CLIENT ID | GETNAME | SETNAME name | SETINFO option value`.
-pub(crate) fn client(_front: &Front, client: &mut Client, arguments: &[Bytes]) -> Answer {
+pub(super) fn client(client: &mut Client, arguments: &[Bytes]) -> Answer {
     let subcommand = arguments.get(1).map(|word| word.to_ascii_uppercase()).unwrap_or_default();
     let subcommand = String::from_utf8_lossy(&subcommand).into_owned();
     match (subcommand.as_str(), arguments.get(2..).unwrap_or_default()) {

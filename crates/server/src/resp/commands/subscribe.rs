@@ -4,18 +4,16 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use stator_core::protocol::request::RequestError;
+use stator_redis::database::{self, DATABASES};
+use stator_redis::{Answer, Command, Failure, Reply, Session};
 
-use super::connection::DATABASES;
 use crate::access::{On, WATCH};
-use crate::resp::call::database;
 use crate::resp::client::Client;
-use crate::resp::failure::{Answer, Failure};
 use crate::resp::front::Front;
-use crate::resp::reply::Reply;
 use crate::resp::subscriptions::Kind;
 
 /// `SUBSCRIBE channel [channel …]` and `PSUBSCRIBE pattern [pattern …]`.
-pub(crate) fn subscribe(front: &Front, client: &mut Client, arguments: &[Bytes]) -> Answer {
+pub(super) fn subscribe(front: &Front, client: &mut Client, arguments: &[Bytes]) -> Answer {
     let (kind, names) = (kind(arguments), &arguments[1..]);
     client.subscriptions.check_room_for(kind, names)?;
     front.backend.view().ring_as_member().ok_or(RequestError::NotMember)?;
@@ -29,7 +27,7 @@ pub(crate) fn subscribe(front: &Front, client: &mut Client, arguments: &[Bytes])
         }
         let is_named = numbers.len() == 1;
         for number in numbers {
-            let bucket = database(front.database(number))?;
+            let bucket = database::bucket(front.database(number));
             if is_named {
                 client.node.may_all(WATCH, On::Some(&bucket))?;
             }
@@ -40,7 +38,7 @@ pub(crate) fn subscribe(front: &Front, client: &mut Client, arguments: &[Bytes])
         }
     }
     if followers.is_empty() {
-        client.node.may_all(WATCH, On::Some(&database(front.database(client.database))?))?;
+        client.node.may_all(WATCH, On::Some(&database::bucket(front.database(client.database))))?;
     }
     client.subscriptions.listen(&front.notifier, followers);
     let confirm = |name: &Bytes| {
@@ -51,35 +49,43 @@ pub(crate) fn subscribe(front: &Front, client: &mut Client, arguments: &[Bytes])
 }
 
 /// `UNSUBSCRIBE [channel …]` and `PUNSUBSCRIBE [pattern …]`.
-#[expect(clippy::unnecessary_wraps, reason = "the table has one type for all commands")]
-pub(crate) fn unsubscribe(_front: &Front, client: &mut Client, arguments: &[Bytes]) -> Answer {
+pub(super) fn unsubscribe(client: &mut Client, arguments: &[Bytes]) -> Reply {
     let (kind, mut names) = (kind(arguments), arguments[1..].to_vec());
     if names.is_empty() {
         names.extend(client.subscriptions.names(kind).iter().cloned());
     }
     if names.is_empty() {
-        return Ok(confirmation(client, arguments, Reply::Null));
+        return confirmation(client, arguments, Reply::Null);
     }
     let confirm = |name: Bytes| {
         client.subscriptions.remove(kind, &name);
         confirmation(client, arguments, Reply::Bulk(name))
     };
-    Ok(Reply::Several(names.into_iter().map(confirm).collect()))
+    Reply::Several(names.into_iter().map(confirm).collect())
 }
 
-/// Refuses a command whose reply the client could not tell from other ones.
-pub(crate) fn check_context(client: &Client, command: &str) -> Result<(), Failure> {
-    let is_about_it = || command.ends_with("SUBSCRIBE");
-    if client.transaction.is_open() && is_about_it() {
-        return Err(Failure::err("Command not allowed inside a transaction"));
-    }
-    if client.only_listens() && !is_about_it() && !matches!(command, "PING" | "QUIT" | "RESET") {
-        return Err(Failure::err(format!(
+/// Answers a `PING` in the form of a message, and refuses a command whose reply the client could not tell from one.
+pub(crate) fn answer_subscriber(
+    client: &Client,
+    command: &Command,
+    arguments: &[Bytes],
+) -> Option<Answer> {
+    match command.session() {
+        Some(Session::Subscribe | Session::Unsubscribe) => {
+            let refusal = || Err(Failure::err("Command not allowed inside a transaction"));
+            client.transaction.is_open().then(refusal)
+        }
+        Some(Session::Quit | Session::Reset) => None,
+        _ if !client.only_listens() => None,
+        _ if command.name == "PING" => (arguments.len() <= 2).then(|| {
+            let message = Reply::Bulk(arguments.get(1).cloned().unwrap_or_default());
+            Ok(Reply::Array(vec![Reply::text("pong"), message]))
+        }),
+        _ => Some(Err(Failure::err(format!(
             "Can't execute '{}': only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
-            command.to_lowercase()
-        )));
+            command.name.to_lowercase()
+        )))),
     }
-    Ok(())
 }
 
 fn kind(arguments: &[Bytes]) -> Kind {

@@ -2,20 +2,19 @@
 //! keeps the next expiries in memory, and lists the database to learn them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use stator_core::object::{Key, ObjectKey};
-use stator_core::protocol::request::{Done, Operation};
-use stator_core::quorum::QuorumOptions;
 use stator_core::time::WallTime;
+use stator_db::{Scan, ThrottledScan, outline};
 use tokio::time::sleep;
 
-use super::{Database, PAUSE, expiry};
+use super::{Database, PAUSE, expiry, is_written_after};
 use crate::clock;
-use crate::scan::{Scan, Scanned, Unhurried};
+use crate::local::LocalNode;
 
 /// About how much memory the expiries of a database take at most, and each of them beside its key.
 const MOST_BYTES: usize = 32 << 20;
@@ -99,11 +98,10 @@ impl Database {
     /// Learns the expiries from this time on.
     async fn list_expiries(&self, from: WallTime) {
         let Some(ring) = self.backend.view().ring.clone() else { return };
-        let (bucket, quorum) = (self.bucket.clone(), QuorumOptions::default());
-        let scanned = Scanned { bucket, quorum, timeout: self.timeout };
-        let mut scan = Unhurried::new(Scan::new(&ring, scanned, None));
+        let node = LocalNode(Arc::clone(&self.backend));
+        let mut scan = ThrottledScan::new(Scan::new(&ring, self.bucket.clone(), None));
         while !scan.scan.is_done() {
-            let Ok(page) = scan.page(&*self.backend, Unhurried::PAGE).await else {
+            let Ok(page) = scan.page(&node.reader(self.timeout), ThrottledScan::PAGE).await else {
                 sleep(RETRY_AFTER).await;
                 continue;
             };
@@ -124,17 +122,18 @@ impl Database {
     /// Reads a key that is due, since it may just have been renewed. If that fails, the key stays due.
     async fn check(&self, (due, key): (WallTime, Key)) {
         let key = ObjectKey::new(self.bucket.clone(), key);
-        let get = Operation::Get { key: key.clone(), quorum: QuorumOptions::default() };
-        let Ok(Done::Got(reply)) = self.backend.request(get, self.timeout).await else { return };
+        let node = LocalNode(Arc::clone(&self.backend));
+        let Ok(reply) = node.reader(self.timeout).get_row(key.clone()).await else { return };
         // The get has made the owners of a strong key delete it, which the feed reports in a moment.
         let awaits_feed = self.bucket.is_strong() && clock::now() < due.after(5 * RETRY_AFTER);
         let mut expiries = self.expiries();
         if awaits_feed || expiries.by_key.get(key.key()) != Some(&due) {
             return;
         }
-        let expiry = expiry(&crate::typed::outline(reply.state, false));
+        let state = outline(reply.state, false);
+        let expiry = expiry(&state);
         expiries.set(&key, expiry.filter(|at| *at != due));
-        if expiry == Some(due) {
+        if expiry == Some(due) || is_written_after(&state, due) {
             self.notify(&key, "expired");
         }
     }

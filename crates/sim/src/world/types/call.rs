@@ -1,21 +1,9 @@
-//! Runs a call of [`TypedObject`], which is the code that serves real clients, one step at a time.
+//! The calls of a client of typed objects.
 
-use std::fmt;
-use std::future::poll_fn;
-use std::pin::Pin;
-use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll, Waker};
-
-use stator_core::object::{Cell, Writer};
-use stator_core::protocol::request::{ClientReply, Operation, RequestError};
-use stator_core::quorum::{Level, QuorumOptions};
+use stator_core::object::{Cell, ObjectKey, Writer};
 use stator_core::time::WallTime;
-use stator_core::token::PartitionCount;
-use stator_core::typed_object::{Node, TypedObject};
-use stator_core::types::{Document, Head, Tally, Update};
-
-use super::object::Object;
+use stator_core::types::{Document, Tally, Update};
+use stator_db::{Db, Error, Expiry, json};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Wish {
@@ -33,6 +21,15 @@ impl Wish {
     pub(super) const fn tally(&self) -> Option<Tally> {
         if let Self::Update(Update::Tally(tally)) = self { Some(*tally) } else { None }
     }
+
+    pub(super) async fn execute(self, db: &Db<'_>, key: ObjectKey) -> Result<Shown, Error> {
+        match self {
+            Self::Read => return read(db, key).await,
+            Self::Update(update) => drop(db.update(&key, &update, Expiry::Never).await?),
+            Self::Delete => drop(db.delete(key, None).await?),
+        }
+        Ok(Shown::default())
+    }
 }
 
 /// What a read has found.
@@ -42,81 +39,11 @@ pub(super) struct Shown {
     pub(super) is_folded: bool,
 }
 
-pub(super) enum Step {
-    Asks(Vec<Operation>),
-    Ended(Result<Shown, RequestError>),
-}
-
-/// What the world has for an attempt: the time at its node, and the replies to its last step.
-type Inbox = Arc<Mutex<(WallTime, Option<Vec<ClientReply>>)>>;
-
-struct Simulated {
-    inbox: Inbox,
-    asks: Sender<Vec<Operation>>,
-}
-
-impl Node for Simulated {
-    async fn ask(&self, operations: Vec<Operation>) -> Vec<ClientReply> {
-        self.asks.send(operations).expect("the attempt outlives its future");
-        let replies = || self.inbox.lock().unwrap_or_else(PoisonError::into_inner).1.take();
-        poll_fn(|_| replies().map_or(Poll::Pending, Poll::Ready)).await
-    }
-
-    fn wall(&self) -> WallTime {
-        self.inbox.lock().unwrap_or_else(PoisonError::into_inner).0
-    }
-}
-
-/// One attempt to carry out a call at a node.
-pub(super) struct Attempt {
-    future: Pin<Box<dyn Future<Output = Result<Shown, RequestError>>>>,
-    inbox: Inbox,
-    asks: Receiver<Vec<Operation>>,
-}
-
-impl Attempt {
-    pub(super) fn new(of: &Object, asks_all: bool, partitions: PartitionCount, wish: Wish) -> Self {
-        let (inbox, (sender, asks)) = (Inbox::default(), channel());
-        let node = Simulated { inbox: Arc::clone(&inbox), asks: sender };
-        let quorum =
-            QuorumOptions { r: asks_all.then_some(Level::All), ..QuorumOptions::default() };
-        let object = TypedObject { node, key: of.key.clone(), quorum, partitions };
-        Self { future: Box::pin(carry_out(object, wish)), inbox, asks }
-    }
-
-    pub(super) fn step(&mut self, wall: WallTime, replies: Vec<ClientReply>) -> Step {
-        let replies = Some(replies).filter(|replies| !replies.is_empty());
-        *self.inbox.lock().unwrap_or_else(PoisonError::into_inner) = (wall, replies);
-        match self.future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(result) => Step::Ended(result),
-            Poll::Pending => Step::Asks(self.asks.try_recv().expect("it waits only for replies")),
-        }
-    }
-}
-
-impl fmt::Debug for Attempt {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Attempt").finish_non_exhaustive()
-    }
-}
-
-async fn carry_out(object: TypedObject<Simulated>, wish: Wish) -> Result<Shown, RequestError> {
-    match wish {
-        Wish::Read => {
-            let state = object.get().await?.state;
-            let is_sum =
-                |cell: &Cell| matches!(cell, Cell::Count(step) if step.writer == Writer::Folded);
-            let is_folded = state.entries().iter().any(|entry| is_sum(&entry.cell));
-            return Ok(Shown {
-                value: object.value(&Head::of(&state), usize::MAX).await?,
-                is_folded,
-            });
-        }
-        Wish::Update(update) => drop(object.update(&update, None).await?),
-        Wish::Delete => {
-            let delete = Operation::Delete { key: object.key.clone(), quorum: object.quorum };
-            object.node.ask(vec![delete]).await.pop().transpose()?;
-        }
-    }
-    Ok(Shown::default())
+async fn read(db: &Db<'_>, key: ObjectKey) -> Result<Shown, Error> {
+    let head = db.get_row(key.clone()).await?;
+    let is_sum = |cell: &Cell| matches!(cell, Cell::Count(step) if step.writer == Writer::Folded);
+    let is_folded = head.state.entries().iter().any(|entry| is_sum(&entry.cell));
+    let whole = db.complete(&key, head).await?.state;
+    let value = whole.siblings().iter().find_map(|sibling| sibling.live(WallTime::default()));
+    Ok(Shown { value: value.map(|value| json::read(&value.bytes)).transpose()?, is_folded })
 }

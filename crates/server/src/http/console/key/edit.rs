@@ -2,27 +2,24 @@
 //! read, so that it replaces only what was shown.
 
 use maud::{Markup, PreEscaped, html};
-use stator_client::types::json;
 use stator_core::object::{ObjectKey, Sibling, Value};
-use stator_core::protocol::request::{Done, GetReply, Operation};
-use stator_core::quorum::QuorumOptions;
+use stator_core::protocol::request::GetReply;
 use stator_core::time::WallTime;
+use stator_db::json;
 
 use super::super::form;
 use super::super::show;
+use crate::clock;
 use crate::http::front::Front;
 use crate::http::kv::headers;
-use crate::http::problem::{Intent, Problem};
+use crate::http::problem::Problem;
+use crate::http::query::DbOptions;
 use crate::http::when;
-use crate::{clock, context};
+use stator_db::context;
 
 /// Reads an object with the default quorum.
 pub(super) async fn read(front: &Front, key: &ObjectKey) -> Result<GetReply, Problem> {
-    let get = Operation::Get { key: key.clone(), quorum: QuorumOptions::default() };
-    match front.ask(get, front.config.request_timeout, Intent::Read).await? {
-        Done::Got(reply) => Ok(reply),
-        _ => Err(Problem::mismatched(Intent::Read)),
-    }
+    front.db(DbOptions::default()).get(key).await.map_err(Problem::of_read)
 }
 
 pub(super) async fn forms(front: &Front, key: &ObjectKey) -> Result<Markup, Problem> {

@@ -5,10 +5,11 @@ use axum::extract::Request;
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use stator_core::object::{Content, ObjectKey};
-use stator_core::protocol::request::{Answered, Done, NewValue, Operation, Precedence, PutRequest};
+use stator_core::object::ObjectKey;
+use stator_core::protocol::request::Answered;
 use stator_core::quorum::QuorumOptions;
 use stator_core::time::WallTime;
+use stator_db::{Expiry, Put};
 
 use super::super::form::{self, Form};
 use super::super::page::Page;
@@ -17,8 +18,8 @@ use super::{Asked, edit};
 use crate::clock;
 use crate::http::front::Front;
 use crate::http::kv::{headers, put};
-use crate::http::problem::{Answer, Intent, Problem, kind};
-use crate::http::query;
+use crate::http::problem::{Answer, Problem, kind};
+use crate::http::query::{self, DbOptions};
 
 /// `POST /console/key`.
 pub(in super::super) async fn posted(front: &Front, request: Request) -> Answer {
@@ -32,20 +33,17 @@ pub(in super::super) async fn posted(front: &Front, request: Request) -> Answer 
 async fn carried_out(front: &Front, form: &Form) -> Result<(ObjectKey, Answered), Problem> {
     let key = form::object(form, front.config.max_key_bytes)?
         .ok_or_else(|| Problem::new(kind::KEY_EMPTY, "no key is given: start at /console/key"))?;
-    let quorum = quorum(form)?;
-    let operation = match form.get("action") {
-        Some("put") => Operation::Put(written(front, &key, form, quorum)?),
-        Some("keep") => Operation::Put(kept(front, &key, form, quorum).await?),
-        Some("delete") => put::delete_operation(key.clone(), context(form)?, quorum),
+    let db = front.db(DbOptions { quorum: quorum(form)?, timeout: None });
+    let reply = match form.get("action") {
+        Some("put") => db.put(written(&key, form)?).await,
+        Some("keep") => db.put(kept(front, &key, form).await?).await,
+        Some("delete") => db.delete(key.clone(), context(form)?).await,
         _ => {
             let detail = "the form has no valid action: put, keep or delete";
             return Err(Problem::new(kind::BODY_MALFORMED, detail));
         }
     };
-    match front.ask(operation, front.config.request_timeout, Intent::Write).await? {
-        Done::Written(reply) => Ok((key, reply.answered)),
-        _ => Err(Problem::mismatched(Intent::Write)),
-    }
+    Ok((key, reply.map_err(Problem::of_write)?.answered))
 }
 
 fn quorum(form: &Form) -> Result<QuorumOptions, Problem> {
@@ -99,28 +97,14 @@ fn context(form: &Form) -> Result<Option<stator_core::object::context::SealedCon
 
 /// The put of the value in the text field. Browsers send line breaks as CR LF, however they were
 /// typed.
-fn written(
-    front: &Front,
-    key: &ObjectKey,
-    form: &Form,
-    quorum: QuorumOptions,
-) -> Result<PutRequest, Problem> {
+fn written(key: &ObjectKey, form: &Form) -> Result<Put, Problem> {
     let text = form.raw("value").unwrap_or_default().replace("\r\n", "\n");
-    let mut request =
-        put::put_request(front, key.clone(), &said(form)?, quorum, Bytes::from(text))?;
-    if let (NewValue::Value(value), Some(expiry)) = (&mut request.value, expiry(form)?) {
-        value.metadata.expires_at = Some(expiry);
-    }
-    Ok(request)
+    let (value, default) = put::value(&said(form)?, Bytes::from(text))?;
+    Ok(Put::new(key.clone(), context(form)?, value, expiry(form)?.map_or(default, Expiry::At)))
 }
 
 /// A put of one sibling, which replaces everything that the form's context covers.
-async fn kept(
-    front: &Front,
-    key: &ObjectKey,
-    form: &Form,
-    quorum: QuorumOptions,
-) -> Result<PutRequest, Problem> {
+async fn kept(front: &Front, key: &ObjectKey, form: &Form) -> Result<Put, Problem> {
     let found = edit::read(front, key).await?;
     let tag = form.get("etag");
     let chosen = found
@@ -133,13 +117,7 @@ async fn kept(
                       object again";
         Problem::new(kind::NOT_FOUND, detail)
     })?;
-    Ok(PutRequest {
-        key: key.clone(),
-        context: context(form)?,
-        value: Content::Value(value.clone()).into(),
-        quorum,
-        precedence: Precedence::Newest,
-    })
+    Ok(Put::new(key.clone(), context(form)?, value.clone(), value.metadata.expires_at.into()))
 }
 
 /// The address of the object's page, with the number of acknowledgements.

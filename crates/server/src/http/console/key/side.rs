@@ -4,10 +4,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
 use maud::{Markup, html};
-use stator_client::types::json;
 use stator_client::{EntryDocument, LocatedNode, ReplicaDocument, StateDocument, VersionDocument};
 use stator_core::membership::admin::{ClusterStatus, MemberStatus};
 use stator_core::object::ObjectKey;
+use stator_db::json;
 
 use super::super::{show, survey};
 use crate::http::front::Front;

@@ -1,0 +1,222 @@
+//! Sets, maps and other typed values in any bucket (rule 24). A strong key stores the whole value as JSON; other buckets
+//! store rows that merge ([`crate::typed`]).
+
+use bytes::Bytes;
+use stator_core::object::{Metadata, ObjectKey, Value};
+use stator_core::protocol::request::{Answered, GetReply, ListPosition};
+use stator_core::strong::{Change, Condition};
+use stator_core::time::WallTime;
+use stator_core::types::{Document, Kind, TypeError, Update};
+
+use crate::typed::{self, TypedObject};
+use crate::{Db, Draft, Error, Expiry, Updated, has_members, json, outline};
+
+/// The most bytes of a set or a map that is read as a whole.
+pub const MAX_DOCUMENT_BYTES: usize = 64 << 20;
+/// The low bits of a member's token that a cursor leaves out, so that it fits into a double.
+const CURSOR_SHIFT: u32 = 11;
+
+/// Some members of a set or a map.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberPage {
+    pub members: Option<Document>,
+    /// The cursor of the next page; 0 after the last one.
+    pub next: u64,
+}
+
+impl Db<'_> {
+    /// Updates a typed value. `expiry` applies if that creates it.
+    pub async fn update(
+        &self,
+        key: &ObjectKey,
+        update: &Update,
+        expiry: Expiry,
+    ) -> Result<Updated, Error> {
+        self.enable_types().await?;
+        update.check(self.now())?;
+        self.check_size(largest_part(update))?;
+        let expires_at = self.expires_at(key.bucket(), expiry);
+        if !key.bucket().is_strong() {
+            return typed::update(self, key, update, expires_at).await;
+        }
+        if update.has_tally() {
+            return Err(Error::invalid(
+                "in a strong bucket only POST …?add=N with a whole number can have an id: leave out the Idempotency-Key or tally, or give the counter a key of its own",
+            ));
+        }
+        if let Update::Set(document) = update
+            && !document.is_empty()
+        {
+            let value = strong_value(document, expires_at);
+            self.check_size(value.bytes.len())?;
+            self.write_if(key, Condition::None, Change::Put(value)).await?;
+            return Ok(Updated { after: Some(document.clone()), ..Updated::default() });
+        }
+        let edit =
+            |draft: Draft| async move { draft.db().update_value(key, update, expires_at).await };
+        self.modify(key, edit).await
+    }
+
+    /// The whole value of a key, which must have this type or none.
+    pub async fn document(&self, key: &ObjectKey, kind: Kind) -> Result<Option<Document>, Error> {
+        if key.bucket().is_strong() {
+            let state = self.read_strong(key).await?;
+            return Ok(state.value().map(|value| strong_document(value, kind)).transpose()?);
+        }
+        TypedObject::read(self, key).await?.of_kind(kind).await?.value(MAX_DOCUMENT_BYTES).await
+    }
+
+    /// A set or a map with at least those of these members that exist.
+    pub async fn members(
+        &self,
+        key: &ObjectKey,
+        kind: Kind,
+        names: &[Bytes],
+    ) -> Result<Option<Document>, Error> {
+        let Some(container) = kind.container().filter(|_| !key.bucket().is_strong()) else {
+            return self.document(key, kind).await;
+        };
+        let (object, members) = TypedObject::read_with(self, key, container, names).await?;
+        object.of_kind(kind).await.map(|_| members)
+    }
+
+    /// One member of a set or a map of any type; that of a set is a flag. Also says which replicas have answered.
+    pub async fn member(
+        &self,
+        key: &ObjectKey,
+        name: &Bytes,
+    ) -> Result<(Option<Document>, Answered), Error> {
+        let (object, now) = (TypedObject::read(self, key).await?, self.now());
+        let shown = outline(object.reply.state, false);
+        let value = shown.siblings().iter().find_map(|sibling| sibling.live(now));
+        let whole = match (object.head.container(now), value) {
+            (Some(container), _) => {
+                TypedObject::read_with(self, key, container, std::slice::from_ref(name)).await?.1
+            }
+            (None, None) => None,
+            (None, Some(value)) if has_members(value) => Some(json::read(&value.bytes)?),
+            (None, Some(_)) => return Err(Error::NoMembers),
+        };
+        let member = match whole {
+            Some(Document::Set(members)) => members.contains(name).then_some(Document::Flag(true)),
+            Some(Document::Sorted(mut members)) => members.remove(name).map(Document::Register),
+            Some(Document::Map(mut fields)) => fields.remove(name),
+            _ => None,
+        };
+        Ok((member, object.reply.answered))
+    }
+
+    /// How many members a key has, which must have this type or none.
+    pub async fn count(&self, key: &ObjectKey, kind: Kind) -> Result<usize, Error> {
+        if key.bucket().is_strong() {
+            return Ok(self.document(key, kind).await?.map_or(0, |document| document.len()));
+        }
+        TypedObject::read(self, key).await?.of_kind(kind).await?.count(usize::MAX).await
+    }
+
+    /// About `limit` members from a cursor on, which is 0 at first. A strong key returns all members at once.
+    pub async fn scan_members(
+        &self,
+        key: &ObjectKey,
+        kind: Kind,
+        cursor: u64,
+        limit: u32,
+    ) -> Result<MemberPage, Error> {
+        if key.bucket().is_strong() {
+            return Ok(MemberPage { members: self.document(key, kind).await?, next: 0 });
+        }
+        let object = TypedObject::read(self, key).await?.of_kind(kind).await?;
+        let Some(container) =
+            object.head.container(self.now()).filter(|found| Some(*found) == kind.container())
+        else {
+            return Ok(MemberPage::default());
+        };
+        let from = key.token().members().0.get() | u128::from(cursor << CURSOR_SHIFT);
+        let from = ListPosition(Bytes::copy_from_slice(&from.to_be_bytes()));
+        let page = object.page(container, Some(from), limit).await?;
+        // A page of one large member still moves on.
+        let next = page.next.as_ref().map(|last| cursor_at(last).max(cursor.saturating_add(1)));
+        let mut members = Document::empty(container);
+        // Members with the same cursor are never split between two pages.
+        for member in page.members {
+            if next.is_none_or(|next| cursor_at(&member.position) < next) {
+                members.insert(member.name, member.value);
+            }
+        }
+        Ok(MemberPage { members: Some(members), next: next.unwrap_or(0) })
+    }
+
+    /// Whether a key is a set or a map that has lost its last member, which its head does not show.
+    pub async fn is_emptied(&self, key: &ObjectKey, head: GetReply) -> Result<bool, Error> {
+        TypedObject::new(self, key, head).is_emptied().await
+    }
+
+    /// Updates the value of a draft.
+    async fn update_value(
+        &self,
+        key: &ObjectKey,
+        update: &Update,
+        expires_at: Option<WallTime>,
+    ) -> Result<Updated, Error> {
+        let state = self.read_strong(key).await?;
+        let replaces = matches!(update, Update::Set(_));
+        let old = state.value().filter(|_| !replaces);
+        let before = old.map(|value| strong_document(value, update.kind())).transpose()?;
+        let after = update.apply(before.clone())?;
+        let change = match &after {
+            None => Some(Change::Delete),
+            Some(_) if after == before => None,
+            Some(document) => {
+                let value =
+                    strong_value(document, old.map_or(expires_at, |old| old.metadata.expires_at));
+                // A value that is above the limit may still shrink.
+                if value.bytes.len() > state.bytes() {
+                    self.check_size(value.bytes.len())?;
+                }
+                Some(Change::Put(value))
+            }
+        };
+        if let Some(change) = change {
+            self.write_if(key, Condition::None, change).await?;
+        }
+        let named = |document: Option<Document>| update.named_in(document?);
+        Ok(Updated { before: named(before), after: named(after), written: None })
+    }
+}
+
+fn cursor_at(position: &ListPosition) -> u64 {
+    let lower_half = position.0.get(8..).and_then(<[u8]>::first_chunk);
+    lower_half.map_or(0, |bytes| u64::from_be_bytes(*bytes) >> CURSOR_SHIFT)
+}
+
+/// The size of the largest name or text in an update.
+fn largest_part(update: &Update) -> usize {
+    let largest = match update {
+        Update::Set(Document::Register(bytes)) => Some(bytes.len()),
+        Update::Members(members) => members.keys().map(Bytes::len).max(),
+        Update::Fields(fields) | Update::Scores(fields) => fields
+            .iter()
+            .map(|(name, update)| name.len().max(update.as_ref().map_or(0, largest_part)))
+            .max(),
+        _ => None,
+    };
+    largest.unwrap_or(0)
+}
+
+/// A typed value as a strong key stores it. A counter is plain digits there, to which the owners can add.
+pub(crate) fn strong_value(document: &Document, expires_at: Option<WallTime>) -> Value {
+    let mut value = json::to_value(document, expires_at);
+    if document.kind() == Kind::Counter {
+        value.metadata = Metadata { expires_at, ..Metadata::default() };
+    }
+    value
+}
+
+/// The typed value of a strong key, for a request of this type.
+fn strong_document(value: &Value, asked: Kind) -> Result<Document, TypeError> {
+    match json::kind_of(value) {
+        Some(found) if found == asked => json::read(&value.bytes),
+        None if asked == Kind::Counter => Ok(Document::Register(value.bytes.clone())),
+        found => Err(TypeError::WrongType { found, asked }),
+    }
+}

@@ -1,0 +1,21 @@
+//! Contexts as text: base64url, written without padding and read with or without it.
+
+use base64::Engine;
+use base64::alphabet::URL_SAFE;
+use base64::engine::DecodePaddingMode;
+use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, URL_SAFE_NO_PAD};
+use stator_core::object::context::SealedContext;
+
+const LENIENT: GeneralPurpose = GeneralPurpose::new(
+    &URL_SAFE,
+    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
+);
+
+pub fn text(context: &SealedContext) -> String {
+    URL_SAFE_NO_PAD.encode(&context.0)
+}
+
+/// Parses a context; none if the text is not base64url.
+pub fn read(text: &[u8]) -> Option<SealedContext> {
+    LENIENT.decode(text).ok().map(|bytes| SealedContext(bytes.into()))
+}

@@ -1,0 +1,206 @@
+//! The handle: its timeouts and limits, and the single operations that all calls are made of.
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use stator_core::membership::admin::AdminError;
+use stator_core::object::{BucketName, ObjectKey};
+use stator_core::protocol::request::{
+    Done, GetReply, ListPage, ListRequest, Operation, PutReply, RequestError, StrongDone,
+    StrongRequest,
+};
+use stator_core::quorum::{QuorumMode, QuorumOptions};
+use stator_core::time::{Instant, WallTime};
+use stator_core::token::PartitionCount;
+use stator_core::types::TypeError;
+
+use crate::{Error, Node};
+
+/// The pause before the cluster is asked again to allow types.
+const TYPES_RETRY: Duration = Duration::from_millis(50);
+
+/// The database, for the requests of one client.
+#[derive(Clone, Copy)]
+pub struct Db<'a> {
+    pub(crate) node: &'a dyn Node,
+    pub(crate) timeout: Duration,
+    deadline: Option<Instant>,
+    pub(crate) max_value_bytes: usize,
+    pub(crate) quorum: QuorumOptions,
+}
+
+/// When a new value expires.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Expiry {
+    /// By its bucket's `ttl`.
+    #[default]
+    Default,
+    Never,
+    At(WallTime),
+}
+
+impl From<Option<WallTime>> for Expiry {
+    fn from(at: Option<WallTime>) -> Self {
+        at.map_or(Self::Never, Self::At)
+    }
+}
+
+/// A limit in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SizeLimit {
+    pub bytes: usize,
+    /// Names the limit in errors.
+    pub name: &'static str,
+}
+
+impl SizeLimit {
+    /// Nodes send each other an object in one frame of 64 MiB, with its key and its metadata.
+    pub const EXCHANGED: Self =
+        Self { bytes: 63 << 20, name: "the most that the nodes of a cluster can exchange" };
+
+    pub const fn of(bytes: usize) -> Self {
+        Self { bytes, name: "the limit" }
+    }
+}
+
+impl<'a> Db<'a> {
+    /// Each operation of a call gets `timeout`, so that a large set can be read or written in many steps.
+    pub fn new(node: &'a dyn Node, timeout: Duration, max_value_bytes: usize) -> Self {
+        Self { node, timeout, deadline: None, max_value_bytes, quorum: QuorumOptions::default() }
+    }
+
+    /// The same with one deadline for all further operations.
+    #[must_use]
+    pub fn within(self, timeout: Duration) -> Self {
+        Self { timeout, deadline: Some(self.node.instant().after(timeout)), ..self }
+    }
+
+    #[must_use]
+    pub const fn with_quorum(self, quorum: QuorumOptions) -> Self {
+        Self { quorum, ..self }
+    }
+
+    pub fn node(&self) -> &'a dyn Node {
+        self.node
+    }
+
+    /// The cluster's time.
+    pub fn now(&self) -> WallTime {
+        self.node.wall()
+    }
+
+    /// The limit for one value. A single node exchanges nothing, so only its setting applies.
+    pub fn size_limit(&self) -> SizeLimit {
+        let members = || self.node.view().ring.as_ref().map_or(0, |ring| ring.members.len());
+        if self.max_value_bytes > SizeLimit::EXCHANGED.bytes && members() > 1 {
+            return SizeLimit::EXCHANGED;
+        }
+        SizeLimit::of(self.max_value_bytes)
+    }
+
+    /// Refuses a value of this size if it is too large. Writes check that too; this lets a caller fail before the first one.
+    pub fn check_size(&self, bytes: usize) -> Result<(), Error> {
+        let limit = self.size_limit();
+        if bytes > limit.bytes { Err(Error::TooLarge { bytes, limit }) } else { Ok(()) }
+    }
+
+    pub(crate) fn expires_at(&self, bucket: &BucketName, expiry: Expiry) -> Option<WallTime> {
+        match expiry {
+            Expiry::Default => {
+                self.node.view().bucket(bucket).mutable.ttl.map(|ttl| self.now().after(ttl))
+            }
+            Expiry::Never => None,
+            Expiry::At(at) => Some(at),
+        }
+    }
+
+    /// The time for the next operation.
+    pub(crate) fn remaining(&self) -> Duration {
+        self.deadline.map_or(self.timeout, |deadline| deadline.since(self.node.instant()))
+    }
+
+    /// The same for an attempt that must leave time for another one.
+    pub(crate) fn first_attempt(&self) -> Self {
+        if self.deadline.is_some() { self.within(self.remaining() / 2) } else { *self }
+    }
+
+    /// Whether the client prefers an answer from fewer replicas to none.
+    pub(crate) fn is_sloppy(&self, bucket: &BucketName) -> bool {
+        let mode = self.quorum.mode.or_else(|| self.node.view().bucket(bucket).mutable.quorum.mode);
+        mode.unwrap_or_default() == QuorumMode::Sloppy
+            && self.quorum.r.is_none()
+            && self.quorum.pr.is_none()
+    }
+
+    pub(crate) fn partitions(&self) -> Result<PartitionCount, Error> {
+        Ok(self.node.view().ring.as_ref().ok_or(RequestError::NotMember)?.partitions)
+    }
+
+    /// Makes sure that all members support typed objects. Members that have just started get a moment to say so.
+    pub(crate) async fn enable_types(&self) -> Result<(), Error> {
+        if self.node.view().uses_types {
+            return Ok(());
+        }
+        let until = self.node.instant().after(self.remaining());
+        loop {
+            match self.node.enable_types(self.remaining()).await {
+                Ok(_) => return Ok(()),
+                Err(AdminError::Unheard { .. }) if self.node.instant() < until => {
+                    self.node.sleep(TYPES_RETRY).await;
+                }
+                Err(AdminError::NotMember) => return Err(RequestError::NotMember.into()),
+                Err(AdminError::Denied(denied)) => return Err(RequestError::from(denied).into()),
+                Err(error) => return Err(TypeError::Unsupported(error.to_string()).into()),
+            }
+        }
+    }
+
+    // These return a future that holds no copy of the request, which keeps the futures of all callers small.
+
+    /// Reads an object as it is stored. Of a set or a map, that is only the head.
+    pub fn get_row(&self, key: ObjectKey) -> impl Future<Output = Result<GetReply, Error>> + 'a {
+        self.request(Operation::Get { key, quorum: self.quorum }, |done| match done {
+            Done::Got(reply) => Some(reply),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn write_row(
+        &self,
+        operation: Operation,
+    ) -> impl Future<Output = Result<PutReply, Error>> + 'a {
+        self.request(operation, |done| match done {
+            Done::Written(reply) => Some(reply),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn list(
+        &self,
+        request: ListRequest,
+    ) -> impl Future<Output = Result<ListPage, Error>> + 'a {
+        self.request(Operation::List(request), |done| match done {
+            Done::Listed(page) => Some(page),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn strong(
+        &self,
+        request: StrongRequest,
+    ) -> impl Future<Output = Result<StrongDone, Error>> + 'a {
+        self.request(Operation::Strong(request), |done| match done {
+            Done::Strong(done) => Some(done),
+            _ => None,
+        })
+    }
+
+    fn request<T: 'a>(
+        &self,
+        operation: Operation,
+        expected: impl FnOnce(Done) -> Option<T> + 'a,
+    ) -> impl Future<Output = Result<T, Error>> + 'a {
+        let reply = self.node.request(operation, self.remaining());
+        reply.map(|reply| expected(reply?).ok_or(Error::Mismatched))
+    }
+}

@@ -1,0 +1,77 @@
+//! Why a call has failed.
+
+use stator_core::protocol::request::{Outcome, RequestError};
+use stator_core::types::TypeError;
+
+use crate::SizeLimit;
+
+/// Why a change that builds on a value is refused for a legacy object with several.
+pub const HAS_SIBLINGS: &str =
+    "the key has siblings: read them, and replace them with a put or a delete";
+
+/// Nothing was written, unless [`Self::outcome`] says otherwise.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    #[error("the value has {bytes} bytes: at most {} are allowed", limit.bytes)]
+    TooLarge { bytes: usize, limit: SizeLimit },
+    #[error("others keep changing the key, so nothing was written: try again")]
+    Contended,
+    #[error("conditions require a strong key: use a bucket whose name begins with strong.")]
+    NotStrong,
+    #[error("in a strong bucket, add takes a whole number such as 1 or -1")]
+    NotWhole,
+    #[error("there is no such object, or it has expired")]
+    NotFound,
+    #[error(
+        "renew is for a typed object or a strong key, and this is neither: put the value again with Stator-TTL"
+    )]
+    NotRenewable,
+    #[error("only sets and maps have members: leave out ?member=")]
+    NoMembers,
+    /// A write may have been executed.
+    #[error("the node answered a different request: this is a bug, please report it")]
+    Mismatched,
+}
+
+impl Error {
+    /// What this error says about a write.
+    pub const fn outcome(&self) -> Outcome {
+        match self {
+            Self::Request(error) => error.outcome(),
+            Self::Mismatched => Outcome::Indeterminate,
+            _ => Outcome::Refused,
+        }
+    }
+
+    /// Whether a read has failed because too few replicas answered.
+    pub const fn is_unavailable(&self) -> bool {
+        matches!(
+            self,
+            Self::Request(
+                RequestError::NotEnoughReplicas { .. } | RequestError::ReadTimeout { .. }
+            )
+        )
+    }
+
+    /// The same failure after other steps of the call have written something.
+    pub(crate) fn after_write(self) -> Self {
+        match self {
+            Self::Request(error) if error.outcome() == Outcome::Refused => {
+                RequestError::Partly(Box::new(error)).into()
+            }
+            other => other,
+        }
+    }
+
+    pub(crate) fn invalid(why: impl Into<String>) -> Self {
+        TypeError::Invalid(why.into()).into()
+    }
+}
+
+impl From<TypeError> for Error {
+    fn from(error: TypeError) -> Self {
+        Self::Request(error.into())
+    }
+}

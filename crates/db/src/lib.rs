@@ -1,0 +1,38 @@
+//! The database behind all APIs. An API parses a request, makes one call of [`Db`], and encodes the result.
+//!
+//! Only this crate turns requests into operations for shards, knows how strong and other buckets differ, and applies size
+//! limits and default expiries. Its futures wait for nothing but their [`Node`], so the simulator runs the same code as the server.
+//!
+//! ```text
+//! db           the handle: timeouts, limits, and single operations
+//! objects      get, put and delete with contexts and siblings, as in the paper
+//! values       keys with one value, as Redis clients see them
+//! collections  sets, maps and other typed values, in any bucket
+//! strong       read-modify-write of a strong key, on a draft
+//! typed        the rows of a typed object in a bucket that is not strong
+//! scan         a bucket's keys, page by page
+//! context      contexts as text
+//! json         the JSON form of typed values, which strong keys also store
+//! ```
+
+mod collections;
+pub mod context;
+mod db;
+mod error;
+pub mod json;
+mod node;
+mod objects;
+mod scan;
+mod strong;
+mod typed;
+mod values;
+
+pub use collections::{MAX_DOCUMENT_BYTES, MemberPage};
+pub use db::{Db, Expiry, SizeLimit};
+pub use error::{Error, HAS_SIBLINGS};
+pub use node::{KeyLock, Node};
+pub use objects::{Guard, Idempotency, Mutation, Put, Written};
+pub use scan::{Scan, ThrottledScan};
+pub use strong::{Draft, Watch};
+pub use typed::{Updated, outline};
+pub use values::{Found, as_string, has_members};

@@ -1,0 +1,36 @@
+//! Everything that [`Db`](crate::Db) needs from outside.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use stator_core::membership::admin::AdminReply;
+use stator_core::object::ObjectKey;
+use stator_core::protocol::request::{ClientReply, Operation};
+use stator_core::ring::view::View;
+use stator_core::time::{Instant, WallTime};
+
+/// Releases a key when it is dropped.
+pub type KeyLock = Box<dyn Send + Sync>;
+
+/// A node as one client may use it: a real one, a simulated one, or a [`Draft`](crate::Draft).
+pub trait Node: Sync {
+    /// Sends an operation to the shard of its key, which answers within `timeout`.
+    fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientReply>;
+
+    /// Asks the cluster to allow typed objects, which requires that all members support them.
+    fn enable_types(&self, timeout: Duration) -> BoxFuture<'_, AdminReply>;
+
+    /// Waits until no other client of this node modifies the key; none after `timeout`. The lock only saves retries.
+    fn lock(&self, key: &ObjectKey, timeout: Duration) -> BoxFuture<'_, Option<KeyLock>>;
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()>;
+
+    fn view(&self) -> Arc<View>;
+
+    /// The cluster's time.
+    fn wall(&self) -> WallTime;
+
+    /// The monotonic time.
+    fn instant(&self) -> Instant;
+}

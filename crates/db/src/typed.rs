@@ -1,0 +1,237 @@
+//! Reads a typed object in a bucket that is not strong, by gets and listings of its rows ([`stator_core::types`]).
+//!
+//! ```text
+//! a counter:       get the head
+//! some members:    get the head and those members
+//! a set or a map:  get the head -> list its members
+//! ```
+
+mod update;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use stator_core::object::{Container, Content, ObjectKey, ObjectState};
+use stator_core::protocol::collect::CollectRound;
+use stator_core::protocol::request::{
+    GetReply, ListPage, ListPosition, ListRequest, MembersOf, RequestError,
+};
+use stator_core::quorum::{Level, QuorumOptions};
+use stator_core::types::{Document, Head, Kind, TypeError, member_value};
+
+pub use self::update::Updated;
+pub(crate) use self::update::{expire, update};
+use crate::{Db, Error, json};
+
+/// How many rows are read or written at a time.
+const BATCH: usize = 64;
+/// How many rows a page of members has: the first one when only their existence matters, and all others.
+const FIRST_PAGE: u32 = 4;
+const PAGE: u32 = 1024;
+/// How often a request is made if collection rounds keep passing it.
+const MAX_ATTEMPTS: usize = 4;
+
+/// A typed object whose head was read.
+pub(crate) struct TypedObject<'a> {
+    db: &'a Db<'a>,
+    key: &'a ObjectKey,
+    pub(crate) reply: GetReply,
+    pub(crate) head: Head,
+}
+
+/// Members in the order of their positions.
+pub(crate) struct Page {
+    pub(crate) members: Vec<Member>,
+    pub(crate) next: Option<ListPosition>,
+}
+
+pub(crate) struct Member {
+    pub(crate) position: ListPosition,
+    pub(crate) name: Bytes,
+    pub(crate) value: Document,
+}
+
+impl<'a> TypedObject<'a> {
+    pub(crate) fn new(db: &'a Db<'a>, key: &'a ObjectKey, reply: GetReply) -> Self {
+        Self { db, key, head: Head::of(&reply.state), reply }
+    }
+
+    pub(crate) async fn read(db: &'a Db<'a>, key: &'a ObjectKey) -> Result<Self, Error> {
+        Ok(Self::new(db, key, db.get_row(key.clone()).await?))
+    }
+
+    /// Reads the head together with some members, and returns those that exist.
+    pub(crate) async fn read_with(
+        db: &'a Db<'a>,
+        key: &'a ObjectKey,
+        container: Container,
+        names: &[Bytes],
+    ) -> Result<(Self, Option<Document>), Error> {
+        let (head, rows) = read_rows(db, key, container, names).await?;
+        let object = Self::new(db, key, head);
+        let members = object.members_among(container, names, &rows);
+        Ok((object, members))
+    }
+
+    /// Refuses a request for another type. An emptied set or map has none.
+    pub(crate) async fn of_kind(self, asked: Kind) -> Result<Self, Error> {
+        let now = self.db.now();
+        let found = match self.head.live(now).map(Document::kind) {
+            Some(found) if found == asked || self.is_emptied().await? => return Ok(self),
+            Some(found) => Some(found),
+            None if self.head.value.is_none() && self.reply.state.count_shown(now).values > 0 => {
+                None
+            }
+            None => return Ok(self),
+        };
+        Err(TypeError::WrongType { found, asked }.into())
+    }
+
+    /// The whole value; none if the object has no typed value. Fails above `max_bytes` of members.
+    pub(crate) async fn value(&self, max_bytes: usize) -> Result<Option<Document>, Error> {
+        let now = self.db.now();
+        let Some(container) = self.head.container(now) else {
+            return Ok(self.head.live(now).cloned());
+        };
+        let (mut value, mut after, mut bytes) = (Document::empty(container), None, 0);
+        loop {
+            let page = self.page(container, after, PAGE).await?;
+            for member in page.members {
+                bytes += member.name.len() + member.value.bytes();
+                value.insert(member.name, member.value);
+            }
+            if bytes > max_bytes {
+                return Err(Error::invalid(format!(
+                    "the members have more than {max_bytes} bytes: read them by name, or with HSCAN or SSCAN"
+                )));
+            }
+            after = page.next;
+            if after.is_none() {
+                return Ok(Some(value).filter(|value| !value.is_empty()));
+            }
+        }
+    }
+
+    /// Counts the members, until there are `enough`.
+    pub(crate) async fn count(&self, enough: usize) -> Result<usize, Error> {
+        let Some(container) = self.head.container(self.db.now()) else { return Ok(0) };
+        let (mut count, mut after) = (0, None);
+        loop {
+            let limit = if after.is_none() && enough == 1 { FIRST_PAGE } else { PAGE };
+            let page = self.page(container, after, limit).await?;
+            (count, after) = (count + page.members.len(), page.next);
+            if count >= enough || after.is_none() {
+                return Ok(count);
+            }
+        }
+    }
+
+    /// Whether the object is a set or a map without members.
+    pub(crate) async fn is_emptied(&self) -> Result<bool, Error> {
+        Ok(self.head.container(self.db.now()).is_some() && self.count(1).await? == 0)
+    }
+
+    /// The members among the next `limit` rows.
+    pub(crate) async fn page(
+        &self,
+        container: Container,
+        after: Option<ListPosition>,
+        limit: u32,
+    ) -> Result<Page, Error> {
+        let (mut round, mut retries) = (CollectRound::default(), 1..MAX_ATTEMPTS);
+        let page = loop {
+            let request = ListRequest {
+                bucket: self.key.bucket().clone(),
+                partition: self.db.partitions()?.partition_of(self.key.token()),
+                after: after.clone(),
+                limit,
+                quorum: self.db.quorum,
+                members: Some(MembersOf { key: self.key.key().clone(), round }),
+            };
+            match self.list(request).await {
+                Err(Error::Request(RequestError::LaterRound(later)))
+                    if retries.next().is_some() =>
+                {
+                    round = later;
+                }
+                page => break page?,
+            }
+        };
+        let members = page.entries.into_iter().filter_map(|entry| {
+            let (_, name) = entry.key.member().filter(|(of, _)| *of == container)?;
+            let value = member_value(&entry.outline, self.head.floor)?;
+            Some(Member { position: entry.position, name, value })
+        });
+        Ok(Page { members: members.collect(), next: page.next })
+    }
+
+    /// Fallbacks can't list. So where a sloppy get is answered by one primary and a fallback, that primary alone lists.
+    async fn list(&self, request: ListRequest) -> Result<ListPage, Error> {
+        if !self.db.is_sloppy(self.key.bucket()) {
+            return self.db.list(request).await;
+        }
+        let answered = self.reply.answered;
+        if answered.fallbacks == 0 || answered.primaries > 1 {
+            match self.db.first_attempt().list(request.clone()).await {
+                Err(error) if error.is_unavailable() => {}
+                page => return page,
+            }
+        }
+        let quorum = QuorumOptions { r: Some(Level::One), ..request.quorum };
+        self.db.list(ListRequest { quorum, ..request }).await
+    }
+
+    /// Those of some rows that are members; none if there are none.
+    fn members_among(
+        &self,
+        container: Container,
+        names: &[Bytes],
+        rows: &[GetReply],
+    ) -> Option<Document> {
+        if self.head.container(self.db.now()) != Some(container) {
+            return None;
+        }
+        let mut found = Document::empty(container);
+        for (name, row) in names.iter().zip(rows) {
+            if let Some(value) = member_value(&row.state, self.head.floor) {
+                found.insert(name.clone(), value);
+            }
+        }
+        Some(found).filter(|found| !found.is_empty())
+    }
+}
+
+/// Reads the head and the rows of some members.
+async fn read_rows(
+    db: &Db<'_>,
+    key: &ObjectKey,
+    container: Container,
+    names: &[Bytes],
+) -> Result<(GetReply, Vec<GetReply>), Error> {
+    // The head is last, so that it is at least as new as the members of earlier batches.
+    let members = names.iter().map(|name| key.of_member(container, name));
+    let keys: Vec<ObjectKey> = members.chain([key.clone()]).collect();
+    let mut rows = Vec::with_capacity(keys.len());
+    for keys in keys.chunks(BATCH) {
+        for reply in join_all(keys.iter().map(|key| db.get_row(key.clone()))).await {
+            rows.push(reply?);
+        }
+    }
+    Ok((rows.pop().ok_or(Error::Mismatched)?, rows))
+}
+
+/// A state without the members of a set or a map, as clients of plain objects see it.
+pub fn outline(state: ObjectState, is_emptied: bool) -> ObjectState {
+    if state.entries().is_empty() {
+        return state;
+    }
+    let head = Head::of(&state);
+    let content =
+        head.value.as_ref().filter(|_| !is_emptied).map_or(Content::Tombstone, |document| {
+            let mut value = json::to_value(document, head.expires_at);
+            if document.is_empty() {
+                value.bytes.clear();
+            }
+            Content::Value(value)
+        });
+    head.shown_as(&state, content)
+}

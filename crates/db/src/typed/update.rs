@@ -1,0 +1,280 @@
+//! Updates the rows of a typed object.
+//!
+//! ```text
+//! a counter:     get the head -> put the head
+//! some members:  get the head and those members -> put the head -> put those members
+//! ```
+//!
+//! The read tells the minting replica of a type, an expiry or a delete that it has missed. If no read quorum answers, an update
+//! that only adds is written blind, as if it were concurrent with all others.
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use stator_core::object::{Amount, Cell, Container, ObjectKey, ObjectState};
+use stator_core::protocol::request::{
+    GetReply, NewValue, Outcome, Precedence, PutReply, RequestError,
+};
+use stator_core::time::{Stamp, WallTime};
+use stator_core::types::{Change, Document, Edit, Head, Update, member_value};
+
+use super::{BATCH, MAX_ATTEMPTS, TypedObject, read_rows};
+use crate::{Db, Error};
+
+/// The result of an update. Of a set or a map, both values have only the members that the update names.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Updated {
+    /// None also if the object was not read.
+    pub before: Option<Document>,
+    /// As the minting replicas know it.
+    pub after: Option<Document>,
+    /// The last acknowledgement; none if there was nothing to write, or the key is strong.
+    pub written: Option<PutReply>,
+}
+
+impl Updated {
+    /// The total of a counter; 0 if it was deleted or has expired since.
+    pub fn sum(&self) -> Amount {
+        if let Some(Document::Counter(sum)) = self.after { sum } else { Amount::default() }
+    }
+}
+
+/// Executes an update. `expires_at` applies if that creates the object.
+pub(crate) async fn update(
+    db: &Db<'_>,
+    key: &ObjectKey,
+    update: &Update,
+    expires_at: Option<WallTime>,
+) -> Result<Updated, Error> {
+    let updater = Updater { db, key, update, expires_at };
+    let empties = matches!(update, Update::Set(document) if document.is_empty());
+    match update.kind().container().filter(|_| !empties) {
+        Some(container) => retry(|| updater.update_members(container)).await,
+        None => retry(|| updater.update_head(empties)).await,
+    }
+}
+
+/// Sets when a typed object expires.
+pub(crate) async fn expire(
+    db: &Db<'_>,
+    key: &ObjectKey,
+    at: Option<WallTime>,
+) -> Result<PutReply, Error> {
+    retry(|| async {
+        let seen = Some(db.get_row(key.clone()).await?.seen());
+        let edits = vec![Edit::Write(None, Cell::Expiry(at))];
+        put(db, key.clone(), Change { seen, edits, ..Change::default() }).await
+    })
+    .await
+}
+
+struct Updater<'a> {
+    db: &'a Db<'a>,
+    key: &'a ObjectKey,
+    update: &'a Update,
+    expires_at: Option<WallTime>,
+}
+
+impl<'a> Updater<'a> {
+    async fn update_head(&self, empties: bool) -> Result<Updated, Error> {
+        let (object, _) = self.read(Container::Map, &[]).await?;
+        let mut change = self.head_change(&object);
+        let mut before = object.head.live(self.db.now()).cloned();
+        if object.is_emptied().await? {
+            change.edits.push(Edit::Clear(None));
+            before = None;
+        }
+        if empties {
+            change.edits.push(Edit::Clear(None));
+        } else {
+            change.push(None, self.update);
+        }
+        let written = put(self.db, self.key.clone(), change).await?;
+        let after = Head::of(&row_of(&written)).live(self.db.now()).cloned();
+        Ok(Updated { before, after, written: Some(written) })
+    }
+
+    async fn update_members(&self, container: Container) -> Result<Updated, Error> {
+        let replaces = matches!(self.update, Update::Set(_));
+        let update = match self.update {
+            Update::Set(document) => &Update::with_members_of(document.clone()),
+            other => other,
+        };
+        let (names, mut changes) = row_changes(update);
+        // Replaced members go with the floor, so their rows need not be read.
+        let (mut object, rows) = self.read(container, if replaces { &[] } else { &names }).await?;
+        if !replaces {
+            object = object.of_kind(update.kind()).await?;
+        }
+        let before = object.members_among(container, &names, &rows);
+        let expected = update.apply(before.clone())?;
+        let mut updated = Updated { before, after: expected, written: None };
+        let mut within = (object.head.floor, Stamp::default());
+        if changes.iter().any(|change| change.bytes() > 0) {
+            let mut change = self.head_change(&object);
+            if replaces || object.head.value.as_ref().is_some_and(|old| old.kind() != update.kind())
+            {
+                change.edits.push(Edit::Clear(None));
+            }
+            change.edits.push(Edit::Write(None, Cell::Head(container)));
+            let written = put(self.db, self.key.clone(), change).await?;
+            let state = row_of(&written);
+            within = (Head::of(&state).floor, state.newest_stamp());
+            updated.written = Some(written);
+        } else if updated.before.is_none() {
+            return Ok(updated);
+        }
+        let mut rows = rows.iter();
+        for change in &mut changes {
+            change.seen = Some(rows.next().map(GetReply::seen).unwrap_or_default());
+            change.within = Some(within);
+        }
+        let keys = names.iter().map(|name| self.key.of_member(container, name));
+        let written = self.put_members(keys.zip(changes).collect(), replaces).await?;
+        let mut after = Document::empty(container);
+        for (name, reply) in names.into_iter().zip(written) {
+            if let Some(value) = member_value(&row_of(&reply), within.0) {
+                after.insert(name, value);
+            }
+            updated.written.get_or_insert(reply);
+        }
+        if after.is_empty()
+            && object.head.expires_at.is_some()
+            && object.is_emptied().await == Ok(true)
+        {
+            // The next members begin a new object. If this fails, they expire with the old one.
+            let _ = expire(self.db, self.key, self.expires_at).await;
+        }
+        Ok(Updated { after: Some(after).filter(|after| !after.is_empty()), ..updated })
+    }
+
+    /// Reads the head and some members. For a blind update, all of them count as never written.
+    async fn read(
+        &self,
+        container: Container,
+        names: &[Bytes],
+    ) -> Result<(TypedObject<'a>, Vec<GetReply>), Error> {
+        let may_be_blind = only_adds(self.update) && self.db.is_sloppy(self.key.bucket());
+        let db = if may_be_blind { self.db.first_attempt() } else { *self.db };
+        let (head, rows) = match read_rows(&db, self.key, container, names).await {
+            Err(error) if may_be_blind && error.is_unavailable() => {
+                (GetReply::unwritten(), Vec::new())
+            }
+            read => read?,
+        };
+        Ok((TypedObject::new(self.db, self.key, head), rows))
+    }
+
+    fn head_change(&self, object: &TypedObject<'_>) -> Change {
+        Change { seen: Some(object.reply.seen()), expires_at: self.expires_at, ..Change::default() }
+    }
+
+    /// Writes the rows of members. A failure is a refusal only if nothing that readers see `has_changed`.
+    async fn put_members(
+        &self,
+        rows: Vec<(ObjectKey, Change)>,
+        mut has_changed: bool,
+    ) -> Result<Vec<PutReply>, Error> {
+        let mut written = Vec::with_capacity(rows.len());
+        for rows in rows.chunks(BATCH) {
+            let puts = rows.iter().map(|(key, change)| put(self.db, key.clone(), change.clone()));
+            let mut failure = None;
+            for ((key, change), mut reply) in rows.iter().zip(join_all(puts).await) {
+                if let Err(Error::Request(RequestError::LaterRound(_) | RequestError::Overloaded)) =
+                    reply
+                {
+                    reply = self.put_again(key, change).await;
+                }
+                match reply {
+                    Ok(reply) => written.push(reply),
+                    Err(error) => {
+                        has_changed |= error.outcome() == Outcome::Indeterminate;
+                        failure = Some(error);
+                    }
+                }
+            }
+            has_changed |= !written.is_empty();
+            if let Some(error) = failure {
+                return Err(if has_changed { error.after_write() } else { error });
+            }
+        }
+        Ok(written)
+    }
+
+    /// Reads a row once more, and writes it.
+    async fn put_again(&self, key: &ObjectKey, change: &Change) -> Result<PutReply, Error> {
+        let seen = Some(self.db.get_row(key.clone()).await?.seen());
+        put(self.db, key.clone(), Change { seen, ..change.clone() }).await
+    }
+}
+
+/// Whether an update means the same without a read. A removal affects only members that it has seen.
+fn only_adds(update: &Update) -> bool {
+    match update {
+        Update::Members(members) => members.values().all(|is_inserted| *is_inserted),
+        Update::Fields(fields) | Update::Scores(fields) => {
+            fields.values().all(|field| match field {
+                // The later of two registers wins.
+                Some(Update::Set(Document::Register(_))) => true,
+                Some(update) => only_adds(update),
+                None => false,
+            })
+        }
+        Update::Set(_) => false,
+        Update::Add { .. }
+        | Update::Tally(_)
+        | Update::Min(_)
+        | Update::Max(_)
+        | Update::Observe(_) => true,
+    }
+}
+
+fn put(
+    db: &Db<'_>,
+    key: ObjectKey,
+    change: Change,
+) -> impl Future<Output = Result<PutReply, Error>> {
+    db.put_row(key, None, NewValue::Typed(Box::new(change)), Precedence::Newest)
+}
+
+/// Repeats a request that has written nothing because a collection round has passed since its read.
+async fn retry<T, F: Future<Output = Result<T, Error>>>(
+    request: impl Fn() -> F,
+) -> Result<T, Error> {
+    let mut retries = 1..MAX_ATTEMPTS;
+    loop {
+        match request().await {
+            Err(Error::Request(RequestError::LaterRound(_))) if retries.next().is_some() => {}
+            outcome => return outcome,
+        }
+    }
+}
+
+/// The members that an update of a set or a map names, and the change of each one's row.
+fn row_changes(update: &Update) -> (Vec<Bytes>, Vec<Change>) {
+    let with = |edit| Change { edits: vec![edit], ..Change::default() };
+    match update {
+        Update::Members(members) => {
+            let edit = |is_inserted| {
+                if is_inserted { Edit::Write(None, Cell::Member) } else { Edit::Clear(None) }
+            };
+            members
+                .iter()
+                .map(|(name, is_inserted)| (name.clone(), with(edit(*is_inserted))))
+                .unzip()
+        }
+        Update::Fields(fields) | Update::Scores(fields) => {
+            let change = |update: Option<&Update>| {
+                let Some(update) = update else { return with(Edit::Clear(None)) };
+                let mut change = Change::default();
+                change.push(None, update);
+                change
+            };
+            fields.iter().map(|(name, update)| (name.clone(), change(update.as_ref()))).unzip()
+        }
+        _ => Default::default(),
+    }
+}
+
+fn row_of(written: &PutReply) -> ObjectState {
+    written.row.as_ref().and_then(|row| ObjectState::decode(row).ok()).unwrap_or_default()
+}

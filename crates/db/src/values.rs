@@ -1,0 +1,243 @@
+//! Keys with one value, as Redis clients see them: in a strong bucket, or in one where the last write wins (rule 7).
+
+use bytes::Bytes;
+use stator_core::object::context::SealedContext;
+use stator_core::object::{Content, Metadata, ObjectKey, ObjectState, Value};
+use stator_core::protocol::request::{GetReply, NewValue, Precedence, StrongReply};
+use stator_core::strong::{Change, Condition, Refusal, Revision, Write};
+use stator_core::time::WallTime;
+use stator_core::types::{Document, Head, Kind, TypeError, Update};
+
+use crate::typed::{self, TypedObject};
+use crate::{Db, Error, Expiry, MAX_DOCUMENT_BYTES, json};
+
+/// The result of [`Db::find`]. A write that builds on it does not replace a later value.
+#[derive(Clone, Debug)]
+pub struct Found {
+    /// None if the key was never written, was deleted or has expired. A set or a map may lack its members.
+    pub value: Option<Value>,
+    seen: Seen,
+}
+
+#[derive(Clone, Debug)]
+enum Seen {
+    Plain(Option<SealedContext>),
+    Typed(Option<SealedContext>),
+    Strong(Revision),
+}
+
+impl Found {
+    /// The result for a key that no object can have.
+    pub const MISSING: Self = Self { value: None, seen: Seen::Plain(None) };
+
+    pub fn expires_at(&self) -> Option<WallTime> {
+        self.value.as_ref()?.metadata.expires_at
+    }
+
+    /// Whether this is a typed object that merges concurrent updates.
+    pub const fn merges(&self) -> bool {
+        matches!(self.seen, Seen::Typed(_))
+    }
+}
+
+/// Whether a value is a set or a map.
+pub fn has_members(value: &Value) -> bool {
+    json::kind_of(value).is_some_and(|kind| kind.container().is_some())
+}
+
+/// A typed value as a string: its bytes or digits, and otherwise its JSON.
+pub fn as_string(value: &Document) -> Bytes {
+    if let Document::Register(bytes) = value { bytes.clone() } else { json::write(value).into() }
+}
+
+impl Db<'_> {
+    /// Reads a key's value.
+    pub async fn find(&self, key: &ObjectKey) -> Result<Found, Error> {
+        if key.bucket().is_strong() {
+            let state = self.read_strong(key).await?;
+            let seen = Seen::Strong(Revision::of(&state));
+            return Ok(Found { value: state.value().cloned(), seen });
+        }
+        let reply = self.get_row(key.clone()).await?;
+        if Head::of(&reply.state).value.is_some() {
+            return Box::pin(self.find_typed(key, reply)).await;
+        }
+        Ok(Found { value: newest(&reply.state, self.now()), seen: Seen::Plain(reply.context) })
+    }
+
+    /// Stores a value without a read.
+    pub async fn set(&self, key: ObjectKey, bytes: Bytes, expiry: Expiry) -> Result<(), Error> {
+        let content = self.content(&key, bytes, expiry)?;
+        if key.bucket().is_strong() {
+            return Box::pin(self.write_if(&key, Condition::None, content.into())).await.map(drop);
+        }
+        self.put_row(key, None, content.into(), Precedence::Newest).await.map(drop)
+    }
+
+    /// Stores the value of a strong key if a condition holds, and returns whether it did.
+    pub async fn set_if(
+        &self,
+        key: &ObjectKey,
+        condition: Condition,
+        bytes: Bytes,
+        expiry: Expiry,
+    ) -> Result<bool, Error> {
+        self.write_if(key, condition, self.content(key, bytes, expiry)?.into()).await
+    }
+
+    /// Stores a value in place of the one that was found.
+    pub async fn replace(
+        &self,
+        key: ObjectKey,
+        found: Found,
+        bytes: Bytes,
+        expiry: Expiry,
+    ) -> Result<(), Error> {
+        let content = self.content(&key, bytes, expiry)?;
+        match found.seen {
+            Seen::Strong(revision) => {
+                self.write_unless_changed(&key, revision, content.into()).await
+            }
+            Seen::Plain(context) | Seen::Typed(context) => {
+                self.put_row(key, context, content.into(), Precedence::Newest).await.map(drop)
+            }
+        }
+    }
+
+    /// Deletes a key, and returns whether it had a value. A missing key gets no tombstone.
+    pub async fn remove(&self, key: ObjectKey) -> Result<bool, Error> {
+        if key.bucket().is_strong() {
+            return self.write_if(&key, Condition::Exists, Change::Delete).await;
+        }
+        let found = self.find(&key).await?;
+        let exists = found.value.is_some();
+        self.remove_found(key, found).await.map(|()| exists)
+    }
+
+    /// Deletes the value that was found.
+    pub async fn remove_found(&self, key: ObjectKey, found: Found) -> Result<(), Error> {
+        match found.seen {
+            _ if found.value.is_none() => Ok(()),
+            Seen::Strong(revision) => {
+                self.write_unless_changed(&key, revision, Change::Delete).await
+            }
+            Seen::Plain(context) => self.delete(key, context).await.map(drop),
+            // A context can't record counter progress, so the coordinator reads first.
+            Seen::Typed(_) => self.delete(key, None).await.map(drop),
+        }
+    }
+
+    /// Sets when the value that was found expires. A time in the past deletes it.
+    pub async fn expire(
+        &self,
+        key: ObjectKey,
+        found: Found,
+        at: Option<WallTime>,
+    ) -> Result<(), Error> {
+        if at.is_some_and(|at| at <= self.now()) {
+            return self.remove_found(key, found).await;
+        }
+        let Some(mut value) = found.value else { return Ok(()) };
+        match found.seen {
+            Seen::Strong(revision) => {
+                self.write_unless_changed(&key, revision, Change::Expire(at)).await
+            }
+            Seen::Typed(_) => Box::pin(typed::expire(self, &key, at)).await.map(drop),
+            Seen::Plain(context) => {
+                value.metadata.expires_at = at;
+                let value = NewValue::Value(value);
+                self.put_row(key, context, value, Precedence::AboveSeen).await.map(drop)
+            }
+        }
+    }
+
+    /// Adds to a whole number, and returns the sum. Unless the key is strong, that is the total that one replica knows.
+    pub async fn increment(&self, key: &ObjectKey, number: i64) -> Result<i64, Error> {
+        if !key.bucket().is_strong() {
+            let update = Update::Add { amount: number.into(), is_whole: true };
+            let sum = Box::pin(self.update(key, &update, Expiry::Default)).await?.sum();
+            return sum.whole().ok_or(Error::Mismatched);
+        }
+        let expires_at = self.expires_at(key.bucket(), Expiry::Default);
+        let write = Write::new(self.now(), Condition::None, Change::Add { number, expires_at });
+        let sum = match self.write_strong(key, write, None).await?.reply {
+            StrongReply::State(state) => {
+                state.value().and_then(|value| std::str::from_utf8(&value.bytes).ok()?.parse().ok())
+            }
+            StrongReply::Before { sum, .. } => sum,
+            StrongReply::Refused(Refusal::TooLarge, _) => return Err(TypeError::Overflow.into()),
+            StrongReply::Refused(_, state) => {
+                let found =
+                    state.value().filter(|value| has_members(value)).and_then(json::kind_of);
+                let wrong_type =
+                    found.map(|_| TypeError::WrongType { found, asked: Kind::Counter });
+                return Err(wrong_type.unwrap_or(TypeError::NotANumber).into());
+            }
+        };
+        sum.ok_or(Error::Mismatched)
+    }
+
+    /// Gives `to` the value and the expiry that were found under `from`, in the same bucket. Returns whether there was a value.
+    pub async fn copy(
+        &self,
+        from: &ObjectKey,
+        found: &Found,
+        to: ObjectKey,
+    ) -> Result<bool, Error> {
+        let Some(value) = found.value.clone() else { return Ok(false) };
+        match found.seen {
+            Seen::Strong(_) => drop(self.write_if(&to, Condition::None, Change::Put(value)).await?),
+            Seen::Plain(_) => {
+                self.put_row(to, None, NewValue::Value(value), Precedence::Newest).await?;
+            }
+            Seen::Typed(_) => {
+                let object = TypedObject::read(self, from).await?;
+                let Some(document) = object.value(MAX_DOCUMENT_BYTES).await? else {
+                    return Ok(false);
+                };
+                self.update(&to, &Update::Set(document), object.head.expires_at.into()).await?;
+            }
+        }
+        Ok(true)
+    }
+
+    async fn find_typed(&self, key: &ObjectKey, reply: GetReply) -> Result<Found, Error> {
+        let object = TypedObject::new(self, key, reply);
+        let value = match object.head.live(self.now()) {
+            Some(document) if !object.is_emptied().await? => Some(Value {
+                bytes: as_string(document),
+                ..json::to_value(document, object.head.expires_at)
+            }),
+            _ => None,
+        };
+        Ok(Found { value, seen: Seen::Typed(object.reply.context) })
+    }
+
+    /// If the key has changed, the later write stays.
+    async fn write_unless_changed(
+        &self,
+        key: &ObjectKey,
+        revision: Revision,
+        change: Change,
+    ) -> Result<(), Error> {
+        self.write_if(key, Condition::Unchanged(revision), change).await.map(drop)
+    }
+
+    /// A new value, or a tombstone if its time has passed.
+    fn content(&self, key: &ObjectKey, bytes: Bytes, expiry: Expiry) -> Result<Content, Error> {
+        self.check_size(bytes.len())?;
+        Ok(match self.expires_at(key.bucket(), expiry) {
+            Some(at) if at <= self.now() => Content::Tombstone,
+            expires_at => Content::Value(Value {
+                bytes,
+                metadata: Metadata { expires_at, ..Metadata::default() },
+            }),
+        })
+    }
+}
+
+/// A state has several versions only if it was written before its bucket's rule was known. The next merge keeps the newest.
+fn newest(state: &ObjectState, at: WallTime) -> Option<Value> {
+    let newest = state.siblings().iter().max_by_key(|sibling| (sibling.stamp, sibling.dot))?;
+    newest.live(at).cloned()
+}

@@ -1,0 +1,74 @@
+//! Serializes read-modify-write per key, so that the clients of one node don't abort each other.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use stator_core::object::ObjectKey;
+use tokio::sync::{Mutex as Queue, OwnedMutexGuard};
+
+/// Has an entry only for keys that are locked or awaited.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct KeyLocks(Arc<Mutex<HashMap<ObjectKey, Arc<Queue<()>>>>>);
+
+/// Holds a key until it is dropped.
+#[derive(Debug)]
+pub struct KeyGuard {
+    // Dropped first, so that `_place` sees only the references of others.
+    _held: OwnedMutexGuard<()>,
+    _place: Place,
+}
+
+/// A place in the queue of a key. The last one removes the queue.
+#[derive(Debug)]
+struct Place {
+    locks: KeyLocks,
+    key: ObjectKey,
+    queue: Option<Arc<Queue<()>>>,
+}
+
+impl KeyLocks {
+    /// Waits for a key, in the order of arrival.
+    pub(crate) async fn lock(&self, key: ObjectKey) -> KeyGuard {
+        let queue = Arc::clone(self.queues().entry(key.clone()).or_default());
+        let place = Place { locks: self.clone(), key, queue: Some(Arc::clone(&queue)) };
+        KeyGuard { _held: queue.lock_owned().await, _place: place }
+    }
+
+    fn queues(&self) -> MutexGuard<'_, HashMap<ObjectKey, Arc<Queue<()>>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut queues = self.locks.queues();
+        self.queue = None;
+        if queues.get(&self.key).is_some_and(|queue| Arc::strong_count(queue) == 1) {
+            queues.remove(&self.key);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
+    use super::*;
+
+    #[test]
+    fn only_the_same_key_waits_and_no_entry_is_left() {
+        let (locks, mut context) = (KeyLocks::default(), Context::from_waker(Waker::noop()));
+        let lock = |name| locks.lock(ObjectKey::named("strong.a", name).expect("a name"));
+        {
+            let first = pin!(lock("a")).poll(&mut context);
+            let mut second = pin!(lock("a"));
+            assert!(first.is_ready() && second.as_mut().poll(&mut context).is_pending());
+            assert!(pin!(lock("a")).poll(&mut context).is_pending(), "this one gives up");
+            assert!(pin!(lock("b")).poll(&mut context).is_ready());
+            drop(first);
+            assert!(matches!(second.poll(&mut context), Poll::Ready(_)));
+        }
+        assert!(locks.queues().is_empty());
+    }
+}

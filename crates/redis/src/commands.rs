@@ -1,0 +1,20 @@
+//! The commands, by topic. Each file begins with its rows of the table.
+
+pub(crate) mod connection;
+pub(crate) mod counter;
+mod decimal;
+pub(crate) mod expiry;
+pub(crate) mod flush;
+pub(crate) mod hash;
+pub(crate) mod hyperloglog;
+pub(crate) mod keys;
+mod members;
+pub(crate) mod objects;
+mod options;
+pub(crate) mod scan;
+pub(crate) mod script;
+pub(crate) mod set;
+mod several;
+pub(crate) mod sort;
+pub(crate) mod sorted_set;
+pub(crate) mod string;

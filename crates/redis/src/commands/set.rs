@@ -1,0 +1,194 @@
+//! Commands on sets. Those on several keys read and write one after the other, so they are not atomic.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use stator_core::types::{Document, Kind, Update};
+use stator_db::{MAX_DOCUMENT_BYTES, Updated};
+
+use super::{members, scan};
+use crate::Arity::{AtLeast, Exactly};
+use crate::call::Call;
+use crate::{Answer, Command, Failure, Keys, Reply};
+
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::write("SADD", AtLeast(3), "Inserts members", |call| sadd(call).boxed()),
+    Command::write("SREM", AtLeast(3), "Removes members", |call| srem(call).boxed()),
+    Command::write("SPOP", AtLeast(2), "Removes members at random", |call| spop(call).boxed())
+        .strong_only(),
+    Command::write("SMOVE", Exactly(4), "Moves a member", |call| smove(call).boxed())
+        .keys(Keys::Two),
+    Command::read("SMEMBERS", Exactly(2), "Returns all members", |call| smembers(call).boxed()),
+    Command::read("SISMEMBER", Exactly(3), "Says whether a member exists", |call| {
+        sismember(call).boxed()
+    }),
+    Command::read("SMISMEMBER", AtLeast(3), "Says which members exist", |call| {
+        smismember(call).boxed()
+    }),
+    Command::read("SCARD", Exactly(2), "Counts the members", |call| {
+        members::count(call, Kind::Set).boxed()
+    }),
+    Command::read("SRANDMEMBER", AtLeast(2), "Returns members at random", |call| {
+        srandmember(call).boxed()
+    }),
+    Command::read("SSCAN", AtLeast(3), "Iterates over the members", |call| {
+        scan::members(call, Kind::Set).boxed()
+    }),
+    Command::read("SINTER", AtLeast(2), "Returns the members that all sets have", |call| {
+        show(call, INTERSECTION).boxed()
+    })
+    .keys(Keys::All),
+    Command::read("SUNION", AtLeast(2), "Returns the members that any set has", |call| {
+        show(call, UNION).boxed()
+    })
+    .keys(Keys::All),
+    Command::read("SDIFF", AtLeast(2), "Returns the members that only the first set has", |call| {
+        show(call, DIFFERENCE).boxed()
+    })
+    .keys(Keys::All),
+    Command::write("SINTERSTORE", AtLeast(3), "Stores the members that all sets have", |call| {
+        store(call, INTERSECTION).boxed()
+    })
+    .keys(Keys::All),
+    Command::write("SUNIONSTORE", AtLeast(3), "Stores the members that any set has", |call| {
+        store(call, UNION).boxed()
+    })
+    .keys(Keys::All),
+    Command::write(
+        "SDIFFSTORE",
+        AtLeast(3),
+        "Stores the members that only the first set has",
+        |call| store(call, DIFFERENCE).boxed(),
+    )
+    .keys(Keys::All),
+];
+
+type Members = BTreeSet<Bytes>;
+type Combine = fn(&Members, &Members) -> Members;
+
+const INTERSECTION: Combine = |one, other| one & other;
+const UNION: Combine = |one, other| one | other;
+const DIFFERENCE: Combine = |one, other| one - other;
+
+async fn insert(call: Call<'_>, name: &Bytes, members: &[Bytes]) -> Result<Updated, Failure> {
+    call.update(
+        name,
+        &Update::Members(members.iter().map(|member| (member.clone(), true)).collect()),
+    )
+    .await
+}
+
+async fn remove(call: Call<'_>, name: &Bytes, members: &[Bytes]) -> Result<Updated, Failure> {
+    call.update(
+        name,
+        &Update::Members(members.iter().map(|member| (member.clone(), false)).collect()),
+    )
+    .await
+}
+
+/// `SADD key member …`.
+async fn sadd(call: Call<'_>) -> Answer {
+    Ok(members::count_added(&insert(call, call.arg(1), call.rest(2)).await?))
+}
+
+/// `SREM key member …`.
+async fn srem(call: Call<'_>) -> Answer {
+    Ok(members::count_removed(&remove(call, call.arg(1), call.rest(2)).await?))
+}
+
+/// `SPOP key [count]`.
+async fn spop(call: Call<'_>) -> Answer {
+    let count = members::pop_count(call)?;
+    let drawn = members::draw(call, Kind::Set, count.unwrap_or(1)).await?;
+    let mut names: Vec<Bytes> = drawn.into_iter().map(|(name, _)| name).collect();
+    if !names.is_empty() {
+        remove(call, call.arg(1), &names).await?;
+    }
+    Ok(match count {
+        Some(_) => Reply::Set(names.into_iter().map(Reply::Bulk).collect()),
+        None => Reply::bulk(names.pop()),
+    })
+}
+
+/// `SMOVE source destination member`. The member is inserted first, so that a failure loses nothing.
+async fn smove(call: Call<'_>) -> Answer {
+    let (from, to, member) = (call.arg(1), call.arg(2), call.rest(3));
+    let source = call.members(from, Kind::Set, member).await?;
+    if members::value_of(source.as_ref(), call.arg(3)).is_none() {
+        // Redis checks the type of the destination whenever the source exists.
+        if call.find(from).await?.value.is_some() {
+            call.members(to, Kind::Set, &[]).await?;
+        }
+        return Ok(Reply::Integer(0));
+    }
+    if from != to {
+        insert(call, to, member).await?;
+        let in_both =
+            |failure| Failure::Indeterminate(format!("the member may be in both sets: {failure}"));
+        remove(call, from, member).await.map_err(in_both)?;
+    }
+    Ok(Reply::Integer(1))
+}
+
+/// `SMEMBERS key`.
+async fn smembers(call: Call<'_>) -> Answer {
+    Ok(Reply::Set(members::names(members::read_all(call, Kind::Set).await?)))
+}
+
+/// `SISMEMBER key member`.
+async fn sismember(call: Call<'_>) -> Answer {
+    Ok(Reply::flag(members::read_one(call, Kind::Set).await?.is_some()))
+}
+
+/// `SMISMEMBER key member …`.
+async fn smismember(call: Call<'_>) -> Answer {
+    let found = members::read_named(call, Kind::Set).await?;
+    Ok(Reply::Array(found.iter().map(|member| Reply::flag(member.is_some())).collect()))
+}
+
+/// `SRANDMEMBER key [count]`.
+async fn srandmember(call: Call<'_>) -> Answer {
+    match call.rest(2) {
+        [] => members::draw_one(call, Kind::Set).await,
+        [_] => Ok(Reply::Array(members::names(
+            members::draw(call, Kind::Set, call.integer(2)?).await?,
+        ))),
+        _ => Err(Failure::Syntax),
+    }
+}
+
+async fn combined(call: Call<'_>, names: &[Bytes], combine: Combine) -> Result<Members, Failure> {
+    let mut result: Option<Members> = None;
+    for name in names {
+        let next = match call.document(name, Kind::Set).await? {
+            Some(Document::Set(members)) => members,
+            _ => Members::new(),
+        };
+        let so_far = match result {
+            Some(so_far) => combine(&so_far, &next),
+            None => next,
+        };
+        if so_far.iter().map(Bytes::len).sum::<usize>() > MAX_DOCUMENT_BYTES {
+            return Err(Failure::err(format!(
+                "the result has more than {MAX_DOCUMENT_BYTES} bytes: use SSCAN"
+            )));
+        }
+        result = Some(so_far);
+    }
+    Ok(result.unwrap_or_default())
+}
+
+/// `SINTER`, `SUNION` and `SDIFF key …`.
+async fn show(call: Call<'_>, combine: Combine) -> Answer {
+    Ok(Reply::Set(
+        combined(call, call.rest(1), combine).await?.into_iter().map(Reply::Bulk).collect(),
+    ))
+}
+
+/// `SINTERSTORE`, `SUNIONSTORE` and `SDIFFSTORE destination key …`.
+async fn store(call: Call<'_>, combine: Combine) -> Answer {
+    let result = combined(call, call.rest(2), combine).await?;
+    let count = Reply::count(result.len());
+    call.update(call.arg(1), &Update::Set(Document::Set(result))).await.map(|_| count)
+}

@@ -1,0 +1,160 @@
+//! All errors of commands, as error replies. The first word tells the client what to do. After `ERR`:
+//! send a different command. `REFUSED`: nothing was written, and a retry is safe. `INDETERMINATE`:
+//! the write may appear later (rule 9, three outcomes). `CONTEXT`: read again and use the new
+//! context. `CHANGED`: nothing was written, since somebody else has changed a strong key; the same applies.
+//! `NOAUTH` and `NOPERM`: the user may not do this. `TRYAGAIN`: it has sent too many commands in this second.
+
+use std::fmt::Display;
+
+use stator_core::access::Denied;
+use stator_core::object::NameError;
+use stator_core::protocol::request::{Outcome, RequestError};
+use stator_core::types::TypeError;
+
+use crate::Reply;
+
+pub type Answer = Result<Reply, Failure>;
+
+/// Why a command has failed. It displays as its error reply without the first word.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Failure {
+    #[error("syntax error")]
+    Syntax,
+    #[error("value is not an integer or out of range")]
+    NotAnInteger,
+    #[error("value is not a valid float")]
+    NotAFloat,
+    #[error("increment or decrement would overflow")]
+    Overflow,
+    #[error("Operation against a key holding the wrong kind of value")]
+    WrongType,
+    /// The command itself is wrong.
+    #[error("{0}")]
+    Invalid(String),
+    /// Nothing was written, or nothing could be read. A retry is safe.
+    #[error("{0}")]
+    Refused(String),
+    /// Something was written, or may still be.
+    #[error("{0}")]
+    Indeterminate(String),
+    /// An error with another first word.
+    #[error("{detail}")]
+    Other { code: &'static str, detail: String },
+    /// The whole error that a script has raised.
+    #[error("{0}")]
+    Raised(String),
+}
+
+impl Failure {
+    pub fn err(text: impl Display) -> Self {
+        Self::Invalid(text.to_string())
+    }
+
+    pub fn refused(text: impl Display) -> Self {
+        Self::Refused(text.to_string())
+    }
+
+    pub fn other(code: &'static str, detail: impl Display) -> Self {
+        Self::Other { code, detail: detail.to_string() }
+    }
+
+    pub fn wrong_number(command: &str) -> Self {
+        let name = command.to_ascii_lowercase();
+        Self::err(format!("wrong number of arguments for '{name}' command"))
+    }
+
+    pub fn wrong_password() -> Self {
+        Self::other("WRONGPASS", "invalid username-password pair or user is disabled.")
+    }
+
+    pub fn not_member() -> Self {
+        Self::refused("the node doesn't know the ring yet: commit its join, or ask another node")
+    }
+
+    /// Whether something may have been written.
+    pub const fn is_indeterminate(&self) -> bool {
+        matches!(self, Self::Indeterminate(_))
+    }
+
+    pub fn into_reply(self) -> Reply {
+        let code = match self {
+            Self::Raised(text) => return Reply::Error(text),
+            Self::WrongType => "WRONGTYPE",
+            Self::Refused(_) => "REFUSED",
+            Self::Indeterminate(_) => "INDETERMINATE",
+            Self::Other { code, .. } => code,
+            Self::Syntax
+            | Self::NotAnInteger
+            | Self::NotAFloat
+            | Self::Overflow
+            | Self::Invalid(_) => "ERR",
+        };
+        Reply::Error(format!("{code} {self}"))
+    }
+}
+
+impl From<NameError> for Failure {
+    fn from(error: NameError) -> Self {
+        Self::err(error)
+    }
+}
+
+impl From<Denied> for Failure {
+    fn from(denied: Denied) -> Self {
+        match &denied {
+            Denied::NotSignedIn(_) | Denied::NoUser => {
+                Self::other("NOAUTH", "Authentication required.")
+            }
+            Denied::SignedOut(_) => Self::other("NOAUTH", denied),
+            Denied::NoRight { .. } => Self::other("NOPERM", denied),
+            // Clients of Redis clusters send such a command again after a while.
+            Denied::TooFast { .. } => Self::other("TRYAGAIN", denied),
+            // As a Redis whose memory is used up.
+            Denied::Full { .. } => Self::other("OOM", denied),
+            Denied::TooLarge { .. } => Self::err(denied),
+        }
+    }
+}
+
+impl From<stator_db::Error> for Failure {
+    fn from(error: stator_db::Error) -> Self {
+        match error {
+            stator_db::Error::Request(error) => error.into(),
+            stator_db::Error::Contended => Self::refused(error),
+            _ => Self::err(error),
+        }
+    }
+}
+
+impl From<RequestError> for Failure {
+    fn from(error: RequestError) -> Self {
+        match &error {
+            RequestError::Denied(denied) => Denied::clone(denied).into(),
+            RequestError::Type(error) => error.clone().into(),
+            RequestError::Context(_) => Self::other("CONTEXT", error),
+            RequestError::Changed { .. } => Self::other("CHANGED", error),
+            RequestError::Quorum(_)
+            | RequestError::TooManySiblings { .. }
+            | RequestError::MajorityOnly => Self::err(error),
+            other if other.outcome() == Outcome::Indeterminate => {
+                Self::Indeterminate(error.to_string())
+            }
+            _ => Self::refused(error),
+        }
+    }
+}
+
+impl From<TypeError> for Failure {
+    fn from(error: TypeError) -> Self {
+        match error {
+            TypeError::WrongType { .. } => Self::WrongType,
+            TypeError::NotANumber => Self::NotAnInteger,
+            TypeError::Overflow => Self::Overflow,
+            TypeError::Invalid(_) | TypeError::Full => Self::err(error),
+            TypeError::Unsure | TypeError::Unsupported(_) => Self::refused(error),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

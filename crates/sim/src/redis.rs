@@ -1,0 +1,92 @@
+//! Redis commands in the simulator: a model of Redis, and the checker that compares histories with it.
+
+mod history;
+mod model;
+
+use std::future::ready;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use stator_core::access::{Denied, Right};
+use stator_core::object::{Key, ObjectKey};
+use stator_redis::{
+    Answer, Client, Command, Failure, Host, Plan, Queued, Reply, Reservation, Script,
+    ScriptCommands, Transaction,
+};
+
+pub use self::history::{CommandCall, CommandHistory, Completion};
+pub use self::model::{Model, is_same};
+
+/// A host without limits or users. `scripts` is its interpreter.
+#[derive(Clone, Copy, Debug)]
+pub struct PlainHost {
+    pub scripts: fn(Script, ScriptCommands) -> Answer,
+}
+
+impl Default for PlainHost {
+    fn default() -> Self {
+        Self { scripts: |_, _| Err(Failure::err("this host has no interpreter")) }
+    }
+}
+
+impl Host for PlainHost {
+    fn max_key_bytes(&self) -> usize {
+        Key::MAX_LEN
+    }
+
+    fn random(&self) -> u64 {
+        0
+    }
+
+    fn check(&self, _right: Right, _key: &ObjectKey) -> Result<(), Denied> {
+        Ok(())
+    }
+
+    fn reserve(&self, _bytes: usize) -> BoxFuture<'_, Result<Reservation, Failure>> {
+        ready(Ok(Box::new(()) as Reservation)).boxed()
+    }
+
+    fn keep_script(&self, _source: &Bytes) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    fn find_script(&self, _digest: &[u8]) -> Option<Bytes> {
+        None
+    }
+
+    fn run_script(&self, script: Script, commands: ScriptCommands) -> BoxFuture<'_, Answer> {
+        ready((self.scripts)(script, commands)).boxed()
+    }
+}
+
+/// The arguments of a command whose words have no spaces.
+pub fn words(line: &str) -> Vec<Bytes> {
+    line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
+}
+
+pub async fn execute(client: Client<'_>, arguments: &[Bytes]) -> Answer {
+    client.execute(Command::of(arguments)?, arguments).await
+}
+
+/// Sends `MULTI`, these commands and `EXEC`, as a connection would.
+pub async fn transact(
+    client: Client<'_>,
+    transaction: &mut Transaction,
+    lines: &[String],
+) -> Answer {
+    transaction.begin()?;
+    for line in lines {
+        let arguments = words(line);
+        transaction.add(Queued { command: Command::of(&arguments)?, arguments }, usize::MAX)?;
+    }
+    let queued = match transaction.execute(client.database)? {
+        Plan::Atomic(step) => return step.run(client).await,
+        Plan::InOrder(queued) => queued,
+    };
+    let mut replies = Vec::new();
+    for Queued { command, arguments } in queued {
+        replies.push(client.execute(command, &arguments).await.unwrap_or_else(Failure::into_reply));
+    }
+    Ok(Reply::Array(replies))
+}

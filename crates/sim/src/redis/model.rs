@@ -1,0 +1,281 @@
+//! A small model of Redis, which shares no code with the real commands. Its arguments are valid, and its scores are whole.
+
+use std::collections::BTreeMap;
+
+use stator_redis::Reply;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Model(BTreeMap<String, Entry>);
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Entry {
+    /// As `TYPE` names it.
+    kind: &'static str,
+    /// A string is the member without a name.
+    members: Members,
+    expires_at: Option<i64>,
+}
+
+type Members = BTreeMap<String, String>;
+/// An error is only its first word.
+type Outcome<T = Reply> = Result<T, &'static str>;
+
+/// Whether a real reply is that of the model.
+pub fn is_same(real: &Reply, model: &Reply) -> bool {
+    match (real, model) {
+        (Reply::Error(text), Reply::Error(code)) => text.split(' ').next() == Some(code),
+        (Reply::Array(real), Reply::Array(model)) => {
+            real.len() == model.len()
+                && real.iter().zip(model).all(|(real, model)| is_same(real, model))
+        }
+        _ => real == model,
+    }
+}
+
+fn number(text: &str) -> Outcome<i64> {
+    text.parse().ok().filter(|number: &i64| number.to_string() == text).ok_or("ERR")
+}
+
+fn bulk(text: Option<&String>) -> Reply {
+    text.map_or(Reply::Null, Reply::text)
+}
+
+impl Model {
+    /// Executes a command at a time in milliseconds.
+    pub fn execute(&mut self, line: &str, now: i64) -> Reply {
+        let is_live = |_: &String, entry: &mut Entry| {
+            !entry.members.is_empty() && entry.expires_at.is_none_or(|at| at > now)
+        };
+        self.0.retain(is_live);
+        let words: Vec<&str> = line.split(' ').collect();
+        let outcome = match words[..] {
+            ["PING"] => Ok(Reply::Simple("PONG")),
+            [name, ..] if name.starts_with('H') => self.hash(&words),
+            [name, ..] if name.starts_with('Z') => self.sorted_set(&words),
+            _ => self
+                .string(&words, now)
+                .or_else(|| self.key(&words, now))
+                .unwrap_or_else(|| self.set(&words)),
+        };
+        self.0.retain(is_live);
+        outcome.unwrap_or_else(|code| Reply::Error(code.to_owned()))
+    }
+
+    /// The members of a key, which is created if it is missing. Empty keys are dropped after each command.
+    fn members(&mut self, key: &str, kind: &'static str) -> Outcome<&mut Members> {
+        let entry = self.0.entry(key.to_owned()).or_insert(Entry {
+            kind,
+            members: Members::new(),
+            expires_at: None,
+        });
+        if entry.kind == kind { Ok(&mut entry.members) } else { Err("WRONGTYPE") }
+    }
+
+    fn text(&mut self, key: &str) -> Outcome<Option<String>> {
+        Ok(self.members(key, "string")?.get("").cloned())
+    }
+
+    fn store(&mut self, key: &str, kind: &'static str, members: Members, expires_at: Option<i64>) {
+        self.0.insert(key.to_owned(), Entry { kind, members, expires_at });
+    }
+
+    fn set_string(&mut self, key: &str, text: &str, options: &[&str], now: i64) -> Outcome {
+        let (exists, has) = (self.0.contains_key(key), |option| options.contains(&option));
+        let expires_at = match options {
+            [.., "PX", millis] => Some(now + number(millis)?),
+            [.., "PXAT", at] => Some(number(at)?),
+            [.., "KEEPTTL"] => self.0.get(key).and_then(|entry| entry.expires_at),
+            _ => None,
+        };
+        let old = if has("GET") { Some(bulk(self.text(key)?.as_ref())) } else { None };
+        let is_set = !has(if exists { "NX" } else { "XX" });
+        if is_set {
+            self.store(key, "string", [(String::new(), text.to_owned())].into(), expires_at);
+        }
+        Ok(old.unwrap_or(if is_set { Reply::OK } else { Reply::Null }))
+    }
+
+    fn add(&mut self, key: &str, kind: &'static str, member: &str, by: &str) -> Outcome<i64> {
+        let members = self.members(key, kind)?;
+        let sum = members
+            .get(member)
+            .map_or(Ok(0), |old| number(old))?
+            .checked_add(number(by)?)
+            .ok_or("ERR")?;
+        members.insert(member.to_owned(), sum.to_string());
+        Ok(sum)
+    }
+
+    fn remove(&mut self, key: &str, kind: &'static str, names: &[&str]) -> Outcome {
+        let members = self.members(key, kind)?;
+        Ok(Reply::count(names.iter().filter_map(|name| members.remove(*name)).count()))
+    }
+
+    fn string(&mut self, words: &[&str], now: i64) -> Option<Outcome> {
+        Some(match *words {
+            ["GET", key] => self.text(key).map(|text| bulk(text.as_ref())),
+            ["STRLEN", key] => {
+                self.text(key).map(|text| Reply::count(text.map_or(0, |text| text.len())))
+            }
+            ["MGET", ref keys @ ..] => Ok(Reply::Array(
+                keys.iter().map(|key| bulk(self.text(key).ok().flatten().as_ref())).collect(),
+            )),
+            ["SET", key, text, ref options @ ..] => self.set_string(key, text, options, now),
+            ["MSET", ref pairs @ ..] => pairs
+                .chunks(2)
+                .try_fold(Reply::OK, |_, pair| self.set_string(pair[0], pair[1], &[], now)),
+            ["SETNX", key, text] => self
+                .set_string(key, text, &["NX"], now)
+                .map(|reply| Reply::flag(reply == Reply::OK)),
+            ["GETSET", key, text] => self.set_string(key, text, &["GET"], now),
+            ["GETDEL", key] => {
+                self.members(key, "string").map(|members| bulk(members.remove("").as_ref()))
+            }
+            ["APPEND", key, more] => self.members(key, "string").map(|members| {
+                let text = members.entry(String::new()).or_default();
+                text.push_str(more);
+                Reply::count(text.len())
+            }),
+            ["INCR", key] => self.add(key, "string", "", "1").map(Reply::Integer),
+            ["INCRBY", key, by] => self.add(key, "string", "", by).map(Reply::Integer),
+            _ => return None,
+        })
+    }
+
+    fn key(&mut self, words: &[&str], now: i64) -> Option<Outcome> {
+        let expiry = |key: &str, from: i64| {
+            self.0.get(key).map_or(-2, |entry| entry.expires_at.map_or(-1, |at| at - from))
+        };
+        Some(Ok(match *words {
+            ["TYPE", key] => Reply::Simple(self.0.get(key).map_or("none", |entry| entry.kind)),
+            ["EXISTS", ref keys @ ..] => {
+                Reply::count(keys.iter().filter(|key| self.0.contains_key(**key)).count())
+            }
+            ["PTTL", key] => Reply::Integer(expiry(key, now)),
+            ["PEXPIRETIME", key] => Reply::Integer(expiry(key, 0)),
+            ["DEL", ref keys @ ..] => {
+                Reply::count(keys.iter().filter_map(|key| self.0.remove(*key)).count())
+            }
+            ["PERSIST", key] => {
+                Reply::flag(self.0.get_mut(key).and_then(|entry| entry.expires_at.take()).is_some())
+            }
+            ["RENAME", from, to] => {
+                let Some(entry) = self.0.remove(from) else { return Some(Err("ERR")) };
+                self.0.insert(to.to_owned(), entry);
+                Reply::OK
+            }
+            [name @ ("PEXPIRE" | "PEXPIREAT"), key, time, ref option @ ..] => {
+                let at = number(time).ok()? + if name == "PEXPIRE" { now } else { 0 };
+                let entry = self.0.get_mut(key).filter(|entry| match option {
+                    ["NX"] => entry.expires_at.is_none(),
+                    ["XX"] => entry.expires_at.is_some(),
+                    ["GT"] => at > entry.expires_at.unwrap_or(i64::MAX),
+                    ["LT"] => at < entry.expires_at.unwrap_or(i64::MAX),
+                    _ => true,
+                });
+                Reply::flag(entry.map(|entry| entry.expires_at = Some(at)).is_some())
+            }
+            _ => return None,
+        }))
+    }
+
+    fn hash(&mut self, words: &[&str]) -> Outcome {
+        let fields = self.members(words[1], "hash")?;
+        Ok(match *words {
+            ["HSETNX", _, field, _] if fields.contains_key(field) => Reply::Integer(0),
+            ["HSET" | "HSETNX", _, ref pairs @ ..] => {
+                let is_new = |pair: &&[&str]| {
+                    fields.insert(pair[0].to_owned(), pair[1].to_owned()).is_none()
+                };
+                Reply::count(pairs.chunks(2).filter(is_new).count())
+            }
+            ["HGET", _, field] => bulk(fields.get(field)),
+            ["HLEN", _] => Reply::count(fields.len()),
+            ["HGETALL", _] => Reply::Map(
+                fields.iter().map(|(name, text)| (Reply::text(name), Reply::text(text))).collect(),
+            ),
+            ["HDEL", key, ref names @ ..] => self.remove(key, "hash", names)?,
+            ["HINCRBY", key, field, by] => Reply::Integer(self.add(key, "hash", field, by)?),
+            _ => panic!("the model lacks {words:?}"),
+        })
+    }
+
+    fn set(&mut self, words: &[&str]) -> Outcome {
+        let names = |members: &Members| Reply::Set(members.keys().map(Reply::text).collect());
+        Ok(match *words {
+            ["SADD", key, ref new @ ..] => {
+                let members = self.members(key, "set")?;
+                Reply::count(
+                    new.iter()
+                        .filter(|name| members.insert((**name).to_owned(), String::new()).is_none())
+                        .count(),
+                )
+            }
+            ["SREM", key, ref gone @ ..] => self.remove(key, "set", gone)?,
+            ["SISMEMBER", key, name] => Reply::flag(self.members(key, "set")?.contains_key(name)),
+            ["SCARD", key] => Reply::count(self.members(key, "set")?.len()),
+            ["SMEMBERS", key] => names(self.members(key, "set")?),
+            ["SINTER", one, other] => {
+                let (mut one, other) =
+                    (self.members(one, "set")?.clone(), self.members(other, "set")?);
+                one.retain(|name, _| other.contains_key(name));
+                names(&one)
+            }
+            ["SUNIONSTORE", key, one, other] => {
+                let mut all = self.members(one, "set")?.clone();
+                all.extend(self.members(other, "set")?.clone());
+                let count = Reply::count(all.len());
+                self.store(key, "set", all, None);
+                count
+            }
+            ["SMOVE", from, _, _] if !self.0.contains_key(from) => Reply::Integer(0),
+            ["SMOVE", from, to, name] => {
+                self.members(to, "set")?;
+                let member = self.members(from, "set")?.remove_entry(name);
+                let is_moved = Reply::flag(member.is_some());
+                self.members(to, "set")?.extend(member);
+                is_moved
+            }
+            _ => panic!("the model lacks {words:?}"),
+        })
+    }
+
+    fn sorted_set(&mut self, words: &[&str]) -> Outcome {
+        let members = self.members(words[1], "zset")?;
+        let score = |text: &String| text.parse::<i32>().unwrap_or_default();
+        Ok(match *words {
+            ["ZADD", _, ref rest @ ..] => {
+                let (options, pairs) =
+                    rest.split_at(rest.iter().take_while(|word| number(word).is_err()).count());
+                let (has, mut count) = (|option| options.contains(&option), 0);
+                for pair in pairs.chunks(2) {
+                    let (old, new) = (members.get(pair[1]).map(score), score(&pair[0].to_owned()));
+                    let is_kept =
+                        |old| has("NX") || has("GT") && new <= old || has("LT") && new >= old;
+                    if !old.map_or(has("XX"), is_kept) {
+                        count += usize::from(old.is_none_or(|old| has("CH") && old != new));
+                        members.insert(pair[1].to_owned(), new.to_string());
+                    }
+                }
+                Reply::count(count)
+            }
+            ["ZSCORE", _, name] => {
+                members.get(name).map_or(Reply::Null, |text| Reply::Score(score(text).into()))
+            }
+            ["ZCARD", _] => Reply::count(members.len()),
+            ["ZRANGE", _, "0", "-1", "WITHSCORES"] => {
+                let mut all: Vec<_> =
+                    members.iter().map(|(name, text)| (score(text), name)).collect();
+                all.sort();
+                Reply::Pairs(
+                    all.into_iter()
+                        .map(|(score, name)| (Reply::text(name), Reply::Score(score.into())))
+                        .collect(),
+                )
+            }
+            ["ZREM", key, ref names @ ..] => self.remove(key, "zset", names)?,
+            ["ZINCRBY", key, by, name] => Reply::Score(self.add(key, "zset", name, by)? as f64),
+            _ => panic!("the model lacks {words:?}"),
+        })
+    }
+}
