@@ -102,7 +102,7 @@ async fn list(connection: &Connection) -> Ended {
         let columns = ["bucket", "n", "r", "w", "conflicts", "ttl", "quorum"];
         let mut table = output::table(columns.into_iter().chain(du::COLUMNS));
         for bucket in &list.buckets {
-            let properties = columns.map(|name| bucket.get(name).map_or_else(String::new, shown));
+            let properties = columns.map(|name| property(bucket, name));
             let counted = counted_of(bucket);
             let counted = counted.map(|counted| du::shown(&counted.stored, counted.exact));
             table.add_row(properties.into_iter().chain(counted.unwrap_or_default()));
@@ -148,10 +148,25 @@ fn value(name: &str, text: &str) -> Value {
 
 fn print(document: &BucketDocument) -> Result<(), Failure> {
     let mut table = output::table(["property", "value"]);
-    for (name, value) in document {
-        table.add_row([name.clone(), shown(value)]);
+    for name in document.keys() {
+        table.add_row([name.clone(), property(document, name)]);
     }
     output::print_table(&table)
+}
+
+/// A property as it applies. Strong buckets ignore those that are about quorums and conflicts.
+fn property(bucket: &BucketDocument, name: &str) -> String {
+    let is_strong = bucket
+        .get("bucket")
+        .and_then(Value::as_str)
+        .is_some_and(|name| name.starts_with("strong."));
+    match name {
+        "conflicts" if is_strong => "none".to_owned(),
+        "quorum" | "r" | "w" | "dw" | "pr" | "pw" | "node_confirms" if is_strong => {
+            "majority".to_owned()
+        }
+        _ => bucket.get(name).map_or_else(String::new, shown),
+    }
 }
 
 /// Formats a property's value for people.

@@ -25,3 +25,15 @@ fn a_property_is_not_taken_for_the_bucket() {
         assert!(is_a_name(bucket).is_ok(), "{bucket}");
     }
 }
+
+#[test]
+fn a_strong_bucket_is_shown_with_its_real_guarantees() {
+    let shown = |bucket: &str| {
+        let document =
+            serde_json::json!({"bucket": bucket, "r": 2, "conflicts": "lww", "quorum": "sloppy"});
+        let document: BucketDocument = serde_json::from_value(document).expect("an object");
+        ["r", "conflicts", "quorum"].map(|name| property(&document, name))
+    };
+    assert_eq!(shown("strong.locks"), ["majority", "none", "majority"]);
+    assert_eq!(shown("carts"), ["2", "lww", "sloppy"]);
+}
