@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use stator_core::membership::admin::AdminError;
+use stator_core::object::context::SealedContext;
 use stator_core::object::{BucketName, ObjectKey};
 use stator_core::protocol::request::{
-    Done, GetReply, ListPage, ListRequest, Operation, PutReply, RequestError, StrongDone,
-    StrongRequest,
+    Done, GetReply, ListPage, ListRequest, NewValue, Operation, Precedence, PutReply, PutRequest,
+    RequestError, StrongDone, StrongRequest,
 };
 use stator_core::quorum::{QuorumMode, QuorumOptions};
 use stator_core::time::{Instant, WallTime};
@@ -163,6 +164,18 @@ impl<'a> Db<'a> {
             Done::Got(reply) => Some(reply),
             _ => None,
         })
+    }
+
+    /// Writes a tombstone or a row as it is, without limits or a default expiry.
+    pub fn put_row(
+        &self,
+        key: ObjectKey,
+        context: Option<SealedContext>,
+        value: NewValue,
+        precedence: Precedence,
+    ) -> impl Future<Output = Result<PutReply, Error>> + 'a {
+        let quorum = self.quorum;
+        self.write_row(Operation::Put(PutRequest { key, context, value, quorum, precedence }))
     }
 
     pub(crate) fn write_row(

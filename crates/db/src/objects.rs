@@ -4,7 +4,7 @@ use stator_core::object::context::SealedContext;
 use stator_core::object::{Amount, Content, ObjectKey, Value, WriteId};
 use stator_core::protocol::message::EncodedState;
 use stator_core::protocol::request::{
-    GetReply, NewValue, Operation, Precedence, PutReply, PutRequest, StrongDone,
+    GetReply, NewValue, Operation, Precedence, PutReply, StrongDone,
 };
 use stator_core::strong::{Change, Condition, Write};
 use stator_core::time::WallTime;
@@ -154,18 +154,6 @@ impl Db<'_> {
             updated.after.get_or_insert(Document::Counter(Amount::default()));
         }
         Ok(Written::Typed(updated))
-    }
-
-    /// Writes a tombstone or a row as it is, without limits or a default expiry.
-    pub fn put_row(
-        &self,
-        key: ObjectKey,
-        context: Option<SealedContext>,
-        value: NewValue,
-        precedence: Precedence,
-    ) -> impl Future<Output = Result<PutReply, Error>> {
-        let quorum = self.quorum;
-        self.write_row(Operation::Put(PutRequest { key, context, value, quorum, precedence }))
     }
 
     /// Lets the owners of a strong key apply a mutation by themselves.

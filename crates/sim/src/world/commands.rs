@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use stator_core::object::ObjectKey;
+use stator_core::object::{Key, ObjectKey};
 use stator_core::time::Instant;
 use stator_db::Node;
 use stator_redis::{Client, Failure, Reply, Transaction, database};
@@ -151,7 +151,6 @@ impl Invocation {
                 (vec![reply], vec![write])
             }
         };
-        // Only with a watch is a transaction of one command sure to be atomic, and to fail as a whole.
         let Reply::Array(more) = transact(client, &mut transaction, &lines).await? else {
             return Ok(None);
         };
@@ -203,10 +202,8 @@ impl World {
         self.deeds.commands += 1;
         let wanted = self.commands.draw.index(self.nodes.len());
         let name = words(&key).remove(0);
-        let object = ObjectKey::new(
-            database::bucket(database),
-            stator_core::object::Key::new(name).expect("a short name"),
-        );
+        let object =
+            ObjectKey::new(database::bucket(database), Key::new(name).expect("a short name"));
         self.spawn(
             self.node_for_task(wanted),
             object,
