@@ -141,6 +141,8 @@ const COMMANDS: &[(&str, &[&str])] = &[
             "TYPE KEY",
             "TTL KEY",
             "PTTL KEY",
+            "EXPIRETIME KEY",
+            "PEXPIRETIME KEY",
         ],
     ),
     ("SET KEY 1", &["SETEX KEY 9 1", "PSETEX KEY 9999 1", "MSET KEY 1"]),

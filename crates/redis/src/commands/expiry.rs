@@ -41,6 +41,18 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::read("PTTL", Exactly(2), "Returns the milliseconds until a key expires", |call| {
         expiry(call, Form::MillisFromNow).boxed()
     }),
+    Command::read(
+        "EXPIRETIME",
+        Exactly(2),
+        "Returns when a key expires, in seconds since 1970",
+        |call| expiry(call, Form::SecondsAbsolute).boxed(),
+    ),
+    Command::read(
+        "PEXPIRETIME",
+        Exactly(2),
+        "Returns when a key expires, in milliseconds since 1970",
+        |call| expiry(call, Form::MillisAbsolute).boxed(),
+    ),
 ];
 
 /// For which current expiries `EXPIRE` sets a new one.
