@@ -212,6 +212,7 @@ const COMMANDS: &[(&str, &[&str])] = &[
         ],
     ),
     ("DEL KEY", &["UNLINK KEY", "GETDEL KEY"]),
+    ("RENAME KEY KEY", &[]),
     ("SCAN 0", &["KEYS none", "DBSIZE", "SSCAN KEY 0", "HSCAN KEY 0", "ZSCAN KEY 0"]),
     (
         "SUBSCRIBE __keyevent@0__:set",

@@ -29,7 +29,11 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::read("EXISTS", AtLeast(2), "Counts the keys that exist", |call| exists(call).boxed())
         .keys(Keys::All),
     Command::read("TYPE", Exactly(2), "Returns the type of a value", |call| kind(call).boxed()),
-    Command::keyless("RENAME", AtLeast(1), "Refused", UNSUPPORTED),
+    Command::write("RENAME", Exactly(3), "Renames a key, not atomically", |call| {
+        rename(call).boxed()
+    })
+    .keys(Keys::Two)
+    .rights(Rights::Keys(&[Right::Read, Right::Write, Right::Delete])),
     Command::keyless("RENAMENX", AtLeast(1), "Refused", UNSUPPORTED),
 ];
 
@@ -70,4 +74,17 @@ async fn exists(call: Call<'_>) -> Answer {
 /// `TYPE key`.
 async fn kind(call: Call<'_>) -> Answer {
     Ok(Reply::Simple(type_name(call.find(call.arg(1)).await?.value.as_ref())))
+}
+
+/// `RENAME key newkey`. The new key is written first, so that a failure loses nothing.
+async fn rename(call: Call<'_>) -> Answer {
+    let (found, to) = (call.find(call.arg(1)).await?, call.client.key(call.arg(2))?);
+    let missing = || Failure::err("no such key");
+    let from = found.value.as_ref().ok_or_else(missing).and_then(|_| call.key())?;
+    if from != to {
+        call.db.copy(&from, &found, to).await?.then_some(()).ok_or_else(missing)?;
+        let has_both = |error| Failure::Indeterminate(format!("both keys may exist: {error}"));
+        call.db.remove_found(from, found).await.map_err(has_both)?;
+    }
+    Ok(Reply::OK)
 }
