@@ -152,6 +152,21 @@ fn subscribers_hear_what_happens_to_keys_on_other_nodes() {
 }
 
 #[test]
+fn a_key_that_is_written_again_at_once_has_expired_all_the_same() {
+    let (_folder, node) = Node::alone(&[]);
+    let (mut writer, mut listener) = (Redis::connect(&node.resp), Redis::connect(&node.resp));
+    assert!(listener.say("SUBSCRIBE __keyspace@0__:timer").starts_with("[subscribe"));
+    let mut hear = |event: &str| {
+        assert_eq!(listener.reply(), format!("[message, __keyspace@0__:timer, {event}]"))
+    };
+    writer.say("SET timer first PX 500");
+    ["set", "expire"].into_iter().for_each(&mut hear);
+    while writer.say("EXISTS timer") == ":1" {}
+    writer.say("SET timer second");
+    ["expired", "set"].into_iter().for_each(&mut hear);
+}
+
+#[test]
 fn a_subscriber_that_loses_its_rights_gets_an_error() {
     let (_folder, node) = Node::alone(&[]);
     let mut listener = Redis::connect(&node.resp);

@@ -81,6 +81,9 @@ fn a_lock_that_expired_fences_its_former_holder_off() {
         let write =
             |token: u64| Request::put(data, "done").header("Stator-Fence", &token.to_string());
         assert_eq!(n3.send(&write(version(&next))).status, 204);
+        let as_etag =
+            Request::put(data, "done").header("Stator-Fence", &next.header("etag").expect("a tag"));
+        assert_eq!(n3.send(&as_etag).status, 204);
         let fenced = n3.send(&write(version(&slow)));
         assert_eq!((fenced.status, fenced.problem().0.as_str()), (412, "condition-failed"));
     });
@@ -139,6 +142,13 @@ fn an_idempotency_key_belongs_to_one_request() {
             assert!(body.contains("idempotency-key-reused"), "{body}");
         }
         assert_eq!(cluster.nodes[2].send(&Request::get(path)).body, b"10");
+
+        let key = once();
+        let renew = |seconds: u32| {
+            let request = Request::new("POST", format!("{path}?renew={seconds}"));
+            cluster.nodes[0].send(&request.header("Idempotency-Key", &key)).status
+        };
+        assert_eq!([600, 600, 3600].map(renew), [204, 204, 422]);
     });
 }
 

@@ -94,6 +94,34 @@ fn hashes_sets_and_counters_reply_as_in_redis() {
 }
 
 #[test]
+fn a_plain_put_on_a_typed_object_is_refused_or_reports_the_sibling() {
+    let (_folder, node) = Node::alone(&[]);
+    let put = |key: &str, value: &str| Request::put(format!("/v1/kv/things/{key}"), value);
+    assert_eq!(post(&node, "things/likes", &json!({"add": 7})).status, 200);
+    let refused = node.send(&put("likes", "0"));
+    assert!(refused.problem().1.contains(r#"{"set": N}"#), "{:?}", refused.problem());
+    let read = node.send(&Request::get("/v1/kv/things/likes"));
+    assert_eq!(read.body, b"7");
+    assert_eq!(node.send(&put("likes", "0").context(&read)).status, 204);
+    assert_eq!(get(&node, "things/likes"), 0);
+
+    assert_eq!(post(&node, "things/map", &json!({"fields": {"price": "$9.99"}})).status, 200);
+    assert_eq!(get(&node, "things/map"), json!({"price": "$9.99"}));
+    let reported = node.send(&put("map", "plain")).header("stator-versions");
+    let read = node.send(&Request::get("/v1/kv/things/map"));
+    assert_eq!((read.status, read.header("stator-versions")), (300, reported));
+}
+
+#[test]
+fn a_strong_map_stays_within_the_size_limit() {
+    let (_folder, node) = Node::alone(&["--max-object-bytes", "100"]);
+    let field = |name: &str| {
+        post(&node, "strong.maps/k", &json!({"fields": {name: "x".repeat(50)}})).status
+    };
+    assert_eq!(["a", "b"].map(field), [200, 413]);
+}
+
+#[test]
 fn updates_over_http_merge_and_mistakes_change_nothing() {
     undisturbed(|| {
         let cluster = Cluster::three();

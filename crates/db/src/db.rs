@@ -1,5 +1,6 @@
 //! The handle: its timeouts and limits, and the single operations that all calls are made of.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -21,11 +22,12 @@ use crate::{Error, Node};
 const TYPES_RETRY: Duration = Duration::from_millis(50);
 
 /// The database, for the requests of one client.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub struct Db<'a> {
     pub(crate) node: &'a dyn Node,
     pub(crate) timeout: Duration,
-    deadline: Option<Instant>,
+    /// Set by the first operation, if all share one.
+    deadline: Option<OnceLock<Instant>>,
     pub(crate) max_value_bytes: usize,
     pub(crate) quorum: QuorumOptions,
 }
@@ -70,14 +72,14 @@ impl<'a> Db<'a> {
         Self { node, timeout, deadline: None, max_value_bytes, quorum: QuorumOptions::default() }
     }
 
-    /// The same with one deadline for all further operations.
+    /// The same with one timeout for all operations together.
     #[must_use]
     pub fn within(self, timeout: Duration) -> Self {
-        Self { timeout, deadline: Some(self.node.instant().after(timeout)), ..self }
+        Self { timeout, deadline: Some(OnceLock::new()), ..self }
     }
 
     #[must_use]
-    pub const fn with_quorum(self, quorum: QuorumOptions) -> Self {
+    pub fn with_quorum(self, quorum: QuorumOptions) -> Self {
         Self { quorum, ..self }
     }
 
@@ -117,12 +119,19 @@ impl<'a> Db<'a> {
 
     /// The time for the next operation.
     pub(crate) fn remaining(&self) -> Duration {
-        self.deadline.map_or(self.timeout, |deadline| deadline.since(self.node.instant()))
+        self.deadline.as_ref().map_or(self.timeout, |deadline| {
+            let now = self.node.instant();
+            deadline.get_or_init(|| now.after(self.timeout)).since(now)
+        })
     }
 
     /// The same for an attempt that must leave time for another one.
     pub(crate) fn first_attempt(&self) -> Self {
-        if self.deadline.is_some() { self.within(self.remaining() / 2) } else { *self }
+        if self.deadline.is_some() {
+            self.clone().within(self.remaining() / 2)
+        } else {
+            self.clone()
+        }
     }
 
     /// Whether the client prefers an answer from fewer replicas to none.

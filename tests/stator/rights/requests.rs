@@ -263,6 +263,8 @@ const STRONG: &[&str] = &[
     "SET KEY 1 NX",
     "EVAL return(1) 1 KEY",
     "EVALSHA abc 1 KEY",
+    "SCRIPT LOAD return(1)",
+    "SCRIPT FLUSH",
     "SCRIPT EXISTS abc",
 ];
 

@@ -17,6 +17,7 @@ struct Replicas {
     minted: u64,
     /// The floor and the stamp of the head, as the next update has seen them.
     within: (Stamp, Stamp),
+    wall: WallTime,
 }
 
 impl Replicas {
@@ -25,6 +26,7 @@ impl Replicas {
             rows: vec![ObjectState::default(); count],
             minted: 0,
             within: (Stamp::default(), Stamp::at(NOW)),
+            wall: NOW,
         }
     }
 
@@ -42,9 +44,9 @@ impl Replicas {
             self.minted += 1;
             Dot { actor: ActorId::new(at as u64 + 1), counter: self.minted }
         };
-        let stamp = Stamp::mint(NOW, [row.newest_stamp()]).next();
+        let stamp = Stamp::mint(self.wall, [row.newest_stamp()]).next();
         row.begin_typed_write(ConflictRule::Siblings, dot());
-        change.apply(&mut row, Minter { dot: &mut dot, stamp, wall: NOW })?;
+        change.apply(&mut row, Minter { dot: &mut dot, stamp, wall: self.wall })?;
         self.rows[at] = row;
         Ok(())
     }
@@ -293,4 +295,15 @@ fn a_row_refuses_what_does_not_fit() {
     let names = (0..=MOST_ENTRIES).map(|at| Bytes::from(at.to_string())).collect();
     assert_eq!(replicas.write(0, Some(&Update::Set(Document::Set(names)))), Err(TypeError::Full));
     assert_eq!(replicas.settled(), Some(counter(i64::MAX)));
+}
+
+#[test]
+fn ids_count_against_the_limit_only_while_they_are_remembered() {
+    let (mut replicas, ids) = (Replicas::new(1), MOST_ENTRIES as u64);
+    (0..ids).for_each(|id| replicas.update(0, &tally(id, 1, 1)));
+    replicas.wall = NOW.after(REPEATABLE);
+    assert_eq!(replicas.write(0, Some(&tally(ids, 1, 1))), Err(TypeError::Full));
+    replicas.wall = NOW.after(REMEMBERED);
+    replicas.update(0, &tally(ids, 1, 1));
+    assert_eq!(replicas.settled(), Some(counter(1001)));
 }

@@ -154,7 +154,7 @@ impl<'a> Updater<'a> {
         names: &[Bytes],
     ) -> Result<(TypedObject<'a>, Vec<GetReply>), Error> {
         let may_be_blind = only_adds(self.update) && self.db.is_sloppy(self.key.bucket());
-        let db = if may_be_blind { self.db.first_attempt() } else { *self.db };
+        let db = if may_be_blind { self.db.first_attempt() } else { self.db.clone() };
         let (head, rows) = match read_rows(&db, self.key, container, names).await {
             Err(error) if may_be_blind && error.is_unavailable() => {
                 (GetReply::unwritten(), Vec::new())

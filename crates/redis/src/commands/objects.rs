@@ -46,8 +46,8 @@ fn key(call: Call<'_>) -> Result<ObjectKey, Failure> {
 }
 
 fn db<'a>(call: Call<'a>, options: &Options) -> Db<'a> {
-    let db = call.db.with_quorum(options.quorum);
-    options.timeout.map_or(db, |timeout| db.within(timeout))
+    let db = call.db.clone().with_quorum(options.quorum);
+    if let Some(timeout) = options.timeout { db.within(timeout) } else { db }
 }
 
 /// Parses the context in an argument; an empty argument means none.

@@ -101,10 +101,11 @@ impl Front {
         Self::with(Guarded::new(node, access, (caller, from)), Arc::clone(&self.common))
     }
 
-    /// The database, as this client may use it. A timeout in `options` begins now.
+    /// The database, as this client may use it.
     pub(super) fn db(&self, options: DbOptions) -> Db<'_> {
         let db = Db::new(&self.node, self.config.request_timeout, self.config.max_object_bytes);
-        options.timeout.map_or(db, |timeout| db.within(timeout)).with_quorum(options.quorum)
+        let db = db.with_quorum(options.quorum);
+        if let Some(timeout) = options.timeout { db.within(timeout) } else { db }
     }
 
     /// Refuses a client without these rights on an object.

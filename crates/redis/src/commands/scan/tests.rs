@@ -39,6 +39,10 @@ fn options_are_checked_as_redis_checks_them() {
         ("0 MATCH", "syntax error"),
         ("0 LIMIT 5", "syntax error"),
     ] {
-        assert_eq!(parse(words), Err(Failure::err(told)), "{words}");
+        assert_eq!(
+            parse(words).map_err(|failure| failure.to_string()),
+            Err(told.to_owned()),
+            "{words}"
+        );
     }
 }
