@@ -9,7 +9,7 @@ use stator_core::time::WallTime;
 use stator_core::types::{Document, Kind, TypeError, Update};
 
 use crate::typed::{self, TypedObject};
-use crate::{Db, Draft, Error, Expiry, Updated, has_members, json, outline};
+use crate::{Db, Draft, Error, Expiry, Updated, json, outline};
 
 /// The most bytes of a set or a map that is read as a whole.
 pub const MAX_DOCUMENT_BYTES: usize = 64 << 20;
@@ -22,6 +22,16 @@ pub struct MemberPage {
     pub members: Option<Document>,
     /// The cursor of the next page; 0 after the last one.
     pub next: u64,
+}
+
+/// Whether a value is a set or a map.
+pub fn has_members(value: &Value) -> bool {
+    json::kind_of(value).is_some_and(|kind| kind.container().is_some())
+}
+
+/// A typed value as a string: its bytes or digits, and otherwise its JSON.
+pub fn as_string(value: &Document) -> Bytes {
+    if let Document::Register(bytes) = value { bytes.clone() } else { json::write(value).into() }
 }
 
 impl Db<'_> {

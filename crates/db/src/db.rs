@@ -16,7 +16,7 @@ use stator_core::time::{Instant, WallTime};
 use stator_core::token::PartitionCount;
 use stator_core::types::TypeError;
 
-use crate::{Error, Node};
+use crate::{Error, Node, SizeLimit};
 
 /// The pause before the cluster is asked again to allow types.
 const TYPES_RETRY: Duration = Duration::from_millis(50);
@@ -45,24 +45,6 @@ pub enum Expiry {
 impl From<Option<WallTime>> for Expiry {
     fn from(at: Option<WallTime>) -> Self {
         at.map_or(Self::Never, Self::At)
-    }
-}
-
-/// A limit in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SizeLimit {
-    pub bytes: usize,
-    /// Names the limit in errors.
-    pub name: &'static str,
-}
-
-impl SizeLimit {
-    /// Nodes send each other an object in one frame of 64 MiB, with its key and its metadata.
-    pub const EXCHANGED: Self =
-        Self { bytes: 63 << 20, name: "the most that the nodes of a cluster can exchange" };
-
-    pub const fn of(bytes: usize) -> Self {
-        Self { bytes, name: "the limit" }
     }
 }
 

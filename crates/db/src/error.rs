@@ -3,11 +3,27 @@
 use stator_core::protocol::request::{Outcome, RequestError};
 use stator_core::types::TypeError;
 
-use crate::SizeLimit;
-
 /// Why a change that builds on a value is refused for a legacy object with several.
 pub const HAS_SIBLINGS: &str =
     "the key has siblings: read them, and replace them with a put or a delete";
+
+/// A limit in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SizeLimit {
+    pub bytes: usize,
+    /// Names the limit in errors.
+    pub name: &'static str,
+}
+
+impl SizeLimit {
+    /// Nodes send each other an object in one frame of 64 MiB, with its key and its metadata.
+    pub const EXCHANGED: Self =
+        Self { bytes: 63 << 20, name: "the most that the nodes of a cluster can exchange" };
+
+    pub const fn of(bytes: usize) -> Self {
+        Self { bytes, name: "the limit" }
+    }
+}
 
 /// Nothing was written, unless [`Self::outcome`] says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

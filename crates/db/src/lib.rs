@@ -10,6 +10,7 @@
 //! collections  sets, maps and other typed values, in any bucket
 //! strong       read-modify-write of a strong key, on a draft
 //! typed        the rows of a typed object in a bucket that is not strong
+//! session      reads that include what a client has seen
 //! scan         a bucket's keys, page by page
 //! context      contexts as text
 //! json         the JSON form of typed values, which strong keys also store
@@ -23,16 +24,17 @@ pub mod json;
 mod node;
 mod objects;
 mod scan;
+mod session;
 mod strong;
 mod typed;
 mod values;
 
-pub use collections::{MAX_DOCUMENT_BYTES, MemberPage};
-pub use db::{Db, Expiry, SizeLimit};
-pub use error::{Error, HAS_SIBLINGS};
+pub use collections::{MAX_DOCUMENT_BYTES, MemberPage, as_string, has_members};
+pub use db::{Db, Expiry};
+pub use error::{Error, HAS_SIBLINGS, SizeLimit};
 pub use node::{KeyLock, Node};
 pub use objects::{Guard, Idempotency, Mutation, Put, Written};
 pub use scan::{Scan, ThrottledScan};
 pub use strong::{Draft, Watch};
 pub use typed::{Updated, outline};
-pub use values::{Found, as_string, has_members};
+pub use values::Found;

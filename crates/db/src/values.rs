@@ -6,10 +6,10 @@ use stator_core::object::{Content, Metadata, ObjectKey, ObjectState, Value};
 use stator_core::protocol::request::{GetReply, NewValue, Precedence, StrongReply};
 use stator_core::strong::{Change, Condition, Refusal, Revision, Write};
 use stator_core::time::WallTime;
-use stator_core::types::{Document, Head, Kind, TypeError, Update};
+use stator_core::types::{Head, Kind, TypeError, Update};
 
 use crate::typed::{self, TypedObject};
-use crate::{Db, Error, Expiry, MAX_DOCUMENT_BYTES, json};
+use crate::{Db, Error, Expiry, MAX_DOCUMENT_BYTES, as_string, has_members, json};
 
 /// The result of [`Db::find`]. A write that builds on it does not replace a later value.
 #[derive(Clone, Debug)]
@@ -38,16 +38,6 @@ impl Found {
     pub const fn merges(&self) -> bool {
         matches!(self.seen, Seen::Typed(_))
     }
-}
-
-/// Whether a value is a set or a map.
-pub fn has_members(value: &Value) -> bool {
-    json::kind_of(value).is_some_and(|kind| kind.container().is_some())
-}
-
-/// A typed value as a string: its bytes or digits, and otherwise its JSON.
-pub fn as_string(value: &Document) -> Bytes {
-    if let Document::Register(bytes) = value { bytes.clone() } else { json::write(value).into() }
 }
 
 impl Db<'_> {

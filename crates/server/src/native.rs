@@ -4,7 +4,6 @@
 //! ```text
 //! connection  frames in, frames out: many calls at a time, answered as soon as they are ready
 //! call        what a call needs from the node, within the API's limits
-//! session     whether a read has everything that its reader has seen
 //! picture     the ring, as clients receive it
 //! ```
 //!
@@ -20,7 +19,6 @@ mod call;
 mod connection;
 mod front;
 mod picture;
-mod session;
 
 pub use connection::{serve, serve_within};
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use stator_core::access::Denied;
+use stator_core::object::context::SealedContext;
 use stator_core::object::{Content, Key, Metadata, NameError, ObjectKey, Sibling};
 use stator_core::protocol::request::{GetReply, NewValue, PutReply, PutRequest, RequestError};
 use stator_core::quorum::QuorumOptions;
@@ -16,7 +17,7 @@ use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 
 use super::front::Shared;
-use super::{picture, session};
+use super::picture;
 use crate::access::{Credentials, Guarded, Needs};
 use crate::clock;
 use crate::local::LocalNode;
@@ -73,7 +74,7 @@ impl Asking {
         match ask {
             Ask::Get { key, quorum, seen } => {
                 self.check_key(&key)?;
-                let reply = session::get(self, key, quorum, seen).await?;
+                let reply = self.get(&key, quorum, seen).await?;
                 Ok(Answer::Got(got(reply, clock::now())))
             }
             Ask::Put { asked, ttl } => self.put(asked, ttl).await.map(Answer::Written),
@@ -127,13 +128,23 @@ impl Asking {
         Db::new(&self.local, timeout, max_bytes).within(timeout).with_quorum(quorum)
     }
 
-    pub(super) async fn get(
+    async fn get(
         &self,
         key: &ObjectKey,
         quorum: QuorumOptions,
+        seen: Option<SealedContext>,
     ) -> Result<GetReply, CallError> {
         let _room = self.room().await?;
-        self.db(quorum).get(key).await.map_err(call_error)
+        let includes = |reply: &GetReply| {
+            seen.as_ref().map_or(Ok(true), |seen| {
+                self.front.backend.has_seen(key, reply.context.as_ref(), seen)
+            })
+        };
+        self.db(quorum)
+            .get_for_session(key, includes)
+            .await
+            .map_err(call_error)?
+            .ok_or(CallError::Behind)
     }
 
     async fn put(&self, request: PutRequest, ttl: Option<Duration>) -> Result<PutReply, CallError> {
