@@ -7,8 +7,7 @@
 //! pace     when requests are due            worker   one connection's loop
 //! keys     which keys, and how popular      ledger   contexts of earlier puts
 //! protocol HTTP, Redis and native clients   servers  /proc, and the nodes' metrics
-//! tally    latencies, in all and over time  wire     connections, plain or with TLS
-//! report, plot, progress
+//! tally    latencies, in all and over time  report, plot, progress
 //! ```
 //!
 //! Invariant: the client must not become what is measured. Each thread has its own connections, random
@@ -28,7 +27,6 @@ mod protocol;
 mod report;
 mod servers;
 mod tally;
-pub(crate) mod wire;
 mod worker;
 
 use std::path::Path;

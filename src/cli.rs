@@ -255,13 +255,6 @@ pub(crate) struct Certificates {
     pub(crate) cert_key: Option<PathBuf>,
 }
 
-/// Parses a time to live, which is stored in whole seconds.
-pub(crate) fn ttl(text: &str) -> Result<Duration, String> {
-    human::duration(text, Duration::from_secs)
-        .filter(|ttl| ttl.as_secs() > 0 && ttl.subsec_nanos() == 0)
-        .ok_or_else(|| "write whole seconds, at least 1, such as 90, 30min or 7days".to_owned())
-}
-
 /// Parses a length of time, such as 500ms, 1.5s or 7days; a number alone is seconds.
 pub(crate) fn time(text: &str) -> Result<Duration, String> {
     human::duration(text, Duration::from_secs)

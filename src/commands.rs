@@ -19,7 +19,6 @@ mod locate;
 mod lock;
 mod man;
 mod manifest;
-mod owners;
 mod properties;
 mod put;
 mod restore;

@@ -1,142 +1,21 @@
-//! How a command ends: its exit status, and if it failed, the cause and what to try next.
+//! Reports why a command failed.
 
-use std::fmt::Display;
 use std::process::ExitCode;
 
 use anstyle::{AnsiColor, Style};
-use stator_client::{ClientError, Outcome};
 
-pub(crate) type Ended = Result<Exit, Failure>;
+pub(crate) use stator_tool::failure::{Ended, Exit, Failure};
 
-/// Exit statuses, which are fixed, since scripts depend on them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Exit {
-    Done,
-    /// The command failed or was refused: nothing was written.
-    Failed,
-    /// The command line or the configuration is invalid.
-    Usage,
-    /// A write with an unknown outcome: it may appear later.
-    Indeterminate,
-    /// The object does not exist.
-    NotFound,
-    /// There are several values although one was requested.
-    Siblings,
-    /// A condition did not hold: nothing was written.
-    ConditionFailed,
-    /// That of a command which this one has run.
-    Of(u8),
+/// Prints the failure on stderr and returns the exit status.
+pub(crate) fn report(failure: &Failure) -> ExitCode {
+    if failure.exit() == Exit::Done {
+        return failure.exit().into();
+    }
+    let red = Style::new().bold().fg_color(Some(AnsiColor::Red.into()));
+    let green = Style::new().bold().fg_color(Some(AnsiColor::Green.into()));
+    anstream::eprintln!("{red}error{red:#}: {}", failure.cause());
+    if let Some(next) = failure.advice() {
+        anstream::eprintln!("{green}try{green:#}: {next}");
+    }
+    failure.exit().into()
 }
-
-impl Exit {
-    pub(crate) const fn status(self) -> u8 {
-        match self {
-            Self::Done => 0,
-            Self::Failed => 1,
-            Self::Usage => 2,
-            Self::Indeterminate => 3,
-            Self::NotFound => 4,
-            Self::Siblings => 5,
-            Self::ConditionFailed => 6,
-            Self::Of(status) => status,
-        }
-    }
-}
-
-impl From<Exit> for ExitCode {
-    fn from(exit: Exit) -> Self {
-        Self::from(exit.status())
-    }
-}
-
-/// Why a command failed, as printed on stderr.
-#[derive(Debug)]
-pub(crate) struct Failure {
-    cause: String,
-    next: Option<String>,
-    exit: Exit,
-}
-
-impl Failure {
-    /// A failure with exit status 1.
-    pub(crate) fn new(cause: impl Display) -> Self {
-        Self { cause: cause.to_string(), next: None, exit: Exit::Failed }
-    }
-
-    /// An invalid command line or configuration.
-    pub(crate) fn usage(cause: impl Display) -> Self {
-        Self { exit: Exit::Usage, ..Self::new(cause) }
-    }
-
-    /// The silent end of a command whose output is no longer read, for instance by `head`. This is no
-    /// failure.
-    pub(crate) fn reader_gone() -> Self {
-        Self { cause: String::new(), next: None, exit: Exit::Done }
-    }
-
-    pub(crate) fn try_next(self, next: impl Display) -> Self {
-        Self { next: Some(next.to_string()), ..self }
-    }
-
-    pub(crate) fn exit_with(self, exit: Exit) -> Self {
-        Self { exit, ..self }
-    }
-
-    pub(crate) const fn exit(&self) -> Exit {
-        self.exit
-    }
-
-    pub(crate) fn cause(&self) -> &str {
-        &self.cause
-    }
-
-    /// Prints the failure on stderr and returns the exit status.
-    pub(crate) fn report(&self) -> ExitCode {
-        if self.exit == Exit::Done {
-            return self.exit.into();
-        }
-        let red = Style::new().bold().fg_color(Some(AnsiColor::Red.into()));
-        let green = Style::new().bold().fg_color(Some(AnsiColor::Green.into()));
-        anstream::eprintln!("{red}error{red:#}: {}", self.cause);
-        if let Some(next) = &self.next {
-            anstream::eprintln!("{green}try{green:#}: {next}");
-        }
-        self.exit.into()
-    }
-}
-
-/// Headers that nodes name in their reasons, and the flags that set them.
-const FLAGS: [(&str, &str); 4] = [
-    ("Stator-Context", "--context"),
-    ("Stator-TTL", "--ttl"),
-    ("Stator-Meta-*", "--meta"),
-    ("Content-Type", "--content-type"),
-];
-
-impl From<ClientError> for Failure {
-    fn from(error: ClientError) -> Self {
-        let doubt = error.outcome() == Outcome::Indeterminate;
-        let cause = if doubt {
-            format!("{error}; the outcome is indeterminate: the write may appear later")
-        } else {
-            error.to_string()
-        };
-        let cause = FLAGS.iter().fold(cause, |cause, (header, flag)| cause.replace(header, flag));
-        let exit = match &error {
-            _ if doubt => Exit::Indeterminate,
-            ClientError::Problem(problem) if problem.slug == "not-found" => Exit::NotFound,
-            ClientError::Problem(problem) if problem.status == 412 => Exit::ConditionFailed,
-            _ => Exit::Failed,
-        };
-        Self { cause, next: error.advice(), exit }
-    }
-}
-
-impl Display for Failure {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.cause)
-    }
-}
-
-#[cfg(test)]
-mod tests;

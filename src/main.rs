@@ -15,7 +15,6 @@ mod output;
 mod prompt;
 mod rdb;
 mod signals;
-mod survey;
 mod traces;
 mod verify;
 
@@ -28,6 +27,6 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     match commands::run(cli::parse(std::env::args_os())) {
         Ok(exit) => exit.into(),
-        Err(failure) => failure.report(),
+        Err(error) => failure::report(&error),
     }
 }

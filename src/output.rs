@@ -8,8 +8,7 @@ use serde::Serialize;
 
 use crate::failure::Failure;
 
-/// How many partitions, or ranges of them, are listed for people.
-const NAMED: usize = 8;
+pub(crate) use stator_tool::text::{ranges, size};
 
 static IS_ONLY_A_REPORT: AtomicBool = AtomicBool::new(false);
 
@@ -71,30 +70,4 @@ pub(crate) fn shows_progress() -> bool {
 /// Formats a fraction as percent with one decimal.
 pub(crate) fn percent(fraction: f64) -> String {
     format!("{:.1} %", fraction * 100.0)
-}
-
-/// Formats a number of bytes for people, in powers of 1024.
-pub(crate) fn size(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut value = bytes as f64;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    if unit == 0 { format!("{bytes} B") } else { format!("{value:.1} {}", UNITS[unit]) }
-}
-
-/// Formats partitions as `0-7, 12, 14 and 3 more`.
-pub(crate) fn ranges(partitions: &[u32]) -> String {
-    let mut ranges = partitions.chunk_by(|one, next| one + 1 == *next);
-    let named: Vec<String> = (ranges.by_ref().take(NAMED))
-        .map(|range| match range {
-            [first, .., last] => format!("{first}-{last}"),
-            one => one.iter().map(u32::to_string).collect(),
-        })
-        .collect();
-    let more: usize = ranges.map(<[u32]>::len).sum();
-    let more = if more == 0 { String::new() } else { format!(" and {more} more") };
-    named.join(", ") + &more
 }

@@ -18,9 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use stator_client::{Client, ClientError, Detail, NodeDocument, PartitionDocument};
+use stator_tool::survey::{Survey, Surveyed, ask_all};
 use tokio::time::{Instant, sleep};
-
-use crate::survey::{Survey, Surveyed, ask_all};
 
 pub(crate) use reason::Reason;
 pub(crate) use stopping::until_safe_to_stop;

@@ -9,11 +9,11 @@ use stator_core::backup::{HintsReport, Survey};
 use stator_core::identity::NodeId;
 use stator_core::protocol::copy::{Copied, CopyRequest};
 use stator_core::ring::RingVersion;
+use stator_tool::survey::{Survey as Answers, ask_all};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::failure::Failure;
-use crate::survey::{Survey as Answers, ask_all};
 
 /// How old a look at the cluster may be while something is amiss.
 const RECENT: Duration = Duration::from_secs(1);

@@ -187,7 +187,7 @@ pub(crate) struct PutArgs {
     #[arg(long, value_name = "NAME=VALUE", value_parser = name_and_value)]
     pub(crate) meta: Vec<(String, String)>,
     /// The value's time to live, in whole seconds, such as 90s or 7days
-    #[arg(long, value_name = "TIME", value_parser = crate::cli::ttl)]
+    #[arg(long, value_name = "TIME", value_parser = stator_tool::text::ttl)]
     pub(crate) ttl: Option<Duration>,
     /// Write only if the key has no value (strong buckets)
     #[arg(long, conflicts_with_all = ["context", "if_version"])]

@@ -29,7 +29,7 @@ pub(crate) struct LockArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
     /// How long the lock stays if this process dies, in whole seconds
-    #[arg(long, value_name = "TIME", value_parser = crate::cli::ttl, default_value = "30s")]
+    #[arg(long, value_name = "TIME", value_parser = stator_tool::text::ttl, default_value = "30s")]
     pub(crate) ttl: Duration,
     /// How long to wait for a lock that somebody else has [default: not at all]
     #[arg(long, value_name = "TIME", value_parser = crate::cli::time)]

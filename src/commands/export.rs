@@ -25,6 +25,7 @@ use stator_client::human::counted;
 use stator_client::{
     BucketDocument, Client, Fetched, KeyStream, KeysQuery, Object, ObjectName, RequestOptions,
 };
+use stator_tool::owners::Owners;
 use tokio::sync::oneshot;
 
 use self::folder::Folder;
@@ -32,7 +33,6 @@ use crate::cli::ExportArgs;
 use crate::commands::bucket::{incomplete, note_empty};
 use crate::commands::files;
 use crate::commands::manifest::{self, Entry, Manifest};
-use crate::commands::owners::Owners;
 use crate::commands::properties;
 use crate::failure::{Ended, Exit, Failure};
 use crate::key_format::{KeyFormat, show};

@@ -20,6 +20,7 @@ use serde::Serialize;
 use serde_json::Value;
 use stator_client::human::counted;
 use stator_client::{BackupSettings, BucketSettings, Client, ClientError, Detail};
+use stator_tool::survey::ask_all;
 
 use self::store::{NotRestored, Restore, Restored};
 use crate::backup::{Backup, Stored, Target, place_of};
@@ -29,7 +30,6 @@ use crate::failure::{Ended, Exit, Failure};
 use crate::key_format::{KeyFormat, show};
 use crate::output;
 use crate::signals::StopSignals;
-use crate::survey::ask_all;
 
 /// How many versions a strong key may have got since the backup. This is also how far a node that has lost its store goes
 /// (rule 21).

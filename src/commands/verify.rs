@@ -1,13 +1,13 @@
 //! `stator verify`: checks whether the cluster has converged, and if not, says why.
 
 use serde_json::{Value, json};
+use stator_client::human::counted;
+use stator_tool::survey::Surveyed;
 
 use crate::cli::VerifyArgs;
 use crate::failure::{Ended, Exit, Failure};
 use crate::output;
-use crate::survey::Surveyed;
 use crate::verify::{Reason, Verdict, until_converged};
-use stator_client::human::counted;
 
 /// How many partitions are listed for people; scripts get them all.
 const NAMED: usize = 8;

@@ -9,6 +9,7 @@ use stator_client::{
     Client, Detail, HintsDocument, NewObject, ObjectName, PartitionDocument, RequestOptions,
 };
 use stator_core::quorum::{Level, QuorumOptions};
+use stator_tool::survey::{Survey, ask_all};
 use tokio::time::Instant;
 
 use crate::demo::cart::{CART, expect, fetch, new, one, options, put, text};
@@ -17,7 +18,6 @@ use crate::demo::processes::Cluster;
 use crate::demo::waiting::{WITHIN, until};
 use crate::failure::Failure;
 use crate::output;
-use crate::survey::{Survey, ask_all};
 use crate::verify::{Verdict, until_converged};
 
 /// How many carts are put while nodes are down.

@@ -8,11 +8,11 @@ use std::time::Duration;
 use serde::Serialize;
 use stator_client::human::counted;
 use stator_client::{Client, ClientError, Detail, MemberDocument, PartitionDocument};
+use stator_tool::survey::{Survey, ask_all};
 use tokio::time::{Instant, sleep};
 
 use super::{AGAIN, Told, documents, told};
 use crate::output;
-use crate::survey::{Survey, ask_all};
 
 /// Nodes of `55b3ce5` do not report which copies are in sync. Equal Merkle roots show it too, but while
 /// clients write, it may take several looks to see them.

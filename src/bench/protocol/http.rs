@@ -10,12 +10,12 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use stator_client::{Context, Endpoint, object_path};
+use stator_tool::wire;
 
 use super::{AGAIN, NOT_FOUND, Objects, PATIENCE, WithContexts};
 use crate::bench::keys;
 use crate::bench::ledger::Ledger;
 use crate::bench::tally::ErrorKind;
-use crate::bench::wire;
 
 const CONTEXT: HeaderName = HeaderName::from_static("stator-context");
 

@@ -12,13 +12,13 @@ use bytes::{Buf, BytesMut};
 use redis_protocol::resp2::decode::decode_range;
 use redis_protocol::resp2::types::RangeFrame;
 use stator_client::{Credentials, Tls};
+use stator_tool::wire::{self, Wire};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{AGAIN, NOT_FOUND, NOT_RESP, Objects, Operation, PATIENCE, Protocol, Task};
 use crate::bench::keys;
 use crate::bench::plan::RespTargets;
 use crate::bench::tally::ErrorKind;
-use crate::bench::wire::{self, Wire};
 
 /// The initial room for replies.
 const ROOM: usize = 16 * 1024;

@@ -10,8 +10,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
 use stator_client::Endpoint;
-
-use crate::bench::wire;
+use stator_tool::wire;
 
 /// How long a node may take to answer.
 const PATIENCE: Duration = Duration::from_secs(2);

@@ -5,8 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 use stator_client::{Client, ClientError, Detail, NodeReport};
 use stator_core::time::MAX_CLOCK_SKEW;
-
-use crate::survey::{Survey, ask_for_reports};
+use stator_tool::survey::{Survey, ask_for_reports};
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "fault", rename_all = "snake_case")]

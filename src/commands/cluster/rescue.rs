@@ -16,10 +16,10 @@ use stator_client::{
 use stator_core::object::{ConflictRule, Sibling, Value};
 use stator_core::time::WallTime;
 use stator_node::{Remains, Remnant};
+use stator_tool::owners::Owners;
 
 use crate::cli::Connection;
 use crate::commands::files;
-use crate::commands::owners::Owners;
 use crate::failure::{Ended, Exit, Failure};
 use crate::key_format::show;
 use crate::output;

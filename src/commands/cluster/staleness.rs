@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 use stator_client::{Client, EstimateDocument, SpreadDocument, StalenessDocument, StalenessQuery};
+use stator_tool::survey::{Survey, Surveyed, ask_each};
 
 use crate::cli::Connection;
 use crate::failure::{Ended, Exit, Failure};
 use crate::output;
-use crate::survey::{Survey, Surveyed, ask_each};
 
 /// Asks every member and shows their joint estimate.
 pub(super) async fn run(query: StalenessQuery, connection: Connection) -> Ended {

@@ -11,13 +11,13 @@ use stator_client::{
     ClusterDocument, EnduresDocument, Health, HintsDocument, LossesDocument, MemberDocument,
     NodeDocument, UnderReplicatedDocument,
 };
+use stator_tool::survey::{Survey, Surveyed};
 
 use super::legacy::{self, LegacyBucket};
 use super::machines::{self, MachineFault};
 use crate::cli::Connection;
 use crate::failure::{Ended, Exit, Failure};
 use crate::output;
-use crate::survey::{Survey, Surveyed};
 
 const AGAIN: Duration = Duration::from_secs(2);
 /// How many groups of under-replicated partitions are shown to people.

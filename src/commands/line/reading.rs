@@ -121,7 +121,7 @@ impl<'a> Members<'a> {
     fn expiry(&mut self) -> Result<Expiry, String> {
         let ttl = self.take::<serde_json::Value>("ttl")?.map(|ttl| {
             let text = ttl.as_str().map_or_else(|| ttl.to_string(), str::to_owned);
-            crate::cli::ttl(&text).map_err(|why| format!("ttl {ttl} is invalid: {why}"))
+            stator_tool::text::ttl(&text).map_err(|why| format!("ttl {ttl} is invalid: {why}"))
         });
         let at = self.take::<String>("expires_at")?;
         match (ttl.transpose()?, at.as_deref()) {

@@ -1,7 +1,7 @@
 use stator_client::{ClusterDocument, HintsDocument, NodeDocument};
+use stator_tool::survey::Surveyed;
 
 use super::*;
-use crate::survey::Surveyed;
 
 /// A new node's report about its replica of a partition.
 fn replica(in_sync: &[&str]) -> PartitionDocument {

@@ -7,10 +7,10 @@ use bytes::BytesMut;
 use redis_protocol::resp2::decode::decode_bytes_mut;
 use redis_protocol::resp2::types::BytesFrame;
 use stator_client::Tls;
+use stator_tool::wire::{self, Wire};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::Address;
-use crate::bench::wire::{self, Wire};
 use crate::failure::Failure;
 
 /// How long a connection may take, and how long Redis may be silent when it is to answer.

@@ -10,7 +10,7 @@ use stator_client::{
 use crate::survey;
 
 /// The members of a cluster that can be reached from here.
-pub(super) struct Owners {
+pub struct Owners {
     client: Client,
     /// By id.
     members: BTreeMap<String, Client>,
@@ -18,7 +18,7 @@ pub(super) struct Owners {
 
 impl Owners {
     /// Asks this node for the members, and keeps those that answer.
-    pub(super) async fn find(client: &Client) -> Result<Self, ClientError> {
+    pub async fn find(client: &Client) -> Result<Self, ClientError> {
         let answering: Vec<MemberDocument> = match survey::ask_all(client, Detail::Sums).await {
             Ok(survey) => {
                 let answering = survey.nodes.into_iter().filter(|node| node.said.is_ok());
@@ -38,10 +38,7 @@ impl Owners {
     }
 
     /// What each replica of the object has, without replicas that can't be asked.
-    pub(super) async fn copies(
-        &self,
-        name: ObjectName<'_>,
-    ) -> Result<Vec<ReplicaDocument>, String> {
+    pub async fn copies(&self, name: ObjectName<'_>) -> Result<Vec<ReplicaDocument>, String> {
         let located = self.client.locate(name).await.map_err(|error| error.to_string())?;
         let mut copies = Vec::new();
         let mut why = "none of its replicas can be reached".to_owned();
@@ -57,7 +54,7 @@ impl Owners {
     }
 
     /// When the object that a get has found expires, in RFC 3339; none if never.
-    pub(super) async fn expiry(
+    pub async fn expiry(
         &self,
         name: ObjectName<'_>,
         found: &Head,

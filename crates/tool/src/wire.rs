@@ -9,14 +9,14 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
-pub(crate) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
-pub(crate) type Wire = Box<dyn Duplex>;
+pub type Wire = Box<dyn Duplex>;
 
 /// Connects to `host:port`.
-pub(crate) async fn connect(address: &str, tls: Option<&Tls>) -> io::Result<Wire> {
+pub async fn connect(address: &str, tls: Option<&Tls>) -> io::Result<Wire> {
     let stream = TcpStream::connect(address).await?;
     let _ = stream.set_nodelay(true);
     let Some(tls) = tls else { return Ok(Box::new(stream)) };

@@ -15,36 +15,36 @@ use tokio::time::timeout;
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// The answers of all members.
-pub(crate) struct Survey<T = NodeDocument> {
+pub struct Survey<T = NodeDocument> {
     /// The cluster, as the node that was asked first sees it.
-    pub(crate) cluster: ClusterDocument,
+    pub cluster: ClusterDocument,
     /// All members and nodes that want to join, in the same order.
-    pub(crate) nodes: Vec<Surveyed<T>>,
+    pub nodes: Vec<Surveyed<T>>,
 }
 
 /// A node and its answer.
 #[derive(Clone, Debug)]
-pub(crate) struct Surveyed<T = NodeDocument> {
+pub struct Surveyed<T = NodeDocument> {
     /// The node, as another one sees it.
-    pub(crate) member: MemberDocument,
+    pub member: MemberDocument,
     /// The node's answer, or why it could not be asked.
-    pub(crate) said: Result<T, String>,
+    pub said: Result<T, String>,
 }
 
 impl<T> Survey<T> {
     /// The answers of the nodes that could be asked.
-    pub(crate) fn answers(&self) -> impl Iterator<Item = &T> {
+    pub fn answers(&self) -> impl Iterator<Item = &T> {
         self.nodes.iter().filter_map(|node| node.said.as_ref().ok())
     }
 }
 
 /// Asks one node for the members, and then all of them for their condition.
-pub(crate) async fn ask_all(first: &Client, detail: Detail) -> Result<Survey, ClientError> {
+pub async fn ask_all(first: &Client, detail: Detail) -> Result<Survey, ClientError> {
     ask_for_reports(first, detail).await.map(Survey::from)
 }
 
 /// Like [`ask_all`], with the condition of each machine.
-pub(crate) async fn ask_for_reports(
+pub async fn ask_for_reports(
     first: &Client,
     detail: Detail,
 ) -> Result<Survey<NodeReport>, ClientError> {
@@ -70,7 +70,7 @@ impl From<Survey<NodeReport>> for Survey {
 
 /// Asks one node for the members, and then all of them the same question at once. `who` reads the id and
 /// the name of a node in its answer, so that no node is taken for another.
-pub(crate) async fn ask_each<T: Clone>(
+pub async fn ask_each<T: Clone>(
     first: &Client,
     question: impl AsyncFn(Client) -> Result<T, ClientError>,
     who: fn(&T) -> (&str, &str),

@@ -1,0 +1,132 @@
+//! How a command ends: its exit status, and if it failed, the cause and what to try next.
+
+use std::fmt::Display;
+use std::process::ExitCode;
+
+use stator_client::{ClientError, Outcome};
+
+pub type Ended = Result<Exit, Failure>;
+
+/// Exit statuses, which are fixed, since scripts depend on them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    Done,
+    /// The command failed or was refused: nothing was written.
+    Failed,
+    /// The command line or the configuration is invalid.
+    Usage,
+    /// A write with an unknown outcome: it may appear later.
+    Indeterminate,
+    /// The object does not exist.
+    NotFound,
+    /// There are several values although one was requested.
+    Siblings,
+    /// A condition did not hold: nothing was written.
+    ConditionFailed,
+    /// That of a command which this one has run.
+    Of(u8),
+}
+
+impl Exit {
+    pub const fn status(self) -> u8 {
+        match self {
+            Self::Done => 0,
+            Self::Failed => 1,
+            Self::Usage => 2,
+            Self::Indeterminate => 3,
+            Self::NotFound => 4,
+            Self::Siblings => 5,
+            Self::ConditionFailed => 6,
+            Self::Of(status) => status,
+        }
+    }
+}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        Self::from(exit.status())
+    }
+}
+
+/// Why a command failed, as printed on stderr.
+#[derive(Debug)]
+pub struct Failure {
+    cause: String,
+    next: Option<String>,
+    exit: Exit,
+}
+
+impl Failure {
+    /// A failure with exit status 1.
+    pub fn new(cause: impl Display) -> Self {
+        Self { cause: cause.to_string(), next: None, exit: Exit::Failed }
+    }
+
+    /// An invalid command line or configuration.
+    pub fn usage(cause: impl Display) -> Self {
+        Self { exit: Exit::Usage, ..Self::new(cause) }
+    }
+
+    /// The silent end of a command whose output is no longer read, for instance by `head`. This is no
+    /// failure.
+    pub fn reader_gone() -> Self {
+        Self { cause: String::new(), next: None, exit: Exit::Done }
+    }
+
+    pub fn try_next(self, next: impl Display) -> Self {
+        Self { next: Some(next.to_string()), ..self }
+    }
+
+    pub fn exit_with(self, exit: Exit) -> Self {
+        Self { exit, ..self }
+    }
+
+    pub const fn exit(&self) -> Exit {
+        self.exit
+    }
+
+    pub fn cause(&self) -> &str {
+        &self.cause
+    }
+
+    /// What to try next, if there is advice.
+    pub fn advice(&self) -> Option<&str> {
+        self.next.as_deref()
+    }
+}
+
+/// Headers that nodes name in their reasons, and the flags that set them.
+const FLAGS: [(&str, &str); 4] = [
+    ("Stator-Context", "--context"),
+    ("Stator-TTL", "--ttl"),
+    ("Stator-Meta-*", "--meta"),
+    ("Content-Type", "--content-type"),
+];
+
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Self {
+        let doubt = error.outcome() == Outcome::Indeterminate;
+        let cause = if doubt {
+            format!("{error}; the outcome is indeterminate: the write may appear later")
+        } else {
+            error.to_string()
+        };
+        let cause = FLAGS.iter().fold(cause, |cause, (header, flag)| cause.replace(header, flag));
+        let exit = match &error {
+            _ if doubt => Exit::Indeterminate,
+            ClientError::Problem(problem) if problem.slug == "not-found" => Exit::NotFound,
+            ClientError::Problem(problem) if problem.status == 412 => Exit::ConditionFailed,
+            _ => Exit::Failed,
+        };
+        Self { cause, next: error.advice(), exit }
+    }
+}
+
+impl Display for Failure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.cause)
+    }
+}
+
+#[cfg(test)]
+mod tests;

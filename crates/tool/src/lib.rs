@@ -1,0 +1,18 @@
+//! What the commands of `stator` share with the crates behind them, `stator-backup` and `stator-bench`. Nothing here
+//! prints or parses flags.
+//!
+//! ```text
+//! failure  exit statuses; the cause of a failure and what to try next
+//! keys     keys as text
+//! text     sizes, lists of partitions and times to live as text
+//! survey   asks every member of a cluster about itself
+//! owners   the members' own copies of an object
+//! wire     connections to servers, plain or with TLS
+//! ```
+
+pub mod failure;
+pub mod keys;
+pub mod owners;
+pub mod survey;
+pub mod text;
+pub mod wire;

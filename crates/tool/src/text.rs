@@ -1,0 +1,41 @@
+//! Sizes, lists of partitions and times to live, as people read and write them.
+
+use std::time::Duration;
+
+use stator_client::human;
+
+/// How many partitions, or ranges of them, are listed for people.
+const NAMED: usize = 8;
+
+/// Formats a number of bytes for people, in powers of 1024.
+pub fn size(bytes: u64) -> String {
+    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
+    let mut value = bytes as f64;
+    let mut unit = 0;
+    while value >= 1024.0 && unit + 1 < UNITS.len() {
+        value /= 1024.0;
+        unit += 1;
+    }
+    if unit == 0 { format!("{bytes} B") } else { format!("{value:.1} {}", UNITS[unit]) }
+}
+
+/// Formats partitions as `0-7, 12, 14 and 3 more`.
+pub fn ranges(partitions: &[u32]) -> String {
+    let mut ranges = partitions.chunk_by(|one, next| one + 1 == *next);
+    let named: Vec<String> = (ranges.by_ref().take(NAMED))
+        .map(|range| match range {
+            [first, .., last] => format!("{first}-{last}"),
+            one => one.iter().map(u32::to_string).collect(),
+        })
+        .collect();
+    let more: usize = ranges.map(<[u32]>::len).sum();
+    let more = if more == 0 { String::new() } else { format!(" and {more} more") };
+    named.join(", ") + &more
+}
+
+/// Parses a time to live, which is stored in whole seconds.
+pub fn ttl(text: &str) -> Result<Duration, String> {
+    human::duration(text, Duration::from_secs)
+        .filter(|ttl| ttl.as_secs() > 0 && ttl.subsec_nanos() == 0)
+        .ok_or_else(|| "write whole seconds, at least 1, such as 90, 30min or 7days".to_owned())
+}
