@@ -21,7 +21,7 @@ use clap_complete::Shell;
 use stator_client::{Endpoint, human};
 
 pub(crate) use backup::{BackupArgs, BackupCommand, KeyArgs, RestoreArgs};
-pub(crate) use bench::{BenchArgs, Distribution, Mix, Part, Protocol, Target, ValueSize};
+pub(crate) use bench::{BenchArgs, Protocol, Target};
 pub(crate) use bucket::BucketCommand;
 pub(crate) use cluster::{ClusterCommand, StatusArgs};
 pub(crate) use object::{DeleteArgs, DuArgs, GetArgs, KeysArgs, LocateArgs, PutArgs, WatchArgs};

@@ -4,11 +4,10 @@ use std::num::NonZeroUsize;
 
 use rand::RngCore;
 use serde_json::{Value, json};
+use stator_bench::{Distribution, LoadPlan, Mix, RespTargets, Servers, Targets};
 use stator_client::{Credentials, Endpoint, Tls};
 
-use crate::bench::plan::{LoadPlan, RespTargets, Targets};
-use crate::bench::servers::Servers;
-use crate::cli::{BenchArgs, Mix, Protocol, Target};
+use crate::cli::{BenchArgs, Protocol, Target};
 use crate::config::client_key_of_environment;
 use crate::failure::Failure;
 
@@ -29,9 +28,9 @@ pub(super) fn plan(args: &BenchArgs) -> Result<(LoadPlan, Servers), Failure> {
         keys: args.keys,
         prefix: prefix(args),
         distribution: if args.mix == Mix::Load {
-            crate::cli::Distribution::Sequential
+            Distribution::Sequential
         } else {
-            args.distribution
+            args.distribution.into()
         },
         zipf_exponent: args.zipf_exponent,
         mix: args.mix,

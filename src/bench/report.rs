@@ -3,9 +3,8 @@
 use hdrhistogram::Histogram;
 use hdrhistogram::iterators::IterationValue;
 use serde_json::{Map, Value, json};
+use stator_bench::{Measured, Slot, Used};
 
-use crate::bench::load::Measured;
-use crate::bench::servers::Used;
 use crate::cli::BenchArgs;
 use crate::failure::Failure;
 use crate::output;
@@ -77,7 +76,7 @@ fn servers(used: &Used, operations: u64) -> Value {
 }
 
 fn over_time(measured: &Measured, slot_seconds: f64) -> Vec<Value> {
-    let point = |(number, slot): (usize, &crate::bench::tally::Slot)| {
+    let point = |(number, slot): (usize, &Slot)| {
         json!({
             "from_seconds": number as f64 * slot_seconds,
             "operations": slot.latencies.len(),

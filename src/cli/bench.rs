@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use stator_bench::{Mix, ValueSize};
 use stator_client::Endpoint;
 
 use super::Certificates;
-pub(crate) use load::{Mix, Part, ValueSize};
 
 /// The protocol of the load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -41,6 +41,16 @@ pub(crate) enum Distribution {
     Zipfian,
     /// All keys in order, again and again
     Sequential,
+}
+
+impl From<Distribution> for stator_bench::Distribution {
+    fn from(flag: Distribution) -> Self {
+        match flag {
+            Distribution::Uniform => Self::Uniform,
+            Distribution::Zipfian => Self::Zipfian,
+            Distribution::Sequential => Self::Sequential,
+        }
+    }
 }
 
 /// `stator bench`.

@@ -4,10 +4,10 @@ use std::num::{NonZeroU32, NonZeroUsize};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use stator_bench::{Distribution, LoadPlan, Servers, Targets, ValueSize, measure};
 use stator_client::{Client, ClientError, Context, Fetched, ObjectName, Outcome, Written};
 
-use crate::bench::{LoadPlan, Progress, Servers, Targets, latencies, measure, time};
-use crate::cli::{Distribution, ValueSize};
+use crate::bench::{latencies, time};
 use crate::demo::cart::{CART, context_of, expect, fetch, new, one, options, put, several, text};
 use crate::demo::failures;
 use crate::demo::growth;
@@ -154,8 +154,7 @@ async fn figures(
     };
     narrator.say("  Half puts and half gets of 1 KiB, over 16 connections for 3 s.")?;
     let measured =
-        measure(plan, &Servers { pids: cluster.pids(), nodes: Vec::new() }, Progress::hidden())
-            .await?;
+        measure(plan, &Servers { pids: cluster.pids(), nodes: Vec::new() }, |_| ()).await?;
     let tally = &measured.tally;
     let rate = tally.operations() as f64 / measured.elapsed.as_secs_f64();
     narrator.say(&format!("  {rate:.0} operations per second"))?;

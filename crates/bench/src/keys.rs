@@ -9,7 +9,16 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use rand_distr::Zipf;
 
-use crate::cli::Distribution;
+/// Which keys are asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Distribution {
+    /// All keys equally often.
+    Uniform,
+    /// A few keys very often and most of them rarely, like YCSB's scrambled zipfian.
+    Zipfian,
+    /// All keys in order, again and again.
+    Sequential,
+}
 
 /// A prime above every number of keys, and not near a round one, which spreads popular keys over the key
 /// space.
@@ -17,7 +26,7 @@ const SPREAD: u64 = 6_949_403_093;
 
 /// Draws keys as numbers from 0.
 #[derive(Clone, Debug)]
-pub(super) struct Keys {
+pub(crate) struct Keys {
     count: NonZeroU32,
     draw: Draw,
 }
@@ -31,7 +40,7 @@ enum Draw {
 
 impl Keys {
     /// Draws from this many keys. Clones share their position in a sequence.
-    pub(super) fn new(count: NonZeroU32, distribution: Distribution, exponent: f64) -> Self {
+    pub(crate) fn new(count: NonZeroU32, distribution: Distribution, exponent: f64) -> Self {
         let draw = match distribution {
             Distribution::Uniform => Draw::Uniform,
             Distribution::Zipfian => Draw::Zipfian(
@@ -43,7 +52,7 @@ impl Keys {
         Self { count, draw }
     }
 
-    pub(super) fn next(&self, random: &mut SmallRng) -> u32 {
+    pub(crate) fn next(&self, random: &mut SmallRng) -> u32 {
         let count = self.count.get();
         match &self.draw {
             Draw::Uniform => random.random_range(0..count),
@@ -61,7 +70,7 @@ impl Keys {
 }
 
 /// Writes a key's name into an empty string.
-pub(super) fn name(prefix: &str, key: u32, into: &mut String) {
+pub(crate) fn name(prefix: &str, key: u32, into: &mut String) {
     into.clear();
     write!(into, "{prefix}{key:08}").expect("a text takes what is written");
 }

@@ -17,20 +17,20 @@ use std::time::{Duration, Instant};
 
 /// The measured period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Window {
-    pub(super) from: Instant,
-    pub(super) to: Instant,
+pub(crate) struct Window {
+    pub(crate) from: Instant,
+    pub(crate) to: Instant,
 }
 
 impl Window {
-    pub(super) fn has(self, at: Instant) -> bool {
+    pub(crate) fn has(self, at: Instant) -> bool {
         self.from <= at && at < self.to
     }
 }
 
 /// Gives all workers the times at which their requests are due.
 #[derive(Debug)]
-pub(super) enum Pace {
+pub(crate) enum Pace {
     /// At once, until the window closes.
     Closed(Window),
     /// At fixed times, until the window closes.
@@ -42,7 +42,7 @@ pub(super) enum Pace {
 impl Pace {
     /// When the next request is due, which may be in the future; none at the end. Only some paces use
     /// `now`.
-    pub(super) fn next(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn next(&self, now: Instant) -> Option<Instant> {
         match self {
             Self::Closed(window) => (now < window.to).then_some(now),
             Self::Open(window, arrivals) => {
@@ -57,14 +57,14 @@ impl Pace {
     }
 
     /// When a further request is due, if that is now.
-    pub(super) fn next_due(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn next_due(&self, now: Instant) -> Option<Instant> {
         match self {
             Self::Open(window, arrivals) => arrivals.take_due(now).filter(|due| *due < window.to),
             _ => self.next(now),
         }
     }
 
-    pub(super) const fn window(&self) -> Window {
+    pub(crate) const fn window(&self) -> Window {
         match self {
             Self::Closed(window) | Self::Open(window, _) | Self::Once { window, .. } => *window,
         }
@@ -72,7 +72,7 @@ impl Pace {
 
     /// Whether a request is measured: in the open loop if it was due in the window, in the closed loop
     /// if it was answered in it.
-    pub(super) fn counts(&self, due: Instant, answered: Instant) -> bool {
+    pub(crate) fn counts(&self, due: Instant, answered: Instant) -> bool {
         match self {
             Self::Closed(window) => window.has(answered),
             Self::Open(window, _) => window.has(due),
@@ -81,7 +81,7 @@ impl Pace {
     }
 
     /// How many requests were due in the window, if that is known in advance.
-    pub(super) fn expected(&self) -> Option<u64> {
+    pub(crate) fn expected(&self) -> Option<u64> {
         match self {
             Self::Open(window, arrivals) => {
                 Some(arrivals.before(window.to) - arrivals.before(window.from))
@@ -98,7 +98,7 @@ fn take_one(left: &AtomicU64) -> bool {
 
 /// Times at equal intervals.
 #[derive(Debug)]
-pub(super) struct Arrivals {
+pub(crate) struct Arrivals {
     start: Instant,
     rate: NonZeroU32,
     next: AtomicU64,
@@ -106,7 +106,7 @@ pub(super) struct Arrivals {
 
 impl Arrivals {
     /// With this many a second.
-    pub(super) const fn new(start: Instant, rate: NonZeroU32) -> Self {
+    pub(crate) const fn new(start: Instant, rate: NonZeroU32) -> Self {
         Self { start, rate, next: AtomicU64::new(0) }
     }
 

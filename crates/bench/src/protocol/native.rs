@@ -9,12 +9,12 @@ use stator_client::{
 };
 
 use super::{AGAIN, NOT_FOUND, Objects, WithContexts};
-use crate::bench::keys;
-use crate::bench::ledger::Ledger;
-use crate::bench::tally::ErrorKind;
+use crate::keys;
+use crate::ledger::Ledger;
+use crate::tally::ErrorKind;
 
 /// Sends one request at a time through a client.
-pub(in crate::bench) struct NativeProtocol {
+pub(crate) struct NativeProtocol {
     client: RingClient,
     objects: Objects,
     name: String,
@@ -22,7 +22,7 @@ pub(in crate::bench) struct NativeProtocol {
 
 impl NativeProtocol {
     /// A worker's connection, through the client of its thread.
-    pub(in crate::bench) fn new(client: RingClient, objects: Objects) -> Self {
+    pub(crate) fn new(client: RingClient, objects: Objects) -> Self {
         Self { client, objects, name: String::new() }
     }
 

@@ -7,7 +7,7 @@ use std::fmt::Write;
 
 use hdrhistogram::Histogram;
 
-use crate::bench::tally::{Slot, Tally};
+use crate::tally::{Slot, Tally};
 
 const WIDTH: f64 = 860.0;
 const LEFT: f64 = 84.0;
@@ -23,12 +23,12 @@ const BLACK: &str = "#000000";
 /// The highest percentile drawn, as a number of nines.
 const NINES: f64 = 5.0;
 
-pub(super) struct Figure<'a> {
-    pub(super) title: &'a str,
-    pub(super) tally: &'a Tally,
-    pub(super) slot_seconds: f64,
+pub struct Figure<'a> {
+    pub title: &'a str,
+    pub tally: &'a Tally,
+    pub slot_seconds: f64,
     /// The length of the measured part in seconds.
-    pub(super) seconds: f64,
+    pub seconds: f64,
 }
 
 /// A panel: its position and its vertical axis.
@@ -165,7 +165,7 @@ fn text(out: &mut String, (x, y): (f64, f64), anchor: &str, colour: &str, words:
 }
 
 /// The figure as an SVG document.
-pub(super) fn svg(figure: &Figure<'_>) -> String {
+pub fn svg(figure: &Figure<'_>) -> String {
     let height = TITLE + 3.0 * (PANEL + BETWEEN);
     let mut out = String::new();
     put(

@@ -10,26 +10,26 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use stator_client::Context;
 
-use crate::bench::ledger::Ledger;
-use crate::bench::tally::ErrorKind;
-use crate::cli::Part;
+use crate::ledger::Ledger;
+use crate::mix::Part;
+use crate::tally::ErrorKind;
 
-pub(super) use self::http::HttpProtocol;
-pub(super) use native::NativeProtocol;
-pub(super) use resp::RespProtocol;
+pub(crate) use self::http::HttpProtocol;
+pub(crate) use native::NativeProtocol;
+pub(crate) use resp::RespProtocol;
 
 /// How long an answer may take: longer than any server's timeout.
-pub(super) const PATIENCE: Duration = Duration::from_secs(15);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
 /// The error for reading a missing key.
-pub(super) const NOT_FOUND: &str = "get: not found";
+pub(crate) const NOT_FOUND: &str = "get: not found";
 /// The error for a server that doesn't speak the Redis protocol.
-pub(super) const NOT_RESP: &str = "an answer that is not RESP";
+pub(crate) const NOT_RESP: &str = "an answer that is not RESP";
 /// How long to wait before trying to connect again.
 const AGAIN: Duration = Duration::from_millis(50);
 
 /// What an operation does.
 #[derive(Clone, Debug)]
-pub(super) enum Task {
+pub(crate) enum Task {
     Put(Bytes),
     Get,
     /// Reads, and then stores this value with the context of the read.
@@ -40,7 +40,7 @@ pub(super) enum Task {
 
 impl Task {
     /// The kind under which the task is counted.
-    pub(super) const fn part(&self) -> Part {
+    pub(crate) const fn part(&self) -> Part {
         match self {
             Self::Put(_) => Part::Put,
             Self::Get | Self::Look => Part::Get,
@@ -51,16 +51,16 @@ impl Task {
 
 /// One operation and its result.
 #[derive(Clone, Debug)]
-pub(super) struct Operation {
-    pub(super) key: u32,
-    pub(super) task: Task,
-    pub(super) due: Instant,
+pub(crate) struct Operation {
+    pub(crate) key: u32,
+    pub(crate) task: Task,
+    pub(crate) due: Instant,
     /// The result, and when it came.
-    pub(super) answer: Option<(Instant, Result<(), ErrorKind>)>,
+    pub(crate) answer: Option<(Instant, Result<(), ErrorKind>)>,
 }
 
 impl Operation {
-    pub(super) const fn new(key: u32, task: Task, due: Instant) -> Self {
+    pub(crate) const fn new(key: u32, task: Task, due: Instant) -> Self {
         Self { key, task, due, answer: None }
     }
 
@@ -70,7 +70,7 @@ impl Operation {
 }
 
 /// One connection. It is opened when it is first needed, and again after it broke.
-pub(super) trait Protocol {
+pub(crate) trait Protocol {
     /// Carries out a batch. Afterwards each operation has a result.
     async fn carry_out(&mut self, batch: &mut [Operation]);
 }
@@ -125,9 +125,9 @@ impl<P: WithContexts> Protocol for P {
 
 /// How objects are named, and the contexts of earlier puts: the same for all connections.
 #[derive(Clone, Debug)]
-pub(super) struct Objects {
-    pub(super) bucket: Arc<str>,
-    pub(super) prefix: Arc<str>,
+pub(crate) struct Objects {
+    pub(crate) bucket: Arc<str>,
+    pub(crate) prefix: Arc<str>,
     /// None if puts use no context.
-    pub(super) ledger: Option<Arc<Ledger>>,
+    pub(crate) ledger: Option<Arc<Ledger>>,
 }

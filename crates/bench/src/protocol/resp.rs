@@ -16,9 +16,9 @@ use stator_tool::wire::{self, Wire};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{AGAIN, NOT_FOUND, NOT_RESP, Objects, Operation, PATIENCE, Protocol, Task};
-use crate::bench::keys;
-use crate::bench::plan::RespTargets;
-use crate::bench::tally::ErrorKind;
+use crate::keys;
+use crate::plan::RespTargets;
+use crate::tally::ErrorKind;
 
 /// The initial room for replies.
 const ROOM: usize = 16 * 1024;
@@ -27,7 +27,7 @@ const ROOM: usize = 16 * 1024;
 const WAIT_MILLIS: &[u8] = b"2000";
 
 /// A connection to one server.
-pub(in crate::bench) struct RespProtocol {
+pub(crate) struct RespProtocol {
     address: String,
     dbnum: u8,
     wait: Option<NonZeroU32>,
@@ -64,7 +64,7 @@ enum Reply {
 
 impl RespProtocol {
     /// A connection that is opened with its first batch.
-    pub(in crate::bench) fn new(address: String, targets: &RespTargets, objects: Objects) -> Self {
+    pub(crate) fn new(address: String, targets: &RespTargets, objects: Objects) -> Self {
         Self {
             address,
             dbnum: targets.dbnum,

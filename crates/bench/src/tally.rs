@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-use crate::cli::Part;
+use crate::mix::Part;
 
 /// Two minutes in microseconds. No request takes longer, even if it was due long before.
 const LONGEST_MICROS: u64 = 120_000_000;
@@ -14,26 +14,26 @@ const LONGEST_MICROS: u64 = 120_000_000;
 const MOST_SLOTS: usize = 1 << 20;
 
 /// Why an operation failed.
-pub(crate) type ErrorKind = Cow<'static, str>;
+pub type ErrorKind = Cow<'static, str>;
 
 /// Latencies in microseconds, and errors.
 #[derive(Clone, Debug)]
-pub(crate) struct Tally {
-    pub(crate) puts: Histogram<u64>,
-    pub(crate) gets: Histogram<u64>,
+pub struct Tally {
+    pub puts: Histogram<u64>,
+    pub gets: Histogram<u64>,
     /// Read-modify-writes, from the read to the acknowledgement.
-    pub(crate) modifies: Histogram<u64>,
-    pub(crate) errors: BTreeMap<ErrorKind, u64>,
+    pub modifies: Histogram<u64>,
+    pub errors: BTreeMap<ErrorKind, u64>,
     /// All operations, by the time of their answer.
-    pub(crate) slots: Vec<Slot>,
+    pub slots: Vec<Slot>,
 }
 
 /// The operations answered within a short time.
 #[derive(Clone, Debug)]
-pub(crate) struct Slot {
+pub struct Slot {
     /// Latencies of all operations, less precise than the totals.
-    pub(crate) latencies: Histogram<u32>,
-    pub(crate) errors: u64,
+    pub latencies: Histogram<u32>,
+    pub errors: u64,
 }
 
 impl Default for Slot {
@@ -60,16 +60,16 @@ impl Default for Tally {
 }
 
 impl Tally {
-    pub(crate) fn operations(&self) -> u64 {
+    pub fn operations(&self) -> u64 {
         self.parts().iter().map(|(_, histogram)| histogram.len()).sum()
     }
 
-    pub(crate) fn failures(&self) -> u64 {
+    pub fn failures(&self) -> u64 {
         self.errors.values().sum()
     }
 
     /// The latencies by kind of operation.
-    pub(crate) const fn parts(&self) -> [(&'static str, &Histogram<u64>); 3] {
+    pub const fn parts(&self) -> [(&'static str, &Histogram<u64>); 3] {
         [("put", &self.puts), ("get", &self.gets), ("rmw", &self.modifies)]
     }
 

@@ -13,14 +13,14 @@ use stator_client::{Context, Endpoint, object_path};
 use stator_tool::wire;
 
 use super::{AGAIN, NOT_FOUND, Objects, PATIENCE, WithContexts};
-use crate::bench::keys;
-use crate::bench::ledger::Ledger;
-use crate::bench::tally::ErrorKind;
+use crate::keys;
+use crate::ledger::Ledger;
+use crate::tally::ErrorKind;
 
 const CONTEXT: HeaderName = HeaderName::from_static("stator-context");
 
 /// A connection to one node.
-pub(in crate::bench) struct HttpProtocol {
+pub(crate) struct HttpProtocol {
     objects: Objects,
     endpoint: Endpoint,
     host: HeaderValue,
@@ -31,7 +31,7 @@ pub(in crate::bench) struct HttpProtocol {
 
 impl HttpProtocol {
     /// A connection that is opened with its first request.
-    pub(in crate::bench) fn new(endpoint: Endpoint, objects: Objects) -> Self {
+    pub(crate) fn new(endpoint: Endpoint, objects: Objects) -> Self {
         let host = HeaderValue::from_str(endpoint.authority())
             .expect("an authority has only characters that a header may have");
         // A token that can't go in a header goes without one, and the node's refusal is reported.

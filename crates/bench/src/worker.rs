@@ -9,12 +9,12 @@ use bytes::Bytes;
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};
 
-use crate::bench::clock::Clock;
-use crate::bench::keys::Keys;
-use crate::bench::pace::Pace;
-use crate::bench::protocol::{NOT_FOUND, Operation, Protocol, Task};
-use crate::bench::tally::{ErrorKind, Tally};
-use crate::cli::{Mix, Part, ValueSize};
+use crate::clock::Clock;
+use crate::keys::Keys;
+use crate::mix::{Mix, Part, ValueSize};
+use crate::pace::Pace;
+use crate::protocol::{NOT_FOUND, Operation, Protocol, Task};
+use crate::tally::{ErrorKind, Tally};
 
 /// The number of places in the random bytes at which a value may begin.
 const VARIETY: usize = 4096;
@@ -23,26 +23,26 @@ const TRIES: usize = 5;
 
 /// What all workers share.
 #[derive(Debug)]
-pub(super) struct Work {
-    pub(super) mix: Mix,
-    pub(super) keys: Keys,
-    pub(super) values: Values,
+pub(crate) struct Work {
+    pub(crate) mix: Mix,
+    pub(crate) keys: Keys,
+    pub(crate) values: Values,
     /// The number of operations in a batch.
-    pub(super) pipeline: usize,
-    pub(super) slot: Duration,
+    pub(crate) pipeline: usize,
+    pub(crate) slot: Duration,
     /// The number of keys that were checked, and stored if missing, before the load.
-    pub(super) filled: AtomicU64,
+    pub(crate) filled: AtomicU64,
 }
 
 /// Random bytes, of which values are slices.
 #[derive(Clone, Debug)]
-pub(super) struct Values {
+pub(crate) struct Values {
     bytes: Bytes,
     size: ValueSize,
 }
 
 impl Values {
-    pub(super) fn new(size: ValueSize) -> Self {
+    pub(crate) fn new(size: ValueSize) -> Self {
         let mut bytes = vec![0; size.max + VARIETY];
         SmallRng::seed_from_u64(0x5eed).fill_bytes(&mut bytes);
         Self { bytes: bytes.into(), size }
@@ -57,20 +57,20 @@ impl Values {
 
 /// Keys that could not be stored before the load.
 #[derive(Debug, Default)]
-pub(super) struct Missing {
-    pub(super) keys: usize,
+pub(crate) struct Missing {
+    pub(crate) keys: usize,
     /// Why one of them could not.
-    pub(super) why: Option<ErrorKind>,
+    pub(crate) why: Option<ErrorKind>,
 }
 
 impl Missing {
-    pub(super) fn and(self, other: Self) -> Self {
+    pub(crate) fn and(self, other: Self) -> Self {
         Self { keys: self.keys + other.keys, why: self.why.or(other.why) }
     }
 }
 
 /// A connection, and what is needed to choose its operations.
-pub(super) struct Worker<D, C> {
+pub(crate) struct Worker<D, C> {
     work: Arc<Work>,
     protocol: D,
     clock: C,
@@ -80,14 +80,14 @@ pub(super) struct Worker<D, C> {
 
 impl<D: Protocol, C: Clock> Worker<D, C> {
     /// A worker. Its number is the seed of its choices.
-    pub(super) fn new(work: Arc<Work>, protocol: D, clock: C, number: u64) -> Self {
+    pub(crate) fn new(work: Arc<Work>, protocol: D, clock: C, number: u64) -> Self {
         let random = SmallRng::seed_from_u64(number);
         Self { batch: Vec::with_capacity(work.pipeline), work, protocol, clock, random }
     }
 
     /// Stores the missing ones of these keys and learns the contexts of the others. Returns those that
     /// could not be stored.
-    pub(super) async fn fill(&mut self, mut keys: impl Iterator<Item = u32>) -> Missing {
+    pub(crate) async fn fill(&mut self, mut keys: impl Iterator<Item = u32>) -> Missing {
         loop {
             let now = self.clock.now();
             let looks = keys.by_ref().take(self.work.pipeline);
@@ -129,7 +129,7 @@ impl<D: Protocol, C: Clock> Worker<D, C> {
     }
 
     /// Sends one batch after the other as long as requests are due.
-    pub(super) async fn run(mut self, pace: Arc<Pace>) -> Tally {
+    pub(crate) async fn run(mut self, pace: Arc<Pace>) -> Tally {
         let mut tally = Tally::default();
         while let Some(due) = pace.next(self.clock.now()) {
             self.clock.until(due).await;

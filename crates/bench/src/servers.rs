@@ -5,16 +5,18 @@ mod metrics;
 mod process;
 
 use stator_client::Endpoint;
+use stator_tool::failure::Failure;
 
 use self::process::Process;
-use crate::failure::Failure;
+
+pub use self::process::Disk;
 
 /// The servers to measure.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Servers {
-    pub(crate) pids: Vec<u32>,
+pub struct Servers {
+    pub pids: Vec<u32>,
     /// Nodes whose metrics report syncs.
-    pub(crate) nodes: Vec<Endpoint>,
+    pub nodes: Vec<Endpoint>,
 }
 
 /// The total usage of all servers so far, and their current memory.
@@ -26,28 +28,28 @@ pub(crate) struct Look {
 
 /// The usage between two looks.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Used {
+pub struct Used {
     /// None if no processes were given.
-    pub(crate) processes: Option<UsedByProcesses>,
+    pub processes: Option<UsedByProcesses>,
     /// None if a node did not report its syncs.
-    pub(crate) syncs: Option<u64>,
+    pub syncs: Option<u64>,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct UsedByProcesses {
+pub struct UsedByProcesses {
     /// Time spent in the processes' own code.
-    pub(crate) user_micros: u64,
+    pub user_micros: u64,
     /// Time that the system spent on their behalf.
-    pub(crate) system_micros: u64,
-    pub(crate) disk: Option<process::Disk>,
+    pub system_micros: u64,
+    pub disk: Option<Disk>,
     /// How often their threads gave up or lost a processor.
-    pub(crate) context_switches: u64,
-    pub(crate) resident_before: u64,
-    pub(crate) resident_after: u64,
+    pub context_switches: u64,
+    pub resident_before: u64,
+    pub resident_after: u64,
 }
 
 impl UsedByProcesses {
-    pub(crate) const fn cpu_micros(&self) -> u64 {
+    pub const fn cpu_micros(&self) -> u64 {
         self.user_micros + self.system_micros
     }
 }

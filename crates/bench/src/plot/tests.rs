@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::cli::Part;
+use crate::mix::Part;
 
 fn drawn(tally: &Tally) -> String {
     svg(&Figure { title: "put < get & more", tally, slot_seconds: 1.0, seconds: 2.5 })

@@ -12,7 +12,7 @@ const SHELVES: usize = 64;
 
 /// What is known about each key.
 #[derive(Debug)]
-pub(super) struct Ledger {
+pub(crate) struct Ledger {
     keys: u32,
     shelves: Vec<Mutex<HashMap<u32, Held>>>,
 }
@@ -27,13 +27,13 @@ enum Held {
 
 impl Ledger {
     /// A ledger for this many keys, without any contexts.
-    pub(super) fn new(keys: u32) -> Self {
+    pub(crate) fn new(keys: u32) -> Self {
         Self { keys, shelves: (0..SHELVES).map(|_| Mutex::default()).collect() }
     }
 
     /// Claims a key, or the next one that is free, with the context of its last put. There are always
     /// more keys than claims.
-    pub(super) fn claim(&self, key: u32) -> Claim<'_> {
+    pub(crate) fn claim(&self, key: u32) -> Claim<'_> {
         let others = (key..self.keys).chain(0..key);
         for key in others {
             let mut shelf = self.shelf(key);
@@ -50,7 +50,7 @@ impl Ledger {
     }
 
     /// Stores the context that a read returned.
-    pub(super) fn learn(&self, key: u32, context: Context) {
+    pub(crate) fn learn(&self, key: u32, context: Context) {
         self.shelf(key).insert(key, Held::Free(context));
     }
 
@@ -61,11 +61,11 @@ impl Ledger {
 
 /// A key that no other connection puts in the meantime.
 #[derive(Debug)]
-pub(super) struct Claim<'a> {
+pub(crate) struct Claim<'a> {
     ledger: &'a Ledger,
-    pub(super) key: u32,
+    pub(crate) key: u32,
     /// The context for the next put, and afterwards the one that the put returned.
-    pub(super) context: Option<Context>,
+    pub(crate) context: Option<Context>,
 }
 
 impl Drop for Claim<'_> {

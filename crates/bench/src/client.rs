@@ -7,35 +7,35 @@ use std::thread::JoinHandle;
 
 use futures_util::future::join_all;
 use stator_client::{RingClient, RingOptions};
+use stator_tool::failure::Failure;
 use tokio::sync::oneshot;
 
-use crate::bench::clock::MachineClock;
-use crate::bench::pace::Pace;
-use crate::bench::plan::{LoadPlan, Targets};
-use crate::bench::protocol::{HttpProtocol, NativeProtocol, Objects, Protocol, RespProtocol};
-use crate::bench::tally::Tally;
-use crate::bench::worker::{Missing, Work, Worker};
-use crate::failure::Failure;
+use crate::clock::MachineClock;
+use crate::pace::Pace;
+use crate::plan::{LoadPlan, Targets};
+use crate::protocol::{HttpProtocol, NativeProtocol, Objects, Protocol, RespProtocol};
+use crate::tally::Tally;
+use crate::worker::{Missing, Work, Worker};
 
 /// What all threads share.
 #[derive(Clone)]
-pub(super) struct Share {
-    pub(super) plan: Arc<LoadPlan>,
-    pub(super) work: Arc<Work>,
-    pub(super) objects: Objects,
+pub(crate) struct Share {
+    pub(crate) plan: Arc<LoadPlan>,
+    pub(crate) work: Arc<Work>,
+    pub(crate) objects: Objects,
 }
 
 /// A thread that is ready for the load.
-pub(super) struct ClientThread {
+pub(crate) struct ClientThread {
     /// The keys that the thread could not store before the load.
-    pub(super) missing: oneshot::Receiver<Missing>,
+    pub(crate) missing: oneshot::Receiver<Missing>,
     begin: oneshot::Sender<Arc<Pace>>,
     thread: JoinHandle<Result<Tally, Failure>>,
 }
 
 impl ClientThread {
     /// Starts thread `number`, which stores missing keys and then waits.
-    pub(super) fn start(share: Share, number: usize) -> Result<Self, Failure> {
+    pub(crate) fn start(share: Share, number: usize) -> Result<Self, Failure> {
         let (filled, missing) = oneshot::channel();
         let (begin, begun) = oneshot::channel();
         let thread = std::thread::Builder::new()
@@ -52,7 +52,7 @@ impl ClientThread {
     }
 
     /// Starts the thread's part of the load.
-    pub(super) fn begin(self, pace: Arc<Pace>) -> Running {
+    pub(crate) fn begin(self, pace: Arc<Pace>) -> Running {
         // If the thread has ended early, joining it reports that.
         let _ = self.begin.send(pace);
         Running(self.thread)
@@ -64,10 +64,10 @@ fn no_thread(error: std::io::Error) -> Failure {
 }
 
 /// A thread that is sending its part of the load.
-pub(super) struct Running(JoinHandle<Result<Tally, Failure>>);
+pub(crate) struct Running(JoinHandle<Result<Tally, Failure>>);
 
 impl Running {
-    pub(super) async fn tally(self) -> Result<Tally, Failure> {
+    pub(crate) async fn tally(self) -> Result<Tally, Failure> {
         let joined = tokio::task::spawn_blocking(|| self.0.join()).await;
         match joined {
             Ok(Ok(tally)) => tally,

@@ -6,20 +6,19 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, try_join_all};
 use stator_client::human::counted;
+use stator_tool::failure::Failure;
 
-use crate::bench::client::{ClientThread, Running, Share};
-use crate::bench::keys::Keys;
-use crate::bench::ledger::Ledger;
-use crate::bench::pace::{Arrivals, Pace, Window};
-use crate::bench::plan::{LoadPlan, Targets};
-use crate::bench::progress::{Progress, Reached};
-use crate::bench::protocol::Objects;
-use crate::bench::servers::{Servers, Used};
-use crate::bench::tally::Tally;
-use crate::bench::way_out;
-use crate::bench::worker::{Missing, Values, Work};
-use crate::cli::Mix;
-use crate::failure::Failure;
+use crate::client::{ClientThread, Running, Share};
+use crate::keys::Keys;
+use crate::ledger::Ledger;
+use crate::mix::Mix;
+use crate::pace::{Arrivals, Pace, Window};
+use crate::plan::{LoadPlan, Targets};
+use crate::progress::{Reached, during};
+use crate::protocol::{NOT_RESP, Objects};
+use crate::servers::{Servers, Used};
+use crate::tally::Tally;
+use crate::worker::{Missing, Values, Work};
 
 /// Longer than any load that ends by itself.
 const NO_END: Duration = Duration::from_hours(24 * 365);
@@ -27,27 +26,27 @@ const NO_END: Duration = Duration::from_hours(24 * 365);
 const NOT_SENT: &str = "due, and not sent before the end: the rate is too high";
 
 /// The results of a load.
-pub(crate) struct Measured {
-    pub(crate) tally: Tally,
+pub struct Measured {
+    pub tally: Tally,
     /// The length of the measured part.
-    pub(crate) elapsed: Duration,
+    pub elapsed: Duration,
     /// The resources that the servers used during the measured part.
-    pub(crate) used: Used,
+    pub used: Used,
 }
 
 impl Measured {
     /// Processor time of the servers per operation, in microseconds; none if no processes were given.
-    pub(crate) fn cpu_per_operation(&self) -> Option<f64> {
+    pub fn cpu_per_operation(&self) -> Option<f64> {
         let used = self.used.processes.as_ref()?;
         Some(used.cpu_micros() as f64 / self.tally.operations().max(1) as f64)
     }
 }
 
-/// Sends the load, and measures it and the servers' resource usage.
-pub(crate) async fn measure(
+/// Sends the load, and measures it and the servers' resource usage. Calls `progress` a few times a second.
+pub async fn measure(
     plan: LoadPlan,
     servers: &Servers,
-    progress: Progress,
+    progress: impl Fn(Reached),
 ) -> Result<Measured, Failure> {
     servers.look().await?;
     let plan = Arc::new(plan);
@@ -60,12 +59,12 @@ pub(crate) async fn measure(
         of: plan.keys.get().into(),
         stage: "storing keys",
     };
-    progress.during(filled, fill(&mut threads)).await?;
+    during(&progress, filled, fill(&mut threads)).await?;
 
     let pace = Arc::new(pace(&plan));
     let started = Instant::now();
     let reached = || reached(&plan, &pace, started);
-    progress.during(reached, send(&plan, servers, threads, &pace)).await
+    during(&progress, reached, send(&plan, servers, threads, &pace)).await
 }
 
 fn reached(plan: &LoadPlan, pace: &Pace, started: Instant) -> Reached {
@@ -158,5 +157,26 @@ fn pace(plan: &LoadPlan) -> Pace {
     match plan.rate {
         Some(rate) => Pace::Open(window, Arrivals::new(start, rate)),
         None => Pace::Closed(window),
+    }
+}
+
+/// The failure of a load in which no operation has succeeded.
+pub fn nothing_succeeded(tally: &Tally) -> Failure {
+    let mut kinds: Vec<&str> = tally.errors.keys().map(AsRef::as_ref).collect();
+    if kinds.is_empty() {
+        kinds.push("no request was answered in the measured time");
+    }
+    let why = kinds.join(", ");
+    Failure::new(format!("no operation succeeded: {why}")).try_next(way_out(&why))
+}
+
+/// What to try after this error of a load.
+fn way_out(why: &str) -> &'static str {
+    if why.contains(NOT_RESP) {
+        "name the port for the Redis protocol with --resp"
+    } else if why.contains("too large") {
+        "choose a smaller --value-size, or start every node with a larger --max-object-bytes"
+    } else {
+        "check that the servers are up: `stator cluster status` or `redis-cli ping`"
     }
 }

@@ -24,7 +24,7 @@ use rustix::time::{
 use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
 
-pub(super) trait Clock {
+pub(crate) trait Clock {
     fn now(&self) -> Instant;
     async fn until(&mut self, at: Instant);
 }
@@ -32,7 +32,7 @@ pub(super) trait Clock {
 /// The machine's clock, for the workers of one thread. Clones share the timer, which needs a task that
 /// runs [`Self::run`].
 #[derive(Clone, Debug, Default)]
-pub(super) struct MachineClock(Rc<Alarms>);
+pub(crate) struct MachineClock(Rc<Alarms>);
 
 /// Waiting workers, by time.
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ struct Alarms {
 
 impl MachineClock {
     /// Wakes the waiting workers for as long as this future is polled. Needs a tokio runtime.
-    pub(super) async fn run(&self) -> Infallible {
+    pub(crate) async fn run(&self) -> Infallible {
         let timer = Timer::new();
         loop {
             let Some(next) = self.wake_due(Instant::now()) else {

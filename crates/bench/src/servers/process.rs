@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
-use crate::bench::servers::UsedByProcesses;
-use crate::failure::Failure;
+use stator_tool::failure::Failure;
+
+use crate::servers::UsedByProcesses;
 
 /// The usage of one process, or of several together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,11 +19,11 @@ pub(super) struct Process {
 
 /// Bytes written to disks and read from them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Disk {
+pub struct Disk {
     /// Bytes handed to the system for writing.
-    pub(crate) written: u64,
+    pub written: u64,
     /// Bytes read from disks, since they were not in memory.
-    pub(crate) read: u64,
+    pub read: u64,
 }
 
 impl Process {

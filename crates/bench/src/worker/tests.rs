@@ -5,8 +5,8 @@ use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
 use super::*;
-use crate::bench::pace::{Arrivals, Window};
-use crate::cli::Distribution;
+use crate::keys::Distribution;
+use crate::pace::{Arrivals, Window};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -1,0 +1,37 @@
+//! The load generator behind `stator bench`: sends loads, measures latencies, and reads how much processor time, disk
+//! traffic and memory the servers used. It is a client, and needs no code of the server.
+//!
+//! ```text
+//! plan     what to send, where and how fast  mix      which operations, and how large
+//! load     fill, warm up, measure            client   a thread with its connections
+//! pace     when requests are due             worker   one connection's loop
+//! keys     which keys, and how popular       ledger   contexts of earlier puts
+//! protocol HTTP, Redis and native clients    servers  /proc, and the nodes' metrics
+//! tally    latencies, in all and over time   plot     the same as a figure
+//! ```
+//!
+//! Invariant: the client must not become what is measured. Each thread has its own connections, random
+//! choices and histograms, and recording a latency allocates nothing.
+
+mod client;
+mod clock;
+mod keys;
+mod ledger;
+mod load;
+mod mix;
+mod pace;
+mod plan;
+pub mod plot;
+mod progress;
+mod protocol;
+mod servers;
+mod tally;
+mod worker;
+
+pub use keys::Distribution;
+pub use load::{Measured, measure, nothing_succeeded};
+pub use mix::{Mix, ValueSize};
+pub use plan::{LoadPlan, RespTargets, Targets};
+pub use progress::Reached;
+pub use servers::{Disk, Servers, Used, UsedByProcesses};
+pub use tally::{ErrorKind, Slot, Tally};

@@ -1,0 +1,141 @@
+//! What a load is made of: its operations and the sizes of its values.
+
+use std::str::FromStr;
+
+use stator_client::human;
+
+/// A kind of operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Part {
+    Put,
+    Get,
+    /// Read one, then store another with the context that was read
+    Modify,
+}
+
+/// Of which operations a load consists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mix {
+    /// Each key is put once.
+    Load,
+    /// So many of a hundred are puts and so many read-modify-writes; the others are gets.
+    Of { puts: u8, modifies: u8 },
+}
+
+impl Mix {
+    const fn puts(puts: u8) -> Self {
+        Self::Of { puts, modifies: 0 }
+    }
+
+    /// Whether keys must be there before.
+    pub const fn reads(self) -> bool {
+        match self {
+            Self::Load => false,
+            Self::Of { puts, .. } => puts < 100,
+        }
+    }
+
+    /// Whether values are put by who has not just read what they take the place of.
+    pub const fn puts_unread(self) -> bool {
+        matches!(self, Self::Of { puts: 1.., .. })
+    }
+
+    pub const fn writes(self) -> bool {
+        !matches!(self, Self::Of { puts: 0, modifies: 0 })
+    }
+
+    /// The operation for a number below a hundred.
+    pub(crate) const fn part(self, of_hundred: u8) -> Part {
+        match self {
+            Self::Of { puts, modifies } if of_hundred >= puts + modifies => Part::Get,
+            Self::Of { puts, .. } if of_hundred >= puts => Part::Modify,
+            _ => Part::Put,
+        }
+    }
+}
+
+impl std::fmt::Display for Mix {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Load => f.write_str("load"),
+            Self::Of { modifies: 1.., .. } => f.write_str("f"),
+            Self::Of { puts: 100, .. } => f.write_str("put"),
+            Self::Of { puts: 0, .. } => f.write_str("get"),
+            Self::Of { puts, .. } => write!(f, "{puts}/{}", 100 - puts),
+        }
+    }
+}
+
+impl FromStr for Mix {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let wrong = || {
+            format!("{text:?} is not a mix: use put, get, load, a, b, c, f or 50/50 (PUTS/GETS)")
+        };
+        let (puts, gets) = match text {
+            "load" => return Ok(Self::Load),
+            "put" => return Ok(Self::puts(100)),
+            "get" | "c" => return Ok(Self::puts(0)),
+            "a" => return Ok(Self::puts(50)),
+            "b" => return Ok(Self::puts(5)),
+            "f" => return Ok(Self::Of { puts: 0, modifies: 50 }),
+            "d" | "e" => {
+                return Err(format!(
+                    "YCSB's {text} inserts or scans, which is not supported: use a, b, c or f"
+                ));
+            }
+            _ => text.split_once('/').ok_or_else(wrong)?,
+        };
+        let puts: u8 = puts.parse().map_err(|_| wrong())?;
+        let gets: u8 = gets.parse().map_err(|_| wrong())?;
+        if puts.checked_add(gets) != Some(100) {
+            return Err(format!("{text:?} is not a mix: the two parts must add up to 100"));
+        }
+        Ok(Self::puts(puts))
+    }
+}
+
+/// How large values are: drawn evenly from this range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ValueSize {
+    pub min: usize,
+    pub max: usize,
+}
+
+impl ValueSize {
+    pub const fn of(size: usize) -> Self {
+        Self { min: size, max: size }
+    }
+}
+
+impl FromStr for ValueSize {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let size = |size: &str| {
+            let bytes = human::bytes(size).and_then(|bytes| usize::try_from(bytes).ok());
+            bytes.ok_or_else(|| {
+                format!("{text:?} is not a size: use bytes, 4KiB, or a range such as 100-4000")
+            })
+        };
+        let Some((min, max)) = text.split_once('-') else { return size(text).map(Self::of) };
+        let (min, max) = (size(min)?, size(max)?);
+        if min > max {
+            return Err(format!("{text:?} is not a range: {min} is more than {max}"));
+        }
+        Ok(Self { min, max })
+    }
+}
+
+impl std::fmt::Display for ValueSize {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.min == self.max {
+            return write!(f, "{}", self.min);
+        }
+        write!(f, "{}-{}", self.min, self.max)
+    }
+}
+
+#[cfg(test)]
+mod tests;
