@@ -1,6 +1,5 @@
 //! `stator`: the server, the client and the demo in one binary.
 
-mod backup;
 mod bench;
 mod cli;
 mod commands;
@@ -13,7 +12,6 @@ mod logs;
 mod open_files;
 mod output;
 mod prompt;
-mod rdb;
 mod signals;
 mod traces;
 mod verify;

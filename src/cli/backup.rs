@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use stator_backup::Time;
 
-use crate::backup::Time;
 use crate::cli::Connection;
 
 /// `stator backup`.

@@ -1,19 +1,13 @@
 //! `stator backup`: makes, lists, checks and deletes backups.
 
-use std::collections::BTreeMap;
 use std::time::Instant;
 
 use serde::Serialize;
-use serde_json::Value;
-use stator_client::Client;
+use stator_backup::{Backup, Outage, Saving, Target, Time, damage, prune, save};
 use stator_client::human::counted;
-use stator_core::merkle::{LeafIndex, TreeSum};
-use stator_core::object::ObjectDigest;
-use stator_core::token::Partition;
 
-use crate::backup::{Backup, Outage, Saving, Settings, Target, Time, place_of, prune, save};
 use crate::cli::{BackupArgs, BackupCommand, KeyArgs};
-use crate::commands::{files, properties};
+use crate::commands::files;
 use crate::failure::{Ended, Exit, Failure};
 use crate::output;
 use crate::signals::StopSignals;
@@ -94,7 +88,7 @@ async fn make(args: BackupArgs) -> Ended {
         bar.set_position(done.into());
     };
     let saved = tokio::select! {
-        saved = save(&saving, progress, settings) => saved,
+        saved = save(&saving, progress) => saved,
         Ok(signal) = stop => Err(Failure::new(format!("{signal}: the backup is not complete"))
             .try_next("run it again: what was copied is kept")),
     };
@@ -134,31 +128,6 @@ fn note_gaps(backup: &Backup) {
     for gap in &backup.gaps {
         anstream::eprintln!("warning: {gap}");
     }
-}
-
-/// What a cluster has beside objects.
-async fn settings(client: &Client) -> Result<Settings, Failure> {
-    let list = client.buckets().await?;
-    let defaults = properties::defaults(client).await?;
-    let users = client.backup_settings().await?.users.unwrap_or_default();
-    let mut settings = Settings { users, ..Settings::default() };
-    for bucket in &list.buckets {
-        let is_one =
-            |name: &str| bucket.get(name).is_some_and(|value| *value == 1 || *value == "one");
-        let name = bucket.get("bucket").and_then(Value::as_str).unwrap_or_default();
-        if ["n", "w", "dw"].into_iter().any(is_one) {
-            settings.weak.push(name.to_owned());
-        }
-        settings.buckets.push(properties::text(bucket, &defaults));
-    }
-    // A majority knows all properties that were ever set.
-    let members = client.members().await?.len();
-    if list.not_asked.len() * 2 >= members.max(1) {
-        let nodes = list.not_asked.join(", ");
-        let gap = format!("{nodes} could not be asked for buckets: properties may be missing");
-        settings.gaps.push(gap);
-    }
-    Ok(settings)
 }
 
 async fn list(place: &str, key: &KeyArgs, json: bool) -> Ended {
@@ -226,37 +195,4 @@ async fn verify(place: &str, only: Option<Time>, key: &KeyArgs) -> Ended {
             "move the damaged files out of packs/ and make a new backup, which copies their objects again; \
              use another folder if the disk fails",
         ))
-}
-
-async fn damage(target: &Target, backup: &Backup) -> Vec<String> {
-    let (Some(contents), Some(partitions)) = (backup.contents(), backup.partitions()) else {
-        return vec!["its index is damaged".to_owned()];
-    };
-    let mut damage = Vec::new();
-    let mut expected: BTreeMap<u32, BTreeMap<(Partition, LeafIndex), TreeSum>> = BTreeMap::new();
-    for (partition, leaf, kept) in contents.leaves() {
-        let Some(leaf) = LeafIndex::new(leaf) else { continue };
-        let place = (Partition::new(partition), leaf);
-        expected.entry(kept.pack).or_default().insert(place, kept.sum);
-    }
-    for (pack, mut leaves) in expected {
-        let name = &backup.packs[pack as usize].name;
-        let pack = match target.read_pack(name).await {
-            Ok(pack) => pack,
-            Err(failure) => {
-                damage.push(failure.to_string());
-                continue;
-            }
-        };
-        for stored in pack.objects {
-            let Some(left) = leaves.get_mut(&place_of(partitions, &stored)) else { continue };
-            let Ok(key) = stored.name() else { continue };
-            let digest = ObjectDigest::of_encoded(&stored.state);
-            *left = left.minus(TreeSum::of(&key, digest));
-        }
-        if leaves.values().any(|left| *left != TreeSum::default()) {
-            damage.push(format!("pack {name} has other objects than the nodes had"));
-        }
-    }
-    damage
 }

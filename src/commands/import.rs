@@ -1,12 +1,6 @@
 //! `stator import`: stores the files of a folder, the objects of JSON Lines, or the keys of Redis.
 
 mod folder;
-mod intake;
-mod keys;
-mod lines;
-mod rdb;
-mod redis;
-mod store;
 mod totals;
 
 use std::ffi::OsStr;
@@ -16,17 +10,12 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use bytes::Bytes;
+use stator_backup::import::{self, Address, Input, Stream, Wanted};
+use stator_backup::{MARK, is_rdb};
 
-use self::intake::Intake;
-use self::redis::Address;
-use crate::backup::MARK;
 use crate::cli::{Format, ImportArgs};
-use crate::commands::files;
+use crate::commands::files::{self, Bar};
 use crate::failure::{Ended, Failure};
-use crate::rdb::is_rdb;
-
-/// A file that is read once, from its beginning to its end.
-type Input = BufReader<Box<dyn Read + Send>>;
 
 /// What is imported.
 enum Source {
@@ -56,18 +45,23 @@ pub(super) async fn run(args: ImportArgs) -> Ended {
     client.ready().await?;
     let tls = args.connection.certificates.read()?;
     let shown = args.source.display().to_string();
-    let read = async move |intake: Intake| match (source, bucket) {
-        (Source::Lines(input), bucket) => lines::read(input, shown, bucket, intake).await,
+    let stream = match (source, bucket) {
+        (Source::Lines(input), bucket) => Stream::Lines { input, shown, bucket },
         (Source::Rdb(input), Some(bucket)) => {
-            let wanted = rdb::Wanted { bucket, db: args.db.unwrap_or(0), as_json: args.as_json };
-            rdb::read(input, shown, wanted, intake).await
+            let wanted = Wanted { bucket, db: args.db.unwrap_or(0), as_json: args.as_json };
+            Stream::Rdb { input, shown, wanted }
         }
         (Source::Redis(address), Some(bucket)) => {
-            redis::read(address, tls, bucket, args.as_json, intake).await
+            Stream::Redis { address, tls, bucket, as_json: args.as_json }
         }
-        _ => Err(Failure::usage("the bucket is missing")),
+        _ => return Err(Failure::usage("the bucket is missing")),
     };
-    intake::run(client, args.jobs.get(), args.connection.json, read).await
+    let (totals, read) = import::run(client, args.jobs.get(), stream, Bar::new(None)).await;
+    if read.is_ok() || totals.is_any() {
+        totals::report(&totals, args.connection.json)?;
+    }
+    read?;
+    totals::ended(&totals)
 }
 
 impl Source {

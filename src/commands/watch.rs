@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
+use stator_backup::line::{self, WrittenLine};
 use stator_client::{
     ChangeEvent, ChangesQuery, ClientError, ObjectName, Since, StoredObject, StoredValue,
 };
 
-use super::line::{self, WrittenLine};
 use crate::cli::WatchArgs;
 use crate::failure::{Ended, Exit, Failure};
 use crate::key_format::show;

@@ -7,7 +7,7 @@ use std::net::{TcpListener, TcpStream};
 use crate::harness::{Node, Request, json, path, stderr, succeeds};
 
 /// Saved by Valkey 9.1. It has five strings and seven collections in database 0, and two keys in database 3.
-const FILE: &str = "src/rdb/tests/valkey-9.1.rdb";
+const FILE: &str = "crates/backup/src/rdb/tests/valkey-9.1.rdb";
 
 fn file() -> String {
     path(FILE).to_str().expect("plain").to_owned()

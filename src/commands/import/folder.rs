@@ -1,304 +1,35 @@
-//! Stores a folder's files as objects, with the relative path as key.
-//!
-//! A file that can't be stored never prevents the others from being stored.
-//!
-//! Works in parallel and can be resumed: a file is skipped if its object has the same content. A changed file is put
-//! with the context that was read, so that it replaces the old version.
-//!
-//! What the manifest of an export says about an object is stored with it, and objects that have expired
-//! since are left out. A bucket that doesn't exist yet gets the properties of the exported one.
+//! `stator import` of a folder.
 
-use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
-use ignore::gitignore::{Gitignore, GitignoreBuilder};
-use serde::Serialize;
+use stator_backup::import::folder::{Folder, Totals};
+use stator_backup::properties;
 use stator_client::human::counted;
-use stator_client::{
-    Client, ClientError, Context, Fetched, NewObject, ObjectName, Outcome, RequestOptions,
-};
-use tokio::sync::Semaphore;
-use walkdir::{DirEntry, WalkDir};
 
 use crate::cli::ImportArgs;
-use crate::commands::files;
-use crate::commands::manifest::{self, Entry, Manifest};
-use crate::commands::properties;
+use crate::commands::files::{self, Bar};
 use crate::failure::{Ended, Exit, Failure};
-use crate::key_format::show;
 use crate::output;
-
-/// How much of all files together is in memory at a time. A single larger file may exceed this.
-const IN_MEMORY_KIB: u32 = 256 << 10;
-/// No node accepts objects of this size, so such files need not be read.
-const NEVER_TAKEN: u64 = 1 << 30;
-
-#[derive(Default, Serialize)]
-struct Totals {
-    objects: u64,
-    bytes: u64,
-    skipped: u64,
-    symlinks: u64,
-    other_files: u64,
-    /// Files and folders that match an `--exclude`.
-    excluded: u64,
-    /// Files whose objects have expired since the export.
-    expired: u64,
-    failed: u64,
-    /// Failed files that are larger than an object may be.
-    too_large: u64,
-    /// Failed puts that may appear later.
-    indeterminate: u64,
-    seconds: f64,
-}
-
-#[derive(Default)]
-struct Found {
-    files: Vec<PathBuf>,
-    symlinks: u64,
-    other: u64,
-    excluded: u64,
-    failures: Vec<(String, String)>,
-}
-
-struct Import {
-    client: Client,
-    bucket: Bytes,
-    folder: PathBuf,
-    manifest: Manifest,
-    /// Limits the files in memory, in KiB.
-    room: Semaphore,
-}
-
-enum Stored {
-    Put(u64),
-    Skipped,
-    Expired,
-}
-
-struct NotStored {
-    why: String,
-    outcome: Outcome,
-    is_too_large: bool,
-}
 
 /// Stores every regular file below the folder.
 pub(super) async fn run(args: ImportArgs, bucket: Bytes) -> Ended {
     let started = Instant::now();
-    let folder = args.source;
-    check_export(&folder)?;
-    let mut found = walk(&folder, &excluded(&folder, &args.exclude)?)?;
-    let mut totals = Totals {
-        symlinks: found.symlinks,
-        other_files: found.other,
-        excluded: found.excluded,
-        ..Totals::default()
-    };
-    let manifest = Manifest::read(&folder)?;
-    let client = args.connection.client()?;
+    let connection = &args.connection;
+    let folder = Folder::scan(&args.source, &args.exclude)?;
+    let client = connection.client()?;
     client.ready().await?;
-    properties::restore(&args.connection, &bucket, &folder).await?;
-    let import = Arc::new(Import {
-        client,
-        bucket,
-        folder,
-        manifest,
-        room: Semaphore::new(IN_MEMORY_KIB as usize),
-    });
-    let bar = files::progress_bar(Some(found.files.len() as u64));
-    let mut stored = stream::iter(std::mem::take(&mut found.files))
-        .map(|file| {
-            let (import, path) = (Arc::clone(&import), file.clone());
-            async move {
-                let result = tokio::spawn(async move { import.store(&path).await }).await;
-                (file, result)
-            }
-        })
-        .buffer_unordered(args.jobs.get());
-    while let Some((file, result)) = stored.next().await {
-        bar.inc(1);
-        let result = result.unwrap_or_else(|error| Err(NotStored::refused(error.to_string())));
-        match result {
-            Ok(Stored::Put(bytes)) => {
-                totals.objects += 1;
-                totals.bytes += bytes;
-            }
-            Ok(Stored::Skipped) => totals.skipped += 1,
-            Ok(Stored::Expired) => totals.expired += 1,
-            Err(failure) => {
-                totals.indeterminate += u64::from(failure.outcome == Outcome::Indeterminate);
-                totals.too_large += u64::from(failure.is_too_large);
-                found.failures.push((show(file.as_os_str().as_bytes()), failure.why));
-            }
-        }
-    }
-    bar.finish_and_clear();
-    totals.failed = found.failures.len() as u64;
+    properties::restore(
+        &bucket,
+        &args.source,
+        || connection.client(),
+        || connection.administrator(),
+    )
+    .await?;
+    let bar = Bar::new(Some(folder.files()));
+    let (mut totals, failures) = folder.store(client, bucket, args.jobs.get(), bar).await;
     totals.seconds = started.elapsed().as_secs_f64();
-    report(&totals, &found.failures, args.connection.json)
-}
-
-/// Refuses folders that are no complete export of one bucket: objects would lose their expiry, or get other names.
-fn check_export(folder: &Path) -> Result<(), Failure> {
-    let shown = folder.display();
-    let partial = folder.join(manifest::PARTIAL);
-    if partial.exists() {
-        let failure = Failure::new(format!("{shown} is an export that is not complete"));
-        return Err(failure.try_next(format!(
-            "export again into this folder; or delete {} to import what is there, where some objects may lack \
-             their expiry",
-            partial.display()
-        )));
-    }
-    let is_export = |folder: &PathBuf| {
-        [manifest::NAME, manifest::PROPERTIES].iter().any(|name| folder.join(name).exists())
-    };
-    let below = std::fs::read_dir(folder).into_iter().flatten().flatten();
-    let mut below: Vec<PathBuf> =
-        below.map(|entry| entry.path()).filter(|path| path.is_dir()).collect();
-    below.sort();
-    let Some(first) = below.first().filter(|_| below.iter().all(is_export)) else { return Ok(()) };
-    let bucket = first.file_name().unwrap_or_default().to_string_lossy();
-    let way = format!("import one after the other: `stator import {bucket} {}`", first.display());
-    Err(Failure::usage(format!("{shown} has the exports of several buckets")).try_next(way))
-}
-
-/// Compiles the patterns of `--exclude`.
-fn excluded(folder: &Path, patterns: &[String]) -> Result<Gitignore, Failure> {
-    let mut builder = GitignoreBuilder::new(folder);
-    for given in patterns {
-        let wrong = |error: ignore::Error| {
-            Failure::usage(format!("--exclude {given:?} is not a valid pattern: {error}"))
-                .try_next("write it as in .gitignore, such as '*.tmp', node_modules or /build")
-        };
-        // A path completed by the shell is relative to the current directory, not to the folder.
-        let from_here = Path::new(given).strip_prefix(folder).ok().and_then(Path::to_str);
-        let below = from_here.filter(|below| !below.is_empty()).map(|below| format!("/{below}"));
-        let pattern = below
-            .unwrap_or_else(|| given.replacen("./", "/", usize::from(given.starts_with("./"))));
-        // Patterns have no comments here.
-        let pattern = if pattern.starts_with('#') { format!("\\{pattern}") } else { pattern };
-        builder.add_line(None, &pattern).map_err(wrong)?;
-    }
-    builder.build().map_err(|error| Failure::usage(format!("--exclude: {error}")))
-}
-
-fn walk(folder: &Path, excluded: &Gitignore) -> Result<Found, Failure> {
-    if folder.is_file() {
-        let path = folder.display();
-        let what = "neither a folder nor an RDB file, and its name does not end in .jsonl";
-        return Err(Failure::usage(format!("{path} is {what}")).try_next(format!(
-            "store one file with `stator put BUCKET KEY @{path}`; for JSON Lines, add --format jsonl"
-        )));
-    }
-    if !folder.is_dir() {
-        return Err(Failure::usage(format!("the folder {} does not exist", folder.display()))
-            .try_next("name an existing folder"));
-    }
-    let mut found = Found::default();
-    let mut left_out = 0;
-    let is_wanted = |entry: &DirEntry| {
-        if entry.depth() == 1 && manifest::is_of_export(entry.file_name()) {
-            return false;
-        }
-        let is_excluded = entry.depth() > 0
-            && excluded.matched(entry.path(), entry.file_type().is_dir()).is_ignore();
-        left_out += u64::from(is_excluded);
-        !is_excluded
-    };
-    // The folder itself may be a symbolic link; links below it are not followed.
-    for entry in WalkDir::new(folder).min_depth(1).into_iter().filter_entry(is_wanted) {
-        match entry {
-            Ok(entry) if entry.file_type().is_file() => found.files.push(entry.into_path()),
-            Ok(entry) if entry.file_type().is_symlink() => found.symlinks += 1,
-            Ok(entry) if entry.file_type().is_dir() => {}
-            Ok(_) => found.other += 1,
-            Err(error) => {
-                let path = error.path().unwrap_or(folder).as_os_str().as_bytes();
-                found.failures.push((show(path), error.to_string()));
-            }
-        }
-    }
-    found.excluded = left_out;
-    Ok(found)
-}
-
-impl Import {
-    async fn store(&self, file: &Path) -> Result<Stored, NotStored> {
-        let unreadable =
-            |error: std::io::Error| NotStored::refused(format!("can't be read: {error}"));
-        let size = tokio::fs::metadata(file).await.map_err(unreadable)?.len();
-        if size > NEVER_TAKEN {
-            let why = format!("{} is more than an object can have", output::size(size));
-            return Err(NotStored { is_too_large: true, ..NotStored::refused(why) });
-        }
-        let room = ((size >> 10) as u32 + 1).min(IN_MEMORY_KIB);
-        let _room = self.room.acquire_many(room).await.expect("nobody closes it");
-        let content = tokio::fs::read(file).await.map_err(unreadable)?;
-        let key = files::key_of(&self.folder, file)
-            .ok_or_else(|| NotStored::refused("is outside the folder".to_owned()))?;
-        let Entry { content_type, meta, .. } = self.manifest.get(&key).cloned().unwrap_or_default();
-        let ttl = self.manifest.get(&key).and_then(Entry::time_left);
-        if ttl.is_some_and(|left| left.is_zero()) {
-            return Ok(Stored::Expired);
-        }
-        let name = ObjectName { bucket: &self.bucket, key: &key };
-        let bytes = content.len() as u64;
-        let object = NewObject {
-            content_type: content_type.or_else(|| files::content_type(file, &content)),
-            value: content.into(),
-            meta: meta.into_iter().collect(),
-            // Only whole seconds can be stored.
-            ttl: ttl.map(|left| Duration::from_secs(left.as_secs() + 1)),
-        };
-        let stored = covered(&self.client, name, &object).await?;
-        let Some(context) = stored else { return Ok(Stored::Skipped) };
-        let options = RequestOptions::default();
-        files::retried(|| self.client.put(name, object.clone(), context.as_ref(), &options))
-            .await?;
-        Ok(Stored::Put(bytes))
-    }
-}
-
-/// The context for a put; none if the object exists with the right content and metadata.
-async fn covered(
-    client: &Client,
-    name: ObjectName<'_>,
-    new: &NewObject,
-) -> Result<Option<Option<Context>>, NotStored> {
-    let options = RequestOptions::default();
-    match files::retried(|| client.get(name, &options)).await? {
-        Fetched::Object(object) => {
-            // Keep a type that somebody has chosen, but add a missing one.
-            let untyped =
-                object.head.content_type.as_deref().is_none_or(|held| held == files::UNTYPED);
-            let known = new.content_type.as_deref();
-            let lacks_type = untyped && known.is_some_and(|known| known != files::UNTYPED);
-            let has_meta = new.meta.iter().all(|given| object.head.meta.contains(given));
-            let is_there = object.value == new.value && has_meta && !lacks_type;
-            Ok((!is_there).then_some(object.head.context))
-        }
-        Fetched::Siblings(siblings) => Ok(Some(siblings.context)),
-        Fetched::NotFound { context } => Ok(Some(context)),
-    }
-}
-
-impl NotStored {
-    fn refused(why: String) -> Self {
-        Self { why, outcome: Outcome::Refused, is_too_large: false }
-    }
-}
-
-impl From<ClientError> for NotStored {
-    fn from(error: ClientError) -> Self {
-        let is_too_large =
-            matches!(&error, ClientError::Problem(problem) if problem.slug == "object-too-large");
-        Self { why: error.to_string(), outcome: error.outcome(), is_too_large }
-    }
+    report(&totals, &failures, connection.json)
 }
 
 fn report(totals: &Totals, failures: &[(String, String)], json: bool) -> Ended {
@@ -335,6 +66,3 @@ fn report(totals: &Totals, failures: &[(String, String)], json: bool) -> Ended {
     let in_doubt = totals.indeterminate > 0 && totals.indeterminate == totals.failed;
     Err(if in_doubt { failure.exit_with(Exit::Indeterminate) } else { failure })
 }
-
-#[cfg(test)]
-mod tests;

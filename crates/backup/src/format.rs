@@ -1,0 +1,325 @@
+//! The files of backups, as protobuf.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::str::FromStr;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use prost::Message;
+use stator_core::merkle::{LEAVES, LeafIndex, TreeSum};
+use stator_core::object::{NameError, ObjectKey};
+use stator_core::token::{Partition, PartitionCount, Token};
+
+/// When a backup began, in whole seconds. This is its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Time(u64);
+
+impl Time {
+    pub(crate) fn now() -> Self {
+        Self(SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs()))
+    }
+
+    /// The time of a backup that begins now, after the last one.
+    pub(crate) fn after(last: Option<Self>) -> Self {
+        last.map_or_else(Self::now, |last| Self::now().max(Self(last.0 + 1)))
+    }
+
+    pub(crate) fn age(self) -> Duration {
+        Duration::from_secs(Self::now().0.saturating_sub(self.0))
+    }
+}
+
+impl fmt::Display for Time {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(self.0)).fmt(f)
+    }
+}
+
+impl FromStr for Time {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let time = humantime::parse_rfc3339_weak(text).map_err(
+            |_| "write a time that `stator backup list` shows, such as 2026-12-23T08:05:49Z",
+        )?;
+        Ok(Self(time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())))
+    }
+}
+
+/// Objects of any partitions.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Pack {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) objects: Vec<Stored>,
+}
+
+impl Pack {
+    /// The encoding, in pieces of about so many bytes. Encoded packs add up to one with all their objects.
+    pub(crate) fn into_pieces(self, bytes: usize) -> impl Iterator<Item = Vec<u8>> {
+        let mut objects = self.objects.into_iter();
+        std::iter::from_fn(move || {
+            let mut piece = Vec::new();
+            while piece.len() < bytes
+                && let Some(object) = objects.next()
+            {
+                Self { objects: vec![object] }.encode_raw(&mut piece);
+            }
+            (!piece.is_empty()).then_some(piece)
+        })
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Stored {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) bucket: Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) key: Bytes,
+    /// The whole state, as nodes encode it.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(crate) state: Bytes,
+}
+
+/// What a backup has of a leaf.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Leaf {
+    pub(crate) sum: TreeSum,
+    /// The index of the pack with its objects.
+    pub(crate) pack: u32,
+    /// Objects with a value.
+    pub(crate) objects: u32,
+    /// The size of all states.
+    pub(crate) bytes: u64,
+}
+
+/// One backup.
+#[derive(Clone, PartialEq, Message)]
+pub struct Backup {
+    /// When it began, in seconds since 1970.
+    #[prost(uint64, tag = "1")]
+    began: u64,
+    #[prost(uint32, tag = "2")]
+    partitions: u32,
+    #[prost(message, repeated, tag = "3")]
+    pub(crate) packs: Vec<PackEntry>,
+    #[prost(message, repeated, tag = "4")]
+    indexes: Vec<Index>,
+    /// The properties of each bucket, as JSON.
+    #[prost(string, repeated, tag = "5")]
+    pub(crate) buckets: Vec<String>,
+    /// Users and limits, as a node encodes them.
+    #[prost(string, tag = "6")]
+    pub users: String,
+    /// What may be missing, in words.
+    #[prost(string, repeated, tag = "7")]
+    pub gaps: Vec<String>,
+    /// How many bytes this backup has added to the target.
+    #[prost(uint64, tag = "8")]
+    pub added_bytes: u64,
+    /// The ids of the cluster's members.
+    #[prost(fixed64, repeated, tag = "9")]
+    pub(crate) members: Vec<u64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct PackEntry {
+    #[prost(string, tag = "1")]
+    pub(crate) name: String,
+    /// The size of all states when it was written.
+    #[prost(uint64, tag = "2")]
+    pub(crate) bytes: u64,
+}
+
+/// The leaves of one partition. The lists have one entry for each leaf.
+#[derive(Clone, PartialEq, Message)]
+struct Index {
+    #[prost(uint32, tag = "1")]
+    partition: u32,
+    /// The highest collection round, and the highest version or fencing token of a strong key.
+    #[prost(uint64, tag = "2")]
+    highest: u64,
+    #[prost(uint32, repeated, tag = "3")]
+    leaves: Vec<u32>,
+    #[prost(uint32, repeated, tag = "4")]
+    packs: Vec<u32>,
+    #[prost(bytes = "bytes", tag = "5")]
+    sums: Bytes,
+    #[prost(uint32, repeated, tag = "6")]
+    objects: Vec<u32>,
+    #[prost(uint64, repeated, tag = "7")]
+    bytes: Vec<u64>,
+}
+
+/// What a backup has of each partition.
+#[derive(Clone, Debug, Default)]
+pub struct Contents {
+    pub(crate) partitions: BTreeMap<u32, PartitionContents>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PartitionContents {
+    pub(crate) highest: u64,
+    pub(crate) leaves: BTreeMap<u16, Leaf>,
+}
+
+impl PartitionContents {
+    /// The sums of all leaves, in order.
+    pub(crate) fn sums(&self) -> Vec<TreeSum> {
+        let mut sums = vec![TreeSum::default(); LEAVES];
+        self.leaves.iter().for_each(|(&leaf, kept)| sums[usize::from(leaf)] = kept.sum);
+        sums
+    }
+}
+
+impl Contents {
+    pub(crate) fn leaves(&self) -> impl Iterator<Item = (u32, u16, &Leaf)> {
+        let all = self.partitions.iter();
+        all.flat_map(|(&partition, contents)| {
+            contents.leaves.iter().map(move |(&leaf, kept)| (partition, leaf, kept))
+        })
+    }
+
+    pub fn objects(&self) -> u64 {
+        self.leaves().map(|(_, _, leaf)| u64::from(leaf.objects)).sum()
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.leaves().map(|(_, _, leaf)| leaf.bytes).sum()
+    }
+
+    /// The highest version or fencing token that a strong key has ever had.
+    pub(crate) fn highest(&self) -> u64 {
+        self.partitions.values().map(|contents| contents.highest).max().unwrap_or_default()
+    }
+}
+
+impl Backup {
+    pub(crate) fn new(began: Time, partitions: u32) -> Self {
+        Self { began: began.0, partitions, ..Self::default() }
+    }
+
+    pub fn began(&self) -> Time {
+        Time(self.began)
+    }
+
+    pub(crate) fn is_of_another_cluster(&self, other: &Self) -> bool {
+        !self.members.is_empty() && !self.members.iter().any(|id| other.members.contains(id))
+    }
+
+    /// The number of partitions; none if the file is damaged.
+    pub(crate) fn partitions(&self) -> Option<PartitionCount> {
+        PartitionCount::new(self.partitions).ok()
+    }
+
+    pub(crate) fn set_contents(&mut self, contents: &Contents) {
+        let index = |(&partition, contents): (&u32, &PartitionContents)| Index {
+            partition,
+            highest: contents.highest,
+            leaves: contents.leaves.keys().copied().map(u32::from).collect(),
+            packs: contents.leaves.values().map(|leaf| leaf.pack).collect(),
+            sums: contents
+                .leaves
+                .values()
+                .flat_map(|leaf| leaf.sum.to_bits().to_be_bytes())
+                .collect(),
+            objects: contents.leaves.values().map(|leaf| leaf.objects).collect(),
+            bytes: contents.leaves.values().map(|leaf| leaf.bytes).collect(),
+        };
+        self.indexes = contents.partitions.iter().map(index).collect();
+    }
+
+    /// What it has of each partition; none if the file is damaged.
+    pub fn contents(&self) -> Option<Contents> {
+        let mut contents = Contents::default();
+        for index in &self.indexes {
+            let (sums, rest) = index.sums.as_chunks::<16>();
+            let count = index.leaves.len();
+            let counts = [sums.len(), index.packs.len(), index.objects.len(), index.bytes.len()];
+            if !rest.is_empty() || counts.iter().any(|other| *other != count) {
+                return None;
+            }
+            let mut leaves = BTreeMap::new();
+            for (at, sum) in sums.iter().enumerate() {
+                let leaf = u16::try_from(index.leaves[at]).ok().and_then(LeafIndex::new)?;
+                let pack = index.packs[at];
+                if pack as usize >= self.packs.len() {
+                    return None;
+                }
+                let sum = TreeSum::from_bits(u128::from_be_bytes(*sum));
+                let (objects, bytes) = (index.objects[at], index.bytes[at]);
+                leaves.insert(leaf.get(), Leaf { sum, pack, objects, bytes });
+            }
+            let kept = PartitionContents { highest: index.highest, leaves };
+            contents.partitions.insert(index.partition, kept);
+        }
+        Some(contents)
+    }
+
+    /// Leaves out the packs of which no leaf needs anything.
+    pub(crate) fn without_unused_packs(&mut self, contents: &mut Contents) {
+        let used: BTreeSet<u32> = contents.leaves().map(|(_, _, leaf)| leaf.pack).collect();
+        let places: BTreeMap<u32, u32> = used.iter().copied().zip(0..).collect();
+        let packs = std::mem::take(&mut self.packs).into_iter().zip(0_u32..);
+        self.packs = packs.filter(|(_, at)| used.contains(at)).map(|(pack, _)| pack).collect();
+        for kept in contents.partitions.values_mut() {
+            kept.leaves.values_mut().for_each(|leaf| leaf.pack = places[&leaf.pack]);
+        }
+    }
+}
+
+/// Where an object is.
+pub(crate) fn place_of(partitions: PartitionCount, stored: &Stored) -> (Partition, LeafIndex) {
+    let token =
+        stored.name().map_or_else(|_| Token::of(&stored.bucket, &stored.key), |name| name.token());
+    (partitions.partition_of(token), LeafIndex::of(partitions, token))
+}
+
+impl Stored {
+    /// The name of the object, or of the row of a member.
+    pub(crate) fn name(&self) -> Result<ObjectKey, NameError> {
+        ObjectKey::spelled(self.bucket.clone(), self.key.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pieces_of_a_pack_add_up_to_its_encoding() {
+        let object = |size: usize| Stored {
+            bucket: "b".into(),
+            key: size.to_string().into(),
+            state: vec![7; size].into(),
+        };
+        let pack = Pack { objects: [0, 60, 60, 500, 1].map(object).into() };
+        let pieces: Vec<Vec<u8>> = pack.clone().into_pieces(100).collect();
+        assert_eq!((pieces.len(), pieces.concat()), (3, pack.encode_to_vec()));
+    }
+
+    #[test]
+    fn a_backup_comes_back_from_its_file_without_unused_packs() {
+        let leaf = |pack: u32| Leaf {
+            sum: TreeSum::from_bits(u128::from(pack) + 1),
+            pack,
+            objects: 2,
+            bytes: 3,
+        };
+        let leaves = BTreeMap::from([(7, leaf(2)), (4095, leaf(0))]);
+        let kept = PartitionContents { highest: 9, leaves };
+        let mut contents = Contents { partitions: [(3, kept)].into() };
+        let pack = |name: &str| PackEntry { name: name.to_owned(), bytes: 1 };
+        let mut backup = Backup::new(Time(1_800_000_000), 8);
+        backup.packs = ["a", "b", "c"].map(pack).into();
+        backup.without_unused_packs(&mut contents);
+        backup.set_contents(&contents);
+        let read = Backup::decode(&backup.encode_to_vec()[..]).expect("it was encoded");
+        let names: Vec<&str> = read.packs.iter().map(|pack| &*pack.name).collect();
+        assert_eq!(names, ["a", "c"]);
+        let found = read.contents().expect("it is whole");
+        assert_eq!(found.partitions[&3].leaves[&7], Leaf { pack: 1, ..leaf(2) });
+        assert_eq!((found.objects(), found.bytes(), found.highest()), (4, 6, 9));
+        assert_eq!(read.began().to_string().parse(), Ok(read.began()));
+    }
+}

@@ -1,0 +1,13 @@
+//! How a restore, an import or an export reports to its caller while it runs.
+
+/// Receives what can't wait for the totals.
+pub trait Progress {
+    /// So many more objects are dealt with, whether or not they were copied.
+    fn advance(&self, objects: u64);
+
+    /// An object could not be copied. Failures that are returned with the totals are not reported here.
+    fn failed(&self, name: &str, why: &str);
+
+    /// Something that the user may not expect, though it is no failure.
+    fn note(&self, text: &str);
+}

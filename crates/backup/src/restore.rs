@@ -1,0 +1,259 @@
+//! Stores the objects of a backup, in an empty cluster or in one that is used.
+//!
+//! Everything is written anew, so what was deleted before the backup stays deleted, and what was written since is newer.
+//! Strong keys get versions above all that the backup knows, with room for those that were given afterwards.
+
+mod object;
+mod store;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::fmt;
+use std::os::unix::ffi::OsStrExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use serde::Serialize;
+use serde_json::Value;
+use stator_client::human::counted;
+use stator_client::{BackupSettings, BucketSettings, Client, ClientError, Detail};
+use stator_tool::failure::Failure;
+use stator_tool::keys::{from_percent, show};
+use stator_tool::survey::ask_all;
+
+use self::store::{NotRestored, Restored};
+use crate::format::{Backup, Stored, place_of};
+use crate::progress::Progress;
+use crate::target::Target;
+use crate::{files, properties};
+
+pub use self::store::Restore;
+
+/// How many versions a strong key may have got since the backup. This is also how far a node that has lost its store goes
+/// (rule 21).
+const VERSIONS_SINCE: u64 = 1 << 40;
+
+/// What became of the objects of a backup.
+#[derive(Default, Serialize)]
+pub struct Totals {
+    pub objects: u64,
+    pub bytes: u64,
+    /// Objects that were written since, and stay as they are.
+    pub kept: u64,
+    pub expired: u64,
+    /// Objects with several values, in buckets that keep one: the newest was stored.
+    pub newest_only: u64,
+    pub failed: u64,
+    /// Objects in files that can't be read, whether or not they were to be restored.
+    pub damaged: u64,
+    pub seconds: f64,
+}
+
+/// A bucket, or the keys of a bucket that begin with a prefix.
+pub struct Part {
+    bucket: Bytes,
+    prefix: Bytes,
+    /// Whether the backup has any of it.
+    is_found: AtomicBool,
+}
+
+impl Part {
+    /// Parses `BUCKET` or `BUCKET/PREFIX`.
+    pub fn of(text: &OsStr) -> Self {
+        let text = text.as_bytes();
+        let slash = text.iter().position(|&byte| byte == b'/');
+        let (bucket, prefix) = slash.map_or((text, &b""[..]), |at| (&text[..at], &text[at + 1..]));
+        Self {
+            // As lists show it, since a name may have a slash.
+            bucket: from_percent(OsStr::from_bytes(bucket))
+                .unwrap_or_else(|_| Bytes::copy_from_slice(bucket)),
+            prefix: Bytes::copy_from_slice(prefix),
+            is_found: AtomicBool::new(false),
+        }
+    }
+
+    /// Whether the restore has met any of it in the backup so far.
+    pub fn is_found(&self) -> bool {
+        self.is_found.load(Ordering::Relaxed)
+    }
+
+    fn has(&self, stored: &Stored) -> bool {
+        let has_it = stored.bucket == self.bucket && stored.key.starts_with(&self.prefix);
+        self.is_found.fetch_or(has_it, Ordering::Relaxed);
+        has_it
+    }
+}
+
+impl fmt::Display for Part {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&show(&self.bucket))?;
+        if self.prefix.is_empty() { Ok(()) } else { write!(f, "/{}", show(&self.prefix)) }
+    }
+}
+
+/// Refuses `carts eu/` before all of `carts` is restored: the second name was probably meant as a prefix.
+pub fn check_buckets(backup: &Backup, parts: &[Part]) -> Result<(), Failure> {
+    let name = |text: &String| {
+        let bucket: BucketSettings = serde_json::from_str(text).ok()?;
+        from_percent(bucket.get("bucket")?.as_str()?.as_ref()).ok()
+    };
+    let known: Vec<Bytes> = backup.buckets.iter().filter_map(name).collect();
+    let Some(part) = parts.iter().skip(1).find(|part| !known.contains(&part.bucket)) else {
+        return Ok(());
+    };
+    let what = format!("the backup has nothing of {part}, so nothing was restored");
+    Err(Failure::usage(what)
+        .try_next(format!("write a prefix as BUCKET/PREFIX; it has {}", buckets_of(backup))))
+}
+
+/// The names of the buckets that a backup has, in words.
+pub fn buckets_of(backup: &Backup) -> String {
+    let name = |text: &String| {
+        let bucket: BucketSettings = serde_json::from_str(text).ok()?;
+        Some(bucket.get("bucket")?.as_str()?.to_owned())
+    };
+    let names: Vec<String> = backup.buckets.iter().filter_map(name).collect();
+    match names.len() {
+        0 => "no buckets".to_owned(),
+        1 => format!("the bucket {}", names[0]),
+        _ => format!("the buckets {}", names.join(", ")),
+    }
+}
+
+/// Creates buckets with their properties, and raises the versions of strong keys.
+pub async fn prepare(client: &Client, backup: &Backup, parts: &[Part]) -> Result<(), Failure> {
+    let mut has_strong = false;
+    for text in backup.buckets.iter().filter(|text| !text.is_empty()) {
+        let mut chosen: BucketSettings = serde_json::from_str(text)
+            .map_err(|error| Failure::new(format!("the backup has a damaged bucket: {error}")))?;
+        let name = chosen.remove("bucket");
+        let name = name.as_ref().and_then(Value::as_str).unwrap_or_default();
+        let name: Bytes = from_percent(name.as_ref())?;
+        if !parts.is_empty() && !parts.iter().any(|part| part.bucket == name) {
+            continue;
+        }
+        for part in parts.iter().filter(|part| part.bucket == name && part.prefix.is_empty()) {
+            part.is_found.store(true, Ordering::Relaxed);
+        }
+        has_strong |= name.starts_with(b"strong.");
+        properties::drop_inapplicable(&name, &mut chosen);
+        let found = files::retried(|| client.bucket(&name)).await?;
+        if found.get("made") == Some(&Value::Bool(false)) && !chosen.is_empty() {
+            files::retried(|| client.set_bucket(&name, &chosen)).await?;
+        }
+    }
+    if has_strong {
+        let found = ask_all(client, Detail::Sums).await?;
+        let highest = backup.contents().unwrap_or_default().highest();
+        let above = Some(highest.saturating_add(VERSIONS_SINCE));
+        let settings = BackupSettings { users: None, versions_above: above };
+        for node in &found.nodes {
+            let name = &node.member.name;
+            let failed = |why: String| {
+                Failure::new(format!("{name} can't be prepared for strong keys: {why}"))
+                    .try_next("start all nodes, and restore again: what was stored is skipped")
+            };
+            let endpoint = client.endpoint().of_member(&node.member.http);
+            let endpoint = endpoint.map_err(|error| failed(error.to_string()))?;
+            let prepared = Client::new(endpoint).set_backup_settings(&settings).await;
+            prepared.map_err(|error| failed(error.to_string()))?;
+        }
+    }
+    Ok(())
+}
+
+/// Stores all objects of a backup that belong to these parts. `progress` gets the number of all objects.
+pub async fn objects<P: Progress>(
+    (target, backup): (&Target, &Backup),
+    parts: &[Part],
+    (restore, jobs): (&Arc<Restore>, usize),
+    totals: &mut Totals,
+    failures: &mut Vec<(String, String)>,
+    progress: impl FnOnce(u64) -> P,
+) -> Result<(), Failure> {
+    let damaged = || Failure::new("the index of the backup is damaged: restore an earlier one");
+    let contents = backup.contents().ok_or_else(damaged)?;
+    let partitions = backup.partitions().ok_or_else(damaged)?;
+    let mut leaves: BTreeMap<u32, BTreeSet<(u32, u16)>> = BTreeMap::new();
+    for (partition, leaf, kept) in contents.leaves() {
+        leaves.entry(kept.pack).or_default().insert((partition, leaf));
+    }
+    let progress = progress(contents.objects());
+    for (pack, leaves) in leaves {
+        let name = &backup.packs[pack as usize].name;
+        let pack = match target.read_pack(name).await {
+            Ok(pack) => pack,
+            Err(failure) => {
+                let lost = |(partition, leaf): &(u32, u16)| {
+                    u64::from(contents.partitions[partition].leaves[leaf].objects)
+                };
+                let lost: u64 = leaves.iter().map(lost).sum();
+                totals.damaged += lost;
+                progress.advance(lost);
+                failures.push((format!("packs/{name}"), failure.to_string()));
+                continue;
+            }
+        };
+        let is_wanted = |stored: &Stored| {
+            let (partition, leaf) = place_of(partitions, stored);
+            // The rest of the pack belongs to earlier backups.
+            leaves.contains(&(partition.get(), leaf.get()))
+                && (parts.is_empty() || parts.iter().any(|part| part.has(stored)))
+        };
+        // A head and its members are in one leaf, and so in one pack.
+        let (mut members, mut heads) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        for stored in pack.objects {
+            match stored.name() {
+                Ok(name) if name.is_member() => {
+                    let head = (name.bucket().as_bytes().clone(), name.key().as_bytes().clone());
+                    members.entry(head).or_default().push((name, stored.state));
+                }
+                _ => heads.push(stored),
+            }
+        }
+        let mut stored = stream::iter(heads.into_iter().filter(is_wanted))
+            .map(|stored| {
+                let members = members
+                    .remove(&(stored.bucket.clone(), stored.key.clone()))
+                    .unwrap_or_default();
+                let restore = Arc::clone(restore);
+                async move {
+                    let name = format!("{}/{}", show(&stored.bucket), show(&stored.key));
+                    let task = tokio::spawn(async move { restore.store(stored, members).await });
+                    (name, task.await.unwrap_or_else(|error| Err(error.to_string().into())))
+                }
+            })
+            .buffer_unordered(jobs);
+        while let Some((name, restored)) = stored.next().await {
+            progress.advance(1);
+            match restored {
+                Ok(Restored::Stored { bytes, newest_only }) => {
+                    totals.objects += 1;
+                    totals.newest_only += u64::from(newest_only);
+                    totals.bytes += bytes;
+                }
+                Ok(Restored::Kept) => totals.kept += 1,
+                Ok(Restored::Expired) => totals.expired += 1,
+                Ok(Restored::Deleted) => {}
+                Err(NotRestored::Stopped(error)) => return Err(stopped(totals, &error)),
+                Err(NotRestored::Failed(why)) => {
+                    totals.failed += 1;
+                    failures.push((name, why));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+fn stopped(totals: &Totals, error: &ClientError) -> Failure {
+    let stored = counted(totals.objects, "object");
+    let with = match error {
+        ClientError::Unreachable { .. } => "the --endpoint of a node that runs",
+        _ => "the token of a user who has the right cluster, and may read and write these buckets",
+    };
+    Failure::new(format!("the restore has stopped after {stored}: {error}"))
+        .try_next(format!("run it again with {with}: what was restored is kept"))
+}

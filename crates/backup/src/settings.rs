@@ -1,0 +1,43 @@
+//! Reads what a backup has beside objects: the properties of buckets, and users.
+
+use serde_json::Value;
+use stator_client::Client;
+use stator_tool::failure::Failure;
+
+use crate::properties;
+
+/// What a cluster has beside objects.
+#[derive(Default)]
+pub(crate) struct Settings {
+    /// The properties of each bucket, as JSON.
+    pub(crate) buckets: Vec<String>,
+    /// Buckets whose writes may be on a single node.
+    pub(crate) weak: Vec<String>,
+    pub(crate) users: String,
+    /// What could not be learned, in words.
+    pub(crate) gaps: Vec<String>,
+}
+
+pub(crate) async fn read(client: &Client) -> Result<Settings, Failure> {
+    let list = client.buckets().await?;
+    let defaults = properties::defaults(client).await?;
+    let users = client.backup_settings().await?.users.unwrap_or_default();
+    let mut settings = Settings { users, ..Settings::default() };
+    for bucket in &list.buckets {
+        let is_one =
+            |name: &str| bucket.get(name).is_some_and(|value| *value == 1 || *value == "one");
+        let name = bucket.get("bucket").and_then(Value::as_str).unwrap_or_default();
+        if ["n", "w", "dw"].into_iter().any(is_one) {
+            settings.weak.push(name.to_owned());
+        }
+        settings.buckets.push(properties::text(bucket, &defaults));
+    }
+    // A majority knows all properties that were ever set.
+    let members = client.members().await?.len();
+    if list.not_asked.len() * 2 >= members.max(1) {
+        let nodes = list.not_asked.join(", ");
+        let gap = format!("{nodes} could not be asked for buckets: properties may be missing");
+        settings.gaps.push(gap);
+    }
+    Ok(settings)
+}
