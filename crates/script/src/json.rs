@@ -1,83 +1,89 @@
-//! `cjson`: JSON in scripts.
+//! `cjson`: JSON in scripts, with the results and the messages of Redis. Strings are bytes and need not be UTF-8.
 
-use mlua::{Error, Lua, LuaString, Table, Value};
-use serde_json::{Map, Number, Value as Json};
+mod decode;
+mod encode;
+mod settings;
 
-use crate::reply::number_text;
+use std::cell::RefCell;
+use std::fmt::Display;
+use std::rc::Rc;
 
-const DEPTH: usize = 100;
+use mlua::{Error, IntoLuaMulti, Lua, MultiValue, Table, Value};
 
-/// `cjson.encode(value)`.
-pub(crate) fn encode(_lua: &Lua, value: Value) -> Result<String, Error> {
-    to_json(&value, DEPTH).map(|json| json.to_string())
-}
+use self::settings::Settings;
+use crate::Budget;
+use crate::error::located;
 
-/// `cjson.decode(text)`.
-pub(crate) fn decode(lua: &Lua, text: LuaString) -> Result<Value, Error> {
-    let json = serde_json::from_slice(&text.as_bytes());
-    to_lua(lua, json.map_err(|error| Error::runtime(format!("not valid JSON: {error}")))?)
-}
+/// Both directions recurse, so no setting allows more.
+const MAX_DEPTH: usize = 1000;
 
-fn to_json(value: &Value, depth: usize) -> Result<Json, Error> {
-    Ok(match value {
-        Value::Nil | Value::LightUserData(_) => Json::Null,
-        Value::Boolean(truth) => Json::Bool(*truth),
-        Value::Integer(number) => Json::from(*number),
-        Value::Number(number) => {
-            let text = number_text(*number);
-            let number =
-                text.parse::<i64>().map(Number::from).ok().or_else(|| Number::from_f64(*number));
-            Json::Number(number.ok_or_else(|| Error::runtime("JSON has no number for nan or inf"))?)
-        }
-        Value::String(text) => Json::String(text.to_string_lossy()),
-        Value::Table(table) => {
-            let excess = || Error::runtime("the tables are nested too deeply for JSON");
-            of_table(table, depth.checked_sub(1).ok_or_else(excess)?)?
-        }
-        other => return Err(Error::runtime(format!("JSON has no {}", other.type_name()))),
-    })
-}
-
-/// A list if the table has an element 1, else an object.
-fn of_table(table: &Table, depth: usize) -> Result<Json, Error> {
-    if table.raw_len() > 0 {
-        let values = table.sequence_values::<Value>();
-        return values
-            .map(|value| to_json(&value?, depth))
-            .collect::<Result<_, _>>()
-            .map(Json::Array);
+/// The table `cjson`, with settings of its own.
+pub(crate) fn module(lua: &Lua, budget: Budget) -> Result<Table, Error> {
+    let module = lua.create_table()?;
+    let settings = Rc::new(RefCell::new(Settings::default()));
+    for &name in ["encode", "decode"].iter().chain(settings::NAMES) {
+        let settings = Rc::clone(&settings);
+        let function = lua.create_function(move |lua, arguments| {
+            let call = Call { lua, name, arguments };
+            // Scripts have no finalizers, so no Lua runs during a call and none is nested.
+            call.execute(&mut settings.borrow_mut(), budget).map_err(|error| located(lua, error))
+        })?;
+        module.raw_set(name, function)?;
     }
-    let mut object = Map::new();
-    for pair in table.pairs::<Value, Value>() {
-        let (key, value) = pair?;
-        let key = match key {
-            Value::String(text) => text.to_string_lossy(),
-            Value::Number(number) => number_text(number),
-            Value::Integer(number) => number.to_string(),
-            _ => return Err(Error::runtime("keys of JSON objects are strings or numbers")),
-        };
-        object.insert(key, to_json(&value, depth)?);
-    }
-    Ok(Json::Object(object))
+    module.raw_set("new", lua.create_function(move |lua, ()| self::module(lua, budget))?)?;
+    module.raw_set("null", Value::NULL)?;
+    module.raw_set("_NAME", "cjson")?;
+    module.raw_set("_VERSION", "2.1.0")?;
+    Ok(module)
 }
 
-fn to_lua(lua: &Lua, json: Json) -> Result<Value, Error> {
-    Ok(match json {
-        Json::Null => Value::NULL,
-        Json::Bool(truth) => Value::Boolean(truth),
-        Json::Number(number) => Value::Number(number.as_f64().unwrap_or(f64::NAN)),
-        Json::String(text) => Value::String(lua.create_string(text)?),
-        Json::Array(list) => {
-            let values = list.into_iter().map(|json| to_lua(lua, json));
-            let values = values.collect::<Result<Vec<_>, _>>()?;
-            Value::Table(lua.create_sequence_from(values)?)
-        }
-        Json::Object(object) => {
-            let table = lua.create_table()?;
-            for (key, json) in object {
-                table.set(key, to_lua(lua, json)?)?;
+/// A call of one of the module's functions.
+struct Call<'a> {
+    lua: &'a Lua,
+    name: &'static str,
+    arguments: MultiValue,
+}
+
+impl Call<'_> {
+    fn execute(&self, settings: &mut Settings, budget: Budget) -> Result<MultiValue, Error> {
+        let lua = self.lua;
+        match self.name {
+            "encode" => {
+                let text = encode::encode(self.only_argument()?, settings, budget)?;
+                lua.create_string(text)?.into_lua_multi(lua)
             }
-            Value::Table(table)
+            "decode" => {
+                let argument = self.only_argument()?;
+                let text = lua.coerce_string(argument.clone())?;
+                let text = text.ok_or_else(|| self.wrong_type(0, "string", argument))?;
+                decode::decode(lua, &text.as_bytes(), settings, budget)?.into_lua_multi(lua)
+            }
+            _ => settings.configure(self),
         }
-    })
+    }
+
+    fn only_argument(&self) -> Result<&Value, Error> {
+        let only = self.arguments.front().filter(|_| self.arguments.len() == 1);
+        only.ok_or_else(|| self.bad_argument(0, "expected 1 argument"))
+    }
+
+    fn wrong_type(&self, index: usize, expected: &str, found: &Value) -> Error {
+        self.bad_argument(index, format!("{expected} expected, got {}", type_name(found)))
+    }
+
+    fn bad_argument(&self, index: usize, problem: impl Display) -> Error {
+        Error::runtime(format!("bad argument #{} to '{}' ({problem})", index + 1, self.name))
+    }
 }
+
+/// What `type` says in a script.
+fn type_name(value: &Value) -> &'static str {
+    match value {
+        Value::Integer(_) => "number",
+        Value::LightUserData(_) => "userdata",
+        other => other.type_name(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

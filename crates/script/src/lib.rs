@@ -3,11 +3,12 @@
 //! Scripts come from clients, so each one runs in an interpreter of its own, without access to files or processes, and
 //! within limits of time and memory. Its commands are carried out by the caller.
 
+mod error;
 mod json;
 mod pattern;
 mod reply;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fmt::Write;
 use std::time::{Duration, Instant};
 
@@ -16,11 +17,13 @@ use mlua::chunk::ChunkMode;
 use mlua::debug::Debug;
 use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, MultiValue, StdLib, VmState};
 use sha1::{Digest, Sha1};
+use stator_redis::{Answer, Failure, Protocol, Reply, Script, ScriptCommands};
 
-pub use self::reply::Reply;
+use self::error::stopped;
 
 /// What Redis adds to Lua, and what it leaves out.
 const PRELUDE: &str = include_str!("prelude.lua");
+const PRELUDE_NAME: &str = "=prelude";
 
 /// How many instructions pass between two looks at the clock.
 const UNWATCHED: u32 = 200;
@@ -31,6 +34,24 @@ pub struct Limits {
     pub time: Duration,
     /// In bytes.
     pub memory: usize,
+}
+
+/// The limits of a run, for the work that the interpreter doesn't see.
+#[derive(Clone, Copy)]
+struct Budget {
+    until: Instant,
+    memory: usize,
+}
+
+impl Budget {
+    /// Fails if the time is over, or if `bytes` outside the interpreter are too many. A small table that has the same
+    /// value many times can become a huge text or reply.
+    fn check(self, bytes: usize) -> Result<(), Error> {
+        if bytes > self.memory {
+            return Err(Error::MemoryError(error::OUT_OF_MEMORY.into()));
+        }
+        in_time(self.until)
+    }
 }
 
 /// Why a script has no reply.
@@ -58,10 +79,27 @@ pub fn check(script: &[u8]) -> Result<(), Stopped> {
     compile(&lua, script).map(drop)
 }
 
-/// Runs a script. `command` carries out what it calls.
+/// Executes a script on the calling thread.
 ///
-/// A script may return an error, as a [`Reply::Error`]. One that it raises and does not catch is [`Stopped::Raised`].
-pub fn run(
+/// A script may return an error, as a [`Reply::Error`]. One that it raises and does not catch is [`Failure::Raised`].
+pub fn execute(script: Script, mut commands: ScriptCommands, limits: Limits) -> Answer {
+    let command = |request: Vec<Bytes>| commands.call(&request);
+    let Limits { time, memory } = limits;
+    run(&script.body, &script.keys, &script.arguments, limits, command).map_err(|stopped| {
+        match stopped {
+            Stopped::Raised(text) => Failure::Raised(text),
+            Stopped::OutOfTime => Failure::refused(format!(
+                "the script ran for longer than {time:?}, so it was stopped and nothing was written"
+            )),
+            Stopped::OutOfMemory => Failure::err(format!(
+                "the script needs more than {memory} bytes of memory: nothing was written"
+            )),
+        }
+    })
+}
+
+/// Runs a script. `command` carries out what it calls.
+fn run(
     script: &[u8],
     keys: &[Bytes],
     arguments: &[Bytes],
@@ -69,6 +107,8 @@ pub fn run(
     command: impl FnMut(Vec<Bytes>) -> Reply,
 ) -> Result<Reply, Stopped> {
     let until = Instant::now() + limits.time;
+    let budget = Budget { until, memory: limits.memory };
+    let protocol = Cell::new(Protocol::Resp2);
     let command = RefCell::new(command);
     let run = || {
         let libraries = StdLib::STRING | StdLib::TABLE | StdLib::MATH;
@@ -79,7 +119,10 @@ pub fn run(
         lua.scope(|scope| {
             let host = lua.create_table()?;
             let call = |lua: &Lua, arguments: MultiValue| {
-                let reply = match reply::arguments(&arguments) {
+                let reply = match reply::arguments(&arguments, budget)? {
+                    Some(arguments) if arguments.is_empty() => Reply::Error(
+                        "ERR Please specify at least one argument for this redis lib call".into(),
+                    ),
                     Some(arguments) => match command.try_borrow_mut() {
                         Ok(mut command) => command(arguments),
                         Err(_) => Reply::Error("ERR a command can't call another".into()),
@@ -88,30 +131,35 @@ pub fn run(
                         "ERR Lua redis lib command arguments must be strings or integers".into(),
                     ),
                 };
-                reply.into_lua(lua)
+                reply::to_lua(lua, reply, protocol.get())
             };
             host.set("command", scope.create_function(call)?)?;
+            let set_protocol = |_: &Lua, version: u8| {
+                protocol.set(if version == 3 { Protocol::Resp3 } else { Protocol::Resp2 });
+                Ok(())
+            };
+            host.set("set_protocol", scope.create_function(set_protocol)?)?;
+            host.set("message", lua.create_function(error::message)?)?;
             host.set("look", lua.create_function(move |_, ()| in_time(until))?)?;
             host.set("search", pattern::search(&lua, until)?)?;
             let digest = |_: &Lua, text: mlua::LuaString| Ok(digest(&text.as_bytes()));
             host.set("sha1hex", lua.create_function(digest)?)?;
-            host.set("encode", lua.create_function(json::encode)?)?;
-            host.set("decode", lua.create_function(json::decode)?)?;
+            host.set("cjson", json::module(&lua, budget)?)?;
             let strings = |texts: &[Bytes]| {
-                lua.create_sequence_from(
-                    texts
-                        .iter()
-                        .map(|text| lua.create_string(text))
-                        .collect::<Result<Vec<_>, _>>()?,
-                )
+                reply::sequence(&lua, texts.iter().map(|text| lua.create_string(text)))
             };
-            let prelude = lua.load(PRELUDE).set_name("=prelude").into_function()?;
+            let prelude = lua.load(PRELUDE).set_name(PRELUDE_NAME).into_function()?;
             let run: Function = prelude.call((host, strings(keys)?, strings(arguments)?))?;
             let script = match compile(&lua, script) {
                 Ok(script) => script,
                 Err(stopped) => return Ok(Err(stopped)),
             };
-            Ok(Reply::of_results(run.call(script)?))
+            let (has_returned, result) = run.call(script)?;
+            if has_returned {
+                reply::from_lua(&result, protocol.get(), budget).map(Ok)
+            } else {
+                Ok(Err(error::uncaught(result)))
+            }
         })
     };
     match run() {
@@ -134,15 +182,6 @@ fn compile(lua: &Lua, script: &[u8]) -> Result<Function, Stopped> {
 
 fn in_time(until: Instant) -> Result<(), Error> {
     if Instant::now() < until { Ok(()) } else { Err(Error::runtime("out of time")) }
-}
-
-fn stopped(error: Error) -> Stopped {
-    match error {
-        Error::MemoryError(_) => Stopped::OutOfMemory,
-        Error::CallbackError { cause, .. } => stopped((*cause).clone()),
-        Error::RuntimeError(text) => Stopped::Raised(format!("ERR {text}")),
-        other => Stopped::Raised(format!("ERR {other}")),
-    }
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use memchr::memmem;
 use mlua::{Error, Function, Lua, LuaString, MultiValue, Value};
 
 use self::set::Set;
+use crate::error::located;
 use crate::in_time;
 
 /// How many steps pass between two looks at the clock.
@@ -22,7 +23,7 @@ const CAPTURES: usize = 32;
 /// there is none.
 pub(crate) fn search(lua: &Lua, until: Instant) -> Result<Function, Error> {
     type Arguments = (LuaString, LuaString, i64, bool);
-    lua.create_function(move |lua, (text, pattern, init, is_plain): Arguments| {
+    let search = move |lua: &Lua, (text, pattern, init, is_plain): Arguments| {
         let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
         let length = i64::try_from(text.len()).unwrap_or(i64::MAX);
         let from = if init < 0 { init + length } else { init - 1 }.max(0);
@@ -49,6 +50,9 @@ pub(crate) fn search(lua: &Lua, until: Instant) -> Result<Function, Error> {
             });
         }
         Ok(MultiValue::from_vec(results))
+    };
+    lua.create_function(move |lua, arguments| {
+        search(lua, arguments).map_err(|error| located(lua, error))
     })
 }
 

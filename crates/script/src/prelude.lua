@@ -2,18 +2,30 @@
 -- The host brings the functions that need Rust.
 local host, keys, arguments = ...
 
-local look, search = host.look, host.search
+local look, search, message = host.look, host.search, host.message
 local raw_pcall, raw_load, raw_error = pcall, loadstring, error
 local sub, byte, concat, type, select = string.sub, string.byte, table.concat, type, select
+local tonumber, tostring, rawget, min, max, modf = tonumber, tostring, rawget, math.min, math.max, math.modf
 
--- Once a script is out of time, no `pcall` of its own keeps it going.
-local function in_time(...)
+-- Once a script is out of time, no `pcall` of its own keeps it going. The host's errors arrive as userdata.
+local function caught(ok, ...)
   look()
-  return ...
+  if not ok and type((...)) == "userdata" then
+    return ok, message((...))
+  end
+  return ok, ...
+end
+
+-- Redis's `pcall` gives the text of an error reply, whereas its `xpcall` gives the table.
+local function unwrapped(ok, ...)
+  if not ok and type((...)) == "table" and type(rawget((...), "err")) == "string" then
+    return ok, rawget((...), "err")
+  end
+  return ok, ...
 end
 
 function pcall(...)
-  return in_time(raw_pcall(...))
+  return unwrapped(caught(raw_pcall(...)))
 end
 
 -- The library calls the handler while the error is raised. There, nothing could stop one that never ends.
@@ -25,7 +37,7 @@ local function handled(handler, ok, ...)
 end
 
 function xpcall(f, handler)
-  return handled(handler, pcall(f))
+  return handled(handler, caught(raw_pcall(f)))
 end
 
 -- Bytecode could break the interpreter.
@@ -46,20 +58,51 @@ local function shown(text, first, last, ...)
   return ...
 end
 
+local function bad_argument(value, position, name, expected)
+  raw_error("bad argument #" .. position .. " to '" .. name .. "' (" .. expected .. " expected, got " .. type(value) .. ")", 4)
+end
+
+local function string_argument(value, position, name)
+  if type(value) ~= "string" and type(value) ~= "number" then
+    bad_argument(value, position, name, "string")
+  end
+  return value .. ""
+end
+
+-- It may be left out.
+local function integer_argument(value, position, name)
+  if value == nil then
+    return nil
+  end
+  local number = tonumber(value) or bad_argument(value, position, name, "number")
+  return number ~= number and 0 or (modf(max(-2 ^ 53, min(number, 2 ^ 53))))
+end
+
 -- Beyond the end of a text, a search begins at its end.
 local function start(text, init)
-  return math.min(init or 1, #tostring(text) + 1)
+  return min(init or 1, #text + 1)
 end
 
 function string.find(text, pattern, init, is_plain)
-  return search(text, pattern, start(text, init), is_plain and true or false)
+  text, pattern = string_argument(text, 1, "find"), string_argument(pattern, 2, "find")
+  init = start(text, integer_argument(init, 3, "find"))
+  -- Without one of these, even a ")" stands for itself.
+  is_plain = is_plain or not search(pattern, "[%^%$%*%+%?%.%(%[%%%-]", 1, false)
+  return search(text, pattern, init, is_plain and true or false)
 end
 
 function string.match(text, pattern, init)
-  return shown(text, search(text, pattern, start(text, init), false))
+  text, pattern = string_argument(text, 1, "match"), string_argument(pattern, 2, "match")
+  init = start(text, integer_argument(init, 3, "match"))
+  return shown(text, search(text, pattern, init, false))
 end
 
 function string.gmatch(text, pattern)
+  text, pattern = string_argument(text, 1, "gmatch"), string_argument(pattern, 2, "gmatch")
+  -- Here it is no anchor.
+  if sub(pattern, 1, 1) == "^" then
+    pattern = "%" .. pattern
+  end
   local at = 1
   local function step(first, last, ...)
     if first then
@@ -87,7 +130,7 @@ local function fill(replacement, whole, ...)
     if number == 0 or number == 1 and select("#", ...) == 0 then
       mark = whole
     elseif number then
-      mark = select(number, ...) or raw_error("invalid capture index", 3)
+      mark = select(number, ...) or raw_error("invalid capture index", 4)
     end
     parts[#parts + 1] = mark
     at = percent + 2
@@ -95,13 +138,14 @@ local function fill(replacement, whole, ...)
 end
 
 function string.gsub(text, pattern, replacement, most)
+  text, pattern = string_argument(text, 1, "gsub"), string_argument(pattern, 2, "gsub")
+  most = integer_argument(most, 4, "gsub") or #text + 1
   local kind = type(replacement)
   if kind == "number" then
     replacement, kind = tostring(replacement), "string"
   elseif kind ~= "string" and kind ~= "table" and kind ~= "function" then
     raw_error("bad argument #3 to 'gsub' (string/function/table expected)", 2)
   end
-  text = tostring(text)
   local parts, at, count = {}, 1, 0
   local function replace(first, last, ...)
     if not first then
@@ -129,7 +173,7 @@ function string.gsub(text, pattern, replacement, most)
     count = count + 1
     return at <= #text + 1 and sub(pattern, 1, 1) ~= "^"
   end
-  while count < (most or math.huge) and replace(search(text, pattern, at, false)) do
+  while count < most and replace(search(text, pattern, at, false)) do
   end
   parts[#parts + 1] = sub(text, at)
   return concat(parts), count
@@ -142,8 +186,12 @@ redis = {
   LOG_WARNING = 3,
   REDIS_VERSION = "7.2.0",
   REDIS_VERSION_NUM = 0x00070200,
+  REPL_NONE = 0,
+  REPL_AOF = 1,
+  REPL_SLAVE = 2,
+  REPL_REPLICA = 2,
+  REPL_ALL = 3,
   pcall = host.command,
-  sha1hex = host.sha1hex,
 }
 
 function redis.call(...)
@@ -154,29 +202,71 @@ function redis.call(...)
   return reply
 end
 
+local function fail(text)
+  raw_error({ err = "ERR " .. text }, 0)
+end
+
+function redis.setresp(...)
+  if select("#", ...) ~= 1 then
+    fail("redis.setresp() requires one argument.")
+  end
+  local version = tonumber((...))
+  if version ~= 2 and version ~= 3 then
+    fail("RESP version must be 2 or 3.")
+  end
+  host.set_protocol(version)
+end
+
+function redis.sha1hex(...)
+  if select("#", ...) ~= 1 then
+    fail("wrong number of arguments")
+  end
+  local kind = type((...))
+  return host.sha1hex((kind == "string" or kind == "number") and (...) or "")
+end
+
 function redis.error_reply(text)
-  return { err = text }
+  if type(text) ~= "string" then
+    return { err = "ERR wrong number or type of arguments" }
+  elseif sub(text, 1, 1) == "-" then
+    text = sub(text, 2)
+  end
+  -- A single word is the message, not the kind of error.
+  return { err = search(text, " ", 1, true) and text or "ERR " .. text }
 end
 
 function redis.status_reply(text)
+  if type(text) ~= "string" then
+    return { err = "ERR wrong number or type of arguments" }
+  end
   return { ok = text }
 end
 
 -- They matter only to Redis: here each script is one write.
+function redis.set_repl(...)
+  if select("#", ...) ~= 1 then
+    fail("redis.set_repl() requires one argument.")
+  end
+  local flags = tonumber((...)) or 0
+  if flags <= -1 or flags >= 4 then
+    fail("Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.")
+  end
+end
+
 function redis.replicate_commands()
   return true
 end
 
 function redis.log() end
 
-cjson = { encode = host.encode, decode = host.decode, null = host.decode("null") }
+cjson = host.cjson
 
 KEYS, ARGV = keys, arguments
 
 for _, name in ipairs({ "collectgarbage", "coroutine", "dofile", "load", "loadfile", "newproxy", "print" }) do
   _G[name] = nil
 end
-string.dump, string.gfind = nil, nil
+string.dump, string.gfind = nil, string.gmatch
 
 setmetatable(_G, {
   __metatable = false,

@@ -3,25 +3,31 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
 use super::*;
 
-const LIMITS: Limits = Limits { time: Duration::from_secs(30), memory: 16 << 20 };
+pub(crate) const LIMITS: Limits = Limits { time: Duration::from_secs(30), memory: 16 << 20 };
 
 /// Runs a script whose commands are answered with their last argument.
-fn run_within(limits: Limits, script: &str) -> Result<Reply, Stopped> {
+pub(crate) fn run_within(limits: Limits, script: &str) -> Result<Reply, Stopped> {
     let command = |arguments: Vec<Bytes>| match &arguments[0][..] {
         b"FAIL" => Reply::Error("WRONGTYPE of no use".into()),
-        b"NOTHING" => Reply::Nothing,
+        b"NOTHING" => Reply::Null,
         b"COUNT" => Reply::Integer(7),
-        _ => Reply::Bytes(arguments[arguments.len() - 1].clone()),
+        b"SCORE" => Reply::Score(1.5),
+        b"MAP" => Reply::Map(vec![(text("a"), text("1"))]),
+        b"MEMBERS" => Reply::Set(vec![text("a")]),
+        b"PAIRS" => Reply::Pairs(vec![(text("a"), Reply::Score(1.5))]),
+        b"GAP" => Reply::Array(vec![Reply::Null, text("a")]),
+        b"MANY" => Reply::Array(vec![text("a"); 20_000]),
+        _ => Reply::Bulk(arguments[arguments.len() - 1].clone()),
     };
     run(script.as_bytes(), &["key".into()], &["1".into(), "two".into()], limits, command)
 }
 
-fn outcome(script: &str) -> Reply {
+pub(crate) fn outcome(script: &str) -> Reply {
     run_within(LIMITS, script).unwrap_or_else(|stopped| panic!("{script}: {stopped:?}"))
 }
 
 fn text(text: &'static str) -> Reply {
-    Reply::Bytes(text.into())
+    Reply::Bulk(text.into())
 }
 
 #[test]
@@ -31,27 +37,117 @@ fn values_are_converted_as_in_redis() {
     for (script, expected) in [
         ("return 3.99", Reply::Integer(3)),
         ("return true", Reply::Integer(1)),
-        ("return false", Reply::Nothing),
-        ("", Reply::Nothing),
+        ("return false", Reply::Null),
+        ("", Reply::Null),
         ("return {1, 2, nil, 4}", integers(&[1, 2])),
         ("return {ok = 'FINE'}", Reply::Status("FINE".into())),
         ("return redis.error_reply('MINE no')", Reply::Error("MINE no".into())),
+        ("return redis.error_reply('no')", Reply::Error("ERR no".into())),
         ("return redis.call('GET', KEYS[1])", text("key")),
         ("return redis.call('SET', KEYS[1], 10)", text("10")),
         ("return redis.call('SET', KEYS[1], 0.1)", text("0.1")),
         ("return redis.call('COUNT') + ARGV[1]", Reply::Integer(8)),
         ("return redis.call('NOTHING') == false and 'none'", text("none")),
         ("return redis.pcall('FAIL').err", text("WRONGTYPE of no use")),
-        (
-            "local ok, error = pcall(redis.call, 'FAIL') return error.err",
-            text("WRONGTYPE of no use"),
-        ),
+        ("local ok, error = pcall(redis.call, 'FAIL') return error", text("WRONGTYPE of no use")),
         ("return redis.sha1hex('')", text("da39a3ee5e6b4b0d3255bfef95601890afd80709")),
         ("return cjson.encode({a = {1, 2.5, true}})", text(r#"{"a":[1,2.5,true]}"#)),
         ("return cjson.decode('[1, {\"b\": \"c\"}]')[2].b", text("c")),
     ] {
         assert_eq!(outcome(script), expected, "{script}");
     }
+}
+
+#[test]
+fn tables_name_the_types_of_resp3() {
+    for (script, expected) in [
+        ("return {map = {a = 1}}", Reply::Map(vec![(text("a"), Reply::Integer(1))])),
+        ("return {set = {a = true}}", Reply::Set(vec![text("a")])),
+        ("return {double = 3.5}", Reply::Score(3.5)),
+        ("return {double = 3}", Reply::Score(3.0)),
+        ("return {double = 0/0}", text("nan")),
+        ("return {double = '1', map = 1, 2}", Reply::Array(vec![Reply::Integer(2)])),
+        ("return {big_number = '123'}", text("123")),
+        ("return {verbatim_string = {format = 'txt', string = 'hi'}}", text("hi")),
+        ("redis.setresp(3) return false", Reply::Integer(0)),
+        ("redis.setresp(3) redis.setresp(2) return false", Reply::Null),
+    ] {
+        assert_eq!(outcome(script), expected, "{script}");
+    }
+}
+
+#[test]
+fn a_script_chooses_the_protocol_of_its_commands() {
+    for (command, resp2, resp3) in [
+        ("NOTHING", "false", "null"),
+        ("SCORE", r#""1.5""#, r#"{"double":1.5}"#),
+        ("MAP", r#"["a","1"]"#, r#"{"map":{"a":"1"}}"#),
+        ("MEMBERS", r#"["a"]"#, r#"{"set":{"a":true}}"#),
+        ("PAIRS", r#"["a","1.5"]"#, r#"[["a",{"double":1.5}]]"#),
+        ("GAP", r#"[false,"a"]"#, r#"[null,"a"]"#),
+    ] {
+        let script = format!("return cjson.encode(redis.call('{command}'))");
+        assert_eq!(outcome(&script), text(resp2), "{command}");
+        assert_eq!(outcome(&format!("redis.setresp(3) {script}")), text(resp3), "{command}");
+    }
+}
+
+#[test]
+fn long_replies_reach_a_script() {
+    assert_eq!(outcome("return #redis.call('MANY')"), Reply::Integer(20_000));
+}
+
+#[test]
+fn nan_is_not_passed_as_zero() {
+    assert_eq!(outcome("return redis.call('SET', KEYS[1], 0/0)"), text("nan"));
+    assert_eq!(outcome("return redis.call('SET', KEYS[1], -1/0)"), text("-inf"));
+}
+
+#[test]
+fn the_choice_of_replication_is_accepted() {
+    let script =
+        "redis.set_repl(redis.REPL_NONE) redis.set_repl(redis.REPL_ALL) return redis.REPL_REPLICA";
+    assert_eq!(outcome(script), Reply::Integer(2));
+}
+
+#[test]
+fn pcall_catches_strings() {
+    for (call, expected) in [
+        ("redis.call, 'FAIL'", "WRONGTYPE of no use"),
+        ("redis.call", "ERR Please specify at least one argument for this redis lib call"),
+        ("redis.setresp, 4", "ERR RESP version must be 2 or 3."),
+        ("redis.sha1hex", "ERR wrong number of arguments"),
+        ("error, {err = 'MINE no'}", "MINE no"),
+        ("cjson.decode, '['", "Expected value but found T_END at character 2"),
+        ("string.find, 'a', '%'", "malformed pattern (ends with '%')"),
+        (
+            "function() string.gsub('a', '%', '') end",
+            "user_script:1: malformed pattern (ends with '%')",
+        ),
+        ("function() string.gsub('a', '(a)', '%2') end", "user_script:1: invalid capture index"),
+    ] {
+        let script = format!("local ok, error = pcall({call}) return '' .. error");
+        assert_eq!(outcome(&script), text(expected), "{call}");
+    }
+    assert_eq!(outcome("return select(2, xpcall(cjson.decode, type))"), text("string"));
+    assert_eq!(outcome("return select(2, xpcall(redis.call, type))"), text("table"));
+    assert_eq!(outcome("return select(2, pcall(error, {code = 5})).code"), Reply::Integer(5));
+}
+
+#[test]
+fn pattern_functions_check_their_arguments() {
+    for (script, expected) in [
+        ("string.gsub(nil, 'a', 'b')", "#1 to 'gsub' (string expected, got nil)"),
+        ("string.gsub('a', 'a', 'b', 'x')", "#4 to 'gsub' (number expected, got string)"),
+        ("string.gmatch('a', nil)", "#2 to 'gmatch' (string expected, got nil)"),
+        ("string.match(false, 'a')", "#1 to 'match' (string expected, got boolean)"),
+        ("string.find('a', 'a', {})", "#3 to 'find' (number expected, got table)"),
+    ] {
+        let expected = format!("ERR user_script:1: bad argument {expected}");
+        assert_eq!(run_within(LIMITS, script), Err(Stopped::Raised(expected)));
+    }
+    assert_eq!(outcome("return string.gsub(111, 1, 2, '2.5')"), text("221"));
+    assert_eq!(outcome("return string.find('a)', ')', -1e30)"), Reply::Integer(2));
 }
 
 #[test]
@@ -68,6 +164,7 @@ fn errors_say_what_is_wrong_and_where() {
             "ERR user_script:1: Script attempted to access nonexistent global variable 'os'",
         ),
         ("return redis.call('FAIL')", "WRONGTYPE of no use"),
+        ("error({})", "ERR the script raised a table"),
         ("redis.call({})", "ERR Lua redis lib command arguments must be strings or integers"),
     ] {
         assert_eq!(run_within(LIMITS, script), Err(Stopped::Raised(expected.into())), "{script}");
@@ -89,6 +186,7 @@ fn a_script_ends_when_its_time_is_over() {
         "local function again() pcall(again) return again() end again()",
         "return string.find(string.rep('a', 50000), string.rep('a*', 200) .. 'b')",
         "while true do xpcall(error, function() while true do end end) end",
+        "local all = {} for i = 1, 60 do all = {all, all} end cjson.encode(all)",
     ] {
         assert_eq!(run_within(limits, script), Err(Stopped::OutOfTime), "{script}");
     }
@@ -99,6 +197,9 @@ fn a_script_has_a_limit_of_memory() {
     for script in [
         "return string.rep('a', 20000000)",
         "local all = {} while true do all[#all + 1] = string.rep('a', 1000) .. #all end",
+        "local all = {string.rep('a', 1000)} for i = 1, 30 do all = {all, all} end return all",
+        "local all = {string.rep('a', 1000)} for i = 1, 30 do all = {all, all} end cjson.encode(all)",
+        "local all = {} for i = 1, 20 do all[i] = string.rep('a', 1000000) end redis.call(unpack(all))",
     ] {
         assert_eq!(run_within(LIMITS, script), Err(Stopped::OutOfMemory), "{script}");
     }
@@ -110,7 +211,7 @@ fn a_script_reaches_nothing_outside() {
         ["io", "os", "require", "package", "debug", "dofile", "loadfile", "load", "collectgarbage"]
     {
         let script = format!("return pcall(function() return {name} end)");
-        assert_eq!(outcome(&script), Reply::Nothing, "{name}");
+        assert_eq!(outcome(&script), Reply::Null, "{name}");
     }
     assert_eq!(outcome(r"return loadstring('\27Lua') == nil"), Reply::Integer(1));
     assert_eq!(outcome("return loadstring('return 5')()"), Reply::Integer(5));
@@ -151,9 +252,7 @@ fn patterns_match_as_in_lua() {
           return table.concat(parts, '|')
         end
         local each = {}
-        if string.sub(pattern, 1, 1) ~= '^' then
-          for a, b in string.gmatch(text, pattern) do each[#each + 1] = seen(a, b) end
-        end
+        for a, b in string.gmatch(text, pattern) do each[#each + 1] = seen(a, b) end
         return seen(string.find(text, pattern, 2)) .. '/' .. seen(string.match(text, pattern)) .. '/'
           .. seen(string.gsub(text, pattern, '<%0>')) .. '/'
           .. seen(string.gsub(text, pattern, function(a) return a .. '!' end, 2)) .. '/' .. table.concat(each, ';')";
@@ -165,9 +264,9 @@ fn patterns_match_as_in_lua() {
             library.load(calls).call((text.clone(), pattern.clone()));
         let script = format!("return (function(...) {calls} end)(ARGV[1], ARGV[2])");
         let arguments = [text.into(), pattern.into()];
-        let ours = run(script.as_bytes(), &[], &arguments, LIMITS, |_| Reply::Nothing);
+        let ours = run(script.as_bytes(), &[], &arguments, LIMITS, |_| Reply::Null);
         match theirs {
-            Ok(theirs) => prop_assert_eq!(ours, Ok(Reply::Bytes(theirs.into()))),
+            Ok(theirs) => prop_assert_eq!(ours, Ok(Reply::Bulk(theirs.into()))),
             Err(_) => prop_assert!(matches!(ours, Err(Stopped::Raised(_))), "{:?}", ours),
         }
         Ok(())

@@ -5,8 +5,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use stator_redis::{Answer, Failure, Reply, Script, ScriptCommands};
-use stator_script::{Limits, Reply as Value, Stopped};
+use stator_redis::{Answer, Failure, Script, ScriptCommands};
+use stator_script::Limits;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
@@ -69,61 +69,17 @@ impl Scripts {
     pub(super) async fn run(
         &self,
         script: Script,
-        mut commands: ScriptCommands,
+        commands: ScriptCommands,
         time: Duration,
     ) -> Answer {
         // `acquire` fails only if the semaphore is closed, and this one never is.
         let _thread = self.threads.acquire().await.ok();
-        let run = spawn_blocking(move || {
-            let command = |request: Vec<Bytes>| value(commands.call(&request));
-            let limits = Limits { time, memory: MEMORY };
-            stator_script::run(&script.body, &script.keys, &script.arguments, limits, command)
-        });
-        match run.await.map_err(|_| stator_db::Error::Mismatched)? {
-            Ok(value) => Ok(reply(value)),
-            Err(Stopped::Raised(text)) => Err(Failure::Raised(text)),
-            Err(Stopped::OutOfTime) => Err(Failure::refused(format!(
-                "the script ran for longer than {time:?}, so it was stopped and nothing was written"
-            ))),
-            Err(Stopped::OutOfMemory) => Err(Failure::err(format!(
-                "the script needs more than {MEMORY} bytes of memory: nothing was written"
-            ))),
-        }
+        let limits = Limits { time, memory: MEMORY };
+        let answer = spawn_blocking(move || stator_script::execute(script, commands, limits));
+        answer.await.map_err(|_| stator_db::Error::Mismatched)?
     }
 
     pub(super) fn forget_all(&self) {
         *self.kept() = Kept::default();
-    }
-}
-
-/// A reply as scripts see it.
-fn value(reply: Reply) -> Value {
-    match reply {
-        Reply::Simple(text) => Value::Status(text.into()),
-        Reply::Status(text) => Value::Status(text),
-        Reply::Error(text) => Value::Error(text),
-        Reply::Integer(number) => Value::Integer(number),
-        Reply::Bulk(bytes) | Reply::Reserved(bytes) => Value::Bytes(bytes),
-        Reply::Score(score) => Value::Bytes(Reply::score_text(score).into()),
-        Reply::Array(replies) | Reply::Set(replies) => {
-            Value::Array(replies.into_iter().map(value).collect())
-        }
-        Reply::Map(pairs) | Reply::Pairs(pairs) => {
-            Value::Array(pairs.into_iter().flat_map(<[_; 2]>::from).map(value).collect())
-        }
-        // Drafts give no other replies.
-        _ => Value::Nothing,
-    }
-}
-
-/// The result of a script as a reply.
-fn reply(value: Value) -> Reply {
-    match value {
-        Value::Status(text) => Reply::Status(text),
-        Value::Error(text) => Reply::Error(text),
-        Value::Integer(number) => Reply::Integer(number),
-        Value::Bytes(bytes) => Reply::Bulk(bytes),
-        Value::Nothing => Reply::Null,
-        Value::Array(values) => Reply::Array(values.into_iter().map(reply).collect()),
     }
 }
