@@ -3,6 +3,7 @@
 mod calls;
 mod clusters;
 mod errors;
+mod golden;
 mod refused;
 mod strong;
 mod values;

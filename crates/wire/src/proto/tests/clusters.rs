@@ -203,7 +203,7 @@ fn user() -> impl Strategy<Value = User> {
     })
 }
 
-fn access() -> impl Strategy<Value = Access> {
+pub(super) fn access() -> impl Strategy<Value = Access> {
     let name = "[a-z0-9@.][a-z0-9@._-]{0,5}".prop_map(|name| name.parse().expect("a name"));
     let known = (option::of(moment()), option::of(user()));
     let names = btree_map(name, known.prop_map(|(removed, user)| Known { removed, user }), 0..3);

@@ -1,0 +1,208 @@
+//! The bytes of messages never change, since released nodes and clients talk to new ones.
+//!
+//! `golden.txt` has a digest of many seeded samples for each kind of message, and the bytes of samples
+//! written out here. Other tests check that the seeded samples are decoded again.
+//!
+//! A change to the strategies, or to proptest, changes the seeded samples too. Make it in a commit that
+//! leaves the encoding alone, and run this test with `UPDATE_GOLDEN=1`.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::time::Duration;
+
+use proptest::strategy::ValueTree;
+use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
+use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
+use stator_core::merkle::TreeSum;
+use stator_core::protocol::copy::{CopiedLeaves, CopyAnswer};
+use stator_core::protocol::request::RequestError;
+use stator_core::ring::transfer::MoveLevel;
+use stator_core::types::{Kind, TypeError};
+
+use super::*;
+use crate::cipher::Cipher;
+use crate::client::{Answer, Ask, CallError, ClientHello, Denial, Welcome};
+use crate::hello::{Hello, Lane, ProtocolRange, Refusal, RefusalCode};
+use crate::proto::client_hello::{ClientGreeting, decode_client_greeting, encode_client_greeting};
+use crate::proto::hello::{Greeting, decode_greeting, encode_greeting};
+
+#[derive(Default)]
+struct Golden(String);
+
+impl Golden {
+    /// Adds a digest of seeded samples for each `kind`.
+    fn seeded<T: Debug>(
+        &mut self,
+        samples: usize,
+        strategy: impl Strategy<Value = T>,
+        encode: fn(&T, &mut BytesMut),
+        kind: fn(&T) -> String,
+    ) {
+        let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
+        let mut runner = TestRunner::new_with_rng(Config::default(), rng);
+        let mut kinds = BTreeMap::<String, (usize, blake3::Hasher)>::new();
+        for _ in 0..samples {
+            let sample = strategy.new_tree(&mut runner).unwrap().current();
+            let bytes = encoded(&sample, encode);
+            let (count, hasher) = kinds.entry(kind(&sample)).or_default();
+            *count += 1;
+            hasher.update(&(bytes.len() as u64).to_le_bytes()).update(&bytes);
+        }
+        for (kind, (count, hasher)) in kinds {
+            let digest = hasher.finalize().to_hex();
+            writeln!(self.0, "{kind}, {count} samples: {}", &digest[..32]).unwrap();
+        }
+    }
+
+    fn bytes(&mut self, name: &str, bytes: &[u8]) {
+        write!(self.0, "{name}:").unwrap();
+        for byte in bytes {
+            write!(self.0, " {byte:02x}").unwrap();
+        }
+        self.0.push('\n');
+    }
+
+    /// Adds the bytes of one message, and checks that they are decoded again.
+    fn sample<T: Debug + PartialEq, E: Debug + PartialEq>(
+        &mut self,
+        name: &str,
+        message: T,
+        encode: fn(&T, &mut BytesMut),
+        decode: fn(Bytes) -> Result<T, E>,
+    ) {
+        let bytes = encoded(&message, encode);
+        self.bytes(name, &bytes);
+        assert_eq!(decode(bytes), Ok(message));
+    }
+}
+
+/// The number of a frame's only field, which is the kind of its message.
+fn field_number<T>(message: &T, encode: fn(&T, &mut BytesMut)) -> u32 {
+    prost::encoding::decode_key(&mut encoded(message, encode)).unwrap().0
+}
+
+fn seeded_samples(golden: &mut Golden) {
+    golden.seeded(8000, values::shard_message(), encode_shard, |message| {
+        format!("shard message {:02}", field_number(message, encode_shard))
+    });
+    golden.seeded(700, clusters::membership_message(), encode_membership, |message| {
+        format!("membership message {:02}", field_number(message, encode_membership))
+    });
+    golden.seeded(100, clusters::ring(), encode_ring, |_| "ring".into());
+    golden.seeded(100, clusters::facts(), encode_facts, |_| "facts".into());
+    golden.seeded(100, clusters::access(), encode_access, |_| "access".into());
+    golden.seeded(100, clusters::votes(), encode_votes, |_| "votes".into());
+    golden.seeded(500, calls::call(), encode_call, |_| "call".into());
+    golden.seeded(500, calls::answer(), encode_answer, |_| "answer".into());
+}
+
+fn greetings(golden: &mut Golden) {
+    let protocols = ProtocolRange { min: 1, max: 2 };
+    let (node, cluster, ring) = (NodeId::new(3), Some(ClusterId::new(4)), RingVersion(5));
+    let cipher = Cipher::AesGcm;
+    for (name, lane) in [
+        ("hello, shard", Lane::Shard(0)),
+        ("hello, membership", Lane::Membership),
+        ("hello, bulk", Lane::Bulk),
+    ] {
+        let hello = Hello {
+            protocols,
+            node,
+            cluster,
+            boot: BootNumber(6),
+            nonce: BootNonce(7),
+            name: "n1".into(),
+            lane,
+            shards: 8,
+            ring,
+            cipher,
+        };
+        let bytes = encode_greeting(Greeting::Hello(&hello));
+        golden.bytes(name, &bytes);
+        assert_eq!(decode_greeting(bytes.into()), Ok(Ok(hello)));
+    }
+    let refusal = Refusal { code: RefusalCode::Busy, text: "busy".into() };
+    let bytes = encode_greeting(Greeting::Refusal(&refusal));
+    golden.bytes("refusal", &bytes);
+    assert_eq!(decode_greeting(bytes.into()), Ok(Err(refusal.clone())));
+
+    let hello = ClientHello { protocols, name: "app".into(), cipher };
+    let welcome = Welcome { protocols, node, name: "n1".into(), cluster, ring, cipher };
+    for (name, greeting) in [
+        ("client hello", ClientGreeting::Hello(hello)),
+        ("client welcome", ClientGreeting::Welcome(welcome)),
+        ("client refusal", ClientGreeting::Refusal(refusal)),
+    ] {
+        let bytes = encode_client_greeting(&greeting);
+        golden.bytes(name, &bytes);
+        let decoded = decode_client_greeting(bytes.into()).unwrap();
+        assert_eq!(format!("{decoded:?}"), format!("{greeting:?}"));
+    }
+}
+
+fn key() -> ObjectKey {
+    ObjectKey::new(BucketName::new("carts".into()).unwrap(), Key::new("alice".into()).unwrap())
+}
+
+/// Includes the calls and answers that no strategy generates.
+fn calls_and_answers(golden: &mut Golden) {
+    let quorum = stator_core::quorum::QuorumOptions::default();
+    for (name, ask) in [
+        ("call, get", Ask::Get { key: key(), quorum, seen: None }),
+        ("call, ring", Ask::Ring),
+        ("call, sign in", Ask::SignIn { name: "ann".into(), secret: "pw".into() }),
+    ] {
+        let call = ClientCall { id: 1, timeout: Duration::from_millis(2), ask };
+        golden.sample(name, call, encode_call, decode_call);
+    }
+    let failed = |error| Err(CallError::Request(error));
+    let wrong_type = TypeError::WrongType { found: Some(Kind::ALL[0]), asked: Kind::ALL[1] };
+    for (name, outcome) in [
+        ("answer, signed in", Ok(Answer::SignedIn)),
+        ("answer, denied", Err(CallError::Denied { why: Denial::NoRight, text: "no".into() })),
+        ("answer, wrong type", failed(RequestError::Type(wrong_type))),
+        ("answer, invalid", failed(RequestError::Type(TypeError::Invalid("why".into())))),
+        ("answer, later round", failed(RequestError::LaterRound(CollectRound(3)))),
+    ] {
+        let answer = NodeAnswer { id: 1, ring: RingVersion(2), outcome };
+        golden.sample(name, answer, encode_answer, decode_answer);
+    }
+}
+
+fn answers_to_backups(golden: &mut Golden) {
+    let leaves = CopiedLeaves {
+        owners: vec![NodeId::new(4), NodeId::new(5)],
+        fallbacks: [NodeId::new(6)].into(),
+        sums: vec![TreeSum::default(), TreeSum::from_bits(7)],
+    };
+    let objects = vec![(key(), EncodedState::from_bytes("state".into()))];
+    for (name, answer) in [
+        ("copied, unready", CopyAnswer::Unready),
+        ("copied, busy", CopyAnswer::Busy),
+        ("copied, leaves", CopyAnswer::Leaves(leaves)),
+        ("copied, objects", CopyAnswer::Objects { objects, next: Some(Bytes::new()) }),
+    ] {
+        let epoch = Epoch { ring: RingVersion(1), level: MoveLevel::Both };
+        let copied = Copied { epoch, round: CollectRound(3), answer };
+        golden.sample(name, copied, encode_copied, decode_copied);
+    }
+}
+
+#[test]
+fn messages_have_the_recorded_bytes() {
+    let mut golden = Golden::default();
+    seeded_samples(&mut golden);
+    greetings(&mut golden);
+    calls_and_answers(&mut golden);
+    answers_to_backups(&mut golden);
+
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/src/proto/tests/golden.txt");
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        std::fs::write(file, &golden.0).expect("the file can be written");
+    }
+    let recorded = std::fs::read_to_string(file).expect("the file can be read");
+    for (now, recorded) in golden.0.lines().zip(recorded.lines()) {
+        assert_eq!(now, recorded, "the encoding or the samples have changed");
+    }
+    assert_eq!(golden.0.lines().count(), recorded.lines().count());
+}
