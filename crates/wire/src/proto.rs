@@ -1,8 +1,8 @@
 //! Messages as protobuf, which mirror the core's plain types field by field.
 //!
-//! Every message is declared once, next to its conversions, with prost's derive (no protoc). Invariant:
-//! encoding never fails, and decoding gives either a value that the core's own constructors accept or a
-//! [`WireError`] that names the field.
+//! The `.proto` files in `crates/wire/schema` declare the messages, and the modules here convert them.
+//! Invariant: encoding never fails, and decoding gives either a value that the core's own constructors
+//! accept or a [`WireError`] that names the field.
 //!
 //! Versions may be mixed during a rolling upgrade. New fields may be added, and versions that don't know
 //! them skip them. Field numbers are never reused. If the receiver does not know the kind of a message,
@@ -26,6 +26,7 @@ mod copy;
 mod exchange;
 mod facts;
 mod field;
+mod generated;
 pub(crate) mod hello;
 mod membership;
 mod object;
@@ -51,16 +52,12 @@ use stator_core::protocol::copy::Copied;
 use stator_core::protocol::message::ShardMessage;
 use stator_core::ring::Ring;
 
-use self::access::AccessMessage;
-use self::call::CallMessage;
 pub use self::call::UnreadableCall;
-use self::call_answer::AnswerMessage;
-use self::copy::CopiedMessage;
-use self::facts::FactsMessage;
-use self::membership::MembershipFrame;
-use self::register::VotesMessage;
-use self::ring::RingMessage;
-use self::shard::ShardFrame;
+use self::generated::client::{AnswerMessage, CallMessage};
+use self::generated::common::RingMessage;
+use self::generated::peer::{
+    AccessMessage, CopiedMessage, FactsMessage, MembershipFrame, ShardFrame, VotesMessage,
+};
 use crate::client::{ClientCall, NodeAnswer};
 use crate::error::WireError;
 

@@ -1,114 +1,20 @@
 //! Users and limits.
 
 use bytes::Bytes;
-use prost::Message;
 use stator_core::access::{
     Access, Grant, Known, Limits, PasswordHash, Scope, Secret, SecretId, User, UserName,
 };
 use stator_core::bucket::Moment;
 
-use super::bucket::{MomentMessage, moment};
+use super::bucket::moment;
 use super::code::Code;
 use super::facts::distinct;
 use super::field::{Field, bucket, known, required};
+use super::generated::peer::{
+    AccessMessage, BucketLimits, GrantEntry, LimitsMessage, MomentMessage, NameEntry,
+    PasswordMessage, SecretEntry, UserMessage, secret_entry::Secret as SecretKind,
+};
 use crate::error::WireError;
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct AccessMessage {
-    #[prost(message, repeated, tag = "1")]
-    names: Vec<NameEntry>,
-    #[prost(message, repeated, tag = "2")]
-    limits: Vec<BucketLimits>,
-    #[prost(message, optional, tag = "3")]
-    reset: Option<MomentMessage>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct NameEntry {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(message, optional, tag = "2")]
-    removed: Option<MomentMessage>,
-    #[prost(message, optional, tag = "3")]
-    user: Option<UserMessage>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct BucketLimits {
-    #[prost(bytes = "bytes", tag = "1")]
-    bucket: Bytes,
-    #[prost(message, optional, tag = "2")]
-    limits: Option<LimitsMessage>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct UserMessage {
-    #[prost(message, optional, tag = "1")]
-    made: Option<MomentMessage>,
-    #[prost(message, repeated, tag = "2")]
-    secrets: Vec<SecretEntry>,
-    #[prost(message, repeated, tag = "3")]
-    grants: Vec<GrantEntry>,
-    #[prost(message, optional, tag = "4")]
-    limits: Option<LimitsMessage>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct SecretEntry {
-    #[prost(fixed64, tag = "1")]
-    id: u64,
-    #[prost(oneof = "SecretKind", tags = "2, 3, 4")]
-    secret: Option<SecretKind>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum SecretKind {
-    #[prost(message, tag = "2")]
-    Revoked(()),
-    #[prost(message, tag = "3")]
-    Password(PasswordMessage),
-    #[prost(bytes = "bytes", tag = "4")]
-    Token(Bytes),
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct PasswordMessage {
-    #[prost(bytes = "bytes", tag = "1")]
-    salt: Bytes,
-    #[prost(uint32, tag = "2")]
-    memory_kib: u32,
-    #[prost(uint32, tag = "3")]
-    passes: u32,
-    #[prost(bytes = "bytes", tag = "4")]
-    hash: Bytes,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct GrantEntry {
-    #[prost(uint32, tag = "1")]
-    right: u32,
-    /// Absent for everything.
-    #[prost(bytes = "bytes", optional, tag = "2")]
-    bucket: Option<Bytes>,
-    #[prost(bytes = "bytes", tag = "3")]
-    prefix: Bytes,
-    #[prost(bool, tag = "4")]
-    is_granted: bool,
-    #[prost(message, optional, tag = "5")]
-    at: Option<MomentMessage>,
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-struct LimitsMessage {
-    #[prost(message, optional, tag = "1")]
-    at: Option<MomentMessage>,
-    #[prost(uint32, optional, tag = "2")]
-    requests: Option<u32>,
-    #[prost(uint64, optional, tag = "3")]
-    object_bytes: Option<u64>,
-    #[prost(uint64, optional, tag = "4")]
-    stored_bytes: Option<u64>,
-}
 
 impl From<&Access> for AccessMessage {
     fn from(access: &Access) -> Self {

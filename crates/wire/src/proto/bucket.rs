@@ -1,46 +1,14 @@
 //! A bucket's properties, and when and on which node it was made and last changed.
 
-use prost::Message;
 use stator_core::bucket::{BucketFact, FixedProperties, LastChanges, MutableProperties};
 use stator_core::identity::NodeId;
 use stator_core::time::Stamp;
 
 use super::code::Code;
 use super::field::{Field, positive_byte, required};
-use super::quorum::QuorumMessage;
-use super::span::Span;
+use super::generated::common::Span;
+use super::generated::peer::{BucketFactMessage, MomentMessage};
 use crate::error::WireError;
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct BucketFactMessage {
-    #[prost(uint32, tag = "1")]
-    n: u32,
-    #[prost(uint32, tag = "2")]
-    conflicts: u32,
-    #[prost(message, optional, tag = "3")]
-    made: Option<MomentMessage>,
-    #[prost(message, optional, tag = "4")]
-    quorum: Option<QuorumMessage>,
-    #[prost(message, optional, tag = "5")]
-    ttl: Option<Span>,
-    #[prost(uint32, tag = "6")]
-    max_siblings: u32,
-    /// The latest change.
-    #[prost(message, optional, tag = "7")]
-    changed: Option<MomentMessage>,
-    /// The last change of each part; empty if that is the latest one.
-    #[prost(message, repeated, tag = "8")]
-    parts: Vec<MomentMessage>,
-}
-
-/// A moment, and the node on which it was taken.
-#[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct MomentMessage {
-    #[prost(fixed64, tag = "1")]
-    stamp: u64,
-    #[prost(fixed64, tag = "2")]
-    node: u64,
-}
 
 impl From<(Stamp, NodeId)> for MomentMessage {
     fn from((stamp, node): (Stamp, NodeId)) -> Self {

@@ -5,15 +5,14 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use prost::Message;
 use stator_core::object::context::SealedContext;
 use stator_core::protocol::request::{NewValue, PutRequest};
 
 use super::field::{bucket, from_object_key, known, object_key, required};
-use super::quorum::QuorumMessage;
-use super::request::PutRequestMessage;
-use super::span::Span;
+use super::generated::client::{
+    CallMessage, DeleteMessage, GetMessage, PutMessage, SignInMessage, call_message::Ask as AskKind,
+};
+use super::generated::common::Span;
 use crate::client::{Ask, ClientCall};
 use crate::error::WireError;
 
@@ -24,70 +23,6 @@ pub struct UnreadableCall {
     /// The call's number. Without one the bytes are no call at all, and the connection is best closed.
     pub id: Option<u64>,
     pub error: WireError,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct CallMessage {
-    #[prost(fixed64, tag = "101")]
-    id: u64,
-    #[prost(uint32, tag = "102")]
-    timeout_ms: u32,
-    #[prost(oneof = "AskKind", tags = "103, 104, 105, 106, 107, 108")]
-    ask: Option<AskKind>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum AskKind {
-    #[prost(message, tag = "103")]
-    Get(GetMessage),
-    #[prost(message, tag = "104")]
-    Put(PutMessage),
-    #[prost(message, tag = "105")]
-    Delete(DeleteMessage),
-    #[prost(bytes = "bytes", tag = "106")]
-    Bucket(Bytes),
-    #[prost(message, tag = "107")]
-    Ring(()),
-    #[prost(message, tag = "108")]
-    SignIn(SignInMessage),
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct SignInMessage {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(bytes = "bytes", tag = "2")]
-    secret: Bytes,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct GetMessage {
-    #[prost(bytes = "bytes", tag = "1")]
-    bucket: Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
-    key: Bytes,
-    #[prost(message, optional, tag = "3")]
-    quorum: Option<QuorumMessage>,
-    #[prost(bytes = "bytes", optional, tag = "4")]
-    seen: Option<Bytes>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct PutMessage {
-    #[prost(message, optional, tag = "1")]
-    asked: Option<PutRequestMessage>,
-    #[prost(message, optional, tag = "2")]
-    ttl: Option<Span>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct DeleteMessage {
-    #[prost(bytes = "bytes", tag = "1")]
-    bucket: Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
-    key: Bytes,
-    #[prost(message, optional, tag = "3")]
-    quorum: Option<QuorumMessage>,
 }
 
 impl From<&ClientCall> for CallMessage {

@@ -1,7 +1,5 @@
 //! Nodes' answers to clients.
 
-use bytes::Bytes;
-use prost::Message;
 use stator_core::bucket::{BucketProperties, FixedProperties, MutableProperties};
 use stator_core::identity::ActorId;
 use stator_core::object::context::SealedContext;
@@ -11,115 +9,13 @@ use stator_core::version::Dot;
 
 use super::code::Code;
 use super::field::{digest, from_digest, known, positive_byte, required};
-use super::object::ContentMessage;
-use super::quorum::QuorumMessage;
-use super::request::{AnsweredMessage, PutReplyMessage};
-use super::request_error::RequestErrorMessage;
-use super::ring_picture::RingPictureMessage;
-use super::span::Span;
+use super::generated::client::{
+    AnswerMessage, ClosingMessage, DeniedMessage, GotMessage, PropertiesMessage, SiblingMessage,
+    TooLargeMessage, answer_message::Outcome as OutcomeKind,
+};
+use super::generated::common::Span;
 use crate::client::{Answer, CallError, Got, GotSibling, NodeAnswer};
 use crate::error::WireError;
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct AnswerMessage {
-    #[prost(fixed64, tag = "101")]
-    id: u64,
-    #[prost(uint64, tag = "102")]
-    ring: u64,
-    #[prost(oneof = "OutcomeKind", tags = "103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113")]
-    outcome: Option<OutcomeKind>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum OutcomeKind {
-    #[prost(message, tag = "103")]
-    Got(GotMessage),
-    #[prost(message, tag = "104")]
-    Written(PutReplyMessage),
-    #[prost(message, tag = "105")]
-    Bucket(PropertiesMessage),
-    #[prost(message, tag = "106")]
-    Ring(RingPictureMessage),
-    #[prost(message, tag = "107")]
-    Failed(RequestErrorMessage),
-    #[prost(message, tag = "108")]
-    TooLarge(TooLargeMessage),
-    #[prost(message, tag = "109")]
-    Behind(()),
-    #[prost(string, tag = "110")]
-    NotUnderstood(String),
-    #[prost(message, tag = "111")]
-    Closing(ClosingMessage),
-    #[prost(message, tag = "112")]
-    Denied(DeniedMessage),
-    #[prost(message, tag = "113")]
-    SignedIn(()),
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct DeniedMessage {
-    #[prost(uint32, tag = "1")]
-    why: u32,
-    #[prost(string, tag = "2")]
-    text: String,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct TooLargeMessage {
-    #[prost(uint32, tag = "1")]
-    what: u32,
-    #[prost(string, tag = "2")]
-    text: String,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct ClosingMessage {
-    #[prost(string, tag = "1")]
-    text: String,
-    #[prost(uint64, tag = "2")]
-    taken: u64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct GotMessage {
-    #[prost(message, repeated, tag = "1")]
-    siblings: Vec<SiblingMessage>,
-    #[prost(bytes = "bytes", optional, tag = "2")]
-    context: Option<Bytes>,
-    #[prost(bytes = "bytes", tag = "3")]
-    digest: Bytes,
-    #[prost(message, optional, tag = "4")]
-    answered: Option<AnsweredMessage>,
-    #[prost(uint32, tag = "5")]
-    deletions: u32,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct SiblingMessage {
-    #[prost(fixed64, tag = "1")]
-    actor: u64,
-    #[prost(uint64, tag = "2")]
-    counter: u64,
-    /// Milliseconds since the Unix epoch.
-    #[prost(uint64, tag = "3")]
-    written_at: u64,
-    #[prost(message, optional, tag = "4")]
-    content: Option<ContentMessage>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct PropertiesMessage {
-    #[prost(uint32, tag = "1")]
-    n: u32,
-    #[prost(uint32, tag = "2")]
-    conflicts: u32,
-    #[prost(message, optional, tag = "3")]
-    quorum: Option<QuorumMessage>,
-    #[prost(message, optional, tag = "4")]
-    ttl: Option<Span>,
-    #[prost(uint32, tag = "5")]
-    max_siblings: u32,
-}
 
 impl From<&NodeAnswer> for AnswerMessage {
     fn from(answer: &NodeAnswer) -> Self {
@@ -127,7 +23,7 @@ impl From<&NodeAnswer> for AnswerMessage {
             Ok(Answer::Got(got)) => OutcomeKind::Got(got.into()),
             Ok(Answer::Written(reply)) => OutcomeKind::Written(reply.into()),
             Ok(Answer::Bucket(properties)) => OutcomeKind::Bucket(properties.into()),
-            Ok(Answer::Ring(picture)) => OutcomeKind::Ring(picture.as_ref().into()),
+            Ok(Answer::Ring(picture)) => OutcomeKind::Picture(picture.as_ref().into()),
             Ok(Answer::SignedIn) => OutcomeKind::SignedIn(()),
             Err(CallError::Denied { why, text }) => {
                 OutcomeKind::Denied(DeniedMessage { why: why.code(), text: text.clone() })
@@ -154,7 +50,7 @@ impl TryFrom<AnswerMessage> for NodeAnswer {
             OutcomeKind::Got(got) => Ok(Answer::Got(got.try_into()?)),
             OutcomeKind::Written(reply) => Ok(Answer::Written(reply.try_into()?)),
             OutcomeKind::Bucket(properties) => Ok(Answer::Bucket(properties.try_into()?)),
-            OutcomeKind::Ring(picture) => Ok(Answer::Ring(Box::new(picture.try_into()?))),
+            OutcomeKind::Picture(picture) => Ok(Answer::Ring(Box::new(picture.try_into()?))),
             OutcomeKind::SignedIn(()) => Ok(Answer::SignedIn),
             OutcomeKind::Denied(DeniedMessage { why, text }) => {
                 Err(CallError::Denied { why: Code::of_code("answer.denied", why)?, text })

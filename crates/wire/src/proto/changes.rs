@@ -1,7 +1,6 @@
 //! Requests for pages of change logs, and the pages.
 
 use bytes::Bytes;
-use prost::Message;
 use stator_core::identity::NodeId;
 use stator_core::object::Key;
 use stator_core::protocol::changes::{
@@ -11,86 +10,10 @@ use stator_core::protocol::message::{RequestId, ShardMessage};
 use stator_core::time::WallTime;
 
 use super::field::{bucket, byte, partition, positive_byte, required};
+use super::generated::peer::{
+    Changes, ChangesAnswered, CheckpointMessage, Entry, OffsetMessage, Page,
+};
 use crate::error::WireError;
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Changes {
-    #[prost(fixed64, tag = "1")]
-    request: u64,
-    #[prost(fixed64, tag = "2")]
-    node: u64,
-    #[prost(uint32, tag = "3")]
-    shard: u32,
-    #[prost(bytes = "bytes", tag = "4")]
-    bucket: Bytes,
-    #[prost(bytes = "bytes", tag = "5")]
-    prefix: Bytes,
-    #[prost(message, optional, tag = "6")]
-    after: Option<OffsetMessage>,
-    #[prost(bool, tag = "7")]
-    may_resume: bool,
-    #[prost(message, optional, tag = "8")]
-    checkpoint: Option<CheckpointMessage>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct ChangesAnswered {
-    #[prost(fixed64, tag = "1")]
-    request: u64,
-    #[prost(message, optional, tag = "2")]
-    page: Option<Page>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Page {
-    #[prost(uint32, tag = "1")]
-    shards: u32,
-    #[prost(message, repeated, tag = "2")]
-    entries: Vec<Entry>,
-    #[prost(uint32, repeated, tag = "3")]
-    partitions: Vec<u32>,
-    #[prost(message, optional, tag = "4")]
-    reached: Option<OffsetMessage>,
-    #[prost(bool, tag = "5")]
-    has_more: bool,
-    #[prost(bool, tag = "6")]
-    may_lack_deletions: bool,
-    #[prost(message, optional, tag = "7")]
-    checkpoint: Option<CheckpointMessage>,
-    #[prost(bool, tag = "8")]
-    is_rolled_back: bool,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Entry {
-    #[prost(message, optional, tag = "1")]
-    offset: Option<OffsetMessage>,
-    #[prost(bytes = "bytes", tag = "2")]
-    key: Bytes,
-    #[prost(fixed64, tag = "3")]
-    fingerprint: u64,
-    #[prost(bool, tag = "4")]
-    is_current: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-struct OffsetMessage {
-    #[prost(uint64, tag = "1")]
-    boot: u64,
-    #[prost(uint64, tag = "2")]
-    micros: u64,
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-struct CheckpointMessage {
-    #[prost(uint64, tag = "1")]
-    boot: u64,
-    #[prost(uint64, tag = "2")]
-    micros: u64,
-    /// Milliseconds since the Unix epoch.
-    #[prost(uint64, tag = "3")]
-    written: u64,
-}
 
 impl From<Checkpoint> for CheckpointMessage {
     fn from(Checkpoint { offset, written }: Checkpoint) -> Self {

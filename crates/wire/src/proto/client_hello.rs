@@ -6,58 +6,13 @@ use stator_core::identity::NodeId;
 use stator_core::ring::RingVersion;
 
 use super::field::{cluster, from_cluster, known};
-use super::hello::RefusalMessage;
+use super::generated::client::{
+    GreetingMessage, HelloMessage, WelcomeMessage, greeting_message::Kind as GreetingKind,
+};
 use crate::cipher::Cipher;
 use crate::client::{ClientHello, Welcome};
 use crate::error::WireError;
 use crate::hello::{ProtocolRange, Refusal};
-
-/// Field numbers differ from those of nodes' greetings, so that neither is ever taken for the other.
-#[derive(Clone, PartialEq, Message)]
-struct GreetingMessage {
-    #[prost(oneof = "GreetingKind", tags = "101, 102, 103")]
-    kind: Option<GreetingKind>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum GreetingKind {
-    #[prost(message, tag = "101")]
-    Hello(HelloMessage),
-    #[prost(message, tag = "102")]
-    Welcome(WelcomeMessage),
-    #[prost(message, tag = "103")]
-    Refusal(RefusalMessage),
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct HelloMessage {
-    #[prost(uint32, tag = "1")]
-    protocol_min: u32,
-    #[prost(uint32, tag = "2")]
-    protocol_max: u32,
-    #[prost(string, tag = "3")]
-    name: String,
-    #[prost(uint32, tag = "4")]
-    cipher: u32,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct WelcomeMessage {
-    #[prost(uint32, tag = "1")]
-    protocol_min: u32,
-    #[prost(uint32, tag = "2")]
-    protocol_max: u32,
-    #[prost(fixed64, tag = "3")]
-    node: u64,
-    #[prost(string, tag = "4")]
-    name: String,
-    #[prost(bytes = "bytes", optional, tag = "5")]
-    cluster: Option<Bytes>,
-    #[prost(uint64, tag = "6")]
-    ring: u64,
-    #[prost(uint32, tag = "7")]
-    cipher: u32,
-}
 
 /// The payload of a handshake message.
 #[derive(Clone, Debug)]

@@ -3,7 +3,6 @@
 //! The length of lists is checked while they are read, as in exchanges.
 
 use bytes::Bytes;
-use prost::Message;
 use stator_core::identity::ActorId;
 use stator_core::merkle::TreeSum;
 use stator_core::protocol::collect::{
@@ -14,6 +13,7 @@ use stator_core::ring::RingVersion;
 use stator_core::token::{Partition, Token};
 
 use super::field::{bounded, known};
+use super::generated::peer::{Agreed, Collect, Collected, Drop, collect::Ask, collected::Answer};
 use crate::error::WireError;
 
 /// The length of a sum or a token in bytes.
@@ -23,76 +23,6 @@ const CANDIDATE: usize = 2 * WIDE;
 /// The most ids in one message: one for each owner.
 const MAX_LIVE: usize = 256;
 
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Collect {
-    #[prost(fixed64, tag = "1")]
-    request: u64,
-    #[prost(uint64, tag = "2")]
-    ring: u64,
-    #[prost(uint32, tag = "3")]
-    partition: u32,
-    #[prost(uint64, tag = "4")]
-    round: u64,
-    #[prost(oneof = "Ask", tags = "5, 6, 7, 8")]
-    ask: Option<Ask>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum Ask {
-    #[prost(message, tag = "5")]
-    Round(()),
-    /// Pairs of token and sum.
-    #[prost(bytes = "bytes", tag = "6")]
-    Agree(Bytes),
-    #[prost(message, tag = "7")]
-    Confirm(()),
-    #[prost(message, tag = "8")]
-    Drop(Drop),
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Drop {
-    /// Pairs of token and sum.
-    #[prost(bytes = "bytes", tag = "1")]
-    candidates: Bytes,
-    #[prost(fixed64, repeated, tag = "2")]
-    live: Vec<u64>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Collected {
-    #[prost(fixed64, tag = "1")]
-    request: u64,
-    #[prost(uint32, tag = "2")]
-    partition: u32,
-    #[prost(uint64, tag = "3")]
-    round: u64,
-    #[prost(oneof = "Answer", tags = "4, 5, 6, 7, 8")]
-    answer: Option<Answer>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum Answer {
-    #[prost(message, tag = "4")]
-    Declined(()),
-    #[prost(message, tag = "5")]
-    Round(()),
-    #[prost(message, tag = "6")]
-    Agreed(Agreed),
-    #[prost(message, tag = "7")]
-    Confirmed(()),
-    #[prost(message, tag = "8")]
-    Dropped(()),
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Agreed {
-    #[prost(bool, repeated, tag = "1")]
-    same: Vec<bool>,
-    #[prost(fixed64, optional, tag = "2")]
-    live: Option<u64>,
-}
-
 impl Collect {
     pub(super) fn of(
         request: RequestId,
@@ -100,7 +30,7 @@ impl Collect {
         ask: &CollectAsk,
     ) -> Self {
         let ask = match ask {
-            CollectAsk::Round => Ask::Round(()),
+            CollectAsk::Round => Ask::GetRound(()),
             CollectAsk::Agree(candidates) => Ask::Agree(from_candidates(candidates)),
             CollectAsk::Confirm => Ask::Confirm(()),
             CollectAsk::Drop { candidates, live } => Ask::Drop(Drop {
@@ -123,7 +53,7 @@ impl TryFrom<Collect> for ShardMessage {
 
     fn try_from(message: Collect) -> Result<Self, WireError> {
         let ask = match known("collect.ask", message.ask)? {
-            Ask::Round(()) => CollectAsk::Round,
+            Ask::GetRound(()) => CollectAsk::Round,
             Ask::Agree(candidates) => CollectAsk::Agree(candidates_of(&candidates)?),
             Ask::Confirm(()) => CollectAsk::Confirm,
             Ask::Drop(Drop { candidates, live }) => {
@@ -152,7 +82,7 @@ impl Collected {
     ) -> Self {
         let answer = match answer {
             CollectAnswer::Declined => Answer::Declined(()),
-            CollectAnswer::Round => Answer::Round(()),
+            CollectAnswer::Round => Answer::AtRound(()),
             CollectAnswer::Agreed { same, live } => {
                 Answer::Agreed(Agreed { same: same.clone(), live: live.map(ActorId::get) })
             }
@@ -170,7 +100,7 @@ impl TryFrom<Collected> for ShardMessage {
     fn try_from(message: Collected) -> Result<Self, WireError> {
         let answer = match known("collected.answer", message.answer)? {
             Answer::Declined(()) => CollectAnswer::Declined,
-            Answer::Round(()) => CollectAnswer::Round,
+            Answer::AtRound(()) => CollectAnswer::Round,
             Answer::Agreed(Agreed { same, live }) => {
                 bounded("collected.same", same.len(), MAX_CANDIDATES)?;
                 CollectAnswer::Agreed { same, live: live.map(ActorId::new) }

@@ -1,7 +1,5 @@
 //! What nodes answer to a backup.
 
-use bytes::Bytes;
-use prost::Message;
 use stator_core::identity::NodeId;
 use stator_core::merkle::LEAVES;
 use stator_core::protocol::collect::CollectRound;
@@ -10,52 +8,10 @@ use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
 
 use super::code::Code;
-use super::exchange::{NamedState, from_sums, named, sums_of, unnamed};
+use super::exchange::{from_sums, named, sums_of, unnamed};
 use super::field::known;
+use super::generated::peer::{CopiedMessage, Leaves, Objects, copied_message::Answer};
 use crate::error::WireError;
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct CopiedMessage {
-    #[prost(uint64, tag = "1")]
-    ring: u64,
-    #[prost(uint32, tag = "2")]
-    level: u32,
-    #[prost(uint64, tag = "3")]
-    round: u64,
-    #[prost(oneof = "Answer", tags = "4, 5, 6, 7")]
-    answer: Option<Answer>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum Answer {
-    #[prost(message, tag = "4")]
-    Unready(()),
-    #[prost(message, tag = "5")]
-    Busy(()),
-    #[prost(message, tag = "6")]
-    Leaves(Leaves),
-    #[prost(message, tag = "7")]
-    Objects(Objects),
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Leaves {
-    #[prost(fixed64, repeated, tag = "1")]
-    owners: Vec<u64>,
-    #[prost(fixed64, repeated, tag = "2")]
-    fallbacks: Vec<u64>,
-    /// See [`from_sums`].
-    #[prost(bytes = "bytes", tag = "3")]
-    sums: Bytes,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Objects {
-    #[prost(message, repeated, tag = "1")]
-    objects: Vec<NamedState>,
-    #[prost(bytes = "bytes", optional, tag = "2")]
-    next: Option<Bytes>,
-}
 
 impl From<&Copied> for CopiedMessage {
     fn from(copied: &Copied) -> Self {

@@ -4,7 +4,6 @@
 //! step of an exchange allows.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use prost::Message;
 use stator_core::merkle::{BranchSet, FAN_OUT, LEAVES, LeafIndex, TreeSum};
 use stator_core::object::ObjectKey;
 use stator_core::protocol::collect::CollectRound;
@@ -16,97 +15,16 @@ use stator_core::ring::RingVersion;
 use stator_core::token::{Partition, Token};
 
 use super::field::{bounded, from_object_key, known, object_key};
+use super::generated::peer::{
+    Exchange, ExchangeAnswered, NamedState, Numbers, States, exchange::Ask,
+    exchange_answered::Answer,
+};
 use crate::error::WireError;
 
 /// The length of a sum or a token in bytes.
 const WIDE: usize = 16;
 /// The length of an item in bytes: a token and half a sum.
 const ITEM: usize = WIDE + 8;
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Exchange {
-    #[prost(fixed64, tag = "1")]
-    request: u64,
-    #[prost(uint64, tag = "2")]
-    ring: u64,
-    #[prost(uint32, tag = "3")]
-    partition: u32,
-    #[prost(uint64, tag = "4")]
-    round: u64,
-    #[prost(oneof = "Ask", tags = "5, 6, 7, 8")]
-    ask: Option<Ask>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum Ask {
-    #[prost(bytes = "bytes", tag = "5")]
-    Root(Bytes),
-    /// One bit for each branch.
-    #[prost(fixed64, tag = "6")]
-    Leaves(u64),
-    #[prost(message, tag = "7")]
-    Items(Numbers),
-    /// Consecutive tokens.
-    #[prost(bytes = "bytes", tag = "8")]
-    States(Bytes),
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Numbers {
-    #[prost(uint32, repeated, tag = "1")]
-    numbers: Vec<u32>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct ExchangeAnswered {
-    #[prost(fixed64, tag = "1")]
-    request: u64,
-    #[prost(uint64, tag = "2")]
-    round: u64,
-    #[prost(bool, tag = "3")]
-    counts: bool,
-    #[prost(oneof = "Answer", tags = "4, 5, 6, 7, 8, 9")]
-    answer: Option<Answer>,
-    #[prost(bool, tag = "10")]
-    leaves_out_damaged: bool,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum Answer {
-    #[prost(message, tag = "4")]
-    NotReady(()),
-    #[prost(message, tag = "5")]
-    Same(()),
-    /// See [`from_sums`].
-    #[prost(bytes = "bytes", tag = "6")]
-    Branches(Bytes),
-    /// See [`from_sums`].
-    #[prost(bytes = "bytes", tag = "7")]
-    Leaves(Bytes),
-    /// Pairs of token and half sum.
-    #[prost(bytes = "bytes", tag = "8")]
-    Items(Bytes),
-    #[prost(message, tag = "9")]
-    States(States),
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct States {
-    #[prost(uint32, tag = "1")]
-    answered: u32,
-    #[prost(message, repeated, tag = "2")]
-    states: Vec<NamedState>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct NamedState {
-    #[prost(bytes = "bytes", tag = "1")]
-    bucket: Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
-    key: Bytes,
-    #[prost(bytes = "bytes", tag = "3")]
-    state: Bytes,
-}
 
 impl Exchange {
     pub(super) fn of(

@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use prost::Message;
 use stator_core::access::Access;
 use stator_core::bucket::BucketFact;
 use stator_core::identity::{BootNonce, BootNumber, NodeId};
@@ -15,110 +13,13 @@ use stator_core::object::BucketName;
 use stator_core::ring::transfer::MoveReport;
 use stator_core::ring::{Ring, RingVersion};
 
-use super::access::AccessMessage;
-use super::bucket::BucketFactMessage;
 use super::field::{Field, bucket, required};
-use super::progress::ProgressMessage;
-use super::ring::RingMessage;
-use super::staged::StagedEntry;
+use super::generated::common::RingMessage;
+use super::generated::peer::{
+    BucketEntry, FactsDigestMessage, FactsMessage, NodeEntry, NodeVersionEntry, StagedEntry,
+    VersionMessage,
+};
 use crate::error::WireError;
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct FactsMessage {
-    #[prost(message, optional, tag = "1")]
-    ring: Option<RingMessage>,
-    #[prost(message, repeated, tag = "2")]
-    nodes: Vec<NodeEntry>,
-    #[prost(message, repeated, tag = "3")]
-    staged: Vec<StagedEntry>,
-    #[prost(message, repeated, tag = "4")]
-    buckets: Vec<BucketEntry>,
-    #[prost(message, optional, tag = "5")]
-    left: Option<RingMessage>,
-    #[prost(uint64, tag = "6")]
-    settled: u64,
-    #[prost(fixed64, repeated, tag = "7")]
-    dead: Vec<u64>,
-    /// Absent without users and limits.
-    #[prost(message, optional, tag = "8")]
-    access: Option<AccessMessage>,
-    #[prost(bool, tag = "9")]
-    uses_types: bool,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct NodeEntry {
-    #[prost(fixed64, tag = "1")]
-    node: u64,
-    #[prost(message, optional, tag = "2")]
-    version: Option<VersionMessage>,
-    #[prost(fixed64, tag = "3")]
-    nonce: u64,
-    #[prost(string, tag = "4")]
-    name: String,
-    #[prost(string, tag = "5")]
-    zone: String,
-    #[prost(string, tag = "6")]
-    peer: String,
-    #[prost(string, tag = "7")]
-    http: String,
-    #[prost(string, tag = "8")]
-    resp: String,
-    #[prost(uint64, tag = "9")]
-    ring: u64,
-    #[prost(uint64, tag = "10")]
-    votes: u64,
-    /// Absent if no partition moves.
-    #[prost(message, optional, tag = "11")]
-    progress: Option<ProgressMessage>,
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-struct VersionMessage {
-    #[prost(uint64, tag = "1")]
-    boot: u64,
-    #[prost(uint64, tag = "2")]
-    sequence: u64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct BucketEntry {
-    #[prost(bytes = "bytes", tag = "1")]
-    name: Bytes,
-    #[prost(message, optional, tag = "2")]
-    fact: Option<BucketFactMessage>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct FactsDigestMessage {
-    #[prost(uint64, optional, tag = "1")]
-    ring: Option<u64>,
-    #[prost(message, repeated, tag = "2")]
-    nodes: Vec<NodeVersionEntry>,
-    #[prost(fixed64, tag = "3")]
-    staged: u64,
-    #[prost(fixed64, tag = "4")]
-    buckets: u64,
-    /// The version of the previous ring during a change.
-    #[prost(uint64, optional, tag = "5")]
-    left: Option<u64>,
-    #[prost(uint64, tag = "6")]
-    settled: u64,
-    #[prost(fixed64, tag = "7")]
-    dead: u64,
-    #[prost(fixed64, tag = "8")]
-    access: u64,
-    #[prost(bool, tag = "9")]
-    uses_types: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-struct NodeVersionEntry {
-    #[prost(fixed64, tag = "1")]
-    node: u64,
-    #[prost(message, optional, tag = "2")]
-    version: Option<VersionMessage>,
-}
 
 impl From<&Facts> for FactsMessage {
     fn from(facts: &Facts) -> Self {

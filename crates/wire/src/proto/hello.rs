@@ -6,67 +6,14 @@ use stator_core::identity::{BootNonce, BootNumber, NodeId};
 use stator_core::ring::RingVersion;
 
 use super::field::{byte, cluster, from_cluster, known, positive_byte};
+use super::generated::common::RefusalMessage;
+use super::generated::peer::{
+    GreetingMessage, HelloMessage, greeting_message::Kind as GreetingKind,
+    hello_message::Lane as LaneKind,
+};
 use crate::cipher::Cipher;
 use crate::error::WireError;
 use crate::hello::{Hello, Lane, ProtocolRange, Refusal, RefusalCode};
-
-#[derive(Clone, PartialEq, Message)]
-struct GreetingMessage {
-    #[prost(oneof = "GreetingKind", tags = "1, 2")]
-    kind: Option<GreetingKind>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum GreetingKind {
-    #[prost(message, tag = "1")]
-    Hello(HelloMessage),
-    #[prost(message, tag = "2")]
-    Refusal(RefusalMessage),
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct HelloMessage {
-    #[prost(uint32, tag = "1")]
-    protocol_min: u32,
-    #[prost(uint32, tag = "2")]
-    protocol_max: u32,
-    #[prost(fixed64, tag = "3")]
-    node: u64,
-    #[prost(bytes = "bytes", optional, tag = "4")]
-    cluster: Option<Bytes>,
-    #[prost(uint64, tag = "5")]
-    boot: u64,
-    #[prost(fixed64, tag = "6")]
-    nonce: u64,
-    #[prost(string, tag = "7")]
-    name: String,
-    #[prost(uint32, tag = "8")]
-    shards: u32,
-    #[prost(uint64, tag = "9")]
-    ring: u64,
-    #[prost(oneof = "LaneKind", tags = "10, 11, 12")]
-    lane: Option<LaneKind>,
-    #[prost(uint32, tag = "13")]
-    cipher: u32,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum LaneKind {
-    #[prost(uint32, tag = "10")]
-    Shard(u32),
-    #[prost(message, tag = "11")]
-    Membership(()),
-    #[prost(message, tag = "12")]
-    Bulk(()),
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct RefusalMessage {
-    #[prost(uint32, tag = "1")]
-    code: u32,
-    #[prost(string, tag = "2")]
-    text: String,
-}
 
 /// The payload of a handshake message.
 #[derive(Clone, Copy, Debug)]

@@ -1,52 +1,16 @@
 //! The content of one version of an object, as a put carries it.
 
 use bytes::Bytes;
-use prost::Message;
 use stator_core::object::{Content, Metadata, Value};
 use stator_core::protocol::request::NewValue;
 use stator_core::time::WallTime;
 use stator_core::types::Change;
 
 use super::field::known;
+use super::generated::common::{
+    ContentMessage, UserEntry, ValueMessage, content_message::Kind as ContentKind,
+};
 use crate::error::WireError;
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct ContentMessage {
-    #[prost(oneof = "ContentKind", tags = "1, 2, 3")]
-    kind: Option<ContentKind>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum ContentKind {
-    #[prost(message, tag = "1")]
-    Value(ValueMessage),
-    #[prost(message, tag = "2")]
-    Tombstone(()),
-    /// An encoded change of a typed row.
-    #[prost(bytes = "bytes", tag = "3")]
-    Typed(Bytes),
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct ValueMessage {
-    #[prost(bytes = "bytes", tag = "1")]
-    bytes: Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
-    content_type: Bytes,
-    #[prost(message, repeated, tag = "3")]
-    user: Vec<UserEntry>,
-    /// Milliseconds since the Unix epoch.
-    #[prost(uint64, optional, tag = "4")]
-    expires_at: Option<u64>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct UserEntry {
-    #[prost(bytes = "bytes", tag = "1")]
-    name: Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
-    text: Bytes,
-}
 
 impl From<&Content> for ContentMessage {
     fn from(content: &Content) -> Self {

@@ -1,51 +1,12 @@
 //! Probes between shards, and the marks and deadlines that other messages carry.
 
-use prost::Message;
 use stator_core::identity::BootNumber;
 use stator_core::protocol::mark::Mark;
 use stator_core::protocol::message::{RequestId, ShardMessage};
 use stator_core::protocol::probe::{ProbeAnswer, ProcessTime};
 use stator_core::time::Instant;
 
-#[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct MarkMessage {
-    #[prost(uint64, tag = "1")]
-    boot: u64,
-    #[prost(uint64, tag = "2")]
-    syncs: u64,
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct ProcessTimeMessage {
-    #[prost(uint64, tag = "1")]
-    boot: u64,
-    #[prost(uint64, tag = "2")]
-    micros: u64,
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct Probe {
-    #[prost(fixed64, tag = "1")]
-    request: u64,
-    #[prost(uint32, tag = "2")]
-    shard: u32,
-    #[prost(message, optional, tag = "3")]
-    mark: Option<MarkMessage>,
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct ProbeAnswered {
-    #[prost(fixed64, tag = "1")]
-    request: u64,
-    #[prost(uint32, tag = "2")]
-    shard: u32,
-    #[prost(uint32, tag = "3")]
-    shards: u32,
-    #[prost(message, optional, tag = "4")]
-    time: Option<ProcessTimeMessage>,
-    #[prost(message, optional, tag = "5")]
-    witnessed: Option<MarkMessage>,
-}
+use super::generated::peer::{MarkMessage, Probe, ProbeAnswered, ProcessTimeMessage};
 
 pub(super) fn from_mark(mark: Mark) -> Option<MarkMessage> {
     (mark != Mark::default()).then_some(MarkMessage { boot: mark.boot.0, syncs: mark.syncs })

@@ -3,28 +3,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use prost::Message;
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::MoveReport;
 use stator_core::token::{Partition, PartitionCount};
 
 use super::field::Field;
+use super::generated::peer::ProgressMessage;
 use crate::error::WireError;
-
-/// Partition p is bit p mod 8 of byte p / 8. Zero bytes at the end are left out.
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct ProgressMessage {
-    #[prost(uint64, tag = "1")]
-    ring: u64,
-    #[prost(bytes = "bytes", tag = "2")]
-    confirmed: Bytes,
-    #[prost(bytes = "bytes", tag = "3")]
-    reads_new: Bytes,
-    #[prost(bytes = "bytes", tag = "4")]
-    handed_over: Bytes,
-    #[prost(bool, tag = "5")]
-    hints_in_place: bool,
-}
 
 impl From<&MoveReport> for ProgressMessage {
     fn from(progress: &MoveReport) -> Self {

@@ -1,10 +1,13 @@
 //! Requested quorums, and the error for quorums that can't be met.
 
-use prost::Message;
 use stator_core::quorum::{ImpossibleQuorum, Level, QuorumOptions};
 
 use super::code::Code;
 use super::field::{Field, byte, known};
+use super::generated::common::{
+    ImpossibleQuorumMessage, MoreThanReplicas, MoreThanWhole, QuorumMessage,
+    impossible_quorum_message::Kind as ImpossibleKind,
+};
 use crate::error::WireError;
 
 /// Levels are numbers: counts up to 255 stand for themselves, and named levels follow.
@@ -14,24 +17,6 @@ const ALL: u32 = 258;
 
 /// The names that the core gives to quorums.
 const NAMES: [&str; 6] = ["r", "pr", "w", "pw", "dw", "node_confirms"];
-
-#[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct QuorumMessage {
-    #[prost(uint32, optional, tag = "1")]
-    r: Option<u32>,
-    #[prost(uint32, optional, tag = "2")]
-    pr: Option<u32>,
-    #[prost(uint32, optional, tag = "3")]
-    w: Option<u32>,
-    #[prost(uint32, optional, tag = "4")]
-    pw: Option<u32>,
-    #[prost(uint32, optional, tag = "5")]
-    dw: Option<u32>,
-    #[prost(uint32, optional, tag = "6")]
-    node_confirms: Option<u32>,
-    #[prost(uint32, optional, tag = "7")]
-    mode: Option<u32>,
-}
 
 impl From<&QuorumOptions> for QuorumMessage {
     fn from(options: &QuorumOptions) -> Self {
@@ -83,44 +68,6 @@ fn level(field: Field, value: Option<u32>) -> Result<Option<Level>, WireError> {
             Err(_) => Err(WireError::UnknownValue { field, value: value.into() }),
         },
     }
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct ImpossibleQuorumMessage {
-    #[prost(oneof = "ImpossibleKind", tags = "1, 2, 3")]
-    kind: Option<ImpossibleKind>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum ImpossibleKind {
-    #[prost(message, tag = "1")]
-    MoreThanReplicas(MoreThanReplicas),
-    #[prost(message, tag = "2")]
-    MoreThanWhole(MoreThanWhole),
-    #[prost(string, tag = "3")]
-    Zero(String),
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct MoreThanReplicas {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(uint32, tag = "2")]
-    asked: u32,
-    #[prost(uint32, tag = "3")]
-    n: u32,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct MoreThanWhole {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(uint32, tag = "2")]
-    asked: u32,
-    #[prost(string, tag = "3")]
-    whole_name: String,
-    #[prost(uint32, tag = "4")]
-    whole: u32,
 }
 
 impl From<&ImpossibleQuorum> for ImpossibleQuorumMessage {

@@ -2,21 +2,15 @@
 
 use std::sync::Arc;
 
-use prost::Message;
 use stator_core::membership::register::{Ballot, RegisterMessage, Votes};
 use stator_core::ring::{Ring, RingVersion};
 
 use super::field::{Field, known, required};
-use super::ring::RingMessage;
+use super::generated::peer::{
+    BallotMessage, Promise, RegisterFrame, TakenMessage, VotesMessage,
+    register_frame::Kind as RegisterKind,
+};
 use crate::error::WireError;
-
-#[derive(Clone, Copy, PartialEq, Message)]
-struct BallotMessage {
-    #[prost(uint64, tag = "1")]
-    round: u64,
-    #[prost(fixed64, tag = "2")]
-    node: u64,
-}
 
 impl From<Ballot> for BallotMessage {
     fn from(ballot: Ballot) -> Self {
@@ -27,15 +21,6 @@ impl From<Ballot> for BallotMessage {
 fn ballot(field: Field, message: Option<BallotMessage>) -> Result<Ballot, WireError> {
     let BallotMessage { round, node } = required(field, message)?;
     Ok(Ballot { round, node })
-}
-
-/// An accepted ring with its ballot.
-#[derive(Clone, PartialEq, Message)]
-struct TakenMessage {
-    #[prost(message, optional, tag = "1")]
-    ballot: Option<BallotMessage>,
-    #[prost(message, optional, tag = "2")]
-    ring: Option<RingMessage>,
 }
 
 impl From<&(Ballot, Arc<Ring>)> for TakenMessage {
@@ -51,35 +36,6 @@ impl TryFrom<TakenMessage> for (Ballot, Arc<Ring>) {
         let ballot = ballot("taken.ballot", taken.ballot)?;
         Ok((ballot, Arc::new(required("taken.ring", taken.ring)?.try_into()?)))
     }
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct RegisterFrame {
-    /// The proposal's ballot, present in every kind.
-    #[prost(message, optional, tag = "1")]
-    ballot: Option<BallotMessage>,
-    #[prost(oneof = "RegisterKind", tags = "2, 3, 4, 5, 6")]
-    kind: Option<RegisterKind>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum RegisterKind {
-    #[prost(message, tag = "2")]
-    Prepare(()),
-    #[prost(message, tag = "3")]
-    Promise(Promise),
-    #[prost(message, tag = "4")]
-    Accept(RingMessage),
-    #[prost(message, tag = "5")]
-    Accepted(()),
-    #[prost(message, tag = "6")]
-    Refused(BallotMessage),
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Promise {
-    #[prost(message, optional, tag = "1")]
-    taken: Option<TakenMessage>,
 }
 
 impl From<&RegisterMessage> for RegisterFrame {
@@ -124,19 +80,6 @@ impl TryFrom<RegisterFrame> for RegisterMessage {
             }
         })
     }
-}
-
-/// Tag 5 belonged to a field that no longer exists.
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct VotesMessage {
-    #[prost(uint64, tag = "1")]
-    sequence: u64,
-    #[prost(uint64, tag = "2")]
-    base: u64,
-    #[prost(message, optional, tag = "3")]
-    promised: Option<BallotMessage>,
-    #[prost(message, optional, tag = "4")]
-    taken: Option<TakenMessage>,
 }
 
 impl From<&Votes> for VotesMessage {

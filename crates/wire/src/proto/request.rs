@@ -1,7 +1,5 @@
 //! Requests that one shard passes to another, and their results.
 
-use bytes::Bytes;
-use prost::Message;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{ObjectState, Versions};
 use stator_core::protocol::collect::CollectRound;
@@ -11,26 +9,9 @@ use stator_core::protocol::request::{
 };
 
 use super::field::{bucket, byte, from_object_key, key, object_key, partition, required, within};
-use super::object::ContentMessage;
-use super::quorum::QuorumMessage;
+use super::generated::common::{AnsweredMessage, PutReplyMessage, PutRequestMessage};
+use super::generated::peer::{ListEntryMessage, ListPageMessage, ListRequestMessage};
 use crate::error::WireError;
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct PutRequestMessage {
-    #[prost(bytes = "bytes", tag = "1")]
-    bucket: Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
-    key: Bytes,
-    #[prost(bytes = "bytes", optional, tag = "3")]
-    context: Option<Bytes>,
-    #[prost(message, optional, tag = "4")]
-    value: Option<ContentMessage>,
-    #[prost(message, optional, tag = "5")]
-    quorum: Option<QuorumMessage>,
-    /// If absent, as from a node that does not know this field, the precedence is `Newest`.
-    #[prost(bool, tag = "6")]
-    is_above_seen: bool,
-}
 
 impl From<&PutRequest> for PutRequestMessage {
     fn from(asked: &PutRequest) -> Self {
@@ -64,20 +45,6 @@ impl TryFrom<PutRequestMessage> for PutRequest {
     }
 }
 
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct PutReplyMessage {
-    #[prost(bytes = "bytes", tag = "1")]
-    context: Bytes,
-    #[prost(message, optional, tag = "2")]
-    answered: Option<AnsweredMessage>,
-    #[prost(uint32, tag = "3")]
-    values: u32,
-    #[prost(uint32, tag = "4")]
-    deletions: u32,
-    #[prost(bytes = "bytes", optional, tag = "5")]
-    row: Option<Bytes>,
-}
-
 impl From<&PutReply> for PutReplyMessage {
     fn from(reply: &PutReply) -> Self {
         let Versions { values, deletions } = reply.versions.unwrap_or_default();
@@ -100,20 +67,6 @@ impl TryFrom<PutReplyMessage> for PutReply {
         let versions = Versions { values: reply.values, deletions: reply.deletions }.several();
         Ok(Self { context: SealedContext(reply.context), answered, versions, row: reply.row })
     }
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct AnsweredMessage {
-    #[prost(uint32, tag = "1")]
-    primaries: u32,
-    #[prost(uint32, tag = "2")]
-    fallbacks: u32,
-    #[prost(uint32, tag = "3")]
-    durable: u32,
-    #[prost(uint32, tag = "4")]
-    wanted: u32,
-    #[prost(uint32, tag = "5")]
-    existing: u32,
 }
 
 impl From<&Answered> for AnsweredMessage {
@@ -145,25 +98,6 @@ impl TryFrom<AnsweredMessage> for Answered {
     }
 }
 
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct ListRequestMessage {
-    #[prost(bytes = "bytes", tag = "1")]
-    bucket: Bytes,
-    #[prost(uint32, tag = "2")]
-    partition: u32,
-    #[prost(bytes = "bytes", optional, tag = "3")]
-    after: Option<Bytes>,
-    #[prost(uint32, tag = "4")]
-    limit: u32,
-    #[prost(message, optional, tag = "5")]
-    quorum: Option<QuorumMessage>,
-    /// The key of the object whose members are listed, and the round at which to read them.
-    #[prost(bytes = "bytes", optional, tag = "6")]
-    members: Option<Bytes>,
-    #[prost(uint64, tag = "7")]
-    round: u64,
-}
-
 impl From<&ListRequest> for ListRequestMessage {
     fn from(asked: &ListRequest) -> Self {
         Self {
@@ -192,34 +126,6 @@ impl TryFrom<ListRequestMessage> for ListRequest {
             quorum: required("list_order.quorum", asked.quorum)?.try_into()?,
         })
     }
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct ListPageMessage {
-    #[prost(message, repeated, tag = "1")]
-    entries: Vec<ListEntryMessage>,
-    #[prost(bytes = "bytes", optional, tag = "2")]
-    next: Option<Bytes>,
-    #[prost(uint64, tag = "3")]
-    round: u64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct ListEntryMessage {
-    #[prost(bytes = "bytes", tag = "1")]
-    position: Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
-    bucket: Bytes,
-    #[prost(bytes = "bytes", tag = "3")]
-    key: Bytes,
-    /// An object state in its canonical encoding.
-    #[prost(bytes = "bytes", tag = "4")]
-    outline: Bytes,
-    /// The size of the whole state.
-    #[prost(uint64, tag = "5")]
-    bytes: u64,
-    #[prost(bool, tag = "6")]
-    is_emptied: bool,
 }
 
 impl From<&ListPage> for ListPageMessage {

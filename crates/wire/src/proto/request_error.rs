@@ -1,75 +1,16 @@
 //! Why a forwarded request was not carried out.
 
-use prost::Message;
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::request::RequestError;
 use stator_core::types::{Kind, TypeError};
 
 use super::code::Code;
 use super::field::{byte, known, partition};
-use super::quorum::ImpossibleQuorumMessage;
+use super::generated::common::{
+    RequestErrorMessage, Shortfall, Siblings, TypeErrorMessage,
+    request_error_message::Kind as ErrorKind,
+};
 use crate::error::WireError;
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct RequestErrorMessage {
-    #[prost(
-        oneof = "ErrorKind",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
-    )]
-    kind: Option<ErrorKind>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum ErrorKind {
-    #[prost(uint32, tag = "1")]
-    Context(u32),
-    #[prost(message, tag = "2")]
-    Quorum(ImpossibleQuorumMessage),
-    #[prost(message, tag = "3")]
-    NotEnoughReplicas(Shortfall),
-    #[prost(message, tag = "4")]
-    TooManySiblings(Siblings),
-    #[prost(message, tag = "5")]
-    Overloaded(()),
-    #[prost(uint32, tag = "6")]
-    Moving(u32),
-    #[prost(message, tag = "7")]
-    NotMember(()),
-    #[prost(message, tag = "8")]
-    Expired(()),
-    #[prost(message, tag = "9")]
-    Indeterminate(Shortfall),
-    #[prost(message, tag = "10")]
-    ReadTimeout(Shortfall),
-    #[prost(string, tag = "11")]
-    Damaged(String),
-    #[prost(message, tag = "12")]
-    DiskReserve(()),
-    /// The version of a strong key.
-    #[prost(uint64, tag = "13")]
-    Changed(u64),
-    #[prost(message, tag = "14")]
-    MajorityOnly(()),
-    #[prost(message, tag = "15")]
-    Forgotten(()),
-    #[prost(message, tag = "16")]
-    Type(TypeErrorMessage),
-    #[prost(uint64, tag = "17")]
-    LaterRound(u64),
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct TypeErrorMessage {
-    #[prost(uint32, tag = "1")]
-    code: u32,
-    /// The places of two types in [`Kind::ALL`].
-    #[prost(uint32, optional, tag = "2")]
-    found: Option<u32>,
-    #[prost(uint32, tag = "3")]
-    asked: u32,
-    #[prost(string, tag = "4")]
-    why: String,
-}
 
 impl From<&TypeError> for TypeErrorMessage {
     fn from(error: &TypeError) -> Self {
@@ -109,15 +50,6 @@ impl TryFrom<TypeErrorMessage> for TypeError {
     }
 }
 
-/// Fewer replicas or answers than needed.
-#[derive(Clone, Copy, PartialEq, Message)]
-struct Shortfall {
-    #[prost(uint32, tag = "1")]
-    needed: u32,
-    #[prost(uint32, tag = "2")]
-    had: u32,
-}
-
 impl Shortfall {
     fn new(needed: u8, had: u8) -> Self {
         Self { needed: needed.into(), had: had.into() }
@@ -126,14 +58,6 @@ impl Shortfall {
     fn numbers(self) -> Result<(u8, u8), WireError> {
         Ok((byte("shortfall.needed", self.needed)?, byte("shortfall.had", self.had)?))
     }
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-struct Siblings {
-    #[prost(uint32, tag = "1")]
-    siblings: u32,
-    #[prost(uint32, tag = "2")]
-    max: u32,
 }
 
 impl From<&RequestError> for RequestErrorMessage {

@@ -6,54 +6,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-use prost::Message;
 use stator_core::identity::NodeId;
 use stator_core::ring::{Member, Ring, RingVersion, Walks, Weight};
 use stator_core::token::PartitionCount;
 
 use super::field::{Field, cluster, from_cluster, positive_byte, within};
+use super::generated::common::{MemberMessage, RingMessage};
 use crate::error::WireError;
 
 /// Ends a partition's list of replicas in the table.
 const END: u32 = 0;
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct RingMessage {
-    #[prost(bytes = "bytes", tag = "1")]
-    cluster: Bytes,
-    #[prost(uint64, tag = "2")]
-    version: u64,
-    #[prost(uint32, tag = "3")]
-    replicas: u32,
-    #[prost(uint32, tag = "4")]
-    partitions: u32,
-    /// By id, ascending.
-    #[prost(message, repeated, tag = "5")]
-    members: Vec<MemberMessage>,
-    #[prost(fixed64, repeated, tag = "6")]
-    removed: Vec<u64>,
-    #[prost(uint32, repeated, tag = "7")]
-    table: Vec<u32>,
-    #[prost(fixed64, repeated, tag = "8")]
-    dead: Vec<u64>,
-    #[prost(uint64, repeated, tag = "9")]
-    forced: Vec<u64>,
-    #[prost(bool, tag = "10")]
-    strong_databases: bool,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct MemberMessage {
-    #[prost(fixed64, tag = "1")]
-    node: u64,
-    #[prost(string, tag = "2")]
-    name: String,
-    #[prost(string, tag = "3")]
-    zone: String,
-    #[prost(uint32, tag = "4")]
-    weight: u32,
-}
 
 impl From<&Ring> for RingMessage {
     fn from(ring: &Ring) -> Self {

@@ -1,43 +1,12 @@
 //! The cluster as a node describes it to clients.
 
-use bytes::Bytes;
-use prost::Message;
 use stator_core::identity::NodeId;
 
 use super::field::{bucket, positive_byte};
-use super::ring::RingMessage;
+use super::generated::client::{NodeMessage, ReplicasMessage, RingPictureMessage};
+use super::generated::common::RingMessage;
 use crate::client::{NodeAddresses, RingPicture};
 use crate::error::WireError;
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct RingPictureMessage {
-    #[prost(message, optional, tag = "1")]
-    ring: Option<RingMessage>,
-    #[prost(message, repeated, tag = "2")]
-    nodes: Vec<NodeMessage>,
-    #[prost(fixed64, repeated, tag = "3")]
-    suspected: Vec<u64>,
-    #[prost(message, repeated, tag = "4")]
-    replicas: Vec<ReplicasMessage>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct NodeMessage {
-    #[prost(fixed64, tag = "1")]
-    node: u64,
-    #[prost(string, tag = "2")]
-    native: String,
-    #[prost(string, tag = "3")]
-    http: String,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct ReplicasMessage {
-    #[prost(bytes = "bytes", tag = "1")]
-    bucket: Bytes,
-    #[prost(uint32, tag = "2")]
-    n: u32,
-}
 
 impl From<&RingPicture> for RingPictureMessage {
     fn from(picture: &RingPicture) -> Self {

@@ -2,20 +2,11 @@
 
 use std::time::Duration;
 
-use prost::Message;
-
 use super::field::{Field, within};
+use super::generated::common::Span;
 use crate::error::WireError;
 
 const NANOS_MAX: u32 = 999_999_999;
-
-#[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct Span {
-    #[prost(uint64, tag = "1")]
-    seconds: u64,
-    #[prost(uint32, tag = "2")]
-    nanos: u32,
-}
 
 impl From<Duration> for Span {
     fn from(duration: Duration) -> Self {

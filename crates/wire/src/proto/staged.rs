@@ -1,60 +1,17 @@
 //! Changes of the ring that are staged but not committed.
 
-use prost::Message;
 use stator_core::identity::NodeId;
 use stator_core::membership::facts::StagedFact;
 use stator_core::ring::{StageSlot, StagedChange};
 
-use super::bucket::{MomentMessage, moment};
+use super::bucket::moment;
 use super::code::Code;
 use super::field::known;
+use super::generated::peer::{
+    ChangeMessage, Join, StagedEntry, change_message::Kind as ChangeKind,
+};
 use super::ring::weight;
 use crate::error::WireError;
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct StagedEntry {
-    #[prost(fixed64, tag = "1")]
-    node: u64,
-    #[prost(uint32, tag = "2")]
-    slot: u32,
-    #[prost(message, optional, tag = "3")]
-    at: Option<MomentMessage>,
-    /// Absent if the staged change was discarded.
-    #[prost(message, optional, tag = "4")]
-    change: Option<ChangeMessage>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct ChangeMessage {
-    #[prost(oneof = "ChangeKind", tags = "1, 2, 3, 4, 5, 6")]
-    kind: Option<ChangeKind>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum ChangeKind {
-    #[prost(message, tag = "1")]
-    Join(Join),
-    #[prost(message, tag = "2")]
-    Leave(()),
-    #[prost(message, tag = "3")]
-    RemoveDead(()),
-    #[prost(fixed64, tag = "4")]
-    ReplaceBy(u64),
-    #[prost(uint32, tag = "5")]
-    Weight(u32),
-    #[prost(string, tag = "6")]
-    Zone(String),
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Join {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(string, tag = "2")]
-    zone: String,
-    #[prost(uint32, tag = "3")]
-    weight: u32,
-}
 
 impl From<(&(NodeId, StageSlot), &StagedFact)> for StagedEntry {
     fn from(((node, slot), fact): (&(NodeId, StageSlot), &StagedFact)) -> Self {

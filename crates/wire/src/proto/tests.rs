@@ -5,6 +5,7 @@ mod clusters;
 mod errors;
 mod golden;
 mod refused;
+mod schema;
 mod strong;
 mod values;
 
@@ -19,7 +20,8 @@ use stator_core::merkle::LeafIndex;
 use stator_core::object::{BucketName, Key, ObjectKey};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::message::{
-    AckMode, EncodedState, ExchangeAsk, MAX_LEAVES_ASKED, MAX_STATES_ASKED, Purpose, RequestId,
+    AckMode, EncodedState, ExchangeAsk, MAX_LEAVES_ASKED, MAX_STATES_ASKED, Purpose, ReadAnswer,
+    RequestId,
 };
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
@@ -194,6 +196,24 @@ fn keys_and_states_share_the_bytes_of_their_frame() {
     for part in [key.bucket().as_bytes(), key.key().as_bytes(), state.as_bytes()] {
         assert!(within.contains(&part.as_ptr()), "{} bytes were copied", part.len());
     }
+}
+
+/// The state is in a oneof, whose generated attributes do not name `Bytes`.
+#[test]
+fn a_state_that_was_read_shares_the_bytes_of_its_frame() {
+    let state = EncodedState::from_bytes(Bytes::from(vec![7; 100_000]));
+    let sent = ShardMessage::ReadAnswered {
+        request: RequestId::new(3, 4),
+        round: CollectRound(6),
+        answer: ReadAnswer::State(Some(state)),
+    };
+    let frame = encoded(&sent, encode_shard);
+    let Ok(ShardMessage::ReadAnswered { answer: ReadAnswer::State(Some(state)), .. }) =
+        decode_shard(frame.clone())
+    else {
+        panic!("another kind of message came back");
+    };
+    assert!(frame.as_ptr_range().contains(&state.as_bytes().as_ptr()), "the state was copied");
 }
 
 #[test]

@@ -14,8 +14,11 @@ use stator_core::ring::transfer::Epoch;
 
 use super::super::code::{BEHIND, Code, refusal};
 use super::super::field::{digest, known, object_key, required};
+use super::super::generated::peer::{
+    ShardFrame, put_answered::Result as PutResult, read_answered::Answer,
+    replicate::Purpose as PurposeKind, replicated::Stage, shard_frame::Kind as ShardKind,
+};
 use super::super::probe::mark;
-use super::{Answer, PurposeKind, PutResult, ShardFrame, ShardKind, Stage};
 use crate::error::WireError;
 
 impl TryFrom<ShardFrame> for ShardMessage {

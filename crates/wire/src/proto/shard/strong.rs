@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use prost::Message;
 use stator_core::object::{Ballot, Content, ObjectKey, ObjectState, StrongState, WriteId};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::mark::Mark;
@@ -15,158 +14,18 @@ use stator_core::ring::transfer::Epoch;
 use stator_core::strong::{Answer, Change, Condition, Question, Refusal, Revision, Work, Write};
 use stator_core::time::WallTime;
 
-use super::FootingMessage;
 use super::read::epoch;
 use crate::error::WireError;
 use crate::proto::code::Code;
 use crate::proto::field::{Field, from_object_key, known, object_key, required};
-use crate::proto::object::ContentMessage;
-use crate::proto::probe::{MarkMessage, ProcessTimeMessage, from_mark, mark};
-use crate::proto::request_error::RequestErrorMessage;
-use crate::proto::span::Span;
-
-#[derive(Clone, PartialEq, Message)]
-pub(in crate::proto) struct AskStrong {
-    #[prost(fixed64, tag = "1")]
-    request: u64,
-    #[prost(uint64, tag = "2")]
-    number: u64,
-    #[prost(uint64, tag = "3")]
-    ring: u64,
-    #[prost(uint32, tag = "4")]
-    level: u32,
-    #[prost(uint64, tag = "5")]
-    round: u64,
-    #[prost(bytes = "bytes", tag = "6")]
-    bucket: Bytes,
-    #[prost(bytes = "bytes", tag = "7")]
-    key: Bytes,
-    #[prost(oneof = "QuestionKind", tags = "8, 9, 10, 11, 12")]
-    question: Option<QuestionKind>,
-    /// The siblings of the state, if it has any: an encoded object.
-    #[prost(bytes = "bytes", optional, tag = "20")]
-    legacy: Option<Bytes>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum QuestionKind {
-    #[prost(message, tag = "8")]
-    Read(()),
-    #[prost(message, tag = "9")]
-    Prepare(BallotMessage),
-    #[prost(message, tag = "10")]
-    Accept(AcceptMessage),
-    /// The state of a strong key in its canonical encoding without siblings, as everywhere here.
-    #[prost(bytes = "bytes", tag = "11")]
-    Copy(Bytes),
-    #[prost(message, tag = "12")]
-    ReadBallot(()),
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-struct BallotMessage {
-    #[prost(uint64, tag = "1")]
-    round: u64,
-    #[prost(fixed64, tag = "2")]
-    draw: u64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct AcceptMessage {
-    #[prost(bytes = "bytes", tag = "1")]
-    state: Bytes,
-    #[prost(message, optional, tag = "2")]
-    next: Option<BallotMessage>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(in crate::proto) struct StrongAnswered {
-    #[prost(fixed64, tag = "1")]
-    request: u64,
-    #[prost(uint64, tag = "2")]
-    number: u64,
-    #[prost(oneof = "AnswerKind", tags = "3, 4, 5, 6, 7, 8")]
-    answer: Option<AnswerKind>,
-    #[prost(message, optional, tag = "15")]
-    mark: Option<MarkMessage>,
-    /// The siblings of the state, if it has any: an encoded object.
-    #[prost(bytes = "bytes", optional, tag = "20")]
-    legacy: Option<Bytes>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum AnswerKind {
-    /// A state that is on disk.
-    #[prost(bytes = "bytes", tag = "3")]
-    Durable(Bytes),
-    #[prost(bytes = "bytes", tag = "4")]
-    Received(Bytes),
-    #[prost(message, tag = "5")]
-    Accepted(()),
-    #[prost(message, tag = "6")]
-    Outbid(BallotMessage),
-    #[prost(message, tag = "7")]
-    Behind(FootingMessage),
-    #[prost(message, tag = "8")]
-    At(BallotMessage),
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(in crate::proto) struct ForwardStrong {
-    #[prost(fixed64, tag = "1")]
-    request: u64,
-    #[prost(uint64, tag = "2")]
-    ring: u64,
-    #[prost(message, optional, tag = "3")]
-    remaining: Option<Span>,
-    #[prost(bytes = "bytes", tag = "4")]
-    bucket: Bytes,
-    #[prost(bytes = "bytes", tag = "5")]
-    key: Bytes,
-    /// None for a read.
-    #[prost(message, optional, tag = "6")]
-    write: Option<WriteMessage>,
-    #[prost(message, optional, tag = "7")]
-    expires: Option<ProcessTimeMessage>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct WriteMessage {
-    #[prost(fixed64, tag = "1")]
-    id_high: u64,
-    #[prost(fixed64, tag = "2")]
-    id_low: u64,
-    /// Milliseconds since the Unix epoch.
-    #[prost(uint64, tag = "3")]
-    asked: u64,
-    #[prost(bool, tag = "4")]
-    may_be_done: bool,
-    #[prost(bool, tag = "16")]
-    is_named: bool,
-    #[prost(uint64, optional, tag = "5")]
-    fence: Option<u64>,
-    #[prost(oneof = "ConditionKind", tags = "6, 7, 8, 9, 15")]
-    condition: Option<ConditionKind>,
-    #[prost(oneof = "ChangeKind", tags = "10, 11, 12, 13, 14")]
-    change: Option<ChangeKind>,
-    /// Replaces the condition, which has the shown version for releases that don't know this field.
-    #[prost(message, optional, tag = "17")]
-    revision: Option<RevisionMessage>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct RevisionMessage {
-    #[prost(uint64, tag = "1")]
-    version: u64,
-    #[prost(bool, tag = "2")]
-    has_value: bool,
-    #[prost(uint64, optional, tag = "3")]
-    expires_at: Option<u64>,
-    #[prost(fixed64, tag = "4")]
-    last_write_high: u64,
-    #[prost(fixed64, tag = "5")]
-    last_write_low: u64,
-}
+use crate::proto::generated::peer::{
+    AcceptMessage, AddMessage, AskStrong, BeforeMessage, ForwardStrong, RefusedMessage,
+    RevisionMessage, StrongAnswered, StrongBallotMessage, StrongReplied, VersionsMessage,
+    WriteMessage, ask_strong::Question as QuestionKind, refused_message::Why as RefusalKind,
+    strong_answered::Answer as AnswerKind, strong_replied::Result as ResultKind,
+    write_message::Change as ChangeKind, write_message::Condition as ConditionKind,
+};
+use crate::proto::probe::{from_mark, mark};
 
 impl From<Revision> for RevisionMessage {
     fn from(revision: Revision) -> Self {
@@ -189,102 +48,6 @@ impl From<RevisionMessage> for Revision {
             last_write: joined(message.last_write_high, message.last_write_low),
         }
     }
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum ConditionKind {
-    #[prost(message, tag = "6")]
-    Always(()),
-    #[prost(message, tag = "7")]
-    Versions(VersionsMessage),
-    #[prost(message, tag = "8")]
-    Exists(()),
-    #[prost(bytes = "bytes", tag = "9")]
-    Equals(Bytes),
-    #[prost(message, tag = "15")]
-    Not(VersionsMessage),
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct VersionsMessage {
-    #[prost(uint64, repeated, tag = "1")]
-    versions: Vec<u64>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum ChangeKind {
-    /// A value, or a tombstone to delete the key.
-    #[prost(message, tag = "10")]
-    Put(ContentMessage),
-    #[prost(message, tag = "11")]
-    Add(AddMessage),
-    #[prost(bytes = "bytes", tag = "12")]
-    Append(Bytes),
-    #[prost(uint64, tag = "13")]
-    ExpireAt(u64),
-    #[prost(message, tag = "14")]
-    NeverExpire(()),
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-struct AddMessage {
-    #[prost(sint64, tag = "1")]
-    number: i64,
-    #[prost(uint64, optional, tag = "2")]
-    expires_at: Option<u64>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(in crate::proto) struct StrongReplied {
-    #[prost(fixed64, tag = "1")]
-    request: u64,
-    #[prost(oneof = "ResultKind", tags = "2, 3, 4, 5")]
-    result: Option<ResultKind>,
-    /// The siblings of the state, if it has any: an encoded object.
-    #[prost(bytes = "bytes", optional, tag = "20")]
-    legacy: Option<Bytes>,
-}
-
-#[derive(Clone, PartialEq, prost::Oneof)]
-enum ResultKind {
-    #[prost(bytes = "bytes", tag = "2")]
-    State(Bytes),
-    #[prost(message, tag = "3")]
-    Before(BeforeMessage),
-    #[prost(message, tag = "4")]
-    Refused(RefusedMessage),
-    #[prost(message, tag = "5")]
-    Failed(RequestErrorMessage),
-}
-
-#[derive(Clone, Copy, PartialEq, Message)]
-struct BeforeMessage {
-    #[prost(uint64, tag = "1")]
-    version: u64,
-    #[prost(sint64, optional, tag = "2")]
-    sum: Option<i64>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct RefusedMessage {
-    #[prost(bytes = "bytes", tag = "1")]
-    state: Bytes,
-    #[prost(oneof = "RefusalKind", tags = "2, 3, 4, 5, 6")]
-    why: Option<RefusalKind>,
-}
-
-#[derive(Clone, Copy, PartialEq, prost::Oneof)]
-enum RefusalKind {
-    #[prost(message, tag = "2")]
-    Condition(()),
-    #[prost(uint64, tag = "3")]
-    Fence(u64),
-    #[prost(message, tag = "4")]
-    NotANumber(()),
-    #[prost(message, tag = "5")]
-    TooLarge(()),
-    #[prost(message, tag = "6")]
-    OtherWrite(()),
 }
 
 /// The two halves of a write's id.
@@ -310,14 +73,14 @@ fn legacy(state: &StrongState) -> Option<Bytes> {
     state.legacy.as_deref().map(ObjectState::encode)
 }
 
-impl From<Ballot> for BallotMessage {
+impl From<Ballot> for StrongBallotMessage {
     fn from(ballot: Ballot) -> Self {
         Self { round: ballot.round, draw: ballot.draw }
     }
 }
 
-impl From<BallotMessage> for Ballot {
-    fn from(ballot: BallotMessage) -> Self {
+impl From<StrongBallotMessage> for Ballot {
+    fn from(ballot: StrongBallotMessage) -> Self {
         Self { round: ballot.round, draw: ballot.draw }
     }
 }

@@ -1,0 +1,45 @@
+//! Generates the Rust for the `.proto` files, and compares it with what is checked in.
+
+use std::path::Path;
+
+use prost_build::{Config, Module};
+
+/// The files of the schema. Each has a package of its name.
+const PACKAGES: [&str; 3] = ["client", "common", "peer"];
+
+/// The Rust for one package.
+fn generate(schema: &Path, package: &str) -> String {
+    let descriptors = protox::compile([format!("{package}.proto")], [schema])
+        .unwrap_or_else(|error| panic!("{error:?}"));
+    let module = Module::from_protobuf_package_name;
+    let requests = descriptors.file.into_iter().map(|file| (module(file.package()), file));
+    let modules = Config::new()
+        // Keys, states and values share the bytes of their frame.
+        .bytes(["."])
+        // The comments are not written for rustdoc.
+        .disable_comments(["."])
+        .generate(requests.collect())
+        .expect("the schema is valid");
+    // Public types would add their conversions to the crate's API.
+    let code = modules[&module(&format!("stator.{package}"))].replace("pub ", "pub(crate) ");
+    format!("// Source: crates/wire/schema/{package}.proto. Do not edit.\n{code}")
+}
+
+#[test]
+fn the_generated_code_has_what_the_schema_says() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    for package in PACKAGES {
+        let generated = generate(&root.join("schema"), package);
+        let file = root.join(format!("src/proto/generated/{package}.rs"));
+        if std::env::var_os("UPDATE_PROTO").is_some() {
+            std::fs::write(&file, &generated).expect("the file can be written");
+        }
+        let checked_in = std::fs::read_to_string(&file).expect("the file can be read");
+        assert!(
+            checked_in.replace("\r\n", "\n") == generated,
+            "{} differs from {package}.proto: run this test again with UPDATE_PROTO=1, and review \
+             the difference",
+            file.display()
+        );
+    }
+}
