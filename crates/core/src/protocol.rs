@@ -9,6 +9,7 @@ pub mod mark;
 pub mod message;
 pub mod observe;
 pub mod probe;
+pub mod query;
 pub mod request;
 pub mod status;
 pub mod store;

@@ -12,6 +12,7 @@ mod handoff;
 mod messages;
 mod postpone;
 mod probing;
+mod query;
 mod read_ahead;
 mod serve;
 mod status;
@@ -51,7 +52,7 @@ use crate::protocol::message::{RequestId, RequestIds, ShardMessage};
 use crate::protocol::request::{
     ClientRequest, NewValue, Operation, Precedence, PutRequest, RequestError,
 };
-use crate::protocol::status::{BackgroundCounts, InspectId};
+use crate::protocol::status::BackgroundCounts;
 use crate::protocol::store::ReadStore;
 use crate::random::Random;
 use crate::repair::exchange::{Schedule, shard_of};
@@ -177,8 +178,7 @@ pub struct Shard {
     strong: strong::StrongKeys,
     /// Strong keys on which owners differ, and the tasks that wait until they are decided.
     undecided: Vec<(ObjectKey, RequestId)>,
-    /// Requests to raise collection rounds, until that is on disk.
-    raised: Vec<(Ticket, InspectId)>,
+    unsynced_queries: Vec<query::UnsyncedQuery>,
     witness: witness::Witness,
     /// When [`Timer::Probe`] is due, if it is set.
     probe_timer: Option<Instant>,
@@ -231,7 +231,7 @@ impl Shard {
             counts: BackgroundCounts::default(),
             strong: strong::StrongKeys::new(random.child("strong keys")),
             undecided: Vec::new(),
-            raised: Vec::new(),
+            unsynced_queries: Vec::new(),
             witness: witness::Witness::new(boot),
             probe_timer: None,
             config,
@@ -250,37 +250,21 @@ impl Shard {
             Input::Client(request) => self.on_client(request, env),
             Input::Peer { from, message } => {
                 self.peers.heard(from);
-                if asks(&message).is_none() {
+                if message.is_answer() {
                     self.peers.probes.answered(now.instant, from);
                 }
                 self.on_peer(from, message, env);
             }
             Input::NotSent { to, message } => {
-                if let Some(request) = asks(&message) {
-                    self.not_sent(request, to, env);
+                if !message.is_answer() {
+                    self.not_sent(message.request(), to, env);
                 } else if !self.peers.connected(to) {
                     self.answers.keep(to, message);
                 }
             }
             Input::Started => self.on_started(env),
             Input::Disk(room) => self.disk = room,
-            Input::Inspect(id) => {
-                let status = Box::new(self.status());
-                env.out.push(Effect::Inspected { id, status });
-            }
-            Input::InspectObject { id, key } => {
-                let copy = self.own_copy(&key, env).map(Box::new);
-                env.out.push(Effect::ObjectInspected { id, copy });
-            }
-            Input::Copy { id, asked } => {
-                let copied = Box::new(self.copy(&asked, env));
-                env.out.push(Effect::Copied { id, copied });
-            }
-            Input::RaiseRounds { id, to } => self.raise_rounds(id, to, env.out),
-            Input::InspectStored { id, without } => {
-                let part = self.stored_part(&without);
-                env.out.push(Effect::StoredInspected { id, part });
-            }
+            Input::Query { id, query } => self.on_query(id, query, env),
             Input::Stopping => self.stop(env.out),
             Input::LinkUp(peer) => {
                 self.peers.link_up(peer);
@@ -568,7 +552,7 @@ impl Shard {
         self.moves_synced(ticket, env.out);
         self.answers_synced(ticket, env.out);
         self.ceiling_synced(ticket, env);
-        self.rounds_synced(ticket, env.out);
+        self.queries_synced(ticket, env.out);
         for waiter in self.replica.synced(ticket) {
             match waiter {
                 Waiter::Peer { node, request, partition, kept_for, since } => {
@@ -651,32 +635,6 @@ impl Shard {
             env.out.push(Effect::SetTimer { at, timer: Timer::ForgetForwarded });
         }
         admission
-    }
-}
-
-/// The id of the request that this shard has sent with a message. `None` for answers.
-const fn asks(message: &ShardMessage) -> Option<RequestId> {
-    match message {
-        ShardMessage::Replicate { request, .. }
-        | ShardMessage::Read { request, .. }
-        | ShardMessage::ForwardPut { request, .. }
-        | ShardMessage::List { request, .. }
-        | ShardMessage::Changes { request, .. }
-        | ShardMessage::AskStrong { request, .. }
-        | ShardMessage::ForwardStrong { request, .. }
-        | ShardMessage::Exchange { request, .. }
-        | ShardMessage::Probe { request, .. }
-        | ShardMessage::Collect { request, .. } => Some(*request),
-        ShardMessage::Replicated { .. }
-        | ShardMessage::ReadAnswered { .. }
-        | ShardMessage::PutAnswered { .. }
-        | ShardMessage::Listed { .. }
-        | ShardMessage::ChangesAnswered { .. }
-        | ShardMessage::StrongAnswered { .. }
-        | ShardMessage::StrongReplied { .. }
-        | ShardMessage::ExchangeAnswered { .. }
-        | ShardMessage::ProbeAnswered { .. }
-        | ShardMessage::Collected { .. } => None,
     }
 }
 

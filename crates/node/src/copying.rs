@@ -9,16 +9,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stator_core::protocol::copy::{Copied, CopyAnswer, CopyAsk, CopyRequest};
+use stator_core::protocol::query::{Answer, Query};
 use stator_core::protocol::store::Store;
 use stator_core::replica::read_ahead;
 use stator_core::ring::view::View;
-use tokio::sync::{Mutex, oneshot};
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use self::pauses::{Pauses, Took};
-use crate::mail::{ShardEvent, ShardMailbox};
+use crate::mail::ShardMailbox;
 
-/// How long a page waits for its turn, for the budget, or for the shard.
+/// How long a page waits for its turn, or for the budget.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// How long a page waits before it asks for the budget again.
 const FOR_BUDGET: Duration = Duration::from_millis(5);
@@ -91,11 +92,10 @@ impl Source<'_> {
         }
         let disk = began.elapsed();
         loop {
-            let (began, (reply, answer)) = (Instant::now(), oneshot::channel());
-            mailbox.events.try_send(ShardEvent::Copy(Box::new(asked.clone()), reply)).ok()?;
-            let copied = timeout(PATIENCE, answer).await.ok()?.ok()?;
+            let (began, query) = (Instant::now(), Query::Copy(Box::new(asked.clone())));
+            let Answer::Copy(copied) = mailbox.ask(query).await? else { return None };
             if copied.answer != CopyAnswer::Busy || Instant::now() >= until {
-                return Some((copied, Took { disk, shard: began.elapsed() }));
+                return Some((*copied, Took { disk, shard: began.elapsed() }));
             }
             sleep(FOR_BUDGET).await;
         }

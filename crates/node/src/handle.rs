@@ -1,7 +1,6 @@
 //! The entry point for client APIs: requests go to the shard of their key, operators' requests to
 //! membership.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -11,25 +10,22 @@ use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminError, AdminReply, AdminRequest};
 use stator_core::object::ObjectKey;
 use stator_core::object::context::{ContextError, SealedContext};
-use stator_core::protocol::collect::CollectRound;
-use stator_core::protocol::copy::{Copied, CopyRequest};
+use stator_core::protocol::query::{Answer, Answers, Query};
 use stator_core::protocol::request::{ClientReply, Done, Operation, RequestError};
-use stator_core::protocol::status::{NodeStatus, OwnCopy};
 use stator_core::protocol::store::Store;
-use stator_core::protocol::stored::StoredPart;
 use stator_core::ring::Ring;
 use stator_core::ring::view::View;
 use stator_core::time::{Deadline, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot};
-use tokio::time::{timeout, timeout_at};
+use tokio::time::timeout;
 
 use crate::copying::{Copying, Source};
 use crate::key_locks::{KeyGuard, KeyLocks};
-use crate::mail::{AdminCall, ClientCall, MembershipMailbox, ShardEvent, Stages};
+use crate::mail::{AdminCall, ClientCall, MembershipMailbox, Stages};
 use crate::me::Me;
 use crate::membership::Gate;
-use crate::shard::{Shards, of_partition, sealer};
+use crate::shard::{Home, Shards, home, of_partition, sealer};
 use crate::slow::{Finished, SlowLog};
 use crate::stats::{
     Api, ApiCounters, Counters, NodeStats, OperationKind, RequestOutcome, WriterCounters,
@@ -273,86 +269,36 @@ impl NodeHandle {
         runtimes.get(turn.checked_rem(runtimes.len())?).cloned()
     }
 
-    /// The node's condition. Shards that don't answer in time are counted as silent, so that an
-    /// overloaded node still reports what it can.
-    pub async fn inspect(&self) -> NodeStatus {
-        let mut asked = Vec::new();
-        for mailbox in self.shared.shards.mailboxes() {
-            let (reply, answer) = oneshot::channel();
-            if mailbox.events.try_send(ShardEvent::Inspect(reply)).is_ok() {
-                asked.push(answer);
-            }
+    /// Passes a query to its shards, and returns the answers that arrive within its timeout.
+    pub async fn query(&self, query: Query) -> Answers {
+        let Some(route) = query.route() else { return self.ask_all(query).await };
+        let home = home(route, self.view().ring.as_deref(), self.shared.me.shards);
+        match home {
+            Home::Shard(shard) => Answers::one(self.ask_one(shard, query).await),
+            Home::Any | Home::Nowhere => Answers::one(None),
         }
-        let until = tokio::time::Instant::now() + GRACE;
-        let mut found = Vec::new();
-        for answer in asked {
-            if let Ok(Ok(status)) = timeout_at(until, answer).await {
-                found.push(status);
-            }
-        }
-        NodeStatus::of(self.shared.me.shards, found)
     }
 
-    /// This node's part in what is stored. Each partition is counted by the first of its primaries that is not in
-    /// `without`.
-    pub async fn stored(&self, without: &BTreeSet<NodeId>) -> StoredPart {
-        let mut asked = Vec::new();
-        for mailbox in self.shared.shards.mailboxes() {
-            let (reply, answer) = oneshot::channel();
-            if mailbox.events.try_send(ShardEvent::InspectStored(without.clone(), reply)).is_ok() {
-                asked.push(answer);
-            }
+    async fn ask_all(&self, query: Query) -> Answers {
+        let mailboxes = self.shared.shards.mailboxes().iter();
+        let in_flight: Vec<_> = mailboxes.map(|mailbox| mailbox.ask(query.clone())).collect();
+        let mut received = Vec::with_capacity(in_flight.len());
+        for answer in in_flight {
+            received.extend(answer.await);
         }
-        let until = tokio::time::Instant::now() + GRACE;
-        let mut all = StoredPart::default();
-        for answer in asked {
-            if let Ok(Ok(part)) = timeout_at(until, answer).await {
-                all.absorb(&part);
-            }
-        }
-        all
+        Answers { expected: self.shared.me.shards, received }
     }
 
-    /// This node's own copy of an object; none if the node knows no ring or is too busy to answer.
-    pub async fn own_copy(&self, key: ObjectKey) -> Option<OwnCopy> {
-        let view = self.shared.me.view.load();
-        let partition = view.ring.as_deref()?.partition_of(key.token());
-        let ShardIndex(shard) = of_partition(partition, self.shared.me.shards);
-        let mailbox = self.shared.shards.mailboxes().get(usize::from(shard))?;
-        let (reply, answer) = oneshot::channel();
-        mailbox.events.try_send(ShardEvent::InspectObject(Box::new(key), reply)).ok()?;
-        timeout(GRACE, answer).await.ok()?.ok()?
-    }
-
-    /// Shows a backup this node's replica of a partition; none if the node is too busy to answer.
-    pub async fn copy(&self, asked: CopyRequest) -> Option<Copied> {
+    async fn ask_one(&self, ShardIndex(shard): ShardIndex, query: Query) -> Option<Answer> {
         let shared = &self.shared;
-        let ShardIndex(shard) = of_partition(asked.partition, shared.me.shards);
         let mailbox = shared.shards.mailboxes().get(usize::from(shard))?;
+        let Query::Copy(request) = query else { return mailbox.ask(query).await };
+        // A backup's pages are paced, so that clients don't wait for them.
         let now = shared.me.clock.instant();
         let has_clients = shared.counters.shards.iter().any(|shard| shard.has_clients(now));
         let source = Source { mailbox, store: shared.store.upgrade()?, view: self.view() };
-        shared.copying.get(usize::from(shard))?.serve(asked, source, has_clients).await
-    }
-
-    /// Raises the collection rounds of all partitions, so that strong keys get versions above this one. Returns whether
-    /// that is on disk.
-    pub async fn raise_rounds(&self, to: CollectRound) -> bool {
-        let mut answers = Vec::new();
-        for mailbox in self.shared.shards.mailboxes() {
-            let (reply, answer) = oneshot::channel();
-            if mailbox.events.try_send(ShardEvent::RaiseRounds(to, reply)).is_err() {
-                return false;
-            }
-            answers.push(answer);
-        }
-        let until = tokio::time::Instant::now() + Deadline::MAX_TIMEOUT;
-        for answer in answers {
-            if !matches!(timeout_at(until, answer).await, Ok(Ok(()))) {
-                return false;
-            }
-        }
-        !self.shared.shards.mailboxes().is_empty()
+        let copying = shared.copying.get(usize::from(shard))?;
+        Some(Answer::Copy(Box::new(copying.serve(*request, source, has_clients).await?)))
     }
 
     /// The cluster as this node sees it now. Never waits.

@@ -1,6 +1,6 @@
 //! Messages between the threads of a node. All queues are bounded.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -9,17 +9,15 @@ use std::time::Duration;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminReply, AdminRequest};
 use stator_core::membership::effect::{MembershipInput, SaveId};
-use stator_core::object::{BucketName, ObjectKey};
-use stator_core::protocol::collect::CollectRound;
-use stator_core::protocol::copy::{Copied, CopyRequest};
+use stator_core::object::BucketName;
 use stator_core::protocol::effect::Input;
+use stator_core::protocol::query::{Answer, Query};
 use stator_core::protocol::request::{ClientReply, Operation};
-use stator_core::protocol::status::{OwnCopy, ShardStatus};
-use stator_core::protocol::stored::StoredPart;
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::MoveReport;
 use stator_core::time::{Deadline, Instant};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::time::timeout;
 
 use crate::links::Decoder;
 use crate::span::Traced;
@@ -35,13 +33,10 @@ pub(crate) enum ShardEvent {
     Peers(Arc<BTreeMap<NodeId, String>>),
     /// A connection that a peer made to this shard.
     Accepted(Box<AcceptedStream>),
-    Inspect(oneshot::Sender<ShardStatus>),
-    InspectObject(Box<ObjectKey>, oneshot::Sender<Option<OwnCopy>>),
-    /// A backup's question.
-    Copy(Box<CopyRequest>, oneshot::Sender<Copied>),
-    /// Raise the collection rounds, so that strong keys get versions above this one.
-    RaiseRounds(CollectRound, oneshot::Sender<()>),
-    InspectStored(BTreeSet<NodeId>, oneshot::Sender<StoredPart>),
+    Query {
+        query: Box<Query>,
+        reply: oneshot::Sender<Answer>,
+    },
 }
 
 /// A connection on its way from the thread that greeted the peer to the thread that reads it.
@@ -86,6 +81,18 @@ pub(crate) struct ShardMailbox {
     pub(crate) calls: mpsc::Sender<ClientCall>,
     /// Whether the shard has ever been able to carry out requests with default settings.
     pub(crate) has_served: Arc<AtomicBool>,
+}
+
+impl ShardMailbox {
+    /// Queues a query at once, so that several shards can work on theirs together. The result is `None` if the queue is
+    /// full, or if the shard has not answered within the query's timeout, which begins now.
+    pub(crate) fn ask(&self, query: Query) -> impl Future<Output = Option<Answer>> + use<> {
+        let (reply, answer) = oneshot::channel();
+        let answer = timeout(query.timeout(), answer);
+        // A full queue drops `reply`, which ends the wait.
+        let _ = self.events.try_send(ShardEvent::Query { query: Box::new(query), reply });
+        async { answer.await.ok()?.ok() }
+    }
 }
 
 pub(crate) struct ShardMail {

@@ -32,7 +32,7 @@ use crate::me::Me;
 use crate::stats::Counters;
 use crate::store_writer::{ShardIndex, WriteQueue};
 
-pub(crate) use route::of_partition;
+pub(crate) use route::{Home, home, of_partition};
 
 /// What the shards of a node share.
 pub(crate) struct ShardParts {

@@ -2,7 +2,6 @@
 
 mod node;
 
-use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +10,9 @@ use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminReply, AdminRequest};
 use stator_core::object::ObjectKey;
 use stator_core::object::context::{ContextError, SealedContext};
-use stator_core::protocol::collect::CollectRound;
-use stator_core::protocol::copy::{Copied, CopyRequest};
+use stator_core::protocol::query::{Answers, Query};
 use stator_core::protocol::request::{ClientReply, Operation};
-use stator_core::protocol::status::{NodeStatus, OwnCopy};
-use stator_core::protocol::stored::StoredPart;
+use stator_core::protocol::status::NodeStatus;
 use stator_core::ring::view::View;
 use stator_db::KeyLock;
 use stator_node::{NodeStats, Readiness, TopKeys};
@@ -50,24 +47,8 @@ pub trait Backend: Send + Sync + 'static {
     /// Sends an administrative request to membership, which answers within `timeout`.
     fn admin(&self, request: AdminRequest, timeout: Duration) -> Reply<'_, AdminReply>;
 
-    /// The condition of the node's shards.
-    fn inspect(&self) -> Reply<'_, NodeStatus>;
-
-    /// What this node counts of everything that is stored, if the nodes `without` don't count.
-    fn stored(&self, without: BTreeSet<NodeId>) -> Reply<'_, StoredPart>;
-
-    /// The node's own copy of an object, without asking other nodes; none if it can't be read now.
-    fn own_copy(&self, key: ObjectKey) -> Reply<'_, Option<OwnCopy>>;
-
-    /// Shows a backup the node's replica of a partition; none if the node can't answer now.
-    fn copy(&self, _asked: CopyRequest) -> Reply<'_, Option<Copied>> {
-        Box::pin(std::future::ready(None))
-    }
-
-    /// Raises the collection rounds, so that strong keys get versions above this one. Returns whether that is on disk.
-    fn raise_rounds(&self, _to: CollectRound) -> Reply<'_, bool> {
-        Box::pin(std::future::ready(false))
-    }
+    /// Asks the node's own shards. Those that don't answer within the query's timeout are missing from the result.
+    fn query(&self, query: Query) -> Reply<'_, Answers>;
 
     /// The busiest keys, at most `most` by each measure; none if keys are not counted.
     fn top(&self, most: usize) -> TopKeys;
@@ -90,4 +71,11 @@ pub trait Backend: Send + Sync + 'static {
     fn me(&self) -> NodeId;
 
     fn name(&self) -> &str;
+}
+
+impl dyn Backend {
+    /// The condition of the node's shards.
+    pub(crate) async fn inspect(&self) -> NodeStatus {
+        self.query(Query::Status).await.into_status()
+    }
 }

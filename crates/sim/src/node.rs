@@ -8,7 +8,7 @@ use stator_core::hints::HintLimits;
 use stator_core::identity::{BootNumber, NodeId};
 use stator_core::membership::effect::MembershipEffect;
 use stator_core::protocol::effect::{Input, Timer};
-use stator_core::protocol::message::ShardMessage;
+use stator_core::protocol::message::{Route, ShardMessage};
 use stator_core::protocol::store::Batch;
 use stator_core::replica::readable::mark_lost;
 use stator_core::ring::view::{Suspicion, View};
@@ -255,28 +255,11 @@ impl Node {
 
     /// The shard that a frame is for.
     pub fn shard_for(&self, layout: &Layout, message: &ShardMessage) -> u8 {
-        let shard = match message {
-            ShardMessage::Replicate { key, .. }
-            | ShardMessage::Read { key, .. }
-            | ShardMessage::AskStrong { key, .. } => layout.shard_of(self.place, key),
-            ShardMessage::ForwardStrong { asked, .. } => layout.shard_of(self.place, &asked.key),
-            ShardMessage::ForwardPut { asked, .. } => layout.shard_of(self.place, &asked.key),
-            ShardMessage::Changes { asked, .. } => asked.shard,
-            ShardMessage::Probe { shard, .. } => *shard,
-            ShardMessage::List { asked, .. } => self.shard_of(layout, asked.partition),
-            ShardMessage::Exchange { partition, .. } | ShardMessage::Collect { partition, .. } => {
-                self.shard_of(layout, *partition)
-            }
-            ShardMessage::Replicated { request, .. }
-            | ShardMessage::ReadAnswered { request, .. }
-            | ShardMessage::PutAnswered { request, .. }
-            | ShardMessage::Listed { request, .. }
-            | ShardMessage::ChangesAnswered { request, .. }
-            | ShardMessage::StrongAnswered { request, .. }
-            | ShardMessage::StrongReplied { request, .. }
-            | ShardMessage::ExchangeAnswered { request, .. }
-            | ShardMessage::ProbeAnswered { request, .. }
-            | ShardMessage::Collected { request, .. } => request.shard(),
+        let shard = match message.route() {
+            Route::Key(key) => layout.shard_of(self.place, key),
+            Route::Partition(partition) => self.shard_of(layout, partition),
+            Route::Shard(shard) => shard,
+            Route::Answer(request) => request.shard(),
         };
         shard % layout.shards[self.place]
     }
@@ -290,10 +273,10 @@ impl Node {
 pub fn request_of(input: &Input) -> Option<(Namer, u64)> {
     match input {
         Input::Peer { from, message } => {
-            let (request, asks) = message_request(message);
-            Some((if asks { Namer::Peer(*from) } else { Namer::Me }, request))
+            let namer = if message.is_answer() { Namer::Me } else { Namer::Peer(*from) };
+            Some((namer, message.request().to_bits()))
         }
-        Input::NotSent { message, .. } => Some((Namer::Me, message_request(message).0)),
+        Input::NotSent { message, .. } => Some((Namer::Me, message.request().to_bits())),
         Input::Timer(Timer::Deadline(request) | Timer::Hedge(request) | Timer::Again(request)) => {
             Some((Namer::Me, request.to_bits()))
         }
@@ -308,31 +291,4 @@ pub enum Namer {
     Me,
     /// The peer that sent the frame.
     Peer(NodeId),
-}
-
-/// The request of a frame, and whether the frame asks for something.
-pub fn message_request(message: &ShardMessage) -> (u64, bool) {
-    let (request, asks) = match message {
-        ShardMessage::Replicate { request, .. }
-        | ShardMessage::Read { request, .. }
-        | ShardMessage::ForwardPut { request, .. }
-        | ShardMessage::List { request, .. }
-        | ShardMessage::Changes { request, .. }
-        | ShardMessage::AskStrong { request, .. }
-        | ShardMessage::ForwardStrong { request, .. }
-        | ShardMessage::Exchange { request, .. }
-        | ShardMessage::Probe { request, .. }
-        | ShardMessage::Collect { request, .. } => (request, true),
-        ShardMessage::Replicated { request, .. }
-        | ShardMessage::ReadAnswered { request, .. }
-        | ShardMessage::PutAnswered { request, .. }
-        | ShardMessage::Listed { request, .. }
-        | ShardMessage::ChangesAnswered { request, .. }
-        | ShardMessage::StrongAnswered { request, .. }
-        | ShardMessage::StrongReplied { request, .. }
-        | ShardMessage::ExchangeAnswered { request, .. }
-        | ShardMessage::ProbeAnswered { request, .. }
-        | ShardMessage::Collected { request, .. } => (request, false),
-    };
-    (request.to_bits(), asks)
 }

@@ -1,20 +1,16 @@
 //! The inputs and effects of a shard's step. They are the whole boundary between the core and its shell,
 //! which is a real node or the simulator.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::identity::NodeId;
-use crate::object::{BucketName, ObjectKey};
-use crate::protocol::collect::CollectRound;
-use crate::protocol::copy::{Copied, CopyRequest};
+use crate::object::BucketName;
 use crate::protocol::mark::Mark;
 use crate::protocol::message::{Purpose, RequestId, ShardMessage};
 use crate::protocol::observe::Observation;
+use crate::protocol::query::{Answer, Query, QueryId};
 use crate::protocol::request::{ClientReply, ClientRequest, ClientRequestId, Operation};
-use crate::protocol::status::{InspectId, OwnCopy, ShardStatus};
 use crate::protocol::store::{Batch, NextPage};
-use crate::protocol::stored::StoredPart;
 use crate::ring::RingVersion;
 use crate::ring::transfer::MoveReport;
 use crate::ring::view::View;
@@ -61,34 +57,8 @@ pub enum Input {
     View(Arc<View>),
     /// The free space of the disk has changed to this.
     Disk(DiskRoom),
-    /// Report your status. Answered by [`Effect::Inspected`].
-    Inspect(InspectId),
-    /// Report your own copy of an object. Answered by [`Effect::ObjectInspected`].
-    InspectObject {
-        /// Returned with the answer.
-        id: InspectId,
-        key: ObjectKey,
-    },
-    /// Show a backup your replica of a partition. Answered by [`Effect::Copied`].
-    Copy {
-        /// Returned with the answer.
-        id: InspectId,
-        asked: Box<CopyRequest>,
-    },
-    /// Raise the collection rounds of all partitions, so that strong keys get versions above this one. Answered by
-    /// [`Effect::RoundsRaised`].
-    RaiseRounds {
-        /// Returned with the answer.
-        id: InspectId,
-        to: CollectRound,
-    },
-    /// Report your part in what is stored. Answered by [`Effect::StoredInspected`].
-    InspectStored {
-        /// Returned with the answer.
-        id: InspectId,
-        /// Nodes that don't answer, for which others count.
-        without: BTreeSet<NodeId>,
-    },
+    /// A query of this node. Answered by [`Effect::Answered`] with the same id.
+    Query { id: QueryId, query: Query },
     /// The node stops in an orderly way. No new work begins afterwards, but other inputs may still arrive.
     Stopping,
 }
@@ -162,32 +132,8 @@ pub enum Effect {
     /// Tell membership which moving partitions this shard has confirmed and handed over. The list is always
     /// complete and already on disk.
     Moved(MoveReport),
-    /// The answer to [`Input::Inspect`].
-    Inspected {
-        /// From [`Input::Inspect`].
-        id: InspectId,
-        status: Box<ShardStatus>,
-    },
-    /// The answer to [`Input::InspectObject`]; none if the shard knows no ring.
-    ObjectInspected {
-        /// From [`Input::InspectObject`].
-        id: InspectId,
-        copy: Option<Box<OwnCopy>>,
-    },
-    /// The answer to [`Input::Copy`].
-    Copied {
-        /// From [`Input::Copy`].
-        id: InspectId,
-        copied: Box<Copied>,
-    },
-    /// The answer to [`Input::RaiseRounds`]: the rounds are on disk.
-    RoundsRaised(InspectId),
-    /// The answer to [`Input::InspectStored`].
-    StoredInspected {
-        /// From [`Input::InspectStored`].
-        id: InspectId,
-        part: StoredPart,
-    },
+    /// The answer to [`Input::Query`].
+    Answered { id: QueryId, answer: Answer },
     /// Report an event to the logs, the metrics, the console and the simulator's trace.
     Observe(Observation),
 }

@@ -429,7 +429,78 @@ pub enum ShardMessage {
     ProbeAnswered { request: RequestId, answer: ProbeAnswer },
 }
 
+/// What decides which shard of a node gets a message or a query.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route<'a> {
+    /// The shard of the key's partition.
+    Key(&'a ObjectKey),
+    /// The shard of this partition.
+    Partition(Partition),
+    /// This shard, modulo the receiver's number of shards.
+    Shard(u8),
+    /// The shard that sent this request.
+    Answer(RequestId),
+}
+
 impl ShardMessage {
+    /// The request that this message makes or answers.
+    pub const fn request(&self) -> RequestId {
+        match self {
+            Self::Replicate { request, .. }
+            | Self::Replicated { request, .. }
+            | Self::Read { request, .. }
+            | Self::ReadAnswered { request, .. }
+            | Self::ForwardPut { request, .. }
+            | Self::PutAnswered { request, .. }
+            | Self::List { request, .. }
+            | Self::Listed { request, .. }
+            | Self::Changes { request, .. }
+            | Self::ChangesAnswered { request, .. }
+            | Self::Exchange { request, .. }
+            | Self::ExchangeAnswered { request, .. }
+            | Self::Collect { request, .. }
+            | Self::Collected { request, .. }
+            | Self::AskStrong { request, .. }
+            | Self::StrongAnswered { request, .. }
+            | Self::ForwardStrong { request, .. }
+            | Self::StrongReplied { request, .. }
+            | Self::Probe { request, .. }
+            | Self::ProbeAnswered { request, .. } => *request,
+        }
+    }
+
+    /// Requests go to the shard of their data, answers to the shard that asked.
+    pub const fn route(&self) -> Route<'_> {
+        match self {
+            Self::Replicate { key, .. } | Self::Read { key, .. } | Self::AskStrong { key, .. } => {
+                Route::Key(key)
+            }
+            Self::ForwardPut { asked, .. } => Route::Key(&asked.key),
+            Self::ForwardStrong { asked, .. } => Route::Key(&asked.key),
+            Self::List { asked, .. } => Route::Partition(asked.partition),
+            Self::Exchange { partition, .. } | Self::Collect { partition, .. } => {
+                Route::Partition(*partition)
+            }
+            Self::Changes { asked, .. } => Route::Shard(asked.shard),
+            Self::Probe { shard, .. } => Route::Shard(*shard),
+            Self::Replicated { request, .. }
+            | Self::ReadAnswered { request, .. }
+            | Self::PutAnswered { request, .. }
+            | Self::Listed { request, .. }
+            | Self::ChangesAnswered { request, .. }
+            | Self::ExchangeAnswered { request, .. }
+            | Self::Collected { request, .. }
+            | Self::StrongAnswered { request, .. }
+            | Self::StrongReplied { request, .. }
+            | Self::ProbeAnswered { request, .. } => Route::Answer(*request),
+        }
+    }
+
+    /// Whether this answers a request of the receiver.
+    pub const fn is_answer(&self) -> bool {
+        matches!(self.route(), Route::Answer(_))
+    }
+
     /// The newest ring that the sender of a request knows (rule 16).
     pub const fn senders_ring(&self) -> Option<RingVersion> {
         match self {

@@ -12,10 +12,6 @@ use crate::staleness::WriteDelays;
 use crate::time::{Instant, WallTime};
 use crate::token::Partition;
 
-/// Identifies a status request, so that the answer reaches the one who asked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct InspectId(pub u64);
-
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ShardStatus {
     /// The replicas that this shard keeps.

@@ -1,10 +1,8 @@
-//! Serves backups: shows them this node's replicas, and raises collection rounds for restored strong keys.
+//! Serves backups: shows them this node's replicas.
 
 use crate::merkle::Tree;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::copy::{Copied, CopiedLeaves, CopyAnswer, CopyAsk, CopyRequest};
-use crate::protocol::effect::{Effect, Effects, Ticket};
-use crate::protocol::status::InspectId;
 use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
 use crate::shard::Shard;
@@ -58,21 +56,5 @@ impl Shard {
             fallbacks: place.rings().flat_map(|ring| ring.hint_holders(partition)).collect(),
             sums: Tree::leaves(tree).map(<[_]>::to_vec).unwrap_or_default(),
         })
-    }
-
-    /// Raises the collection round of every partition, so that strong keys get versions above it. Answered when that is
-    /// on disk.
-    pub(super) fn raise_rounds(&mut self, id: InspectId, to: CollectRound, out: &mut Effects) {
-        let here: Vec<Partition> = self.partitions_here().collect();
-        match self.replica.raise_rounds(here, to, out) {
-            Some(ticket) => self.raised.push((ticket, id)),
-            None => out.push(Effect::RoundsRaised(id)),
-        }
-    }
-
-    pub(super) fn rounds_synced(&mut self, ticket: Ticket, out: &mut Effects) {
-        for (_, id) in self.raised.extract_if(.., |(of, _)| *of <= ticket) {
-            out.push(Effect::RoundsRaised(id));
-        }
     }
 }

@@ -1,7 +1,7 @@
 //! Sends probes and answers them. One probe serves three purposes: it shows whether a peer answers
 //! ([`crate::peers::probes`]), reads its clock, and exchanges marks ([`super::witness`]).
 
-use super::{Phase, Shard, asks};
+use super::{Phase, Shard};
 use crate::identity::NodeId;
 use crate::peers::probes::PROBE_INTERVAL;
 use crate::protocol::effect::{Effect, Timer};
@@ -84,7 +84,7 @@ impl Shard {
             if !self.peers.probes.is_probed(*to) {
                 continue;
             }
-            if asks(message).is_some() {
+            if !message.is_answer() {
                 self.peers.probes.asked(env.now.instant, *to);
                 has_sent = true;
             }

@@ -65,7 +65,7 @@ impl Shard {
         })
     }
 
-    /// The status that [`Input::Inspect`](crate::protocol::effect::Input::Inspect) asks for.
+    /// The status that [`Query::Status`](crate::protocol::query::Query::Status) asks for.
     pub fn status(&self) -> ShardStatus {
         let partitions = self.kept_partitions().map(|partition| {
             let found = self.replica.found(partition);

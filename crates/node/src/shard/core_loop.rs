@@ -9,13 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use stator_core::protocol::copy::Copied;
 use stator_core::protocol::effect::{Effect, Effects, Input, Scan, Ticket, Timer};
 use stator_core::protocol::message::ShardMessage;
+use stator_core::protocol::query::{Answer, Query, QueryId};
 use stator_core::protocol::request::{ClientReply, ClientRequest, ClientRequestId, RequestError};
-use stator_core::protocol::status::{InspectId, OwnCopy, ShardStatus};
 use stator_core::protocol::store::{Batch, NextPage};
-use stator_core::protocol::stored::StoredPart;
 use stator_core::shard::Shard;
 use stator_core::time::{Instant, Now};
 use stator_wire::hello::Lane;
@@ -76,11 +74,7 @@ pub(super) struct CoreLoop {
     /// Bytes that background work has sent.
     traffic: Traffic,
     tracer: ShardTracer,
-    inspections: HashMap<InspectId, oneshot::Sender<ShardStatus>>,
-    looks: HashMap<InspectId, oneshot::Sender<Option<OwnCopy>>>,
-    copies: HashMap<InspectId, oneshot::Sender<Copied>>,
-    raising: HashMap<InspectId, oneshot::Sender<()>>,
-    counts: HashMap<InspectId, oneshot::Sender<StoredPart>>,
+    queries: HashMap<QueryId, oneshot::Sender<Answer>>,
     /// Inputs to step next: new requests, and what this turn itself has produced.
     pending: VecDeque<Input>,
     /// Whether requests with default settings could ever be carried out.
@@ -123,11 +117,7 @@ impl CoreLoop {
             traffic: Traffic::default(),
             tracer,
             pending: VecDeque::from([Input::Started]),
-            inspections: HashMap::new(),
-            looks: HashMap::new(),
-            copies: HashMap::new(),
-            raising: HashMap::new(),
-            counts: HashMap::new(),
+            queries: HashMap::new(),
             has_served: false,
             is_leaving: false,
         }
@@ -318,39 +308,20 @@ impl CoreLoop {
                 };
                 self.readers.read(*accepted, reader);
             }
-            ShardEvent::Inspect(reply) => {
-                let (messages, links) = (self.inbox.len(), self.links.connected());
-                self.setup.counters.waiting(messages, self.unsynced.bytes(), links);
-                self.next_client += 1;
-                let id = InspectId(self.next_client);
-                self.inspections.insert(id, reply);
-                self.pending.push_back(Input::Inspect(id));
-            }
-            ShardEvent::InspectObject(key, reply) => {
-                self.next_client += 1;
-                let id = InspectId(self.next_client);
-                self.looks.insert(id, reply);
-                self.pending.push_back(Input::InspectObject { id, key: *key });
-            }
-            ShardEvent::Copy(asked, reply) => {
-                self.next_client += 1;
-                let id = InspectId(self.next_client);
-                self.copies.insert(id, reply);
-                self.pending.push_back(Input::Copy { id, asked });
-            }
-            ShardEvent::RaiseRounds(to, reply) => {
-                self.next_client += 1;
-                let id = InspectId(self.next_client);
-                self.raising.insert(id, reply);
-                self.pending.push_back(Input::RaiseRounds { id, to });
-            }
-            ShardEvent::InspectStored(without, reply) => {
-                self.next_client += 1;
-                let id = InspectId(self.next_client);
-                self.counts.insert(id, reply);
-                self.pending.push_back(Input::InspectStored { id, without });
-            }
+            ShardEvent::Query { query, reply } => self.take_query(*query, reply),
         }
+    }
+
+    fn take_query(&mut self, query: Query, reply: oneshot::Sender<Answer>) {
+        if matches!(query, Query::Status) {
+            // Metrics read these gauges right after the status.
+            let (messages, links) = (self.inbox.len(), self.links.connected());
+            self.setup.counters.waiting(messages, self.unsynced.bytes(), links);
+        }
+        self.next_client += 1;
+        let id = QueryId(self.next_client);
+        self.queries.insert(id, reply);
+        self.pending.push_back(Input::Query { id, query });
     }
 
     fn take_call(&mut self, call: ClientCall) {
@@ -395,31 +366,13 @@ impl CoreLoop {
             Effect::NewerRing { at, version } => membership.newer_ring(at, version),
             Effect::BucketCreated(bucket) => membership.bucket_made(bucket),
             Effect::Moved(progress) => membership.shard_moved(self.setup.index.0, progress),
-            Effect::Inspected { id, mut status } => {
-                self.traffic.tell(&mut status.upkeep);
-                if let Some(waits) = self.inspections.remove(&id) {
+            Effect::Answered { id, mut answer } => {
+                if let Answer::Status(status) = &mut answer {
+                    self.traffic.tell(&mut status.upkeep);
+                }
+                if let Some(reply) = self.queries.remove(&id) {
                     // The caller may have gone.
-                    let _ = waits.send(*status);
-                }
-            }
-            Effect::ObjectInspected { id, copy } => {
-                if let Some(waits) = self.looks.remove(&id) {
-                    let _ = waits.send(copy.map(|copy| *copy));
-                }
-            }
-            Effect::Copied { id, copied } => {
-                if let Some(waits) = self.copies.remove(&id) {
-                    let _ = waits.send(*copied);
-                }
-            }
-            Effect::RoundsRaised(id) => {
-                if let Some(waits) = self.raising.remove(&id) {
-                    let _ = waits.send(());
-                }
-            }
-            Effect::StoredInspected { id, part } => {
-                if let Some(waits) = self.counts.remove(&id) {
-                    let _ = waits.send(part);
+                    let _ = reply.send(answer);
                 }
             }
             Effect::Observe(observation) => {

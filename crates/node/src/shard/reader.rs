@@ -153,7 +153,7 @@ impl Reader {
 
     fn home(&self, message: &ShardMessage) -> Option<ShardIndex> {
         let view = self.me.view.load();
-        match home(message, view.ring.as_deref(), self.me.shards) {
+        match home(message.route(), view.ring.as_deref(), self.me.shards) {
             Home::Shard(shard) => Some(shard),
             Home::Any => Some(self.shard),
             Home::Nowhere => None,

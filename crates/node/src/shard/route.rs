@@ -1,14 +1,13 @@
-//! Decides which shard of this node a peer's message is for.
+//! Decides which shard of this node a peer's message or a query is for.
 
-use stator_core::object::ObjectKey;
-use stator_core::protocol::message::ShardMessage;
+use stator_core::protocol::message::Route;
 use stator_core::ring::Ring;
 use stator_core::token::Partition;
 
 use crate::store_writer::ShardIndex;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Home {
+pub(crate) enum Home {
     Shard(ShardIndex),
     /// Any shard: without a ring no shard owns anything, and each refuses the request.
     Any,
@@ -16,46 +15,23 @@ pub(super) enum Home {
     Nowhere,
 }
 
-/// Requests go to the shard of their partition (`p mod shards`), answers to the shard that asked.
-pub(super) fn home(message: &ShardMessage, ring: Option<&Ring>, shards: u8) -> Home {
-    match message {
-        ShardMessage::Replicate { key, .. }
-        | ShardMessage::Read { key, .. }
-        | ShardMessage::AskStrong { key, .. } => of_key(key, ring, shards),
-        ShardMessage::ForwardStrong { asked, .. } => of_key(&asked.key, ring, shards),
-        ShardMessage::ForwardPut { asked, .. } => of_key(&asked.key, ring, shards),
-        ShardMessage::Changes { asked, .. } => Home::Shard(of_partition(asked.partition(), shards)),
-        ShardMessage::Probe { shard, .. } => Home::Shard(ShardIndex(shard % shards)),
-        ShardMessage::List { asked, .. } => Home::Shard(of_partition(asked.partition, shards)),
-        ShardMessage::Exchange { partition, .. } | ShardMessage::Collect { partition, .. } => {
-            Home::Shard(of_partition(*partition, shards))
+/// The shard at the end of a route.
+pub(crate) fn home(route: Route<'_>, ring: Option<&Ring>, shards: u8) -> Home {
+    match route {
+        Route::Key(key) => ring.map_or(Home::Any, |ring| {
+            Home::Shard(of_partition(ring.partition_of(key.token()), shards))
+        }),
+        Route::Partition(partition) => Home::Shard(of_partition(partition, shards)),
+        Route::Shard(shard) => Home::Shard(ShardIndex(shard % shards)),
+        Route::Answer(request) if request.shard() < shards => {
+            Home::Shard(ShardIndex(request.shard()))
         }
-        ShardMessage::Replicated { request, .. }
-        | ShardMessage::ReadAnswered { request, .. }
-        | ShardMessage::PutAnswered { request, .. }
-        | ShardMessage::Listed { request, .. }
-        | ShardMessage::ChangesAnswered { request, .. }
-        | ShardMessage::StrongAnswered { request, .. }
-        | ShardMessage::StrongReplied { request, .. }
-        | ShardMessage::ExchangeAnswered { request, .. }
-        | ShardMessage::ProbeAnswered { request, .. }
-        | ShardMessage::Collected { request, .. } => {
-            if request.shard() < shards {
-                Home::Shard(ShardIndex(request.shard()))
-            } else {
-                Home::Nowhere
-            }
-        }
+        Route::Answer(_) => Home::Nowhere,
     }
 }
 
 pub(crate) fn of_partition(partition: Partition, shards: u8) -> ShardIndex {
     ShardIndex((partition.get() % u32::from(shards)) as u8)
-}
-
-fn of_key(key: &ObjectKey, ring: Option<&Ring>, shards: u8) -> Home {
-    let Some(ring) = ring else { return Home::Any };
-    Home::Shard(of_partition(ring.partition_of(key.token()), shards))
 }
 
 #[cfg(test)]
@@ -65,7 +41,7 @@ mod tests {
     use stator_core::identity::{ClusterId, NodeId};
     use stator_core::protocol::collect::CollectRound;
     use stator_core::protocol::mark::Mark;
-    use stator_core::protocol::message::{AckStage, ReadKind, RequestId};
+    use stator_core::protocol::message::{AckStage, ReadKind, RequestId, ShardMessage};
     use stator_core::ring::RingVersion;
     use stator_core::ring::transfer::Epoch;
     use stator_core::token::PartitionCount;
@@ -81,8 +57,8 @@ mod tests {
             let (epoch, round) = (Epoch::settled(RingVersion(1)), CollectRound::default());
             let read = ShardMessage::Read { request, epoch, round, key, kind: ReadKind::State };
             let expected = Home::Shard(ShardIndex((partition.get() % 3) as u8));
-            assert_eq!(home(&read, Some(&ring), 3), expected);
-            assert_eq!(home(&read, None, 3), Home::Any);
+            assert_eq!(home(read.route(), Some(&ring), 3), expected);
+            assert_eq!(home(read.route(), None, 3), Home::Any);
         }
         let answer = |shard| ShardMessage::Replicated {
             request: RequestId::new(shard, 7),
@@ -92,7 +68,7 @@ mod tests {
             mark: Mark::default(),
             stage: Ok(AckStage::Durable),
         };
-        assert_eq!(home(&answer(2), Some(&ring), 3), Home::Shard(ShardIndex(2)));
-        assert_eq!(home(&answer(3), Some(&ring), 3), Home::Nowhere);
+        assert_eq!(home(answer(2).route(), Some(&ring), 3), Home::Shard(ShardIndex(2)));
+        assert_eq!(home(answer(3).route(), Some(&ring), 3), Home::Nowhere);
     }
 }

@@ -1,6 +1,5 @@
 //! The node as one client may use it.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,13 +11,10 @@ use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminDone, AdminError, AdminReply, AdminRequest};
 use stator_core::object::context::{ContextError, SealedContext};
 use stator_core::object::{BucketName, Key, ObjectKey};
-use stator_core::protocol::collect::CollectRound;
-use stator_core::protocol::copy::{Copied, CopyRequest};
+use stator_core::protocol::query::{Answer, Answers, Query};
 use stator_core::protocol::request::{
     ClientReply, Done, ListRequest, NewValue, Operation, StrongRequest,
 };
-use stator_core::protocol::status::{NodeStatus, OwnCopy};
-use stator_core::protocol::stored::StoredPart;
 use stator_core::ring::view::View;
 use stator_core::strong::{Change, Condition, Work};
 use stator_db::KeyLock;
@@ -313,6 +309,16 @@ fn sees(caller: &Caller, access: &Access, bucket: &BucketName) -> bool {
     rights.any(|right| caller.may(access, right, On::Some(bucket)).is_ok())
 }
 
+/// The right that a query requires, and on what. Keep the match exhaustive, so that no new query goes unchecked.
+const fn required_right(query: &Query) -> Option<(Right, On<'_>)> {
+    match query {
+        // Each route that shows the status requires its own right. Counts are filtered by bucket instead.
+        Query::Status | Query::Stored { .. } => None,
+        Query::OwnCopy(key) => Some((Right::Read, On::Key(key))),
+        Query::Copy(_) | Query::RaiseRounds(_) => Some((Right::Cluster, On::Cluster)),
+    }
+}
+
 impl Backend for Guarded {
     fn request(&self, operation: Operation, timeout: Duration) -> Reply<'_, ClientReply> {
         if let Err(denied) = self.may_carry_out(&operation) {
@@ -378,37 +384,19 @@ impl Backend for Guarded {
         })
     }
 
-    fn inspect(&self) -> Reply<'_, NodeStatus> {
-        self.node.inspect()
-    }
-
-    fn stored(&self, without: BTreeSet<NodeId>) -> Reply<'_, StoredPart> {
+    fn query(&self, query: Query) -> Reply<'_, Answers> {
+        if required_right(&query).is_some_and(|(right, on)| self.may_all(&[right], on).is_err()) {
+            return Box::pin(async { Answers::default() });
+        }
         Box::pin(async move {
-            let mut part = self.node.stored(without).await;
-            part.buckets.retain(|bucket, _| self.lists_all(bucket));
-            part
+            let mut answers = self.node.query(query).await;
+            for answer in &mut answers.received {
+                if let Answer::Stored(part) = answer {
+                    part.buckets.retain(|bucket, _| self.lists_all(bucket));
+                }
+            }
+            answers
         })
-    }
-
-    fn own_copy(&self, key: ObjectKey) -> Reply<'_, Option<OwnCopy>> {
-        if self.may_all(&[Right::Read], On::Key(&key)).is_err() {
-            return Box::pin(async { None });
-        }
-        self.node.own_copy(key)
-    }
-
-    fn copy(&self, asked: CopyRequest) -> Reply<'_, Option<Copied>> {
-        if self.may(Needs::Cluster(Right::Cluster)).is_err() {
-            return Box::pin(async { None });
-        }
-        self.node.copy(asked)
-    }
-
-    fn raise_rounds(&self, to: CollectRound) -> Reply<'_, bool> {
-        if self.may(Needs::Cluster(Right::Cluster)).is_err() {
-            return Box::pin(async { false });
-        }
-        self.node.raise_rounds(to)
     }
 
     fn top(&self, most: usize) -> TopKeys {

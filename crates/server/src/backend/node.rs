@@ -1,6 +1,5 @@
 //! The backend of a real node.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,11 +7,8 @@ use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminReply, AdminRequest};
 use stator_core::object::ObjectKey;
 use stator_core::object::context::{ContextError, SealedContext};
-use stator_core::protocol::collect::CollectRound;
-use stator_core::protocol::copy::{Copied, CopyRequest};
+use stator_core::protocol::query::{Answers, Query};
 use stator_core::protocol::request::{ClientReply, Operation};
-use stator_core::protocol::status::{NodeStatus, OwnCopy};
-use stator_core::protocol::stored::StoredPart;
 use stator_core::ring::view::View;
 use stator_db::KeyLock;
 use stator_node::{NodeHandle, NodeStats, Readiness, TopKeys};
@@ -42,24 +38,8 @@ impl Backend for NodeHandle {
         Box::pin(NodeHandle::admin(self, request, timeout))
     }
 
-    fn inspect(&self) -> Reply<'_, NodeStatus> {
-        Box::pin(NodeHandle::inspect(self))
-    }
-
-    fn stored(&self, without: BTreeSet<NodeId>) -> Reply<'_, StoredPart> {
-        Box::pin(async move { NodeHandle::stored(self, &without).await })
-    }
-
-    fn own_copy(&self, key: ObjectKey) -> Reply<'_, Option<OwnCopy>> {
-        Box::pin(NodeHandle::own_copy(self, key))
-    }
-
-    fn copy(&self, asked: CopyRequest) -> Reply<'_, Option<Copied>> {
-        Box::pin(NodeHandle::copy(self, asked))
-    }
-
-    fn raise_rounds(&self, to: CollectRound) -> Reply<'_, bool> {
-        Box::pin(NodeHandle::raise_rounds(self, to))
+    fn query(&self, query: Query) -> Reply<'_, Answers> {
+        Box::pin(NodeHandle::query(self, query))
     }
 
     fn top(&self, most: usize) -> TopKeys {

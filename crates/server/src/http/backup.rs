@@ -16,6 +16,7 @@ use stator_core::membership::admin::AdminRequest;
 use stator_core::merkle::LeafIndex;
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::copy::{CopyAsk, CopyRequest, MAX_LEAVES_COPIED};
+use stator_core::protocol::query::Query;
 use stator_core::token::{Partition, PartitionCount};
 use stator_wire::proto;
 
@@ -73,7 +74,7 @@ async fn restore(front: Shared, request: Request) -> Answer {
         return Err(malformed(format!("versions_above can be at most {highest}")));
     }
     if let Some(version) = document.versions_above
-        && !front.backend.raise_rounds(CollectRound(version)).await
+        && !front.backend.query(Query::RaiseRounds(CollectRound(version))).await.is_complete()
     {
         let detail = "the node is not ready, or its disk is slow: try again shortly";
         return Err(Problem::new(kind::OVERLOADED, detail));
@@ -112,7 +113,8 @@ pub(super) async fn replica(front: Shared, request: Request) -> Answer {
     let round = CollectRound(
         params.number("round", 0..=CollectRound::HIGHEST_REQUESTED.0)?.unwrap_or_default(),
     );
-    let Some(copied) = front.backend.copy(CopyRequest::new(partition, round, ask)).await else {
+    let query = Query::Copy(Box::new(CopyRequest::new(partition, round, ask)));
+    let Some(copied) = front.backend.query(query).await.into_copied() else {
         let detail = "the node was too busy to answer: try again shortly";
         return Err(Problem::new(kind::OVERLOADED, detail));
     };

@@ -14,6 +14,7 @@ use stator_core::access::Right;
 use stator_core::identity::NodeId;
 use stator_core::object::{ConflictRule, Content, ObjectKey, Sibling};
 use stator_core::protocol::message::EncodedState;
+use stator_core::protocol::query::Query;
 use stator_core::protocol::status::OwnCopy;
 use stator_core::version::Dot;
 
@@ -50,7 +51,7 @@ pub(super) async fn told(front: &Front, key: ObjectKey) -> Result<ReplicaDocumen
         let detail = "the node doesn't know the ring yet: commit its join, or ask another node";
         return Err(Problem::new(kind::NOT_MEMBER, detail));
     }
-    let Some(copy) = front.backend.own_copy(key).await else {
+    let Some(copy) = front.backend.query(Query::OwnCopy(key)).await.into_own_copy() else {
         let detail = "the node was too busy to look up its copy: try again shortly";
         return Err(Problem::new(kind::OVERLOADED, detail));
     };

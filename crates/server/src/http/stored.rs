@@ -20,6 +20,7 @@ use stator_client::{
 };
 use stator_core::identity::NodeId;
 use stator_core::object::BucketName;
+use stator_core::protocol::query::Query;
 use stator_core::protocol::stored::{BucketPart, Stored};
 
 use self::level::{Asked, Level, Reading};
@@ -114,7 +115,7 @@ pub(super) async fn part(front: Shared, request: Request) -> Answer {
             "without= takes the ids of nodes, separated by commas: GET /v1/members has them";
         Problem::new(kind::QUERY_INVALID, detail)
     })?;
-    let part = front.backend.stored(without).await;
+    let part = front.backend.query(Query::Stored { without }).await.into_stored();
     let bucket = |(bucket, part): (&BucketName, &BucketPart)| BucketPartDocument {
         bucket: bucket.to_string(),
         stored: document(part.stored),

@@ -1,6 +1,5 @@
 //! A node that records what it is asked and answers what the test says.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use stator_core::object::{
     Sibling, Value,
 };
 use stator_core::protocol::changes::ChangesPage;
+use stator_core::protocol::query::{self, Answer, Query};
 use stator_core::protocol::request::{
     Answered, ClientReply, Done, GetReply, ListPage, Operation, PutReply, RequestError,
 };
@@ -188,17 +188,24 @@ impl Backend for Fake {
         Box::pin(std::future::ready(answer))
     }
 
-    fn inspect(&self) -> Reply<'_, NodeStatus> {
-        Box::pin(std::future::ready(lock(&self.condition).clone()))
-    }
-
-    fn stored(&self, without: BTreeSet<NodeId>) -> Reply<'_, StoredPart> {
-        let part = if without.contains(&ME) { None } else { Some(lock(&self.stored).clone()) };
-        Box::pin(std::future::ready(part.unwrap_or_default()))
-    }
-
-    fn own_copy(&self, _key: ObjectKey) -> Reply<'_, Option<OwnCopy>> {
-        Box::pin(std::future::ready(lock(&self.own_copy).clone()))
+    fn query(&self, query: Query) -> Reply<'_, query::Answers> {
+        let one = query::Answers::one;
+        let answers = match query {
+            Query::Status => {
+                // The first shard reports everything.
+                let NodeStatus { shards, silent_shards, whole } = lock(&self.condition).clone();
+                let mut received = vec![Answer::Status(Box::new(whole))];
+                received.resize((shards - silent_shards).into(), Answer::Status(Box::default()));
+                query::Answers { expected: shards, received }
+            }
+            Query::Stored { without } if without.contains(&ME) => one(None),
+            Query::Stored { .. } => one(Some(Answer::Stored(lock(&self.stored).clone()))),
+            Query::OwnCopy(_) => {
+                one(Some(Answer::OwnCopy(lock(&self.own_copy).clone().map(Box::new))))
+            }
+            Query::Copy(_) | Query::RaiseRounds(_) => one(None),
+        };
+        Box::pin(std::future::ready(answers))
     }
 
     fn top(&self, most: usize) -> TopKeys {

@@ -15,7 +15,6 @@ use crate::client::Held;
 use crate::disk::Writer;
 use crate::history::{Fate, History};
 use crate::layout::Layout;
-use crate::node::message_request;
 use crate::payload::CallId;
 
 /// The number of nodes of a small world.
@@ -267,8 +266,8 @@ impl Cluster {
     fn drop_what_nobody_waits_for(&mut self) {
         let hosts = &self.hosts;
         self.flights.retain(|flight| {
-            let (request, asks) = message_request(&flight.message);
-            asks || hosts[flight.to.node].requests.contains_key(&request)
+            let request = flight.message.request().to_bits();
+            !flight.message.is_answer() || hosts[flight.to.node].requests.contains_key(&request)
         });
     }
 

@@ -17,7 +17,6 @@ use super::scenario::Step;
 use crate::client::Held;
 use crate::event::Process;
 use crate::history::{Asked, Begun, Fate, Reading, Seen, WriteKind, WriteNeeds, read_versions};
-use crate::node::message_request;
 use crate::payload::{CallId, payload};
 use crate::witness::{is_durable, mintings};
 
@@ -93,11 +92,7 @@ impl Cluster {
             | Effect::BucketCreated(_)
             | Effect::Moved(_)
             | Effect::ReadAhead { .. }
-            | Effect::Inspected { .. }
-            | Effect::ObjectInspected { .. }
-            | Effect::Copied { .. }
-            | Effect::RoundsRaised(_)
-            | Effect::StoredInspected { .. }
+            | Effect::Answered { .. }
             | Effect::Observe(_) => {}
         }
         None
@@ -109,7 +104,7 @@ impl Cluster {
         peer: usize,
         message: ShardMessage,
     ) -> Option<(usize, ShardMessage)> {
-        let (request, asks) = message_request(&message);
+        let (request, asks) = (message.request().to_bits(), !message.is_answer());
         let host = &self.hosts[at];
         let call = if asks { host.requests.get(&request).copied() } else { None };
         let from = host.process();

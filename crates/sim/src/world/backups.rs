@@ -11,7 +11,8 @@ use stator_core::merkle::{LEAVES, LeafIndex, TreeSum};
 use stator_core::object::ObjectState;
 use stator_core::protocol::copy::{Copied, CopyRequest};
 use stator_core::protocol::effect::Input;
-use stator_core::protocol::status::{InspectId, ShardStatus};
+use stator_core::protocol::query::{Query, QueryId};
+use stator_core::protocol::status::ShardStatus;
 use stator_core::shard::Shard;
 use stator_core::time::Instant;
 use stator_core::token::Partition;
@@ -181,7 +182,7 @@ impl World {
         }
         let at = Process { node: place, boot: self.nodes[place].boot };
         let shard = (asked.partition.get() % u32::from(self.layout.shards[place])) as u8;
-        let input = Input::Copy { id: InspectId(0), asked: Box::new(asked) };
+        let input = Input::Query { id: QueryId(0), query: Query::Copy(Box::new(asked)) };
         self.take_turn(at, shard, input, None);
         self.backups.as_mut()?.answer.take()
     }

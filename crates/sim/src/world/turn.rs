@@ -8,6 +8,7 @@ use stator_core::object::ObjectKey;
 use stator_core::protocol::effect::{Effect, Effects, Input, Timer};
 use stator_core::protocol::message::{ExchangeAnswer, ExchangeAsk, Purpose, ShardMessage};
 use stator_core::protocol::observe::Observation;
+use stator_core::protocol::query::Answer;
 
 use super::rounds::{has_agreed, is_of_a_round};
 use super::strong::FIRST;
@@ -18,7 +19,7 @@ use crate::event::{Event, Process, show_message};
 use crate::faults::FaultKind;
 use crate::history::WriteKind;
 use crate::network::Direction;
-use crate::node::{Namer, message_request, request_of};
+use crate::node::{Namer, request_of};
 use crate::payload::CallId;
 use crate::tracer::Concern;
 use crate::witness::{collected, mintings};
@@ -174,12 +175,8 @@ impl World {
                 self.tell_membership(at.node, MembershipInput::ShardMoved { shard, progress });
             }
             Effect::RolledBack { .. } => self.set_store_aside(at.node),
-            Effect::Copied { copied, .. } => self.copied(*copied),
-            Effect::Inspected { .. }
-            | Effect::ObjectInspected { .. }
-            | Effect::RoundsRaised(_)
-            | Effect::StoredInspected { .. }
-            | Effect::Observe(_) => {}
+            Effect::Answered { answer: Answer::Copy(copied), .. } => self.copied(*copied),
+            Effect::Answered { .. } | Effect::Observe(_) => {}
         }
     }
 
@@ -192,7 +189,7 @@ impl World {
         message: ShardMessage,
     ) {
         let peer = self.layout.place_of(to);
-        let (request, asks) = message_request(&message);
+        let (request, asks) = (message.request().to_bits(), !message.is_answer());
         let call = call.or_else(|| match &message {
             ShardMessage::ForwardPut { asked, remaining, .. } => self
                 .delete_with_deadline(at, &asked.key, *remaining)

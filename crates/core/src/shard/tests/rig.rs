@@ -19,11 +19,12 @@ use crate::protocol::message::{
 use crate::hints::HintLimits;
 use crate::object::{BucketName, Content, Metadata, ObjectKey, ObjectState, StrongState, Value};
 use crate::protocol::observe::Observation;
+use crate::protocol::query::{self, Query, QueryId};
 use crate::protocol::request::{
     Answered, ClientReply, ClientRequest, ClientRequestId, Done, ListRequest, Operation,
     Precedence, PutRequest, StrongReply,
 };
-use crate::protocol::status::{InspectId, OwnCopy};
+use crate::protocol::status::OwnCopy;
 use crate::protocol::store::disk::Disk;
 use crate::quorum::{QuorumMode, QuorumOptions};
 use crate::random::Random;
@@ -192,10 +193,12 @@ impl Rig {
             }
             ["restart", which] => self.restart(node(which)),
             ["patrol", which] => self.step(node(which), Input::Timer(Timer::Tick)),
-            ["status", which] => self.step(node(which), Input::Inspect(InspectId(0))),
+            ["status", which] => {
+                self.step(node(which), Input::Query { id: QueryId(0), query: Query::Status })
+            }
             ["own", which, key] => {
                 let key = object(key);
-                self.step(node(which), Input::InspectObject { id: InspectId(0), key });
+                self.step(node(which), Input::Query { id: QueryId(0), query: Query::OwnCopy(key) });
             }
             ["started", which] => self.step(node(which), Input::Started),
             ["lose", which] => self.lose(node(which)),
@@ -369,8 +372,10 @@ impl Rig {
                 self.nodes.get_mut(&id).expect("a node of the script").timers.push((at, timer));
             }
             Effect::ReadAhead { scan, .. } => self.step(id, Input::ReadAhead(scan)),
-            Effect::ObjectInspected { copy, .. } => self.on_copy(id, &copy.expect("a ring")),
-            Effect::Inspected { status, .. } => {
+            Effect::Answered { answer: query::Answer::OwnCopy(copy), .. } => {
+                self.on_copy(id, &copy.expect("a ring"))
+            }
+            Effect::Answered { answer: query::Answer::Status(status), .. } => {
                 let hints: Vec<String> = status
                     .hints
                     .iter()
@@ -392,9 +397,7 @@ impl Rig {
             Effect::BucketCreated(_)
             | Effect::RolledBack { .. }
             | Effect::Moved(_)
-            | Effect::Copied { .. }
-            | Effect::RoundsRaised(_)
-            | Effect::StoredInspected { .. }
+            | Effect::Answered { .. }
             | Effect::Observe(_) => {}
         }
     }

@@ -9,6 +9,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use stator_client::StalenessDocument;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminDone, AdminRequest, ClusterStatus};
+use stator_core::protocol::query::Query;
 use stator_core::protocol::status::NodeStatus;
 use stator_core::protocol::stored::StoredPart;
 use stator_core::ring::view::View;
@@ -71,7 +72,11 @@ impl Reading {
             view: backend.view(),
             staleness: estimates::told(front).await,
             // The sums say nothing of a single bucket.
-            stored: front.unguarded.stored(away.collect()).await,
+            stored: front
+                .unguarded
+                .query(Query::Stored { without: away.collect() })
+                .await
+                .into_stored(),
             cluster,
             responses: front.requests.responses(),
             certificate_expires: front.config.tls.expires(),

@@ -12,6 +12,7 @@ use futures_util::stream;
 use stator_client::{BucketPartDocument, StoredPartDocument};
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{MemberState, MemberStatus};
+use stator_core::protocol::query::Query;
 use stator_core::protocol::stored::{BucketPart, Stored, StoredPart};
 use tokio::time::Instant;
 
@@ -63,7 +64,8 @@ async fn ask(
     let asked: Vec<MemberStatus> = asked.collect();
     let answers = stream::iter(asked).map(async |member: MemberStatus| {
         if member.id == front.backend.me() {
-            return (member.id, Some(front.unguarded.stored(without.clone()).await));
+            let query = Query::Stored { without: without.clone() };
+            return (member.id, Some(front.unguarded.query(query).await.into_stored()));
         }
         let said = peer::ask(front, &member, Shown::Stored, async |client| {
             let said = client.stored_part(&ids).await?;
