@@ -29,11 +29,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::read_ahead::ReadAhead;
+use self::strong::{Asker, Host, Origin, Parsed, StrongKeys};
 use self::unsent::WaitingAnswers;
 use crate::coordinator::changes::page_reply;
 use crate::coordinator::forwarded::{Admission, ForwardedPuts, REMEMBER_FORWARDED};
 use crate::coordinator::postponed::{Postponed, PostponedRequest};
-use crate::coordinator::start::{start_client, start_put};
+use crate::coordinator::start::{start_changes, start_delete, start_get, start_list, start_put};
 use crate::coordinator::{DeleteRequest, Machine, PutOrigin, RequestInfo, Step};
 use crate::hints::HintLimits;
 use crate::hints::Hints;
@@ -50,7 +51,8 @@ use crate::protocol::effect::{DiskRoom, Effect, Effects, Input, Ticket, Timer};
 use crate::protocol::mark::Mark;
 use crate::protocol::message::{RequestId, RequestIds, ShardMessage};
 use crate::protocol::request::{
-    ClientRequest, NewValue, Operation, Precedence, PutRequest, RequestError,
+    ClientRequest, ClientRequestId, NewValue, Operation, Precedence, PutRequest, RequestError,
+    StrongRequest,
 };
 use crate::protocol::status::BackgroundCounts;
 use crate::protocol::store::ReadStore;
@@ -175,7 +177,8 @@ pub struct Shard {
     /// The ring for which this shard has reported that all its hints are where they belong.
     in_place_for: Option<RingVersion>,
     counts: BackgroundCounts,
-    strong: strong::StrongKeys,
+    /// `None` only during their own step ([`Host::run`]).
+    strong: Option<Box<StrongKeys>>,
     /// Strong keys on which owners differ, and the tasks that wait until they are decided.
     undecided: Vec<(ObjectKey, RequestId)>,
     unsynced_queries: Vec<query::UnsyncedQuery>,
@@ -192,6 +195,15 @@ enum Phase {
     Running,
     /// The shard is stopping and begins no more work.
     Stopping,
+}
+
+/// The part of a shard that a request id belongs to. All ids come from one sequence, so there is at most one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Owner {
+    Request,
+    Postponed,
+    Task,
+    Strong,
 }
 
 impl Shard {
@@ -229,7 +241,7 @@ impl Shard {
             is_moving: false,
             in_place_for: None,
             counts: BackgroundCounts::default(),
-            strong: strong::StrongKeys::new(random.child("strong keys")),
+            strong: Some(Box::new(StrongKeys::new(random.child("strong keys")))),
             undecided: Vec::new(),
             unsynced_queries: Vec::new(),
             witness: witness::Witness::new(boot),
@@ -281,7 +293,7 @@ impl Shard {
             Input::Unreachable(peer) => {
                 self.answers.take(peer);
                 if self.peers.dialled_in_vain(peer) {
-                    self.strong_link_lost(peer, true, env);
+                    Host::run(self, env, |strong, host| strong.on_unreachable(peer, host));
                     self.tell_requests(&Event::Unreachable(peer), env);
                     self.review_gate(env);
                     self.obstacles_changed(env);
@@ -289,7 +301,7 @@ impl Shard {
             }
             Input::LinkDown(peer) => {
                 self.peers.link_down(peer);
-                self.strong_link_lost(peer, false, env);
+                Host::run(self, env, |strong, host| strong.on_link_down(peer, host));
                 for delivery in self.deliveries.lost(peer) {
                     self.delivery_ended(&delivery, Err(()), env);
                 }
@@ -302,7 +314,9 @@ impl Shard {
             Input::Timer(timer) => self.on_timer(timer, env),
             Input::View(view) => self.on_view(view, env),
         }
-        self.decide_strong(env);
+        for (key, task) in std::mem::take(&mut self.undecided) {
+            Host::run(self, env, |strong, host| strong.repair(key, task, host));
+        }
         self.note_sent(first_effect, env);
         self.adjust_budget(env);
     }
@@ -310,18 +324,9 @@ impl Shard {
     /// Whether a timer still matters. The timers of requests and tasks that have ended can be dropped.
     pub fn awaits(&self, timer: Timer) -> bool {
         match timer {
-            Timer::Deadline(id) => {
-                self.requests.contains_key(&id)
-                    || self.tasks.contains_key(&id)
-                    || self.postponed.contains_key(&id)
-                    || self.strong.awaits(id)
-            }
+            Timer::Deadline(id) => self.owner_of(id).is_some(),
             Timer::Hedge(id) => self.requests.contains_key(&id),
-            Timer::Again(id) => {
-                self.requests.contains_key(&id)
-                    || self.postponed.contains_key(&id)
-                    || self.strong.awaits(id)
-            }
+            Timer::Again(id) => self.owner_of(id).is_some_and(|owner| owner != Owner::Task),
             Timer::Tick | Timer::Move | Timer::Budget | Timer::Probe | Timer::ForgetForwarded => {
                 true
             }
@@ -330,7 +335,8 @@ impl Shard {
 
     /// How many requests are in progress.
     pub fn requests(&self) -> usize {
-        self.requests.len() + self.postponed.len() + self.strong.requests()
+        let strong = self.strong.as_deref().map_or(0, StrongKeys::requests);
+        self.requests.len() + self.postponed.len() + strong
     }
 
     /// How many states are not on disk yet.
@@ -386,30 +392,72 @@ impl Shard {
             let reply = page_reply(self.serve_changes(asked, env));
             return env.out.push(Effect::Reply { request: client, reply });
         }
-        if let Some(asked) = self.as_strong(env.now, &request.operation) {
-            match asked.and_then(|asked| self.ring().map(|_| asked)) {
-                Ok((form, asked)) => {
-                    self.begin_strong(info, strong::Origin::Client(client, form), asked, env);
-                }
-                Err(error) => {
-                    env.out.push(Effect::Reply { request: client, reply: Err(error) });
-                }
-            }
-            return;
-        }
         // The request is copied only if it may have to be postponed.
         let copy = self.is_connecting.then(|| PostponedRequest::by_client(request.clone()));
-        let started = self.ring().and_then(|ring| {
-            let (machine, step) = start_client(info, request, &ring, &mut self.turn(env))?;
-            self.carry_out(info.id, machine, step, env);
-            Ok(())
-        });
+        let (wall, sealer) = (env.now.wall, &self.config.sealer);
+        let started = match request.operation {
+            Operation::Strong(asked) => {
+                return self.begin_strong(info, client, Parsed::strong(asked, sealer), env);
+            }
+            Operation::Get { key, quorum } if key.bucket().is_strong() => {
+                return self.begin_strong(info, client, Parsed::get(key, &quorum), env);
+            }
+            Operation::Put(put) if put.key.bucket().is_strong() => {
+                return self.begin_strong(info, client, Parsed::put(put, wall, sealer), env);
+            }
+            Operation::Delete { key, quorum } if key.bucket().is_strong() => {
+                return self.begin_strong(info, client, Parsed::delete(key, &quorum, wall), env);
+            }
+            Operation::Get { key, quorum } => self.start(info.id, env, |ring, turn| {
+                start_get(info, client, key, &quorum, ring, turn)
+            }),
+            Operation::Put(put) => self.start(info.id, env, |ring, turn| {
+                start_put(info, PutOrigin::Client(client), put, ring, turn)
+            }),
+            Operation::Delete { key, quorum } => self.start(info.id, env, |ring, turn| {
+                start_delete(info, client, key, quorum, ring, turn)
+            }),
+            Operation::List(asked) => {
+                self.start(info.id, env, |ring, turn| start_list(info, client, asked, ring, turn))
+            }
+            Operation::Changes(asked) => {
+                self.start(info.id, env, |_, turn| start_changes(info, client, asked, turn))
+            }
+        };
         let Err(obstacle) = started else { return };
         let ring = RingVersion::NONE;
         match copy.filter(|_| self.is_temporary(&obstacle, ring)) {
             Some(what) => self.postpone(Postponed { info, what, ring, obstacle }, env),
             None => env.out.push(Effect::Reply { request: client, reply: Err(obstacle) }),
         }
+    }
+
+    fn begin_strong(
+        &mut self,
+        info: RequestInfo,
+        client: ClientRequestId,
+        parsed: Result<Parsed, RequestError>,
+        env: &mut Env<'_>,
+    ) {
+        match parsed.and_then(|parsed| self.ring().map(|_| parsed)) {
+            Ok(Parsed { form, request }) => Host::run(self, env, |strong, host| {
+                strong.begin(info, Origin::Client(client, form), request, host);
+            }),
+            Err(error) => env.out.push(Effect::Reply { request: client, reply: Err(error) }),
+        }
+    }
+
+    /// Starts a request's machine, if this node may coordinate. After an error, nothing was sent.
+    fn start(
+        &mut self,
+        id: RequestId,
+        env: &mut Env<'_>,
+        start: impl FnOnce(&Ring, &mut Turn<'_>) -> Result<(Machine, Step), RequestError>,
+    ) -> Result<(), RequestError> {
+        let ring = self.ring()?;
+        let (machine, step) = start(&ring, &mut self.turn(env))?;
+        self.carry_out(id, machine, step, env);
+        Ok(())
     }
 
     /// Admits a new request and gives it an id, or says why it is refused.
@@ -448,11 +496,8 @@ impl Shard {
     ) {
         let may_wait = self.is_connecting || self.is_behind(senders_ring);
         let asked = may_wait.then(|| PostponedRequest::Put(origin, request.clone()));
-        let started = self.ring().and_then(|ring| {
-            let (machine, step) = start_put(info, origin, request, &ring, &mut self.turn(env))?;
-            self.carry_out(info.id, machine, step, env);
-            Ok(())
-        });
+        let started =
+            self.start(info.id, env, |ring, turn| start_put(info, origin, request, ring, turn));
         let Err(obstacle) = started else { return };
         match asked.filter(|_| self.is_temporary(&obstacle, senders_ring)) {
             Some(what) => {
@@ -462,14 +507,31 @@ impl Shard {
         }
     }
 
-    /// Passes an event to the request or the background task with this id, if it is still in progress.
-    fn tell(&mut self, id: RequestId, event: Event, env: &mut Env<'_>) {
-        if let Some(mut task) = self.tasks.remove(&id) {
-            return match task.on(event, &mut self.turn(env)) {
-                TaskStep::Waiting => drop(self.tasks.insert(id, task)),
-                TaskStep::Ended(ended) => self.task_ended(ended, env),
-            };
+    fn owner_of(&self, id: RequestId) -> Option<Owner> {
+        if self.requests.contains_key(&id) {
+            Some(Owner::Request)
+        } else if self.tasks.contains_key(&id) {
+            Some(Owner::Task)
+        } else if self.postponed.contains_key(&id) {
+            Some(Owner::Postponed)
+        } else {
+            self.strong.as_ref()?.owns(id).then_some(Owner::Strong)
         }
+    }
+
+    /// Passes an event to the owner of an id.
+    fn tell(&mut self, id: RequestId, event: Event, env: &mut Env<'_>) {
+        match self.owner_of(id) {
+            Some(Owner::Request) => self.step_request(id, event, env),
+            Some(Owner::Postponed) => self.step_postponed(id, &event, env),
+            Some(Owner::Task) => self.step_task(id, event, env),
+            Some(Owner::Strong) => Host::run(self, env, |strong, host| strong.on(id, event, host)),
+            // The request has ended; late answers are normal.
+            None => {}
+        }
+    }
+
+    fn step_request(&mut self, id: RequestId, event: Event, env: &mut Env<'_>) {
         // Requests in progress continue even if this node has left the ring.
         let Some(ring) = self.view.ring.clone() else { return };
         let Some(mut request) = self.requests.remove(&id) else { return };
@@ -477,25 +539,31 @@ impl Shard {
         self.carry_out(id, request, step, env);
     }
 
-    /// Passes an event to the task that has sent a message with an id of its own.
-    fn tell_sender(&mut self, of: RequestId, event: Event, env: &mut Env<'_>) {
-        let sender = self.tasks.iter().find(|(_, task)| task.asked(of)).map(|(id, _)| *id);
-        if let Some(id) = sender {
-            self.tell(id, event, env);
+    fn step_task(&mut self, id: RequestId, event: Event, env: &mut Env<'_>) {
+        let Some(mut task) = self.tasks.remove(&id) else { return };
+        match task.on(event, &mut self.turn(env)) {
+            TaskStep::Waiting => drop(self.tasks.insert(id, task)),
+            TaskStep::Ended(ended) => self.task_ended(ended, env),
         }
     }
 
+    /// The task that has sent a message with an id of its own. Not part of [`Self::owner_of`], since every late answer
+    /// would then search all tasks.
+    fn task_awaiting(&self, message: RequestId) -> Option<RequestId> {
+        self.tasks.iter().find(|(_, task)| task.asked(message)).map(|(id, _)| *id)
+    }
+
     fn tell_requests(&mut self, event: &Event, env: &mut Env<'_>) {
-        let under_way: Vec<RequestId> = self.requests.keys().copied().collect();
-        for id in under_way {
-            self.tell(id, event.clone(), env);
+        let in_flight: Vec<RequestId> = self.requests.keys().copied().collect();
+        for id in in_flight {
+            self.step_request(id, event.clone(), env);
         }
     }
 
     fn tell_tasks(&mut self, event: &Event, env: &mut Env<'_>) {
-        let under_way: Vec<RequestId> = self.tasks.keys().copied().collect();
-        for id in under_way {
-            self.tell(id, event.clone(), env);
+        let in_flight: Vec<RequestId> = self.tasks.keys().copied().collect();
+        for id in in_flight {
+            self.step_task(id, event.clone(), env);
         }
     }
 
@@ -504,9 +572,8 @@ impl Shard {
         if let Some(delivery) = self.deliveries.end(request, to) {
             return self.delivery_ended(&delivery, Err(()), env);
         }
-        self.tell(request, Event::NotSent(to), env);
-        self.tell_sender(request, Event::NotSent(to), env);
-        self.reroute((to, request), env);
+        let id = self.task_awaiting(request).unwrap_or(request);
+        self.tell(id, Event::NotSent(to), env);
     }
 
     /// Carries out the result of a machine's step: stores a machine that still waits, and continues a delete
@@ -551,7 +618,7 @@ impl Shard {
         self.send_agreements(ticket, env.out);
         self.moves_synced(ticket, env.out);
         self.answers_synced(ticket, env.out);
-        self.ceiling_synced(ticket, env);
+        Host::run(self, env, |strong, host| strong.on_synced(ticket, host));
         self.queries_synced(ticket, env.out);
         for waiter in self.replica.synced(ticket) {
             match waiter {
@@ -561,7 +628,10 @@ impl Shard {
                     self.acknowledge(node, request, (round, kept_for), held, env);
                 }
                 Waiter::Proposer { node, request, number, partition, epoch } => {
-                    self.strong_synced((node, request, number), (partition, epoch), env);
+                    let asker = Asker { node, request, number };
+                    Host::run(self, env, |strong, host| {
+                        strong.on_state_synced(asker, partition, epoch, host);
+                    });
                 }
                 Waiter::Coordinator(request) => {
                     self.sampler.synced(env.now.instant, request);
@@ -573,16 +643,8 @@ impl Shard {
 
     fn on_timer(&mut self, timer: Timer, env: &mut Env<'_>) {
         match timer {
-            Timer::Deadline(request) => {
-                self.tell(request, Event::Deadline, env);
-                self.give_up(request, env);
-                self.strong_deadline(request, env);
-            }
-            Timer::Again(request) => {
-                self.tell(request, Event::Again, env);
-                self.try_again(request, env);
-                self.strong_again(request, env);
-            }
+            Timer::Deadline(request) => self.tell(request, Event::Deadline, env),
+            Timer::Again(request) => self.tell(request, Event::Again, env),
             Timer::Hedge(request) => self.tell(request, Event::Hedge, env),
             // The trees were saved when the shard stopped, and must stay correct.
             Timer::Tick | Timer::Move | Timer::Budget if self.phase == Phase::Stopping => {}
@@ -611,7 +673,15 @@ impl Shard {
     ) {
         if asked.key.bucket().is_strong() {
             // The sender is of a release that knows no strong keys.
-            return self.on_forwarded_put_of_strong((from, request), asked, expires, env);
+            let (origin, key) = (Origin::ForwardedPut { node: from, request }, asked.key.clone());
+            return match Parsed::put(asked, env.now.wall, &self.config.sealer) {
+                Ok(parsed) => {
+                    self.on_forwarded_strong((from, request), origin, parsed.request, expires, env);
+                }
+                Err(error) => {
+                    Host::run(self, env, |_, host| strong::refuse(origin, key, error, host));
+                }
+            };
         }
         let origin = PutOrigin::Forwarded { node: from, request, expires };
         match self.admit_forwarded((from, request), env) {
@@ -621,6 +691,27 @@ impl Shard {
             }
             Admission::New => self.admit_put((origin, ring), asked, deadline, env),
         }
+    }
+
+    /// A request for a strong key that another node forwards here. A repeated one is ignored, as a put is (rule 2).
+    fn on_forwarded_strong(
+        &mut self,
+        sender: (NodeId, RequestId),
+        origin: Origin,
+        request: StrongRequest,
+        deadline: Deadline,
+        env: &mut Env<'_>,
+    ) {
+        let admitted = match self.admit_forwarded(sender, env) {
+            Admission::Repeated => return,
+            Admission::Full => Err(RequestError::Overloaded),
+            Admission::New => self.admit(env.now, deadline),
+        };
+        let admitted = admitted.and_then(|info| self.ring().map(|_| info));
+        Host::run(self, env, |strong, host| match admitted {
+            Ok(info) => strong.begin(info, origin, request, host),
+            Err(error) => strong::refuse(origin, request.key, error, host),
+        });
     }
 
     /// Whether a request that another node forwards here is new.
@@ -636,6 +727,11 @@ impl Shard {
         }
         admission
     }
+}
+
+/// The partition of a key, or the first partition while no ring is known.
+fn partition_of(view: &View, key: &ObjectKey) -> Partition {
+    view.ring.as_ref().map_or(Partition::new(0), |ring| ring.partition_of(key.token()))
 }
 
 #[cfg(test)]

@@ -1,11 +1,15 @@
 //! Starts requests: chooses the machine for each, and the node that mints a put.
+//!
+//! An error is the complete answer: nothing was sent.
 
 use crate::identity::NodeId;
+use crate::object::ObjectKey;
+use crate::protocol::changes::ChangesRequest;
 use crate::protocol::effect::DiskRoom;
 use crate::protocol::request::{
-    ClientRequest, NewValue, Operation, Precedence, PutRequest, RequestError,
+    ClientRequestId, ListRequest, NewValue, Precedence, PutRequest, RequestError,
 };
-use crate::quorum::QuorumMode;
+use crate::quorum::{QuorumMode, QuorumOptions};
 use crate::ring::Ring;
 
 use super::DeleteRequest;
@@ -22,49 +26,63 @@ use super::machine::{end_get, end_list};
 use super::put::Put;
 use crate::turn::Turn;
 
-/// Starts a client's request. An error is the complete answer: nothing was sent.
-pub fn start_client(
+pub fn start_get(
     info: RequestInfo,
-    request: ClientRequest,
+    client: ClientRequestId,
+    key: ObjectKey,
+    quorum: &QuorumOptions,
     ring: &Ring,
     turn: &mut Turn<'_>,
 ) -> Result<(Machine, Step), RequestError> {
-    let client = request.id;
-    match request.operation {
-        Operation::Put(asked) => start_put(info, PutOrigin::Client(client), asked, ring, turn),
-        Operation::Get { key, quorum } => {
-            turn.replica.check_not_lost(&key).map_err(|lost| RequestError::Damaged(lost.0))?;
-            let origin = GetOrigin::Client(client);
-            let (get, progress) = Get::start(info, key, &quorum, ring, turn)?;
-            let step = end_get(&get, progress, &origin, turn);
-            Ok((Machine::Get(get, origin), step))
-        }
+    turn.replica.check_not_lost(&key).map_err(|lost| RequestError::Damaged(lost.0))?;
+    let origin = GetOrigin::Client(client);
+    let (get, progress) = Get::start(info, key, quorum, ring, turn)?;
+    let step = end_get(&get, progress, &origin, turn);
+    Ok((Machine::Get(get, origin), step))
+}
+
+/// Starts a delete without a context, which first reads the versions that it is to delete.
+pub fn start_delete(
+    info: RequestInfo,
+    client: ClientRequestId,
+    key: ObjectKey,
+    quorum: QuorumOptions,
+    ring: &Ring,
+    turn: &mut Turn<'_>,
+) -> Result<(Machine, Step), RequestError> {
+    if turn.replica.is_lost(&key) {
         // A lost value can't be read first, and any tombstone replaces it.
-        Operation::Delete { key, quorum } if turn.replica.is_lost(&key) => {
-            let (value, precedence) = (NewValue::Tombstone, Precedence::Newest);
-            let asked = PutRequest { key, context: None, value, quorum, precedence };
-            start_put(info, PutOrigin::Client(client), asked, ring, turn)
-        }
-        Operation::Delete { key, quorum } => {
-            let (get, progress) = Get::start(info, key.clone(), &quorum, ring, turn)?;
-            let asked = DeleteRequest { client, key, quorum, deadline: info.deadline };
-            let origin = GetOrigin::Delete(asked);
-            let step = end_get(&get, progress, &origin, turn);
-            Ok((Machine::Get(get, origin), step))
-        }
-        // Not reached: `Shard::begin_client` starts strong requests.
-        Operation::Strong(_) => Err(RequestError::NotMember),
-        Operation::Changes(asked) => {
-            let fetch = FetchChanges::start((info, client), asked, turn)?;
-            Ok((Machine::Changes(fetch), Step::Waiting))
-        }
-        Operation::List(asked) => {
-            turn.replica.check_listing(&asked).map_err(|lost| RequestError::Damaged(lost.0))?;
-            let (list, progress) = List::start(info, asked, ring, turn)?;
-            let step = end_list(&list, progress, client, turn);
-            Ok((Machine::List(list, client), step))
-        }
+        let (value, precedence) = (NewValue::Tombstone, Precedence::Newest);
+        let asked = PutRequest { key, context: None, value, quorum, precedence };
+        return start_put(info, PutOrigin::Client(client), asked, ring, turn);
     }
+    let (get, progress) = Get::start(info, key.clone(), &quorum, ring, turn)?;
+    let origin = GetOrigin::Delete(DeleteRequest { client, key, quorum, deadline: info.deadline });
+    let step = end_get(&get, progress, &origin, turn);
+    Ok((Machine::Get(get, origin), step))
+}
+
+pub fn start_list(
+    info: RequestInfo,
+    client: ClientRequestId,
+    request: ListRequest,
+    ring: &Ring,
+    turn: &mut Turn<'_>,
+) -> Result<(Machine, Step), RequestError> {
+    turn.replica.check_listing(&request).map_err(|lost| RequestError::Damaged(lost.0))?;
+    let (list, progress) = List::start(info, request, ring, turn)?;
+    let step = end_list(&list, progress, client, turn);
+    Ok((Machine::List(list, client), step))
+}
+
+/// Starts to read a page of another node's change log.
+pub fn start_changes(
+    info: RequestInfo,
+    client: ClientRequestId,
+    request: ChangesRequest,
+    turn: &mut Turn<'_>,
+) -> Result<(Machine, Step), RequestError> {
+    Ok((Machine::Changes(FetchChanges::start((info, client), request, turn)?), Step::Waiting))
 }
 
 /// Mints a put here if this node is one of its primaries. Forwards it to another primary if this node is

@@ -18,7 +18,8 @@ use crate::protocol::observe::Observation;
 use crate::protocol::store::ReadStore;
 use crate::replica::Scrubbed;
 use crate::ring::view::View;
-use crate::shard::{Phase, Shard, StoreStanding};
+use crate::shard::strong::{Host, StrongKeys};
+use crate::shard::{Phase, Shard, StoreStanding, partition_of};
 use crate::token::Partition;
 use crate::turn::{Env, Event};
 
@@ -79,7 +80,7 @@ impl Shard {
         if before != after || !same_move {
             // Requests that wait for a newer ring may continue.
             self.tell_requests(&Event::ViewChanged, env);
-            self.strong_owners_changed(env);
+            Host::run(self, env, StrongKeys::on_view_changed);
             self.cover_partitions(env);
         }
         self.review_gate(env);
@@ -200,7 +201,7 @@ impl Shard {
         let ShardMessage::Replicated { request, stage, round, .. } = answer else { return false };
         let Some(delivery) = self.deliveries.end(*request, from) else { return false };
         if *stage == Err(ReplicateRefusal::EarlierRound) {
-            let partition = self.partition_of(&delivery.key);
+            let partition = partition_of(&self.view, &delivery.key);
             self.replica.advance_round(partition, *round, env.out);
         }
         let result = stage.map(|_| ()).map_err(|_| ());
@@ -223,7 +224,7 @@ impl Shard {
                     Ok(()) => Event::Delivered,
                     Err(()) => Event::Undelivered,
                 };
-                self.tell(id, event, env);
+                self.step_task(id, event, env);
             }
         }
     }

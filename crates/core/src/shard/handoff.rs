@@ -4,7 +4,7 @@
 //! The hints of all owners are stored in one order, by key. A search for one owner's hints may therefore pass
 //! many of another owner who stays away, so one step looks at a limited number.
 
-use super::Shard;
+use super::{Shard, partition_of};
 use crate::hints::{Hint, HintKey, HintWriter};
 use crate::identity::NodeId;
 use crate::peers::delivery::{Delivery, Reason};
@@ -117,7 +117,7 @@ impl Shard {
         if result.is_err() {
             return;
         }
-        let partition = self.partition_of(&delivery.key);
+        let partition = partition_of(&self.view, &delivery.key);
         let commits = &mut self.replica.commits;
         let mut writer = HintWriter { wall: env.now.wall, commits, store: env.store, out: env.out };
         if self.hints.delivered(owner, &delivery.key, partition, delivery.digest, &mut writer) {

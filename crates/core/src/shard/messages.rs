@@ -4,18 +4,16 @@ use std::time::Duration;
 
 use crate::coordinator::forwarded::Admission;
 use crate::identity::NodeId;
-use crate::object::ObjectKey;
 use crate::protocol::collect::{CollectAnswer, CollectRound};
 use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::message::{AckStage, RequestId, ShardMessage};
 use crate::protocol::probe::ProcessTime;
 use crate::ring::RingVersion;
 use crate::shard::serve::Incoming;
-use crate::shard::strong::{Origin, Question};
-use crate::shard::{Shard, witness};
+use crate::shard::strong::{Asker, Host, Origin, Question};
+use crate::shard::{Shard, partition_of, witness};
 use crate::strong::Work;
 use crate::time::Deadline;
-use crate::token::Partition;
 use crate::turn::{Env, Event};
 
 impl Shard {
@@ -55,7 +53,7 @@ impl Shard {
             }
             ShardMessage::ProbeAnswered { answer, .. } => self.probe_answered(from, answer, env),
             ShardMessage::Replicate { request, epoch, round, purpose, key, state, acks } => {
-                let partition = self.partition_of(&key);
+                let partition = partition_of(&self.view, &key);
                 let incoming = Incoming { from, request, epoch, round, purpose, acks, partition };
                 let stage = self.serve_write(&incoming, &key, &state, env);
                 if let Some(stage) = stage {
@@ -92,21 +90,16 @@ impl Shard {
                 self.on_forwarded((from, request, ring), asked, deadlines, env);
             }
             ShardMessage::AskStrong { request, number, epoch, round, key, question } => {
-                let question = Question { from, request, number, epoch, round, key, question };
-                self.on_strong_question(question, env);
-            }
-            ShardMessage::StrongAnswered { request, number, answer, .. } => {
-                self.strong_answered(from, (request, number), answer, env);
+                let asker = Asker { node: from, request, number };
+                let question = Question { asker, epoch, round, key, question };
+                Host::run(self, env, |strong, host| strong.on_question(question, host));
             }
             ShardMessage::ForwardStrong { request, asked, remaining, expires, .. } => {
                 let deadline = Deadline::after(env.now.instant, remaining);
                 let deadline =
                     self.senders_deadline(deadline, expires.filter(|_| asked.work != Work::Read));
                 let origin = Origin::Forwarded { node: from, request };
-                self.on_forwarded_strong(origin, asked, deadline, env);
-            }
-            ShardMessage::StrongReplied { request, result } => {
-                self.strong_replied((from, request), result, env);
+                self.on_forwarded_strong((from, request), origin, asked, deadline, env);
             }
             ShardMessage::Exchange { request, ring, partition, round, ask } => {
                 // The sender accepts nothing that was read at an earlier round than its own.
@@ -128,8 +121,9 @@ impl Shard {
             }
             ShardMessage::ExchangeAnswered { request, .. }
             | ShardMessage::Collected { request, .. } => {
-                let event = Event::Answered(from, message);
-                self.tell_sender(request, event, env);
+                if let Some(task) = self.task_awaiting(request) {
+                    self.step_task(task, Event::Answered(from, message), env);
+                }
             }
             ShardMessage::Replicated { request, kept_for: None, held, stage, .. } => {
                 self.sampler.answered(env.now.instant, (from, request), (stage, held));
@@ -139,6 +133,8 @@ impl Shard {
             | ShardMessage::ReadAnswered { request, .. }
             | ShardMessage::PutAnswered { request, .. }
             | ShardMessage::ChangesAnswered { request, .. }
+            | ShardMessage::StrongAnswered { request, .. }
+            | ShardMessage::StrongReplied { request, .. }
             | ShardMessage::Listed { request, .. } => {
                 self.tell(request, Event::Answered(from, message), env);
             }
@@ -161,12 +157,6 @@ impl Shard {
         if let Some(message) = witness::refusal(message) {
             env.out.push(Effect::Send { to: from, message });
         }
-    }
-
-    /// The partition of a key, or the first partition while no ring is known.
-    pub(super) fn partition_of(&self, key: &ObjectKey) -> Partition {
-        let ring = self.view.ring.as_ref();
-        ring.map_or(Partition::new(0), |ring| ring.partition_of(key.token()))
     }
 
     /// Asks a peer for its ring if that is newer (rule 16).

@@ -8,7 +8,7 @@ use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::RequestId;
 use crate::protocol::request::{ClientRequest, RequestError};
 use crate::ring::RingVersion;
-use crate::turn::Env;
+use crate::turn::{Env, Event};
 
 impl Shard {
     /// Whether a connection is being made to any node that requests may need.
@@ -57,8 +57,21 @@ impl Shard {
         self.postponed.insert(id, Box::new(postponed));
     }
 
+    /// Handles the timers of a postponed request. At its deadline, the client is told the obstacle.
+    pub(super) fn step_postponed(&mut self, id: RequestId, event: &Event, env: &mut Env<'_>) {
+        match event {
+            Event::Again => self.try_again(id, env),
+            Event::Deadline => {
+                if let Some(postponed) = self.postponed.remove(&id) {
+                    postponed.give_up(&mut self.turn(env));
+                }
+            }
+            _ => {}
+        }
+    }
+
     /// Starts a postponed request again, under a new id, so that answers to its earlier messages are ignored.
-    pub(super) fn try_again(&mut self, id: RequestId, env: &mut Env<'_>) {
+    fn try_again(&mut self, id: RequestId, env: &mut Env<'_>) {
         let Some(postponed) = self.postponed.remove(&id) else { return };
         let Postponed { info, what, ring, .. } = *postponed;
         let info = RequestInfo { id: self.ids.next(), ..info };
@@ -70,13 +83,6 @@ impl Shard {
                 let request = ClientRequest { id, operation, deadline: info.deadline };
                 self.begin_client(info, request, env);
             }
-        }
-    }
-
-    /// The deadline of a request has passed. If the request was postponed, the client is told the reason.
-    pub(super) fn give_up(&mut self, id: RequestId, env: &mut Env<'_>) {
-        if let Some(postponed) = self.postponed.remove(&id) {
-            postponed.give_up(&mut self.turn(env));
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::protocol::request::{ListPage, ListRequest};
 use crate::replica::{Durability, MergeError, Waiter};
 use crate::ring::RingVersion;
 use crate::ring::transfer::Epoch;
-use crate::shard::{Phase, Shard};
+use crate::shard::{Phase, Shard, partition_of};
 use crate::token::{Partition, Token};
 use crate::turn::Env;
 
@@ -154,7 +154,7 @@ impl Shard {
         at_least: CollectRound,
         env: &mut Env<'_>,
     ) -> (ReadAnswer, CollectRound) {
-        if let Some(insists) = self.view.refuses_read(self.partition_of(key), epoch) {
+        if let Some(insists) = self.view.refuses_read(partition_of(&self.view, key), epoch) {
             return (ReadAnswer::Behind(insists), CollectRound::default());
         }
         if self.sent_by_an_older_ring(epoch.ring, key.token()) {

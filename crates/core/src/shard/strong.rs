@@ -1,38 +1,40 @@
 //! Strong keys ([`crate::strong`]): proposes changes for clients, and answers proposers as an owner.
 //!
-//! Any node may propose; `routing` chooses one.
+//! Any node may propose; `routing` chooses one. [`StrongKeys`] has all the state, and reaches the rest of its shard only
+//! through a [`Host`].
 
 mod glance;
+mod host;
 mod owner;
 mod reply;
+mod request;
 mod routing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-
-use super::Shard;
+use super::partition_of;
 use crate::coordinator::RequestInfo;
-use crate::coordinator::forwarded::Admission;
 use crate::identity::NodeId;
 use crate::object::{Ballot, ObjectKey, WriteId};
 use crate::peers::RequestKind;
-use crate::protocol::effect::{Effect, Timer};
-use crate::protocol::message::RequestId;
-use crate::protocol::request::{RequestError, StrongRequest};
+use crate::protocol::effect::{DiskRoom, Effect, Timer};
+use crate::protocol::message::{RequestId, ShardMessage};
+use crate::protocol::request::{RequestError, StrongReply, StrongRequest};
 use crate::random::Random;
-use crate::replica::StoreKey;
 use crate::ring::transfer::Epoch;
-use crate::strong::{Acceptor, Answer, Proposer, Request, Step, Work};
+use crate::ring::view::View;
+use crate::strong::{Acceptor, Answer, Ask, Change, Proposer, Request, Step, Work};
 use crate::time::{Deadline, Instant, Now};
 use crate::token::Partition;
-use crate::turn::{Env, Event};
+use crate::turn::{Event, Turn};
 
-pub(super) use owner::Question;
-pub(super) use reply::Origin;
+pub(super) use host::Host;
+pub(super) use owner::{Asker, Question};
+pub(super) use reply::refuse;
+pub(super) use request::{Origin, Parsed};
 
 /// How many proposers without requests are kept, so that the next write to their keys needs one round trip.
-const MOST_IDLE: usize = 4096;
+const MAX_IDLE: usize = 4096;
 
 /// The strong keys of a shard.
 #[derive(Clone, Debug)]
@@ -61,16 +63,22 @@ struct Proposing {
     timer: Option<Instant>,
 }
 
-/// A request that has no outcome yet.
+/// What is needed to reply to a request.
 #[derive(Clone, Debug)]
-struct Pending {
+struct Call {
     info: RequestInfo,
     origin: Origin,
     key: ObjectKey,
+}
+
+/// A request that has no outcome yet.
+#[derive(Clone, Debug)]
+struct Pending {
+    call: Call,
     at: Place,
 }
 
-/// Where a request is carried out.
+/// Where a request is executed.
 #[derive(Clone, Debug)]
 enum Place {
     /// By the proposer with this id.
@@ -97,205 +105,233 @@ impl StrongKeys {
         self.requests.len()
     }
 
-    /// Whether a timer of this request or proposer still matters.
-    pub(super) fn awaits(&self, id: RequestId) -> bool {
+    /// Whether a request or a proposer has this id.
+    pub(super) fn owns(&self, id: RequestId) -> bool {
         self.requests.contains_key(&id) || self.proposers.contains_key(&id)
+    }
+
+    /// Begins a request: here, or at the owner that usually proposes for its key.
+    pub(super) fn begin(
+        &mut self,
+        info: RequestInfo,
+        origin: Origin,
+        request: StrongRequest,
+        host: &mut Host<'_, '_>,
+    ) {
+        let StrongRequest { key, mut work, .. } = request;
+        let call = Call { info, origin, key };
+        if let Work::Write(write) = &mut work {
+            if write.id == WriteId::default() {
+                write.id = self.draw_id();
+            }
+            let needs_room = !matches!(write.change, Change::Delete | Change::Expire(_));
+            if needs_room && host.turn().disk != DiskRoom::Enough {
+                return call.reply(Err(RequestError::DiskReserve), host);
+            }
+        }
+        host.turn().set_timer(info.deadline.at(), Timer::Deadline(info.id));
+        let may_glance = work == Work::Read && origin.is_client();
+        match may_glance.then(|| glance::second_owner(&call.key, host)).flatten() {
+            Some(other) => self.glance(call, other, host),
+            None => self.route(call, work, routing::Tried::default(), host),
+        }
+    }
+
+    /// Starts a Paxos round for a key that a task has found divergent or expired.
+    pub(super) fn repair(&mut self, key: ObjectKey, task: RequestId, host: &mut Host<'_, '_>) {
+        let (began, id) = (host.now().instant, host.turn().ids.next());
+        let deadline = Deadline::after(began, Deadline::MAX_TIMEOUT / 4);
+        let request = StrongRequest { key, work: Work::Repair, context: None };
+        self.begin(RequestInfo { id, began, deadline }, Origin::Task(task), request, host);
+    }
+
+    /// Handles an event of the request or proposer with this id.
+    pub(super) fn on(&mut self, id: RequestId, event: Event, host: &mut Host<'_, '_>) {
+        match event {
+            Event::Answered(from, ShardMessage::StrongAnswered { number, answer, .. }) => {
+                self.on_answer(id, from, number, answer, host);
+            }
+            Event::Answered(from, ShardMessage::StrongReplied { result, .. }) => {
+                self.on_reply(id, from, result, host);
+            }
+            Event::NotSent(to) => self.reroute(id, to, host),
+            Event::Again => self.on_again(id, host),
+            Event::Deadline => self.on_deadline(id, host),
+            _ => {}
+        }
+    }
+
+    /// The view has changed, so keys may have other owners.
+    pub(super) fn on_view_changed(&mut self, host: &mut Host<'_, '_>) {
+        let proposers: Vec<RequestId> = self.proposers.keys().copied().collect();
+        for id in proposers {
+            self.renew_owners(id, host);
+        }
     }
 
     fn draw_id(&mut self) -> WriteId {
         WriteId(u128::from(self.random.bits()) << 64 | u128::from(self.random.bits()))
     }
 
+    /// Ends a request with this result, if it is still in progress.
+    fn finish(
+        &mut self,
+        id: RequestId,
+        result: Result<StrongReply, RequestError>,
+        host: &mut Host<'_, '_>,
+    ) {
+        if let Some(pending) = self.requests.remove(&id) {
+            pending.call.reply(result, host);
+        }
+    }
+
+    /// Passes a request to this node's proposer.
+    fn propose(&mut self, call: Call, work: Work, host: &mut Host<'_, '_>) {
+        let mut turn = host.turn();
+        if let Err(lost) = turn.replica.admit_strong(&call.key, &work, turn.store, turn.out) {
+            return call.reply(Err(RequestError::Damaged(lost.0)), host);
+        }
+        let (id, info) = (self.proposer_of(&call.key, &mut turn), call.info);
+        self.requests.insert(info.id, Pending { call, at: Place::Here(id) });
+        let request = Request { number: info.id.to_bits(), deadline: info.deadline, work };
+        self.step_proposer(id, host, |proposer, draw, now, step| {
+            proposer.request(request, draw, now, step);
+        });
+    }
+
+    fn proposer_of(&mut self, key: &ObjectKey, turn: &mut Turn<'_>) -> RequestId {
+        if let Some(id) = self.by_key.get(key) {
+            return *id;
+        }
+        self.evict_idle();
+        let (id, partition) = (turn.ids.next(), partition_of(turn.view, key));
+        let (epoch, owners) = voters(turn.view, key, None);
+        let seen = self.seen.get(&partition).copied().unwrap_or_default();
+        let seen = seen.max(turn.replica.rounds.of(partition).0);
+        let proposer = Proposer::new(turn.view.me, owners, seen);
+        self.by_key.insert(key.clone(), id);
+        let proposing = Proposing { key: key.clone(), proposer, epoch, told: None, timer: None };
+        self.proposers.insert(id, proposing);
+        id
+    }
+
     /// Drops proposers without requests if there are many.
-    fn tidy(&mut self) {
-        if self.proposers.len() <= 2 * MOST_IDLE {
+    fn evict_idle(&mut self) {
+        if self.proposers.len() <= 2 * MAX_IDLE {
             return;
         }
-        let idle = self.proposers.iter().filter(|(_, it)| it.proposer.is_idle());
-        let idle: Vec<RequestId> = idle.map(|(id, _)| *id).take(MOST_IDLE).collect();
+        let idle = self.proposers.iter().filter(|(_, proposing)| proposing.proposer.is_idle());
+        let idle: Vec<RequestId> = idle.map(|(id, _)| *id).take(MAX_IDLE).collect();
         for id in idle {
             if let Some(gone) = self.proposers.remove(&id) {
                 self.by_key.remove(&gone.key);
             }
         }
     }
-}
 
-impl Shard {
-    /// Begins a request for a strong key: here, or at the owner that usually proposes for it.
-    pub(super) fn begin_strong(
-        &mut self,
-        info: RequestInfo,
-        origin: Origin,
-        request: StrongRequest,
-        env: &mut Env<'_>,
-    ) {
-        let StrongRequest { key, mut work, .. } = request;
-        if let Work::Write(write) = &mut work {
-            if write.id == WriteId::default() {
-                write.id = self.strong.draw_id();
-            }
-            if self.has_no_room_for_strong(&write.change) {
-                let refused = Err(RequestError::DiskReserve);
-                return self.reply_strong((info, origin), &key, refused, env);
-            }
-        }
-        env.out.push(Effect::SetTimer { at: info.deadline.at(), timer: Timer::Deadline(info.id) });
-        let may_glance = work == Work::Read && origin.is_client();
-        match may_glance.then(|| self.second_owner(&key, env)).flatten() {
-            Some(other) => self.glance((info, origin), key, other, env),
-            None => self.route((info, origin), key, work, routing::Tried::default(), env),
-        }
-    }
-
-    /// Has this node's proposer carry out a request.
-    fn propose(
-        &mut self,
-        (info, origin): (RequestInfo, Origin),
-        key: ObjectKey,
-        work: Work,
-        env: &mut Env<'_>,
-    ) {
-        if let Err(lost) = self.replica.admit_strong(&key, &work, env.store, env.out) {
-            return self.reply_strong(
-                (info, origin),
-                &key,
-                Err(RequestError::Damaged(lost.0)),
-                env,
-            );
-        }
-        let id = self.proposer_of(&key);
-        let at = Place::Here(id);
-        self.strong.requests.insert(info.id, Pending { info, origin, key, at });
-        let request = Request { number: info.id.to_bits(), deadline: info.deadline, work };
-        self.step_proposer(id, env, |proposer, draw, now, step| {
-            proposer.request(request, draw, now, step);
-        });
-    }
-
-    fn proposer_of(&mut self, key: &ObjectKey) -> RequestId {
-        if let Some(id) = self.strong.by_key.get(key) {
-            return *id;
-        }
-        self.strong.tidy();
-        let (id, partition) = (self.ids.next(), self.partition_of(key));
-        let (epoch, owners) = self.strong_owners(key, None);
-        let seen = self.strong.seen.get(&partition).copied().unwrap_or_default();
-        let seen = seen.max(self.replica.rounds.of(partition).0);
-        let proposer = Proposer::new(self.config.me, owners, seen);
-        self.strong.by_key.insert(key.clone(), id);
-        let proposing = Proposing { key: key.clone(), proposer, epoch, told: None, timer: None };
-        self.strong.proposers.insert(id, proposing);
-        id
-    }
-
-    /// The sets of owners of which a majority each must agree, and the epoch by which they were chosen: those of both
-    /// rings while the partition moves. These are all owners, whatever the bucket's `n`, which some nodes may not know.
-    fn strong_owners(
-        &self,
-        key: &ObjectKey,
-        told: Option<Epoch>,
-    ) -> (Epoch, Vec<BTreeSet<NodeId>>) {
-        let partition = self.partition_of(key);
-        let Some(ring) = &self.view.ring else { return (self.view.epoch(partition), Vec::new()) };
-        let place = self.view.placement(ring, partition, told);
-        let owners = place.rings().map(|ring| self.deciding(&ring.table[partition.index()]));
-        (place.epoch, owners.collect())
-    }
-
-    /// The nodes that decide among these owners. If an operator has declared so many dead that no majority is left,
-    /// those who live decide.
-    fn deciding(&self, owners: &[NodeId]) -> BTreeSet<NodeId> {
-        let living = owners.iter().filter(|owner| !self.view.dead.contains(owner));
-        let living: BTreeSet<NodeId> = living.copied().collect();
-        let has_majority = living.len() > owners.len() / 2 || living.is_empty();
-        if has_majority { owners.iter().copied().collect() } else { living }
-    }
-
-    /// Lets a proposer take a step, and carries out what follows from it.
+    /// Steps a proposer, then replies to its finished requests and sends its questions.
     fn step_proposer(
         &mut self,
         id: RequestId,
-        env: &mut Env<'_>,
+        host: &mut Host<'_, '_>,
         act: impl FnOnce(&mut Proposer, u64, Now, &mut Step),
     ) {
-        let draw = self.strong.random.bits();
-        let Some(proposing) = self.strong.proposers.get_mut(&id) else { return };
+        let draw = self.random.bits();
+        let Some(proposing) = self.proposers.get_mut(&id) else { return };
         let mut step = Step::default();
-        act(&mut proposing.proposer, draw, env.now, &mut step);
+        act(&mut proposing.proposer, draw, host.now(), &mut step);
         if let Some(at) = proposing.proposer.next_timer()
             && proposing.timer.is_none_or(|timer| at < timer)
         {
             proposing.timer = Some(at);
-            env.out.push(Effect::SetTimer { at, timer: Timer::Again(id) });
+            host.turn().set_timer(at, Timer::Again(id));
         }
         for (number, outcome) in step.outcomes {
-            self.strong_ended(RequestId::from_bits(number), outcome, env);
+            if let Some(Pending { call, at }) = self.requests.remove(&RequestId::from_bits(number))
+            {
+                debug_assert!(matches!(at, Place::Here(_)), "a proposer of this node executes it");
+                let result = reply::result_of(outcome, majority(host.view(), &call.key));
+                call.reply(result, host);
+            }
         }
         for ask in step.asks {
-            self.ask_owners(id, ask, env);
+            self.ask_owners(id, ask, host);
         }
     }
 
-    /// A proposer's timer has fired.
-    pub(super) fn strong_again(&mut self, id: RequestId, env: &mut Env<'_>) {
-        let Some(proposing) = self.strong.proposers.get_mut(&id) else {
-            return self.hedge_strong_read(id, env);
+    /// Sends a proposer's question to owners of its key. This node may be one of them.
+    fn ask_owners(&mut self, request: RequestId, ask: Ask, host: &mut Host<'_, '_>) {
+        let Some(proposing) = self.proposers.get(&request) else { return };
+        let turn = host.turn();
+        if proposing.told.is_some_and(|told| turn.view.ring_version() < told.ring) {
+            // Others may own the key by the ring that this node has yet to learn. The proposer tries again.
+            return;
+        }
+        let (key, epoch, me) = (proposing.key.clone(), proposing.epoch, turn.view.me);
+        let round = turn.replica.rounds.of(partition_of(turn.view, &key));
+        let Ask { number, to, question } = ask;
+        for node in to {
+            let (key, question) = (key.clone(), question.clone());
+            if node == me {
+                let asker = Asker { node, request, number };
+                self.on_question(Question { asker, epoch, round, key, question }, host);
+            } else {
+                let message =
+                    ShardMessage::AskStrong { request, number, epoch, round, key, question };
+                host.turn().send(node, message);
+            }
+        }
+    }
+
+    /// The timer of a proposer, or of a slow read, has fired.
+    fn on_again(&mut self, id: RequestId, host: &mut Host<'_, '_>) {
+        let Some(proposing) = self.proposers.get_mut(&id) else {
+            return self.hedge_read(id, host);
         };
-        if proposing.timer.take_if(|timer| *timer <= env.now.instant).is_some() {
-            self.step_proposer(id, env, Proposer::on_timer);
+        if proposing.timer.take_if(|timer| *timer <= host.now().instant).is_some() {
+            self.step_proposer(id, host, Proposer::on_timer);
         }
     }
 
-    /// An owner has answered a proposer of this shard.
-    pub(super) fn strong_answered(
+    /// An owner has answered the question `number` of a proposer, or a glance.
+    fn on_answer(
         &mut self,
+        id: RequestId,
         from: NodeId,
-        (id, number): (RequestId, u64),
+        number: u64,
         answer: Result<Answer, Epoch>,
-        env: &mut Env<'_>,
+        host: &mut Host<'_, '_>,
     ) {
-        let Some(proposing) = self.strong.proposers.get_mut(&id) else {
-            return self.glanced(id, from, answer, env);
+        let Some(proposing) = self.proposers.get_mut(&id) else {
+            return self.on_glance_answer(id, from, answer, host);
         };
         let answer = match answer {
             Ok(answer) => answer,
             Err(epoch) if Some(epoch) <= proposing.told => return,
             Err(epoch) => {
                 proposing.told = Some(epoch);
-                if self.is_behind(epoch.ring) {
-                    env.out.push(Effect::NewerRing { at: from, version: epoch.ring });
+                if host.view().ring_version() < epoch.ring {
+                    host.turn().out.push(Effect::NewerRing { at: from, version: epoch.ring });
                 }
-                return self.renew_owners(id, env);
+                return self.renew_owners(id, host);
             }
         };
         if let Answer::Outbid(Ballot { round, .. }) = answer {
-            let partition = self.partition_of(&self.strong.proposers[&id].key);
-            let seen = self.strong.seen.entry(partition).or_default();
+            let seen = self.seen.entry(partition_of(host.view(), &proposing.key)).or_default();
             *seen = round.max(*seen);
         }
-        self.step_proposer(id, env, |proposer, draw, now, step| {
+        self.step_proposer(id, host, |proposer, draw, now, step| {
             proposer.answer(from, (number, answer), draw, now, step);
         });
     }
 
-    /// The view has changed, so keys may have other owners.
-    pub(super) fn strong_owners_changed(&mut self, env: &mut Env<'_>) {
-        let proposers: Vec<RequestId> = self.strong.proposers.keys().copied().collect();
-        for id in proposers {
-            self.renew_owners(id, env);
-        }
-    }
-
     /// Finds the owners of a proposer's key anew. What was asked by an older epoch is asked again.
-    fn renew_owners(&mut self, id: RequestId, env: &mut Env<'_>) {
-        let Some(proposing) = self.strong.proposers.get(&id) else { return };
-        let (epoch, owners) = self.strong_owners(&proposing.key, proposing.told);
+    fn renew_owners(&mut self, id: RequestId, host: &mut Host<'_, '_>) {
+        let Some(proposing) = self.proposers.get_mut(&id) else { return };
+        let (epoch, owners) = voters(host.view(), &proposing.key, proposing.told);
         let is_later = epoch > proposing.epoch;
-        if let Some(proposing) = self.strong.proposers.get_mut(&id) {
-            proposing.epoch = epoch;
-        }
-        self.step_proposer(id, env, |proposer, draw, now, step| {
+        proposing.epoch = epoch;
+        self.step_proposer(id, host, |proposer, draw, now, step| {
             proposer.owned_by(owners, draw, now, step);
             if is_later && step.asks.is_empty() {
                 proposer.begin_again(draw, now, step);
@@ -303,67 +339,49 @@ impl Shard {
         });
     }
 
-    /// The deadline of a request has passed.
-    pub(super) fn strong_deadline(&mut self, id: RequestId, env: &mut Env<'_>) {
-        let Some(pending) = self.strong.requests.get(&id) else { return };
-        match pending.at {
-            Place::Here(proposer) => self.step_proposer(proposer, env, |proposer, _, _, step| {
+    fn on_deadline(&mut self, id: RequestId, host: &mut Host<'_, '_>) {
+        let Some(Pending { call, at }) = self.requests.get(&id) else { return };
+        match at {
+            &Place::Here(proposer) => self.step_proposer(proposer, host, |proposer, _, _, step| {
                 proposer.give_up(id.to_bits(), step);
             }),
             Place::Glance(_) => {
-                let Some(Pending { info, origin, key, .. }) = self.strong.requests.remove(&id)
-                else {
-                    return;
-                };
-                let late = RequestError::ReadTimeout { needed: self.majority(&key), answered: 1 };
-                self.reply_strong((info, origin), &key, Err(late), env);
+                let needed = majority(host.view(), &call.key);
+                self.finish(id, Err(RequestError::ReadTimeout { needed, answered: 1 }), host);
             }
-            Place::Forwarded(ref forwarded) => {
-                let node = forwarded.to;
-                let (waited, deadline) =
-                    (env.now.instant.since(pending.info.began), pending.info.deadline);
-                self.turn(env).suspect((node, RequestKind::Put), waited, deadline);
-                self.strong_lost(id, env);
+            Place::Forwarded(forwarded) => {
+                let waited = host.now().instant.since(call.info.began);
+                host.turn().suspect((forwarded.to, RequestKind::Put), waited, call.info.deadline);
+                self.abandon(id, host);
             }
         }
-    }
-
-    /// A request that another node forwards here. A repeated message is ignored, as that of a put (rule 2).
-    pub(super) fn on_forwarded_strong(
-        &mut self,
-        origin: Origin,
-        request: StrongRequest,
-        deadline: Deadline,
-        env: &mut Env<'_>,
-    ) {
-        let admitted = match self.admit_forwarded(origin.forwarded_by(), env) {
-            Admission::Repeated => return,
-            Admission::Full => Err(RequestError::Overloaded),
-            Admission::New => self.admit(env.now, deadline),
-        };
-        match admitted.and_then(|info| self.ring().map(|_| info)) {
-            Ok(info) => self.begin_strong(info, origin, request, env),
-            Err(error) => self.refuse_strong(origin, &request.key, error, env),
-        }
-    }
-
-    /// Has a majority decide the keys on which this node's exchanges have found owners to differ.
-    pub(super) fn decide_strong(&mut self, env: &mut Env<'_>) {
-        for (key, task) in std::mem::take(&mut self.undecided) {
-            let (began, id) = (env.now.instant, self.ids.next());
-            let deadline = Deadline::after(began, Deadline::MAX_TIMEOUT / 4);
-            let info = RequestInfo { id, began, deadline };
-            let request = StrongRequest { key, work: Work::Repair, context: None };
-            self.begin_strong(info, Origin::Task(task), request, env);
-        }
-    }
-
-    fn tell_task(&mut self, task: RequestId, by_majority: bool, env: &mut Env<'_>) {
-        self.tell(task, Event::Decided(by_majority), env);
     }
 }
 
-/// The key under which the store has an object, as acceptors know it.
-fn store_key(key: &ObjectKey) -> Bytes {
-    StoreKey::of(key).as_bytes().clone()
+/// The sets of owners of which a majority each must agree, and the epoch by which they were chosen: those of both
+/// rings while the partition moves. These are all owners, whatever the bucket's `n`, which some nodes may not know.
+fn voters(view: &View, key: &ObjectKey, told: Option<Epoch>) -> (Epoch, Vec<BTreeSet<NodeId>>) {
+    let partition = partition_of(view, key);
+    let Some(ring) = &view.ring else { return (view.epoch(partition), Vec::new()) };
+    let place = view.placement(ring, partition, told);
+    let owners = place.rings().map(|ring| voters_among(view, &ring.table[partition.index()]));
+    (place.epoch, owners.collect())
+}
+
+/// All these owners, or only the living if an operator has declared so many dead that no majority is left.
+fn voters_among(view: &View, owners: &[NodeId]) -> BTreeSet<NodeId> {
+    let living = owners.iter().filter(|owner| !view.dead.contains(owner));
+    let living: BTreeSet<NodeId> = living.copied().collect();
+    let has_majority = living.len() > owners.len() / 2 || living.is_empty();
+    if has_majority { owners.iter().copied().collect() } else { living }
+}
+
+/// How many owners have to agree.
+fn majority(view: &View, key: &ObjectKey) -> u8 {
+    owner_count(view, key) / 2 + 1
+}
+
+fn owner_count(view: &View, key: &ObjectKey) -> u8 {
+    let partition = partition_of(view, key);
+    view.ring.as_ref().map_or(1, |ring| ring.table[partition.index()].len() as u8)
 }

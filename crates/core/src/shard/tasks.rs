@@ -112,7 +112,7 @@ impl Shard {
         let is_here = |partition| self.config.is_mine(partition);
         let known = self.readable.load(env.now.instant, is_here, env.store).is_ok()
             && self.replica.rounds.load(is_here, env.store).is_ok()
-            && self.load_ceiling(env.store).is_ok();
+            && self.strong.as_mut().is_some_and(|strong| strong.load(env.store).is_ok());
         if self.config.store == StoreStanding::Lost || !known {
             let all: Vec<Partition> = self.partitions_here().collect();
             self.replica.lose_rounds(all, env.out);

@@ -6,17 +6,16 @@
 
 use std::collections::BTreeSet;
 
-use super::{Origin, Pending, Place};
-use crate::coordinator::RequestInfo;
+use super::{Call, Host, Pending, Place, StrongKeys, majority, voters};
 use crate::identity::NodeId;
 use crate::object::{ConflictRule, ObjectKey};
-use crate::protocol::effect::{Effect, Timer};
+use crate::protocol::effect::Timer;
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::request::{RequestError, StrongReply, StrongRequest};
-use crate::shard::Shard;
+use crate::ring::view::View;
+use crate::shard::partition_of;
 use crate::strong::{Condition, Work};
-use crate::time::Instant;
-use crate::turn::Env;
+use crate::turn::Turn;
 
 /// A request that another node proposes.
 #[derive(Clone, Debug)]
@@ -47,216 +46,222 @@ impl Majority {
     }
 }
 
-impl Shard {
+impl StrongKeys {
     /// Proposes a request here, forwards it to a node that was not tried, or refuses it.
     pub(super) fn route(
         &mut self,
-        (info, origin): (RequestInfo, Origin),
-        key: ObjectKey,
+        call: Call,
         work: Work,
         mut tried: Tried,
-        env: &mut Env<'_>,
+        host: &mut Host<'_, '_>,
     ) {
-        let now = env.now.instant;
+        let mut turn = host.turn();
+        let (info, key, now) = (call.info, &call.key, turn.now.instant);
         if matches!(&work, Work::Write(write) if matches!(write.condition, Condition::Unchanged(_)))
         {
             // Older releases would compare only the version.
-            let outdated = self.view.outdated.iter().filter(|node| !tried.nodes.contains(node));
+            let outdated = turn.view.outdated.iter().filter(|node| !tried.nodes.contains(node));
             tried.nodes.extend(outdated.copied().collect::<Vec<_>>());
         }
-        let next =
-            origin.is_client().then(|| self.next_proposer(&key, &tried.nodes, now)).flatten();
-        let Some(to) = next.filter(|&node| node != self.config.me) else {
-            // For its own client, this node is the last resort, so it counts on silent peers too.
-            let majority = self.majority_among(&key, |peer| {
-                self.is_answering(peer)
-                    || origin.is_client() && self.peers.may_answer_yet(&self.view, peer)
-            });
-            let holders = self.legacy_holders(&key);
-            let majority = match holders {
-                Some(holders) if origin.is_client() && !holders.contains(&self.config.me) => {
-                    Majority { needed: 1, reachable: 0 }
-                }
-                _ => majority,
+        let next = call.origin.is_client().then(|| next_proposer(key, &tried.nodes, &turn));
+        let to = if let Some(to) = next.flatten().filter(|&node| node != turn.view.me) {
+            let message = ShardMessage::ForwardStrong {
+                request: info.id,
+                ring: turn.view.epoch(partition_of(turn.view, key)).ring,
+                asked: StrongRequest { key: key.clone(), work: work.clone(), context: None },
+                remaining: info.deadline.remaining(now),
+                expires: turn.peers.probes.deadline_at(to, info.deadline),
             };
+            turn.send(to, message);
+            if work == Work::Read {
+                turn.set_timer(now.after(turn.peers.probes.timeout(to)), Timer::Again(info.id));
+            }
+            tried.nodes.push(to);
+            to
+        } else {
+            let majority = local_majority(&call, &turn);
             if majority.is_met() {
-                return self.propose((info, origin), key, work, env);
+                return self.propose(call, work, host);
             }
-            if let Some(to) = tried.slow.take() {
-                let at = Place::Forwarded(Box::new(Forwarded { to, work, tried }));
-                self.strong.requests.insert(info.id, Pending { info, origin, key, at });
-                return;
-            }
-            let Majority { needed, reachable } = majority;
-            let refused = Err(RequestError::NotEnoughReplicas { needed, reachable });
-            return self.reply_strong((info, origin), &key, refused, env);
+            let Some(slow) = tried.slow.take() else {
+                let Majority { needed, reachable } = majority;
+                return call
+                    .reply(Err(RequestError::NotEnoughReplicas { needed, reachable }), host);
+            };
+            slow
         };
-        let message = ShardMessage::ForwardStrong {
-            request: info.id,
-            ring: self.view.epoch(self.partition_of(&key)).ring,
-            asked: StrongRequest { key: key.clone(), work: work.clone(), context: None },
-            remaining: info.deadline.remaining(now),
-            expires: self.peers.probes.deadline_at(to, info.deadline),
-        };
-        env.out.push(Effect::Send { to, message });
-        if work == Work::Read {
-            let at = now.after(self.peers.probes.timeout(to));
-            env.out.push(Effect::SetTimer { at, timer: Timer::Again(info.id) });
-        }
-        tried.nodes.push(to);
         let at = Place::Forwarded(Box::new(Forwarded { to, work, tried }));
-        self.strong.requests.insert(info.id, Pending { info, origin, key, at });
-    }
-
-    /// The best proposer that was not tried, which may be this node: a prompt owner, a healthy one, this node, and
-    /// last any owner or fallback that answers.
-    fn next_proposer(&self, key: &ObjectKey, tried: &[NodeId], now: Instant) -> Option<NodeId> {
-        let (me, partition) = (self.config.me, self.partition_of(key));
-        let ring = self.view.placement(self.view.ring.as_ref()?, partition, None).reads;
-        let owners = || ring.table[partition.index()].iter().copied();
-        let is_healthy = |peer| self.peers.healthy(&self.view, now, peer);
-        let is_prompt = |peer| is_healthy(peer) && !self.peers.probes.is_slow(peer);
-        let reaches_majority = || self.majority_among(key, |peer| self.is_answering(peer)).is_met();
-        let has_data = !self.readable.is_lost(partition);
-        let prompt = owners().filter(|&node| {
-            is_prompt(node)
-                || node == me && has_data && self.majority_among(key, is_prompt).is_met()
-        });
-        let healthy = owners()
-            .filter(|&node| is_healthy(node) || node == me && has_data && reaches_majority());
-        let here = std::iter::once(me).filter(|_| reaches_majority());
-        let fallbacks = ring.fallbacks(partition, ring.replicas).iter().copied();
-        let relays = owners().chain(fallbacks);
-        let relays = relays.filter(|&node| self.peers.connected(node) && self.is_answering(node));
-        let holders = self.legacy_holders(key);
-        let mut best_first = prompt.chain(healthy).chain(here).chain(relays);
-        best_first.find(|node| !tried.contains(node) && holders.is_none_or(|it| it.contains(node)))
-    }
-
-    /// The primaries of a bucket that was created as an ordinary one with a lower `n`. Only they have its legacy objects,
-    /// so one of them must propose: a majority without them would say that there is nothing.
-    fn legacy_holders(&self, key: &ObjectKey) -> Option<&[NodeId]> {
-        let (fixed, partition) = (self.view.bucket(key.bucket()).fixed, self.partition_of(key));
-        let ring = self.view.placement(self.view.ring.as_ref()?, partition, None).reads;
-        let primaries = ring.primaries(partition, fixed.n);
-        let is_partial = primaries.len() < ring.table[partition.index()].len();
-        (is_partial && fixed.conflicts == ConflictRule::Siblings).then_some(primaries)
-    }
-
-    fn is_answering(&self, peer: NodeId) -> bool {
-        self.peers.may_answer_yet(&self.view, peer) && !self.peers.probes.is_silent(peer)
-    }
-
-    /// The majority that this node has with these peers. While a partition moves, the one that lacks more.
-    fn majority_among(&self, key: &ObjectKey, counts: impl Fn(NodeId) -> bool) -> Majority {
-        let (_, owners) = self.strong_owners(key, None);
-        let majority = |owners: &BTreeSet<NodeId>| {
-            let counted = owners.iter().filter(|&&node| node == self.config.me || counts(node));
-            Majority { needed: owners.len() as u8 / 2 + 1, reachable: counted.count() as u8 }
-        };
-        let margin = |it: &Majority| i16::from(it.reachable) - i16::from(it.needed);
-        owners
-            .iter()
-            .map(majority)
-            .min_by_key(margin)
-            .unwrap_or(Majority { needed: 1, reachable: 0 })
+        self.requests.insert(info.id, Pending { call, at });
     }
 
     fn forwarded(&self, id: RequestId) -> Option<(&ObjectKey, &Forwarded)> {
-        match self.strong.requests.get(&id)? {
-            Pending { key, at: Place::Forwarded(forwarded), .. } => Some((key, forwarded)),
+        match self.requests.get(&id)? {
+            Pending { call, at: Place::Forwarded(forwarded) } => Some((&call.key, forwarded)),
             Pending { .. } => None,
         }
     }
 
     /// Finds another proposer for a read, or for a write that `node` has not begun.
-    pub(in crate::shard) fn reroute(&mut self, (node, id): (NodeId, RequestId), env: &mut Env<'_>) {
+    pub(super) fn reroute(&mut self, id: RequestId, node: NodeId, host: &mut Host<'_, '_>) {
         match self.forwarded(id) {
-            None => return self.end_glance(id, env),
+            None => return self.end_glance(id, host),
             Some((_, forwarded)) if forwarded.to != node => return,
             Some(_) => {}
         }
-        if let Some(Pending { info, origin, key, at: Place::Forwarded(forwarded) }) =
-            self.strong.requests.remove(&id)
-        {
-            self.route((info, origin), key, forwarded.work, forwarded.tried, env);
+        if let Some(Pending { call, at: Place::Forwarded(forwarded) }) = self.requests.remove(&id) {
+            self.route(call, forwarded.work, forwarded.tried, host);
         }
     }
 
     /// A read takes longer than usual, so the next proposer is asked, if there is one.
-    pub(super) fn hedge_strong_read(&mut self, id: RequestId, env: &mut Env<'_>) {
-        let Some((key, forwarded)) = self.forwarded(id) else { return self.end_glance(id, env) };
-        let slow = forwarded.to;
+    pub(super) fn hedge_read(&mut self, id: RequestId, host: &mut Host<'_, '_>) {
+        let Some(Pending { call, at: Place::Forwarded(forwarded) }) = self.requests.get_mut(&id)
+        else {
+            return self.end_glance(id, host);
+        };
         if forwarded.work == Work::Read
-            && self.next_proposer(key, &forwarded.tried.nodes, env.now.instant).is_some()
-            && let Some(Pending { at: Place::Forwarded(it), .. }) =
-                self.strong.requests.get_mut(&id)
+            && next_proposer(&call.key, &forwarded.tried.nodes, &host.turn()).is_some()
         {
-            it.tried.slow.get_or_insert(slow);
-            self.reroute((slow, id), env);
+            let slow = forwarded.to;
+            forwarded.tried.slow.get_or_insert(slow);
+            self.reroute(id, slow, host);
         }
     }
 
-    /// Nobody knows what became of a request that was forwarded.
-    pub(super) fn strong_lost(&mut self, id: RequestId, env: &mut Env<'_>) {
+    /// Ends a forwarded request whose outcome is unknown.
+    pub(super) fn abandon(&mut self, id: RequestId, host: &mut Host<'_, '_>) {
         let Some((key, forwarded)) = self.forwarded(id) else { return };
-        let needed = self.majority(key);
+        let needed = majority(host.view(), key);
         let error = match forwarded.work {
             Work::Read | Work::Repair => RequestError::ReadTimeout { needed, answered: 0 },
             Work::Write(_) => RequestError::Indeterminate { needed, acked: 0 },
         };
-        self.strong_replied((forwarded.to, id), Err(error), env);
+        self.finish(id, Err(error), host);
     }
 
-    /// A node to which requests may have been forwarded has lost its connection. A read goes elsewhere. A write may have
-    /// been executed there, so it waits for the answer, unless the node can't be reached any more.
-    pub(in crate::shard) fn strong_link_lost(
-        &mut self,
-        node: NodeId,
-        is_gone: bool,
-        env: &mut Env<'_>,
-    ) {
-        let there = self.strong.requests.iter().filter_map(|(id, pending)| match &pending.at {
-            Place::Forwarded(it) if it.to == node => Some((*id, matches!(it.work, Work::Write(_)))),
-            Place::Glance(glance) if glance.other == node => Some((*id, false)),
-            Place::Forwarded(_) | Place::Here(_) | Place::Glance(_) => None,
-        });
-        let there: Vec<(RequestId, bool)> = there.collect();
-        for (id, is_write) in there {
-            match (is_write, is_gone) {
-                (false, _) => self.reroute((node, id), env),
-                (true, true) => self.strong_lost(id, env),
-                (true, false) => {}
+    /// The connection to a node is lost, so its reads go elsewhere. A write may have been executed there, and waits for
+    /// the answer.
+    pub(in crate::shard) fn on_link_down(&mut self, node: NodeId, host: &mut Host<'_, '_>) {
+        for id in self.waiting_for(node) {
+            if !self.is_forwarded_write(id) {
+                self.reroute(id, node, host);
             }
         }
     }
 
+    /// A node can't be reached any more, so its writes end too.
+    pub(in crate::shard) fn on_unreachable(&mut self, node: NodeId, host: &mut Host<'_, '_>) {
+        for id in self.waiting_for(node) {
+            if self.is_forwarded_write(id) {
+                self.abandon(id, host);
+            } else {
+                self.reroute(id, node, host);
+            }
+        }
+    }
+
+    /// The forwarded requests and glances that wait for a node.
+    fn waiting_for(&self, node: NodeId) -> Vec<RequestId> {
+        let waiting = self.requests.iter().filter(|(_, pending)| match &pending.at {
+            Place::Forwarded(forwarded) => forwarded.to == node,
+            Place::Glance(glance) => glance.other == node,
+            Place::Here(_) => false,
+        });
+        waiting.map(|(id, _)| *id).collect()
+    }
+
+    fn is_forwarded_write(&self, id: RequestId) -> bool {
+        self.forwarded(id).is_some_and(|(_, forwarded)| matches!(forwarded.work, Work::Write(_)))
+    }
+
     /// A node to which a request was forwarded has replied. Of a node that was asked earlier, only a result counts.
-    pub(in crate::shard) fn strong_replied(
+    pub(super) fn on_reply(
         &mut self,
-        (from, id): (NodeId, RequestId),
+        id: RequestId,
+        from: NodeId,
         result: Result<StrongReply, RequestError>,
-        env: &mut Env<'_>,
+        host: &mut Host<'_, '_>,
     ) {
-        if self.forwarded(id).is_none_or(|(_, it)| it.to != from && result.is_err()) {
+        if self.forwarded(id).is_none_or(|(_, forwarded)| forwarded.to != from && result.is_err()) {
             return;
         }
         match result {
             Err(RequestError::Expired) => {
-                self.peers.probes.demote(from);
-                self.reroute((from, id), env);
+                host.turn().peers.probes.demote(from);
+                self.reroute(id, from, host);
             }
             Err(
                 RequestError::NotMember
                 | RequestError::Overloaded
                 | RequestError::DiskReserve
                 | RequestError::NotEnoughReplicas { .. },
-            ) => self.reroute((from, id), env),
-            result => {
-                if let Some(Pending { info, origin, key, .. }) = self.strong.requests.remove(&id) {
-                    self.reply_strong((info, origin), &key, result, env);
-                }
-            }
+            ) => self.reroute(id, from, host),
+            result => self.finish(id, result, host),
         }
     }
+}
+
+/// The best proposer that was not tried, which may be this node: a prompt owner, a healthy one, this node, and
+/// last any owner or fallback that answers.
+fn next_proposer(key: &ObjectKey, tried: &[NodeId], turn: &Turn<'_>) -> Option<NodeId> {
+    let (view, peers) = (turn.view, &*turn.peers);
+    let (me, partition) = (view.me, partition_of(view, key));
+    let ring = view.placement(view.ring.as_ref()?, partition, None).reads;
+    let owners = || ring.table[partition.index()].iter().copied();
+    let is_healthy = |peer| peers.healthy(view, turn.now.instant, peer);
+    let is_prompt = |peer| is_healthy(peer) && !peers.probes.is_slow(peer);
+    let reaches_majority = || majority_among(view, key, |peer| is_answering(peer, turn)).is_met();
+    let has_data = !turn.readable.is_lost(partition);
+    let prompt = owners().filter(|&node| {
+        is_prompt(node) || node == me && has_data && majority_among(view, key, is_prompt).is_met()
+    });
+    let healthy =
+        owners().filter(|&node| is_healthy(node) || node == me && has_data && reaches_majority());
+    let here = std::iter::once(me).filter(|_| reaches_majority());
+    let fallbacks = ring.fallbacks(partition, ring.replicas).iter().copied();
+    let relays = owners().chain(fallbacks);
+    let relays = relays.filter(|&node| peers.connected(node) && is_answering(node, turn));
+    let holders = legacy_holders(view, key);
+    let mut best_first = prompt.chain(healthy).chain(here).chain(relays);
+    best_first
+        .find(|node| !tried.contains(node) && holders.is_none_or(|holders| holders.contains(node)))
+}
+
+/// The majority that this node would have if it proposed a request.
+fn local_majority(call: &Call, turn: &Turn<'_>) -> Majority {
+    let (view, is_client) = (turn.view, call.origin.is_client());
+    if is_client
+        && legacy_holders(view, &call.key).is_some_and(|holders| !holders.contains(&view.me))
+    {
+        return Majority { needed: 1, reachable: 0 };
+    }
+    // For its own client, this node is the last resort, so it counts on silent peers too.
+    majority_among(view, &call.key, |peer| {
+        is_answering(peer, turn) || is_client && turn.peers.may_answer_yet(view, peer)
+    })
+}
+
+/// The primaries of a bucket that was created as an ordinary one with a lower `n`. Only they have its legacy objects,
+/// so one of them must propose: a majority without them would say that there is nothing.
+fn legacy_holders<'a>(view: &'a View, key: &ObjectKey) -> Option<&'a [NodeId]> {
+    let (fixed, partition) = (view.bucket(key.bucket()).fixed, partition_of(view, key));
+    let ring = view.placement(view.ring.as_ref()?, partition, None).reads;
+    let primaries = ring.primaries(partition, fixed.n);
+    let is_partial = primaries.len() < ring.table[partition.index()].len();
+    (is_partial && fixed.conflicts == ConflictRule::Siblings).then_some(primaries)
+}
+
+fn is_answering(peer: NodeId, turn: &Turn<'_>) -> bool {
+    turn.peers.may_answer_yet(turn.view, peer) && !turn.peers.probes.is_silent(peer)
+}
+
+/// The majority that this node has with these peers. While a partition moves, the one that lacks more.
+fn majority_among(view: &View, key: &ObjectKey, counts: impl Fn(NodeId) -> bool) -> Majority {
+    let (_, owners) = voters(view, key, None);
+    let majority = |owners: &BTreeSet<NodeId>| {
+        let counted = owners.iter().filter(|&&node| node == view.me || counts(node));
+        Majority { needed: owners.len() as u8 / 2 + 1, reachable: counted.count() as u8 }
+    };
+    let margin = |majority: &Majority| i16::from(majority.reachable) - i16::from(majority.needed);
+    owners.iter().map(majority).min_by_key(margin).unwrap_or(Majority { needed: 1, reachable: 0 })
 }

@@ -194,7 +194,7 @@ impl Rig {
             ["restart", which] => self.restart(node(which)),
             ["patrol", which] => self.step(node(which), Input::Timer(Timer::Tick)),
             ["status", which] => {
-                self.step(node(which), Input::Query { id: QueryId(0), query: Query::Status })
+                self.step(node(which), Input::Query { id: QueryId(0), query: Query::Status });
             }
             ["own", which, key] => {
                 let key = object(key);
@@ -373,7 +373,7 @@ impl Rig {
             }
             Effect::ReadAhead { scan, .. } => self.step(id, Input::ReadAhead(scan)),
             Effect::Answered { answer: query::Answer::OwnCopy(copy), .. } => {
-                self.on_copy(id, &copy.expect("a ring"))
+                self.on_copy(id, &copy.expect("a ring"));
             }
             Effect::Answered { answer: query::Answer::Status(status), .. } => {
                 let hints: Vec<String> = status
