@@ -126,7 +126,7 @@ impl Encoder<'_> {
                     b'\r' => self.out.extend(br"\r"),
                     b'\t' => self.out.extend(br"\t"),
                     _ if byte.is_ascii_control() => {
-                        self.out.extend(format!(r"\u{byte:04x}").bytes())
+                        self.out.extend(format!(r"\u{byte:04x}").bytes());
                     }
                     _ => self.out.push(byte),
                 }
