@@ -157,7 +157,7 @@ fn a_key_that_is_written_again_at_once_has_expired_all_the_same() {
     let (mut writer, mut listener) = (Redis::connect(&node.resp), Redis::connect(&node.resp));
     assert!(listener.say("SUBSCRIBE __keyspace@0__:timer").starts_with("[subscribe"));
     let mut hear = |event: &str| {
-        assert_eq!(listener.reply(), format!("[message, __keyspace@0__:timer, {event}]"))
+        assert_eq!(listener.reply(), format!("[message, __keyspace@0__:timer, {event}]"));
     };
     writer.say("SET timer first PX 500");
     ["set", "expire"].into_iter().for_each(&mut hear);

@@ -93,10 +93,14 @@ impl Reply {
         }
         match self {
             Self::Array(replies) | Self::Set(replies) => {
-                replies.iter_mut().for_each(|reply| reply.find_values_above(size, found));
+                for reply in replies {
+                    reply.find_values_above(size, found);
+                }
             }
             Self::Map(pairs) | Self::Pairs(pairs) => {
-                pairs.iter_mut().for_each(|(_, value)| value.find_values_above(size, found));
+                for (_, value) in pairs {
+                    value.find_values_above(size, found);
+                }
             }
             _ => {}
         }

@@ -46,6 +46,7 @@ impl Request {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost each write an allocation")]
 pub enum Work {
     Read,
     /// A read that also brings all owners up to date, as far as they answer.

@@ -363,7 +363,7 @@ async fn store(call: Call<'_>, keep: Keep) -> Answer {
             let score = defined(score * weight);
             all.entry(member)
                 .and_modify(|(total, sets)| {
-                    (*total, *sets) = (defined(aggregate(*total, score)), *sets + 1)
+                    (*total, *sets) = (defined(aggregate(*total, score)), *sets + 1);
                 })
                 .or_insert((score, 1));
         }
