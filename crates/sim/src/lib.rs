@@ -10,6 +10,7 @@
 
 pub mod checkers;
 pub mod client;
+mod clock;
 pub mod disk;
 pub mod draw;
 pub mod event;

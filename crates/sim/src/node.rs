@@ -16,6 +16,7 @@ use stator_core::shard::{Shard, ShardConfig, StoreStanding};
 use stator_core::time::{Instant, Now, WallTime};
 use stator_core::token::Partition;
 
+use crate::clock::true_time;
 use crate::disk::Disk;
 use crate::draw::Draw;
 use crate::event::Process;
@@ -26,15 +27,7 @@ use crate::payload::CallId;
 
 /// Short enough that runs trim change logs, and that some consumers are away for too long.
 pub const CHANGE_RETENTION: Duration = Duration::from_secs(90);
-/// The wall clock at the beginning of a run, in milliseconds since the epoch.
-const WALL_START: u64 = 1_790_000_000_000;
-
 const YEAR: Duration = Duration::from_hours(365 * 24);
-
-/// The time that a right wall clock shows.
-pub const fn true_time(at: Instant) -> WallTime {
-    WallTime::from_millis(WALL_START + at.as_micros() / 1_000)
-}
 
 /// The progress of a clean stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

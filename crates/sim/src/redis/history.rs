@@ -7,7 +7,7 @@ use stator_core::time::Instant;
 use stator_redis::Reply;
 
 use super::{Model, is_same};
-use crate::node::true_time;
+use crate::clock::true_time;
 
 /// The calls on one key, at most 64.
 #[derive(Clone, Debug, Default)]

@@ -8,8 +8,8 @@ use stator_core::strong::Question;
 use stator_core::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 
 use super::World;
+use crate::clock::true_time;
 use crate::event::{Event, Process};
-use crate::node::true_time;
 use crate::payload::CallId;
 
 /// More than all other faults of clocks add up to, and far less than `wrong_clock`.

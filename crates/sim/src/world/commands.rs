@@ -12,10 +12,10 @@ use stator_redis::{Client, Failure, Reply, Transaction, database};
 
 use super::World;
 use super::tasks::SimulatedNode;
+use crate::clock::true_time;
 use crate::draw::{Chance, Draw};
 use crate::event::Event;
 use crate::faults::FaultKind;
-use crate::node::true_time;
 use crate::redis::{CommandCall, CommandHistory, Completion, PlainHost, execute, transact, words};
 
 const STRONG: u8 = database::FIRST_STRONG;
