@@ -81,6 +81,16 @@ fn typed_objects_keep_their_meaning() {
     }
 }
 
+/// If a condition compares only the version, seed 1 loses an `EXPIRE` beside an `HSET`. If `INCR` does not read
+/// first, seed 5 loses an increment and seed 7 revives an expired counter.
+#[test]
+fn redis_commands_keep_their_promises_under_faults() {
+    for seed in [1, 5, 7] {
+        let sweep = Sweep { seeds: seed..seed + 1, minutes: 1, nodes: None, life: Life::Commands };
+        sweep.run(|report| assert_eq!(report.violations, [], "seed {seed}"));
+    }
+}
+
 /// With seed 0, nodes let revoked tokens in again if merging forgets what was revoked.
 #[test]
 fn nobody_who_was_locked_out_gets_in_again() {
