@@ -395,3 +395,26 @@ fn one_primary_is_enough_to_list_members_and_none_is_an_error() {
         assert!(is_same(&node.ask(0, line), &Reply::Error("REFUSED".to_owned())), "{line}");
     }
 }
+
+#[test]
+fn sintercard_counts_common_members_up_to_a_limit() {
+    let error = |text| Reply::Error(format!("ERR {text}"));
+    for database in [0, STRONG] {
+        let node = Single::new();
+        node.ask(database, "SADD one a b c");
+        node.ask(database, "SADD other b c d");
+        for (arguments, expected) in [
+            ("2 one other", Reply::Integer(2)),
+            ("2 one other limit 1", Reply::Integer(1)),
+            ("1 one LIMIT 0", Reply::Integer(3)),
+            ("2 one absent", Reply::Integer(0)),
+            ("0 one", error("numkeys should be greater than 0")),
+            ("2 one", error("Number of keys can't be greater than number of args")),
+            ("1 one LIMIT -1", error("LIMIT can't be negative")),
+            ("1 one other", error("syntax error")),
+        ] {
+            let reply = node.ask(database, &format!("SINTERCARD {arguments}"));
+            assert_eq!(reply, expected, "{arguments} in database {database}");
+        }
+    }
+}

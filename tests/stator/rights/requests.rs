@@ -177,6 +177,7 @@ const COMMANDS: &[(&str, &[&str])] = &[
             "SCARD KEY",
             "SRANDMEMBER KEY",
             "SINTER KEY",
+            "SINTERCARD 1 KEY",
             "SUNION KEY",
             "SDIFF KEY",
             "PFCOUNT KEY",

@@ -9,7 +9,7 @@ use stator_db::{MAX_DOCUMENT_BYTES, Updated};
 
 use super::{members, scan};
 use crate::Arity::{AtLeast, Exactly};
-use crate::call::Call;
+use crate::call::{Call, integer, is};
 use crate::{Answer, Command, Failure, Keys, Reply};
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -39,6 +39,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         show(call, INTERSECTION).boxed()
     })
     .keys(Keys::All),
+    Command::read("SINTERCARD", AtLeast(3), "Counts the members that all sets have", |call| {
+        sintercard(call).boxed()
+    })
+    .keys(Keys::Counted(1)),
     Command::read("SUNION", AtLeast(2), "Returns the members that any set has", |call| {
         show(call, UNION).boxed()
     })
@@ -184,6 +188,26 @@ async fn show(call: Call<'_>, combine: Combine) -> Answer {
     Ok(Reply::Set(
         combined(call, call.rest(1), combine).await?.into_iter().map(Reply::Bulk).collect(),
     ))
+}
+
+/// `SINTERCARD numkeys key … [LIMIT limit]`.
+async fn sintercard(call: Call<'_>) -> Answer {
+    let natural = |text: &Bytes| usize::try_from(integer(text)?).ok();
+    let count = natural(call.arg(1)).filter(|count| *count > 0);
+    let count = count.ok_or_else(|| Failure::err("numkeys should be greater than 0"))?;
+    let (names, options) = (call.rest(2).split_at_checked(count))
+        .ok_or_else(|| Failure::err("Number of keys can't be greater than number of args"))?;
+    let mut limit = 0;
+    for option in options.chunks(2) {
+        limit = match option {
+            [name, value] if is(name, "LIMIT") => {
+                natural(value).ok_or_else(|| Failure::err("LIMIT can't be negative"))?
+            }
+            _ => return Err(Failure::Syntax),
+        };
+    }
+    let common = combined(call, names, INTERSECTION).await?.len();
+    Ok(Reply::count(if limit == 0 { common } else { common.min(limit) }))
 }
 
 /// `SINTERSTORE`, `SUNIONSTORE` and `SDIFFSTORE destination key …`.
