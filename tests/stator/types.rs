@@ -99,7 +99,8 @@ fn a_plain_put_on_a_typed_object_is_refused_or_reports_the_sibling() {
     let put = |key: &str, value: &str| Request::put(format!("/v1/kv/things/{key}"), value);
     assert_eq!(post(&node, "things/likes", &json!({"add": 7})).status, 200);
     let refused = node.send(&put("likes", "0"));
-    assert!(refused.problem().1.contains(r#"{"set": N}"#), "{:?}", refused.problem());
+    let detail = refused.json()["detail"].to_string();
+    assert!(refused.problem().1 == "refused" && detail.contains(r#"{\"set\": N}"#), "{detail}");
     let read = node.send(&Request::get("/v1/kv/things/likes"));
     assert_eq!(read.body, b"7");
     assert_eq!(node.send(&put("likes", "0").context(&read)).status, 204);
@@ -160,14 +161,14 @@ fn plain_writes_beside_typed_ones_lose_nothing() {
     assert_eq!(node.send(&put.header("Content-Type", "application/vnd.stator+json")).status, 204);
     assert_eq!(get(&node, "things/set"), json!(["late", "new"]));
 
-    for (plain, total) in [("10", "11"), ("20", "12")] {
-        node.send(&Request::put("/v1/kv/things/number", plain));
+    for (plain, total) in [("10", "11"), ("twenty", "12")] {
+        assert_eq!(node.send(&Request::put("/v1/kv/things/number", plain)).status, 204);
         assert_eq!(succeeds(&node.cli(&["add", "things", "number"])).trim(), total);
     }
     let file = data.path().join("things.jsonl").to_str().expect("plain").to_owned();
     succeeds(&node.cli(&["export", "things", &file]));
     succeeds(&node.cli(&["import", "copy", &file]));
-    assert_eq!(node.send(&Request::get("/v1/kv/copy/number")).status, 300, "12 and 20");
+    assert_eq!(node.send(&Request::get("/v1/kv/copy/number")).status, 300, "12 and twenty");
 }
 
 #[test]
