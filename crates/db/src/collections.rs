@@ -173,9 +173,12 @@ impl Db<'_> {
         let old = state.value().filter(|_| !replaces);
         let before = old.map(|value| strong_document(value, update.kind())).transpose()?;
         let after = update.apply(before.clone())?;
+        // As in Redis, a watcher notices a field that is set to its old value.
+        let sets_field =
+            matches!(update, Update::Fields(fields) if fields.values().any(Option::is_some));
         let change = match &after {
             None => Some(Change::Delete),
-            Some(_) if after == before => None,
+            Some(_) if after == before && !sets_field => None,
             Some(document) => {
                 let value =
                     strong_value(document, old.map_or(expires_at, |old| old.metadata.expires_at));

@@ -36,7 +36,7 @@ pub enum Error {
     Contended,
     #[error("conditions require a strong key: use a bucket whose name begins with strong.")]
     NotStrong,
-    #[error("in a strong bucket, add takes a whole number such as 1 or -1")]
+    #[error(r#"in a strong bucket, add takes a whole number such as 1 or -1: send a fraction as the update {{"add": 0.5}}"#)]
     NotWhole,
     #[error("there is no such object, or it has expired")]
     NotFound,

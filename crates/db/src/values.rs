@@ -99,19 +99,27 @@ impl Db<'_> {
         if key.bucket().is_strong() {
             return self.write_if(&key, Condition::Exists, Change::Delete).await;
         }
-        let found = self.find(&key).await?;
-        let exists = found.value.is_some();
-        self.remove_found(key, found).await.map(|()| exists)
+        match self.find(&key).await? {
+            Found { value: None, .. } => Ok(false),
+            // This also deletes a newer value that the read has missed.
+            Found { seen: Seen::Plain(context), .. } => {
+                self.delete(key, context).await.map(|_| true)
+            }
+            found => self.remove_found(key, found).await.map(|()| true),
+        }
     }
 
-    /// Deletes the value that was found.
+    /// Deletes the value that was found. A later value stays, unless it replaces or updates a typed object that merges.
     pub async fn remove_found(&self, key: ObjectKey, found: Found) -> Result<(), Error> {
         match found.seen {
             _ if found.value.is_none() => Ok(()),
             Seen::Strong(revision) => {
                 self.write_unless_changed(&key, revision, Change::Delete).await
             }
-            Seen::Plain(context) => self.delete(key, context).await.map(drop),
+            Seen::Plain(context) => self
+                .put_row(key, context, NewValue::Tombstone, Precedence::AboveSeen)
+                .await
+                .map(drop),
             // A context can't record counter progress, so the coordinator reads first.
             Seen::Typed(_) => self.delete(key, None).await.map(drop),
         }

@@ -78,7 +78,11 @@ impl Reply {
 
     /// The shortest text that reads as this score.
     pub fn score_text(score: f64) -> String {
-        if score.abs() < 1e17 { score.to_string() } else { format!("{score:e}") }
+        match score.abs() {
+            0.0 | 1e-6..1e17 => score.to_string(),
+            ..1.0 => format!("{score:e}"),
+            _ => format!("{score:e}").replace('e', "e+"),
+        }
     }
 
     /// A number of things.

@@ -50,6 +50,8 @@ struct State {
     operations: usize,
     /// Makes some operations fail, as if too few replicas answered.
     fails: fn(&Operation) -> bool,
+    /// After so many operations, another client sends this command to this database.
+    interruption: Option<(usize, u8, &'static str)>,
 }
 
 impl State {
@@ -92,6 +94,7 @@ impl Single {
             millis: 1 << 40,
             operations: 0,
             fails: |_| false,
+            interruption: None,
         };
         state.step(Input::Started);
         Self { view, state: Mutex::new(state) }
@@ -121,6 +124,12 @@ impl Single {
 
 impl Node for Single {
     fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientReply> {
+        let operations = self.state().operations;
+        let interruption = self.state().interruption.take_if(|(after, ..)| *after == operations);
+        if let Some((_, database, line)) = interruption {
+            self.state().millis += 1;
+            self.ask(database, line);
+        }
         let mut state = self.state();
         state.operations += 1;
         if (state.fails)(&operation) {
@@ -346,6 +355,58 @@ fn a_watch_notices_every_write_and_nothing_else() {
 }
 
 #[test]
+fn a_watch_notices_a_field_that_is_set_to_its_old_value() {
+    let (node, mut transaction) = (Single::new(), Transaction::default());
+    node.ask(STRONG, "HSET k field 1");
+    let watch = transaction.watch(STRONG, &words("k")).expect("one strong key");
+    node.run(STRONG, async |client| watch.run(client).await);
+    node.ask(STRONG, "HSET k field 1");
+    let lines = ["HLEN k".to_owned()];
+    let reply = node.run(STRONG, async |client| transact(client, &mut transaction, &lines).await);
+    assert_eq!(reply, Reply::NullArray);
+}
+
+#[test]
+fn a_set_between_the_steps_of_a_command_is_not_lost() {
+    for (database, first, line, after, expected) in [
+        (0, "SET k old", "RENAME k d", 1, [Some("new"), Some("old")]),
+        (0, "SET k old", "RENAME k d", 2, [Some("new"), Some("old")]),
+        (STRONG, "SET k old", "RENAME k d", 2, [Some("new"), Some("old")]),
+        (0, "HSET k field old", "RENAME k d", 2, [None, Some("new")]),
+        (0, "SET k old", "GETDEL k", 1, [Some("new"), None]),
+    ] {
+        let node = Single::new();
+        node.ask(database, first);
+        node.state().operations = 0;
+        node.state().interruption = Some((after, database, "SET k new"));
+        assert!(!matches!(node.ask(database, line), Reply::Error(_)), "{first}; {line}");
+        let expected = expected.map(|value| value.map_or(Reply::Null, Reply::text));
+        assert_eq!(
+            node.ask(database, "MGET k d"),
+            Reply::Array(expected.into()),
+            "{first}; {line}"
+        );
+    }
+}
+
+#[test]
+fn increments_beyond_a_counter_say_why_they_fail() {
+    let node = Single::new();
+    for (database, line, expected) in [
+        (
+            0,
+            "INCRBYFLOAT k 1e20",
+            "increment is out of range: a counter has 64 bits and 18 decimal places",
+        ),
+        (0, "HINCRBYFLOAT k field inf", "increment would produce NaN or Infinity"),
+        (STRONG, "INCRBYFLOAT k inf", "increment would produce NaN or Infinity"),
+        (STRONG, "INCRBYFLOAT k nan", "value is not a valid float"),
+    ] {
+        assert_eq!(node.ask(database, line), Reply::Error(format!("ERR {expected}")), "{line}");
+    }
+}
+
+#[test]
 fn a_strong_hash_stays_within_the_size_limit() {
     let (node, half) = (Single::new(), "x".repeat(MAX_VALUE_BYTES / 2));
     assert_eq!(node.ask(STRONG, &format!("HSET k a {half}")), Reply::Integer(1));
@@ -359,6 +420,8 @@ fn a_strong_hash_stays_within_the_size_limit() {
 
 #[test]
 fn scores_keep_their_digits() {
+    let texts = [0.0, 1e-6, -1e-300, 1e16, 1.5e17, f64::INFINITY].map(Reply::score_text);
+    assert_eq!(texts, ["0", "0.000001", "-1e-300", "10000000000000000", "1.5e+17", "inf"]);
     let node = Single::new();
     assert_eq!(node.ask(STRONG, "ZINCRBY k 1e-20 a"), Reply::Score(1e-20));
     for database in [0, STRONG] {

@@ -3,7 +3,6 @@
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use stator_core::object::Amount;
 use stator_core::types::Update;
 
 use super::{decimal, string};
@@ -46,7 +45,7 @@ async fn incrbyfloat(call: Call<'_>) -> Answer {
         let sum = Bytes::from(decimal::add(old, call.arg(2))?);
         return string::rewrite(call, found, sum.clone()).await.map(|()| Reply::Bulk(sum));
     }
-    let amount = Amount::parse(call.arg(2)).ok_or(Failure::NotAFloat)?;
+    let amount = decimal::amount(call.arg(2))?;
     match call.update(call.arg(1), &Update::add(amount)).await {
         Err(Failure::NotAnInteger) => Err(Failure::NotAFloat),
         updated => Ok(Reply::text(updated?.sum().to_string())),

@@ -1,23 +1,38 @@
 //! Exact sums of decimal fractions, as Redis shows them: 0.1 and 0.2 make 0.3.
 
+use stator_core::object::Amount;
+
 use crate::Failure;
+
+/// An increment of a counter.
+pub(super) fn amount(number: &[u8]) -> Result<Amount, Failure> {
+    Amount::parse(number).ok_or_else(|| {
+        let too_large = |_| {
+            Failure::err("increment is out of range: a counter has 64 bits and 18 decimal places")
+        };
+        increment(number).map_or_else(|failure| failure, too_large)
+    })
+}
 
 /// The sum of a value and a number that a client names.
 pub(super) fn add(value: &[u8], number: &[u8]) -> Result<String, Failure> {
-    let more = float(number)?;
+    let more = increment(number)?;
     let sum = match sum(value, number) {
         Some(sum) => sum,
         None => (float(value)? + more).to_string(),
     };
-    match float(sum.as_bytes()) {
-        Ok(_) => Ok(sum),
-        Err(_) => Err(Failure::err("increment would produce NaN or Infinity")),
-    }
+    increment(sum.as_bytes()).map(|_| sum)
+}
+
+fn increment(text: &[u8]) -> Result<f64, Failure> {
+    Some(float(text)?)
+        .filter(|number| number.is_finite())
+        .ok_or_else(|| Failure::err("increment would produce NaN or Infinity"))
 }
 
 fn float(text: &[u8]) -> Result<f64, Failure> {
     let number = std::str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok());
-    let number = number.filter(|number| number.is_finite());
+    let number = number.filter(|number| !number.is_nan());
     number.ok_or(Failure::NotAFloat)
 }
 

@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 use futures_util::{FutureExt, TryFutureExt};
-use stator_core::object::Amount;
 use stator_core::types::{Document, Kind, Update};
 use stator_db::Updated;
 
-use super::{members, scan};
+use super::{decimal, members, scan};
 use crate::Arity::{AtLeast, Exactly};
 use crate::call::{Call, is};
 use crate::{Answer, Command, Failure, Reply, integer};
@@ -101,7 +100,7 @@ async fn hincrby(call: Call<'_>) -> Answer {
 
 /// `HINCRBYFLOAT key field number`.
 async fn hincrbyfloat(call: Call<'_>) -> Answer {
-    let amount = Amount::parse(call.arg(3)).ok_or(Failure::NotAFloat)?;
+    let amount = decimal::amount(call.arg(3))?;
     let updated = add(call, Update::add(amount), "hash value is not a float").await?;
     Ok(Reply::bulk(members::value_of(updated.after.as_ref(), call.arg(2))))
 }

@@ -78,13 +78,20 @@ async fn kind(call: Call<'_>) -> Answer {
 
 /// `RENAME key newkey`. The new key is written first, so that a failure loses nothing.
 async fn rename(call: Call<'_>) -> Answer {
-    let (found, to) = (call.find(call.arg(1)).await?, call.client.key(call.arg(2))?);
-    let missing = || Failure::err("no such key");
-    let from = found.value.as_ref().ok_or_else(missing).and_then(|_| call.key())?;
-    if from != to {
-        call.db.copy(&from, &found, to).await?.then_some(()).ok_or_else(missing)?;
-        let has_both = |error| Failure::Indeterminate(format!("both keys may exist: {error}"));
-        call.db.remove_found(from, found).await.map_err(has_both)?;
+    let to = call.client.key(call.arg(2))?;
+    loop {
+        let found = call.find(call.arg(1)).await?;
+        if found.value.is_none() {
+            return Err(Failure::err("no such key"));
+        }
+        let from = call.key()?;
+        if from == to {
+            return Ok(Reply::OK);
+        }
+        // The copy fails if another client has replaced or deleted the members meanwhile.
+        if call.db.copy(&from, &found, to.clone()).await? {
+            let has_both = |error| Failure::Indeterminate(format!("both keys may exist: {error}"));
+            return call.db.remove_found(from, found).await.map(|()| Reply::OK).map_err(has_both);
+        }
     }
-    Ok(Reply::OK)
 }

@@ -67,7 +67,11 @@ impl Range {
             }
         }
         let limits = match (by, limit) {
-            (By::Rank, Some(_)) => return Err(Failure::Syntax),
+            (By::Rank, Some(_)) => {
+                return Err(Failure::err(
+                    "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
+                ));
+            }
             (By::Rank, None) => Limits::Ranks { first: number(start)?, last: number(stop)? },
             (By::Score, limit) => {
                 let (min, max) =
