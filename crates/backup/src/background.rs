@@ -73,11 +73,11 @@ mod tests {
             NormalThreadSchedulePolicy, ThreadSchedulePolicy, thread_schedule_policy,
         };
         let policy = |_: &dyn Fn()| thread_schedule_policy().map_err(io::Error::other);
-        let (usual, idle) =
+        let (default, idle) =
             (policy(&|| ()).ok(), ThreadSchedulePolicy::Normal(NormalThreadSchedulePolicy::Idle));
         assert_eq!(Background::default().run(LITTLE, policy).await.ok(), Some(idle));
-        assert_eq!(Background::default().run(LITTLE - 1, policy).await.ok(), usual);
+        assert_eq!(Background::default().run(LITTLE - 1, policy).await.ok(), default);
         let starved = Background { is_starved: true.into() };
-        assert_eq!(starved.run(LITTLE, policy).await.ok(), usual);
+        assert_eq!(starved.run(LITTLE, policy).await.ok(), default);
     }
 }

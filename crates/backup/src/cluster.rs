@@ -19,7 +19,7 @@ const RECENT: Duration = Duration::from_secs(1);
 /// How old it may be otherwise. Any look since the backup began is safe, and each costs the nodes milliseconds.
 const OLDEST: Duration = Duration::from_secs(30);
 /// How long a node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Cluster {
     look: Mutex<Look>,
@@ -199,7 +199,7 @@ impl Look {
         asked: &CopyRequest,
     ) -> Result<Option<Copied>, Failure> {
         let Some(Reached { client, document }) = self.nodes.get(&node) else { return Ok(None) };
-        match timeout(PATIENCE, client.copy(asked)).await {
+        match timeout(TIMEOUT, client.copy(asked)).await {
             Ok(Ok(copied)) => Ok(Some(copied)),
             Ok(Err(ClientError::Problem(problem))) if problem.slug == "no-such-path" => {
                 let what = format!("{} runs a version that can't be backed up", document.name);

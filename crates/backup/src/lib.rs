@@ -30,8 +30,8 @@ mod format;
 pub mod import;
 pub mod line;
 mod manifest;
+mod outage;
 mod paced;
-mod patience;
 mod progress;
 pub mod properties;
 mod prune;
@@ -46,7 +46,7 @@ mod target;
 mod verify;
 
 pub use format::{Backup, Contents, Time};
-pub use patience::Outage;
+pub use outage::Outage;
 pub use progress::Progress;
 pub use prune::{Pruned, prune};
 pub use rdb::is_rdb;

@@ -94,7 +94,7 @@ fn written(value: &StoredValue, has_ttl: bool) -> WrittenValue<'_> {
     let given = value.content_type.as_deref().unwrap_or(UNTYPED);
     let json = as_json(&value.value, given);
     let text = std::str::from_utf8(&value.value).ok().filter(|_| json.is_none());
-    let usual = match (json, text) {
+    let default = match (json, text) {
         (Some(_), _) => JSON,
         (_, Some(_)) => TEXT,
         _ => UNTYPED,
@@ -103,7 +103,7 @@ fn written(value: &StoredValue, has_ttl: bool) -> WrittenValue<'_> {
         text,
         json,
         value: (json.is_none() && text.is_none()).then(|| STANDARD.encode(&value.value)),
-        content_type: (given != usual).then_some(given),
+        content_type: (given != default).then_some(given),
         meta: &value.meta,
         expires_at: match value.expiry {
             Expiry::At(at) => Some(humantime::format_rfc3339_millis(at).to_string()),

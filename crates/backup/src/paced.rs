@@ -13,7 +13,7 @@ use rand::rngs::OsRng;
 use crate::background::PIECE;
 
 /// The most pieces that are written between two syncs.
-const MOST_PER_SYNC: usize = 64;
+const MAX_PER_SYNC: usize = 64;
 /// The lowest pace in bytes per second, so that an interrupted backup ends within seconds.
 const SLOWEST: f64 = 8e6;
 /// Writing is so many times as fast as objects arrive, so that it never holds them up.
@@ -66,7 +66,7 @@ fn write_synced(mut file: File, bytes: &[u8], pace: Pace) -> io::Result<()> {
     for piece in bytes.chunks(PIECE) {
         file.write_all(piece)?;
         unsynced += 1;
-        if unsynced < (2 * fastest_millis.unwrap_or(0)).clamp(2, MOST_PER_SYNC) {
+        if unsynced < (2 * fastest_millis.unwrap_or(0)).clamp(2, MAX_PER_SYNC) {
             continue;
         }
         let began = Instant::now();

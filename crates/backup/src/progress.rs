@@ -2,7 +2,7 @@
 
 /// Receives what can't wait for the totals.
 pub trait Progress {
-    /// So many more objects are dealt with, whether or not they were copied.
+    /// Counts processed objects, whether copied or skipped.
     fn advance(&self, objects: u64);
 
     /// An object could not be copied. Failures that are returned with the totals are not reported here.

@@ -1,7 +1,7 @@
 //! Stores the objects of a backup, in an empty cluster or in one that is used.
 //!
 //! Everything is written anew, so what was deleted before the backup stays deleted, and what was written since is newer.
-//! Strong keys get versions above all that the backup knows, with room for those that were given afterwards.
+//! Strong keys get versions above the backup's highest, with a margin for versions issued after the backup.
 
 mod object;
 mod store;

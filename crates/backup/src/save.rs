@@ -20,8 +20,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, Look, is_denied};
 use crate::format::{Backup, Contents, Leaf, Pack, PackEntry, Stored, Time};
+use crate::outage::{Outage, OutageTimer, Reader};
 use crate::paced::Pace;
-use crate::patience::{Outage, Patience, Reader};
 use crate::settings;
 use crate::target::Target;
 
@@ -50,7 +50,7 @@ pub struct Saving {
     target: Arc<Target>,
     cluster: Cluster,
     state: Mutex<State>,
-    patience: Mutex<Patience>,
+    outage: Mutex<OutageTimer>,
 }
 
 struct State {
@@ -114,7 +114,7 @@ pub async fn save(
         saving.suspend().await?;
         return Err(incomplete(&missing, &look));
     }
-    saving.patience.lock().await.renew(Reader::Settings);
+    saving.outage.lock().await.renew(Reader::Settings);
     let settings = settings::read(&look.first).await?;
     let mut state = state.lock().await;
     let State { backup, contents, copied, .. } = &mut *state;
@@ -152,7 +152,7 @@ impl Saving {
     pub fn new(
         client: Client,
         target: Target,
-        patience: Duration,
+        timeout: Duration,
         report: impl Fn(Outage<'_>) + Send + 'static,
     ) -> Self {
         let state = State {
@@ -169,7 +169,7 @@ impl Saving {
             target: Arc::new(target),
             cluster: Cluster::new(client),
             state: Mutex::new(state),
-            patience: Mutex::new(Patience::new(patience, report)),
+            outage: Mutex::new(OutageTimer::new(timeout, report)),
         }
     }
 
@@ -235,7 +235,7 @@ impl Saving {
             let own = own.unwrap_or_default();
             let root = own.iter().fold(TreeSum::default(), |root, &leaf| root.plus(leaf));
             if look.all_have(partition, &root.to_string()) {
-                self.patience.lock().await.renew(reader);
+                self.outage.lock().await.renew(reader);
                 return Ok(Ok(BTreeSet::new()));
             }
             let owners = look.owners(partition);
@@ -247,7 +247,7 @@ impl Saving {
                     Next::Ask(node, asked) => {
                         let answer = look.ask(node, &asked).await?;
                         let is_busy =
-                            answer.as_ref().is_some_and(|it| it.answer == CopyAnswer::Busy);
+                            answer.as_ref().is_some_and(|reply| reply.answer == CopyAnswer::Busy);
                         copy.answered(node, answer);
                         if is_busy {
                             sleep(BUSY).await;
@@ -255,7 +255,7 @@ impl Saving {
                     }
                     Next::Keep(leaves) => {
                         if leaves.iter().any(|leaf| !leaf.objects.is_empty()) {
-                            self.patience.lock().await.renew(reader);
+                            self.outage.lock().await.renew(reader);
                         }
                         has_kept = true;
                         self.keep(partition, copy.round().0, leaves).await?;
@@ -265,7 +265,7 @@ impl Saving {
                             // The next partitions need not wait for a node that is gone, nor lack one that is back.
                             self.look(reader).await?;
                         }
-                        self.patience.lock().await.renew(reader);
+                        self.outage.lock().await.renew(reader);
                         return Ok(Ok(copy.missing().clone()));
                     }
                     Next::Missing(missing) => break missing,
@@ -297,7 +297,7 @@ impl Saving {
 
     /// Pauses before another attempt. Returns false if the backup has waited long enough.
     async fn wait(&self, reader: Reader, cause: &str) -> bool {
-        let lasts = self.patience.lock().await.lasts(reader, cause, Instant::now());
+        let lasts = self.outage.lock().await.may_retry(reader, cause, Instant::now());
         if lasts {
             sleep(AGAIN).await;
         }

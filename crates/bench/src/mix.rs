@@ -18,7 +18,7 @@ pub(crate) enum Part {
 pub enum Mix {
     /// Each key is put once.
     Load,
-    /// So many of a hundred are puts and so many read-modify-writes; the others are gets.
+    /// The percentages of puts and read-modify-writes; the rest are gets.
     Of { puts: u8, modifies: u8 },
 }
 

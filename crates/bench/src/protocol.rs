@@ -19,7 +19,7 @@ pub(crate) use native::NativeProtocol;
 pub(crate) use resp::RespProtocol;
 
 /// How long an answer may take: longer than any server's timeout.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(15);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(15);
 /// The error for reading a missing key.
 pub(crate) const NOT_FOUND: &str = "get: not found";
 /// The error for a server that doesn't speak the Redis protocol.
@@ -72,7 +72,7 @@ impl Operation {
 /// One connection. It is opened when it is first needed, and again after it broke.
 pub(crate) trait Protocol {
     /// Carries out a batch. Afterwards each operation has a result.
-    async fn carry_out(&mut self, batch: &mut [Operation]);
+    async fn execute(&mut self, batch: &mut [Operation]);
 }
 
 /// A connection with one request at a time, whose puts say what they replace.
@@ -115,7 +115,7 @@ trait WithContexts {
 }
 
 impl<P: WithContexts> Protocol for P {
-    async fn carry_out(&mut self, batch: &mut [Operation]) {
+    async fn execute(&mut self, batch: &mut [Operation]) {
         for operation in batch {
             let outcome = self.one(operation.key, &operation.task).await;
             operation.ends(outcome);

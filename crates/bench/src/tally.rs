@@ -11,7 +11,7 @@ use crate::mix::Part;
 /// Two minutes in microseconds. No request takes longer, even if it was due long before.
 const LONGEST_MICROS: u64 = 120_000_000;
 /// Enough for an hour of the shortest slots; nobody plots more points.
-const MOST_SLOTS: usize = 1 << 20;
+const MAX_SLOTS: usize = 1 << 20;
 
 /// Why an operation failed.
 pub type ErrorKind = Cow<'static, str>;
@@ -89,7 +89,7 @@ impl Tally {
 
     /// Counts an operation in its time slot.
     pub(crate) fn count_in_slot(&mut self, slot: usize, latency: Duration, succeeded: bool) {
-        if slot >= MOST_SLOTS {
+        if slot >= MAX_SLOTS {
             return;
         }
         if self.slots.len() <= slot {

@@ -115,16 +115,17 @@ impl<D: Protocol, C: Clock> Worker<D, C> {
         for operation in &mut self.batch {
             (operation.task, operation.answer) = (Task::Look, None);
         }
-        self.protocol.carry_out(&mut self.batch).await;
+        self.protocol.execute(&mut self.batch).await;
         self.batch.retain(|operation| !succeeded(operation));
         // Store only keys that are known to be missing: others may have a value, and another one would
         // be a sibling.
-        let mut absent: Vec<Operation> = self.batch.extract_if(.., |it| is_absent(it)).collect();
+        let mut absent: Vec<Operation> =
+            self.batch.extract_if(.., |operation| is_absent(operation)).collect();
         for operation in &mut absent {
             operation.task = Task::Put(self.work.values.next(&mut self.random));
             operation.answer = None;
         }
-        self.protocol.carry_out(&mut absent).await;
+        self.protocol.execute(&mut absent).await;
         self.batch.extend(absent.into_iter().filter(|operation| !succeeded(operation)));
     }
 
@@ -141,7 +142,7 @@ impl<D: Protocol, C: Clock> Worker<D, C> {
                 let operation = self.choose(due);
                 self.batch.push(operation);
             }
-            self.protocol.carry_out(&mut self.batch).await;
+            self.protocol.execute(&mut self.batch).await;
             self.count(&pace, &mut tally);
         }
         tally

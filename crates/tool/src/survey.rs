@@ -12,7 +12,7 @@ use stator_client::{
 use tokio::time::timeout;
 
 /// How long a node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The answers of all members.
 pub struct Survey<T = NodeDocument> {
@@ -63,7 +63,8 @@ impl From<Survey<NodeReport>> for Survey {
             }
         };
         let nodes = reports.nodes.into_iter();
-        let nodes = nodes.map(|it| Surveyed { member: it.member, said: it.said.and_then(usable) });
+        let nodes =
+            nodes.map(|node| Surveyed { member: node.member, said: node.said.and_then(usable) });
         Self { cluster: reports.cluster, nodes: nodes.collect() }
     }
 }
@@ -113,9 +114,9 @@ async fn ask<T>(
     question: &impl AsyncFn(Client) -> Result<T, ClientError>,
 ) -> Result<T, String> {
     let endpoint = client.endpoint().clone();
-    match timeout(PATIENCE, question(client)).await {
+    match timeout(TIMEOUT, question(client)).await {
         Ok(Ok(said)) => Ok(said),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("{endpoint} did not answer within {} s", PATIENCE.as_secs())),
+        Err(_) => Err(format!("{endpoint} did not answer within {} s", TIMEOUT.as_secs())),
     }
 }

@@ -98,14 +98,14 @@ impl<'a> Members<'a> {
             decoded.map(|bytes| (UNTYPED, bytes.into()))
         });
         let mut given = [text, json, bytes.transpose()?].into_iter().flatten();
-        let (usual, value): (_, Bytes) = given.next().ok_or_else(|| self.lacks_value())?;
+        let (default, value): (_, Bytes) = given.next().ok_or_else(|| self.lacks_value())?;
         if given.next().is_some() {
             return Err("it has more than one of text, json and value".to_owned());
         }
         let meta: BTreeMap<String, String> = self.take("meta")?.unwrap_or_default();
         Ok(StoredValue {
             value,
-            content_type: Some(self.take("content_type")?.unwrap_or_else(|| usual.to_owned())),
+            content_type: Some(self.take("content_type")?.unwrap_or_else(|| default.to_owned())),
             // As headers, names have no case.
             meta: meta.into_iter().map(|(name, text)| (name.to_lowercase(), text)).collect(),
             expiry: self.expiry()?,

@@ -18,7 +18,7 @@ use crate::files;
 use crate::format::Stored;
 use crate::same::is_same;
 
-/// The usual provisional expiry, in seconds since 1970: 9876-05-04T03:02:01Z.
+/// The default provisional expiry, in seconds since 1970: 9876-05-04T03:02:01Z.
 const FAR_FUTURE: u64 = 249_499_969_321;
 
 /// What became of an object.

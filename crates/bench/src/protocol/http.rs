@@ -12,7 +12,7 @@ use serde_json::Value;
 use stator_client::{Context, Endpoint, object_path};
 use stator_tool::wire;
 
-use super::{AGAIN, NOT_FOUND, Objects, PATIENCE, WithContexts};
+use super::{AGAIN, NOT_FOUND, Objects, TIMEOUT, WithContexts};
 use crate::keys;
 use crate::ledger::Ledger;
 use crate::tally::ErrorKind;
@@ -58,7 +58,7 @@ impl HttpProtocol {
             request = request.header(CONTEXT, &context.0);
         }
         let request = request.body(Full::new(body)).map_err(|_| "bad request")?;
-        let answer = tokio::time::timeout(PATIENCE, self.exchange(request)).await;
+        let answer = tokio::time::timeout(TIMEOUT, self.exchange(request)).await;
         let answer = answer.unwrap_or(Err("no answer in time".into()));
         if answer.is_err() {
             self.sender = None;

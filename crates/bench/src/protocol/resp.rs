@@ -15,7 +15,7 @@ use stator_client::{Credentials, Tls};
 use stator_tool::wire::{self, Wire};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{AGAIN, NOT_FOUND, NOT_RESP, Objects, Operation, PATIENCE, Protocol, Task};
+use super::{AGAIN, NOT_FOUND, NOT_RESP, Objects, Operation, Protocol, TIMEOUT, Task};
 use crate::keys;
 use crate::plan::RespTargets;
 use crate::tally::ErrorKind;
@@ -122,7 +122,7 @@ impl RespProtocol {
 
     /// Sends the encoded commands and reads the replies. Operations without a reply get the error.
     async fn exchange(&mut self, batch: &mut [Operation]) {
-        let exchanged = tokio::time::timeout(PATIENCE, self.try_exchange(batch)).await;
+        let exchanged = tokio::time::timeout(TIMEOUT, self.try_exchange(batch)).await;
         let Err(error) = exchanged.unwrap_or(Err("no answer in time".into())) else { return };
         self.stream = None;
         self.received.clear();
@@ -189,7 +189,7 @@ impl RespProtocol {
 }
 
 impl Protocol for RespProtocol {
-    async fn carry_out(&mut self, batch: &mut [Operation]) {
+    async fn execute(&mut self, batch: &mut [Operation]) {
         self.write_first(batch);
         self.exchange(batch).await;
         self.write_second(batch);

@@ -13,12 +13,12 @@ use stator_client::Endpoint;
 use stator_tool::wire;
 
 /// How long a node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The number of syncs of all nodes; none if any node doesn't report it.
 pub(super) async fn syncs(nodes: &[Endpoint]) -> Option<u64> {
     let asked = nodes.iter().map(|node| async {
-        let page = tokio::time::timeout(PATIENCE, page(node)).await.ok()??;
+        let page = tokio::time::timeout(TIMEOUT, page(node)).await.ok()??;
         syncs_on(&page)
     });
     join_all(asked).await.into_iter().sum()

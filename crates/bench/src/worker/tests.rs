@@ -34,7 +34,7 @@ struct Stalling {
 }
 
 impl Protocol for Stalling {
-    async fn carry_out(&mut self, batch: &mut [Operation]) {
+    async fn execute(&mut self, batch: &mut [Operation]) {
         let mut clock = PausedClock;
         if self.stall.has(clock.now()) {
             clock.until(self.stall.to).await;
@@ -132,9 +132,9 @@ struct SlowProtocol {
 }
 
 impl Protocol for SlowProtocol {
-    async fn carry_out(&mut self, batch: &mut [Operation]) {
+    async fn execute(&mut self, batch: &mut [Operation]) {
         tokio::time::sleep(self.takes).await;
-        self.protocol.carry_out(batch).await;
+        self.protocol.execute(batch).await;
     }
 }
 
@@ -176,9 +176,10 @@ struct Unsure {
 }
 
 impl Protocol for Unsure {
-    async fn carry_out(&mut self, batch: &mut [Operation]) {
-        self.protocol.carry_out(batch).await;
-        let is_first = |silent: &mut fn(&Task) -> bool| batch.iter().any(|it| silent(&it.task));
+    async fn execute(&mut self, batch: &mut [Operation]) {
+        self.protocol.execute(batch).await;
+        let is_first =
+            |silent: &mut fn(&Task) -> bool| batch.iter().any(|operation| silent(&operation.task));
         if self.silent.extract_if(.., is_first).count() > 0 {
             let failed = |operation: &mut Operation| {
                 operation.answer = Some((PausedClock.now(), Err("get 504".into())));

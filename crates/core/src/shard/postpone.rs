@@ -57,7 +57,7 @@ impl Shard {
         self.postponed.insert(id, Box::new(postponed));
     }
 
-    /// Handles the timers of a postponed request. At its deadline, the client is told the obstacle.
+    /// Handles the timers of a postponed request. At its deadline, it fails with the cause of the delay.
     pub(super) fn step_postponed(&mut self, id: RequestId, event: &Event, env: &mut Env<'_>) {
         match event {
             Event::Again => self.try_again(id, env),

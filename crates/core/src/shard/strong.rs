@@ -368,7 +368,7 @@ fn voters(view: &View, key: &ObjectKey, told: Option<Epoch>) -> (Epoch, Vec<BTre
     (place.epoch, owners.collect())
 }
 
-/// All these owners, or only the living if an operator has declared so many dead that no majority is left.
+/// The owners that vote: all of them, or only the live ones once too few are left for a majority.
 fn voters_among(view: &View, owners: &[NodeId]) -> BTreeSet<NodeId> {
     let living = owners.iter().filter(|owner| !view.dead.contains(owner));
     let living: BTreeSet<NodeId> = living.copied().collect();

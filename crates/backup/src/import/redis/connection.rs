@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::Address;
 
 /// How long a connection may take, and how long Redis may be silent when it is to answer.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 /// The least room for what is received next.
 const ROOM: usize = 64 << 10;
 
@@ -35,7 +35,7 @@ impl Connection {
     pub(super) async fn open(address: Address, tls: Option<Tls>) -> Result<Self, Failure> {
         let Address { server, is_encrypted, credentials, db } = address;
         let tls = is_encrypted.then(|| tls.unwrap_or_else(Tls::system));
-        let opened = tokio::time::timeout(PATIENCE, wire::connect(&server, tls.as_ref())).await;
+        let opened = tokio::time::timeout(TIMEOUT, wire::connect(&server, tls.as_ref())).await;
         let opened = opened.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()));
         let wire = opened.map_err(|error| {
             Failure::new(format!("can't connect to Redis at {server}: {error}")).try_next(
@@ -80,7 +80,7 @@ impl Connection {
             self.wire.write_all(&self.prepared).await?;
             self.wire.flush().await
         };
-        let written = tokio::time::timeout(PATIENCE, written).await;
+        let written = tokio::time::timeout(TIMEOUT, written).await;
         written
             .unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
             .map_err(|error| self.lost(&error))?;
@@ -100,13 +100,13 @@ impl Connection {
                 Err(_) => return Err(self.no_redis()),
             }
             self.received.reserve(ROOM);
-            let read = tokio::time::timeout(PATIENCE, self.wire.read_buf(&mut self.received)).await;
+            let read = tokio::time::timeout(TIMEOUT, self.wire.read_buf(&mut self.received)).await;
             match read {
                 Ok(Ok(0)) => return Err(self.lost(&"it was closed")),
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => return Err(self.lost(&error)),
                 Err(_) => {
-                    let seconds = PATIENCE.as_secs();
+                    let seconds = TIMEOUT.as_secs();
                     return Err(self.lost(&format!("no answer came for {seconds} s")));
                 }
             }

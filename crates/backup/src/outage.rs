@@ -14,8 +14,8 @@ pub enum Outage<'a> {
 
 /// One wait for all partitions, since the same nodes are missing in many. It begins when nodes are missed, not with the
 /// backup, which may take hours.
-pub(crate) struct Patience {
-    longest: Duration,
+pub(crate) struct OutageTimer {
+    timeout: Duration,
     since: Option<Instant>,
     /// The causes that were reported in this outage.
     causes: BTreeSet<String>,
@@ -30,23 +30,23 @@ pub(crate) enum Reader {
     Settings,
 }
 
-impl Patience {
-    pub(crate) fn new(longest: Duration, report: impl Fn(Outage<'_>) + Send + 'static) -> Self {
+impl OutageTimer {
+    pub(crate) fn new(timeout: Duration, report: impl Fn(Outage<'_>) + Send + 'static) -> Self {
         let (causes, waiting) = Default::default();
-        Self { longest, since: None, causes, waiting, report: Box::new(report) }
+        Self { timeout, since: None, causes, waiting, report: Box::new(report) }
     }
 
     /// A reader has failed. Returns whether it should try again.
-    pub(crate) fn lasts(&mut self, reader: Reader, cause: &str, now: Instant) -> bool {
-        let lasts = now - *self.since.get_or_insert(now) < self.longest;
+    pub(crate) fn may_retry(&mut self, reader: Reader, cause: &str, now: Instant) -> bool {
+        let may_retry = now - *self.since.get_or_insert(now) < self.timeout;
         // The first cause may come from a look at the cluster that is older than the outage.
         if self.waiting.contains(&reader) && self.causes.insert(cause.to_owned()) {
             (self.report)(Outage::Cause(cause));
         }
-        if lasts {
+        if may_retry {
             self.waiting.insert(reader);
         }
-        lasts
+        may_retry
     }
 
     /// A reader has made progress. If it has waited, the others get the whole wait again.
@@ -72,27 +72,27 @@ mod tests {
 
     #[test]
     fn each_outage_gets_the_whole_wait() {
-        let (mut patience, began) = (Patience::new(WAIT, |_| {}), Instant::now());
+        let (mut timer, began) = (OutageTimer::new(WAIT, |_| {}), Instant::now());
         for outage in [[60, 64, 65], [90, 94, 95]] {
             let times = outage.map(|minute| began + Duration::from_mins(minute));
-            assert_eq!(times.map(|now| patience.lasts(READERS[0], "", now)), [true, true, false]);
-            patience.renew(READERS[0]);
+            assert_eq!(times.map(|now| timer.may_retry(READERS[0], "", now)), [true, true, false]);
+            timer.renew(READERS[0]);
         }
     }
 
     #[test]
     fn each_cause_is_reported_once_and_the_end_when_no_reader_waits() {
         let (sender, reports) = channel();
-        let mut patience = Patience::new(WAIT, move |outage| {
+        let mut timer = OutageTimer::new(WAIT, move |outage| {
             let text = if let Outage::Cause(cause) = outage { cause } else { "over" };
             sender.send(text.to_owned()).expect("the test listens");
         });
         for cause in ["out of date", "down", "down", "behind"] {
-            assert!(READERS.iter().all(|reader| patience.lasts(*reader, cause, Instant::now())));
+            assert!(READERS.iter().all(|reader| timer.may_retry(*reader, cause, Instant::now())));
         }
-        patience.renew(READERS[0]);
+        timer.renew(READERS[0]);
         assert_eq!(reports.try_iter().collect::<Vec<_>>(), ["down", "behind"]);
-        patience.renew(READERS[1]);
+        timer.renew(READERS[1]);
         assert_eq!(reports.try_iter().collect::<Vec<_>>(), ["over"]);
     }
 }
