@@ -186,6 +186,7 @@ impl Host for Executor {
     }
 
     fn run_script(&self, script: Script, commands: ScriptCommands) -> BoxFuture<'_, Answer> {
-        self.front.scripts.run(script, commands, self.front.config.request_timeout).boxed()
+        let timeout = self.front.config.request_timeout;
+        self.front.scripts.run(&self.client, script, commands, timeout).boxed()
     }
 }

@@ -10,6 +10,8 @@ use stator_script::Limits;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 
+use crate::access::Guarded;
+
 /// The longest script, so that compiling it holds up nobody.
 const LONGEST: usize = 64 * 1024;
 /// How many bytes of scripts are kept.
@@ -18,6 +20,8 @@ const KEPT: usize = 16 * 1024 * 1024;
 const THREADS: usize = 4;
 /// The memory that a script may use.
 const MEMORY: usize = 64 << 20;
+/// The most that one running script allocates, inside and outside the interpreter.
+pub(super) const MAX_SCRIPT_BYTES: usize = 96 << 20;
 
 pub(super) struct Scripts {
     kept: Mutex<Kept>,
@@ -68,6 +72,7 @@ impl Scripts {
     /// Runs a script on a thread of its own.
     pub(super) async fn run(
         &self,
+        _client: &Guarded,
         script: Script,
         commands: ScriptCommands,
         time: Duration,
