@@ -55,6 +55,7 @@ pub(crate) const KNOWN: &[Known] = &[
     Known { name: "request_timeout", default: "2s" },
     Known { name: "max_key_bytes", default: "65536" },
     Known { name: "max_object_bytes", default: "8388608" },
+    Known { name: "max_buckets", default: "10000" },
     Known { name: "max_hint_bytes", default: "8589934592" },
     Known { name: "cache_bytes", default: "" },
     Known { name: "scrub_interval", default: "3600" },

@@ -48,6 +48,7 @@ fn config(dir: &TempDir) -> NodeConfig {
         shards: 1,
         engine: Engine::Disk(DiskSettings::default()),
         max_requests: 1000,
+        max_buckets: 10_000,
         hint_limits: HintLimits::default(),
         cache_bytes: 32 << 20,
         scrub_interval: Duration::from_hours(1),

@@ -103,6 +103,9 @@ pub(crate) struct ServeArgs {
     /// The maximum size of an object, such as 8MiB
     #[arg(long, value_name = "SIZE")]
     pub(crate) max_object_bytes: Option<String>,
+    /// The number of buckets beyond which only operators can create more [default: 10000]
+    #[arg(long, value_name = "N")]
+    pub(crate) max_buckets: Option<String>,
     /// The maximum size of all hints for other nodes; further ones are refused
     #[arg(long, value_name = "SIZE")]
     pub(crate) max_hint_bytes: Option<String>,

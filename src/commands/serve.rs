@@ -330,6 +330,7 @@ fn node_config(settings: &Settings, secret: &SecretSource) -> NodeConfig {
         shards: settings.shards,
         engine,
         max_requests: settings.max_requests,
+        max_buckets: settings.max_buckets,
         hint_limits: HintLimits {
             bytes: settings.max_hint_bytes / u64::from(settings.shards),
             ..HintLimits::default()

@@ -87,6 +87,7 @@ pub(crate) struct Settings {
     pub(crate) request_timeout: Duration,
     pub(crate) max_key_bytes: usize,
     pub(crate) max_object_bytes: usize,
+    pub(crate) max_buckets: usize,
     /// For the whole node.
     pub(crate) max_hint_bytes: u64,
     /// For the whole node, including its engine.
@@ -181,6 +182,7 @@ impl Settings {
                 |text| size(text).filter(|&bytes| bytes <= 65536),
             )?,
             max_object_bytes: checked(layers, "max_object_bytes", SIZE, size)?,
+            max_buckets: checked(layers, "max_buckets", "write a number above 0", positive)?,
             max_hint_bytes: checked(layers, "max_hint_bytes", SIZE, human::bytes)?,
             cache_bytes: checked(layers, "cache_bytes", SIZE, |text| {
                 if text.is_empty() {

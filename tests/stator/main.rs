@@ -8,6 +8,7 @@ mod backup;
 mod bad_input;
 mod bad_start;
 mod bench;
+mod buckets;
 mod changes;
 mod chaos;
 mod commands;

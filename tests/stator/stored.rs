@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, Node, Request, json, run, stderr, succeeds, until};
+use crate::harness::{Cluster, Node, Redis, Request, json, run, stderr, succeeds, until};
 
 /// `stator du BUCKET` reads each partition, and estimates what it has no time for on a slow machine.
 const FEW: &str = "16";
@@ -69,6 +69,29 @@ fn every_node_tells_how_much_the_whole_cluster_has() {
         let (objects, conflicts, _, exact) = stored(&cluster.nodes[3], "carts")?;
         ((objects, conflicts, exact) == (40, 1, true)).then_some(())
     });
+}
+
+/// The large set spans several pages of a listing, and so do the small ones together.
+#[test]
+fn a_bucket_and_its_prefixes_have_the_same_size_with_keys_and_members() {
+    let (_dir, node) = Node::alone(&["--partitions", "2"]);
+    node.wait_ready();
+    let mut redis = Redis::connect(&node.resp);
+    for first in (0..1500).step_by(100) {
+        let members: String =
+            (first..first + 100).map(|number| format!(" {number:0300}")).collect();
+        assert_eq!(redis.say(&format!("SADD large/set{members}")), ":100");
+    }
+    for number in 0..600 {
+        assert_eq!(redis.say(&format!("SADD small/{number:0200} a b")), ":2");
+    }
+    let level = until("both figures are exact and equal", || {
+        let level = node.send(&Request::get("/v1/stored/redis.0?timeout=10000")).json();
+        let whole = &node.send(&Request::get("/v1/stored")).json()["buckets"][0];
+        (level["exact"] == true && level["stored"] == whole["stored"]).then_some(level)
+    });
+    let bytes = |place: usize| level["prefixes"][place]["stored"]["bytes"].as_u64();
+    assert!(bytes(0) > Some(1500 * 300) && bytes(1) > Some(600 * 3 * 200), "{level}");
 }
 
 /// Who may list some keys of a bucket, or none, does not learn what else is in it.

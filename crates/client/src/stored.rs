@@ -22,7 +22,7 @@ pub struct StoredDocument {
     pub conflicts: u64,
     /// Deleted objects that still take room.
     pub deletions: u64,
-    /// The size of all of them in bytes, with metadata, and without further replicas.
+    /// The size of all of them in bytes, with keys, members and metadata, and without further replicas.
     pub bytes: u64,
 }
 
@@ -63,6 +63,9 @@ pub struct StoredPartDocument {
     pub buckets: Vec<BucketPartDocument>,
     /// In how many partitions all other buckets are known to be empty.
     pub others_empty: u64,
+    /// Whether the sizes include keys and the names of members. Earlier releases leave them out.
+    #[serde(default)]
+    pub counts_names: bool,
 }
 
 /// A node's part of a bucket.

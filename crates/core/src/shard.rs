@@ -389,7 +389,8 @@ impl Shard {
         if let Operation::Changes(asked) = &request.operation
             && asked.node == self.config.me
         {
-            let reply = page_reply(self.serve_changes(asked, env));
+            let page = self.serve_changes(asked, env).map_err(|denied| Box::new(denied).into());
+            let reply = page.and_then(page_reply);
             return env.out.push(Effect::Reply { request: client, reply });
         }
         // The request is copied only if it may have to be postponed.

@@ -67,6 +67,8 @@ pub struct NodeConfig {
     pub engine: Engine,
     /// The most requests that a shard works on at a time, at least 1.
     pub max_requests: usize,
+    /// Once the cluster has so many buckets, this node's clients can't create more.
+    pub max_buckets: usize,
     /// The most hints that a shard stores for other nodes.
     pub hint_limits: HintLimits,
     /// Memory for recently written and read objects, in bytes, for all shards together. It fills with

@@ -3,18 +3,21 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use stator_core::access::Denied;
+use stator_core::bucket::BucketLimit;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminError, AdminReply, AdminRequest};
-use stator_core::object::ObjectKey;
 use stator_core::object::context::{ContextError, SealedContext};
+use stator_core::object::{BucketName, ObjectKey};
 use stator_core::protocol::query::{Answer, Answers, Query};
 use stator_core::protocol::request::{ClientReply, Done, Operation, RequestError};
 use stator_core::protocol::store::Store;
 use stator_core::ring::Ring;
 use stator_core::ring::view::View;
+use stator_core::strong::Work;
 use stator_core::time::{Deadline, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -22,7 +25,8 @@ use tokio::time::timeout;
 
 use crate::copying::{Copying, Source};
 use crate::key_locks::{KeyGuard, KeyLocks};
-use crate::mail::{AdminCall, ClientCall, MembershipMailbox, Stages};
+use crate::lock::lock;
+use crate::mail::{ClientCall, MembershipMailbox, Stages};
 use crate::me::Me;
 use crate::membership::Gate;
 use crate::shard::{Home, Shards, home, of_partition, sealer};
@@ -70,6 +74,7 @@ pub(crate) struct Shared {
     /// Counts calls of [`NodeHandle::shard_runtime`], which takes the shards in turn.
     pub(crate) turns: AtomicUsize,
     pub(crate) key_locks: KeyLocks,
+    pub(crate) bucket_limit: Mutex<BucketLimit>,
     /// In the order of the shards.
     pub(crate) copying: Box<[Copying]>,
 }
@@ -145,7 +150,13 @@ impl NodeHandle {
         let deadline = Deadline::after(shared.me.clock.instant(), timeout_after);
         let is_write =
             matches!(OperationKind::of(&operation), OperationKind::Put | OperationKind::Delete);
-        let ShardIndex(shard) = self.shard_of(&operation)?;
+        let view = shared.me.view.load();
+        let ShardIndex(shard) = self.shard_of(&operation, &view)?;
+        if let Some(bucket) = written_bucket(&operation)
+            && !view.buckets.contains_key(bucket)
+        {
+            self.admit_bucket(bucket).map_err(Box::new)?;
+        }
         let mailbox =
             shared.shards.mailboxes().get(usize::from(shard)).ok_or(RequestError::NotMember)?;
         let (reply, answer) = oneshot::channel();
@@ -156,6 +167,14 @@ impl NodeHandle {
             }
         })?;
         Ok(HandedOn { answer, deadline, shard, is_write, _guard: guard })
+    }
+
+    /// Whether a client may write to a bucket, which creates the bucket if it is new.
+    pub fn admit_bucket(&self, bucket: &BucketName) -> Result<(), Denied> {
+        let Shared { me, bucket_limit, .. } = &*self.shared;
+        // The view is loaded under the lock, so that the limit never sees an older one than before.
+        let mut limit = lock(bucket_limit);
+        limit.admit(bucket, &me.view.load(), me.clock.instant())
     }
 
     /// Waits for the shard's reply and the times of the request's stages.
@@ -241,14 +260,7 @@ impl NodeHandle {
                 return Err(AdminError::AnotherSecret { names });
             }
         }
-        let (reply, answer) = oneshot::channel();
-        let call = AdminCall { request, timeout: timeout_after, reply };
-        let asked = async {
-            if !shared.membership.admin(call).await {
-                return None;
-            }
-            answer.await.ok()
-        };
+        let asked = shared.membership.admin(request, timeout_after);
         let longest = timeout_after.min(Deadline::MAX_TIMEOUT) + GRACE;
         match timeout(longest, asked).await {
             Ok(Some(reply)) => reply,
@@ -386,9 +398,8 @@ impl NodeHandle {
         &self.shared
     }
 
-    fn shard_of(&self, operation: &Operation) -> Result<ShardIndex, RequestError> {
+    fn shard_of(&self, operation: &Operation, view: &View) -> Result<ShardIndex, RequestError> {
         let shared = &self.shared;
-        let view = shared.me.view.load();
         let ring: &Ring = view.ring.as_deref().ok_or(RequestError::NotMember)?;
         let partition = match operation {
             Operation::Get { key, .. } | Operation::Delete { key, .. } => {
@@ -409,6 +420,18 @@ struct HandedOn<'a> {
     shard: u8,
     is_write: bool,
     _guard: InFlightGuard<'a>,
+}
+
+/// The bucket to which an operation writes. A delete writes too: a tombstone.
+fn written_bucket(operation: &Operation) -> Option<&BucketName> {
+    match operation {
+        Operation::Put(put) => Some(put.key.bucket()),
+        Operation::Delete { key, .. } => Some(key.bucket()),
+        Operation::Strong(request) => {
+            matches!(request.work, Work::Write(_)).then(|| request.key.bucket())
+        }
+        Operation::Get { .. } | Operation::List(_) | Operation::Changes(_) => None,
+    }
 }
 
 fn done(answered: &Result<(ClientReply, Stages), RequestError>) -> Option<&Done> {

@@ -1,9 +1,9 @@
 //! Messages between the threads of a node. All queues are bounded.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpStream;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use stator_core::identity::NodeId;
@@ -16,10 +16,11 @@ use stator_core::protocol::request::{ClientReply, Operation};
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::MoveReport;
 use stator_core::time::{Deadline, Instant};
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
 use crate::links::Decoder;
+use crate::lock::lock;
 use crate::span::Traced;
 
 /// How many events from other threads may wait for a shard.
@@ -112,6 +113,11 @@ pub(crate) fn mailbox(calls: usize) -> (ShardMailbox, ShardMail) {
 
 /// How many messages may wait for membership.
 const MAIL: usize = 4096;
+/// How many clients' requests of one class membership has at a time. The others wait outside its queue, so an operator's
+/// change is never behind more than these.
+const MAX_IN_FLIGHT: usize = 16;
+/// The same for plans, which take long in a large cluster.
+const MAX_PLANS_IN_FLIGHT: usize = 2;
 
 /// A message from another thread to membership.
 #[derive(Debug)]
@@ -119,6 +125,18 @@ pub(crate) enum MembershipMail {
     Input(MembershipInput),
     Saved(SaveId),
     Admin(AdminCall),
+    NewBuckets(NewBuckets),
+}
+
+/// Buckets that shards have reported and membership has not taken yet. However many they are, they take one place in its
+/// queue.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NewBuckets(Arc<Mutex<BTreeSet<BucketName>>>);
+
+impl NewBuckets {
+    pub(crate) fn take(&self) -> BTreeSet<BucketName> {
+        std::mem::take(&mut lock(&self.0))
+    }
 }
 
 /// An operator's request on its way to membership.
@@ -127,19 +145,75 @@ pub(crate) struct AdminCall {
     pub(crate) request: AdminRequest,
     /// How long the operator waits.
     pub(crate) timeout: Duration,
+    pub(crate) caller: Caller,
+}
+
+/// Somebody who waits for membership's reply.
+#[derive(Debug)]
+pub(crate) struct Caller {
     pub(crate) reply: oneshot::Sender<AdminReply>,
+    /// Counts a client's request until it is answered, even if the client has gone by then.
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Caller {
+    pub(crate) fn can_be_forgotten(&self) -> bool {
+        self.permit.is_none() && self.reply.is_closed()
+    }
+}
+
+/// Limits the requests that users without the right `cluster` can cause. Each class has its own limit, so that slow
+/// requests don't hold up quick ones.
+#[derive(Clone, Debug)]
+struct ClientLimits {
+    quick: Arc<Semaphore>,
+    plans: Arc<Semaphore>,
+    listings: Arc<Semaphore>,
+    changes: Arc<Semaphore>,
+}
+
+impl ClientLimits {
+    fn new() -> Self {
+        let [quick, plans, listings, changes] =
+            [MAX_IN_FLIGHT, MAX_PLANS_IN_FLIGHT, MAX_IN_FLIGHT, MAX_IN_FLIGHT]
+                .map(|max| Arc::new(Semaphore::new(max)));
+        Self { quick, plans, listings, changes }
+    }
+
+    /// Waits until a request may be queued. Operators' changes need no permit.
+    async fn permit(&self, request: &AdminRequest) -> Option<OwnedSemaphorePermit> {
+        let class = match request {
+            AdminRequest::Stage { .. }
+            | AdminRequest::Commit { .. }
+            | AdminRequest::CommitReviewed { .. }
+            | AdminRequest::GiveUp(_)
+            | AdminRequest::Discard
+            | AdminRequest::Recover
+            | AdminRequest::ChangeUser(_)
+            | AdminRequest::RemoveUser(_)
+            | AdminRequest::ResetAccess
+            | AdminRequest::AdoptAccess(_) => return None,
+            AdminRequest::Status | AdminRequest::Bucket(_) | AdminRequest::UseTypes => &self.quick,
+            AdminRequest::Plan => &self.plans,
+            AdminRequest::Buckets => &self.listings,
+            _ => &self.changes,
+        };
+        Arc::clone(class).acquire_owned().await.ok()
+    }
 }
 
 /// How other threads reach membership. The queue is bounded.
 #[derive(Clone, Debug)]
 pub(crate) struct MembershipMailbox {
     mail: mpsc::Sender<MembershipMail>,
+    new_buckets: NewBuckets,
+    clients: ClientLimits,
 }
 
 impl MembershipMailbox {
     pub(crate) fn new() -> (Self, mpsc::Receiver<MembershipMail>) {
         let (mail, inbox) = mpsc::channel(MAIL);
-        (Self { mail }, inbox)
+        (Self { mail, new_buckets: NewBuckets::default(), clients: ClientLimits::new() }, inbox)
     }
 
     /// Reports a peer that did not answer a shard in time. Dropped if membership is busy, since it is
@@ -156,14 +230,18 @@ impl MembershipMailbox {
     }
 
     /// Reports a bucket that was created by its first write.
-    pub(crate) fn bucket_made(&self, bucket: BucketName) {
-        self.deliver(MembershipInput::BucketCreated(bucket));
+    pub(crate) fn bucket_created(&self, bucket: BucketName) {
+        let mut waiting = lock(&self.new_buckets.0);
+        if waiting.is_empty() {
+            self.deliver(MembershipMail::NewBuckets(self.new_buckets.clone()));
+        }
+        waiting.insert(bucket);
     }
 
     /// Reports a shard's progress with a change of the ring. The shard repeats this until the change is
     /// over.
     pub(crate) fn shard_moved(&self, shard: u8, progress: MoveReport) {
-        self.deliver(MembershipInput::ShardMoved { shard, progress });
+        self.deliver(MembershipMail::Input(MembershipInput::ShardMoved { shard, progress }));
     }
 
     /// Reports that a save is on disk. Waits for room.
@@ -171,17 +249,22 @@ impl MembershipMailbox {
         let _ = self.mail.blocking_send(MembershipMail::Saved(id));
     }
 
-    /// Passes on an operator's request; false if membership has ended. Waits for room.
-    pub(crate) async fn admin(&self, call: AdminCall) -> bool {
-        self.mail.send(MembershipMail::Admin(call)).await.is_ok()
+    /// Passes on a request when there is room, and waits for the reply; none if membership has ended.
+    pub(crate) async fn admin(
+        &self,
+        request: AdminRequest,
+        timeout: Duration,
+    ) -> Option<AdminReply> {
+        let (reply, answer) = oneshot::channel();
+        let caller = Caller { reply, permit: self.clients.permit(&request).await };
+        self.mail.send(MembershipMail::Admin(AdminCall { request, timeout, caller })).await.ok()?;
+        answer.await.ok()
     }
 
     /// For reports that are not repeated: if the queue is full, a task waits for room. Must be called on
     /// a shard's thread.
-    fn deliver(&self, input: MembershipInput) {
-        if let Err(mpsc::error::TrySendError::Full(mail)) =
-            self.mail.try_send(MembershipMail::Input(input))
-        {
+    fn deliver(&self, mail: MembershipMail) {
+        if let Err(mpsc::error::TrySendError::Full(mail)) = self.mail.try_send(mail) {
             let queue = self.mail.clone();
             tokio::spawn(async move {
                 let _ = queue.send(mail).await;
@@ -191,23 +274,4 @@ impl MembershipMailbox {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::me::tests::key;
-
-    /// On a runtime like a shard's.
-    #[tokio::test]
-    async fn a_report_that_is_not_repeated_waits_for_room() {
-        let (mailbox, mut mail) = MembershipMailbox::new();
-        for _ in 0..MAIL {
-            mailbox.suspect(NodeId::new(2));
-        }
-        mailbox.bucket_made(key("cart").bucket().clone());
-        drop(mailbox);
-        for _ in 0..MAIL {
-            mail.recv().await.expect("a suspicion");
-        }
-        let last = mail.recv().await;
-        assert!(matches!(last, Some(MembershipMail::Input(MembershipInput::BucketCreated(_)))));
-    }
-}
+mod tests;

@@ -111,7 +111,9 @@ impl From<Denied> for Failure {
             Denied::TooFast { .. } => Self::other("TRYAGAIN", denied),
             // As a Redis whose memory is used up.
             Denied::Full { .. } => Self::other("OOM", denied),
-            Denied::TooLarge { .. } => Self::err(denied),
+            Denied::TooLarge { .. }
+            | Denied::TooManyBuckets { .. }
+            | Denied::TooManyFeeds { .. } => Self::err(denied),
         }
     }
 }

@@ -6,10 +6,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use stator_core::access::Denied;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminReply, AdminRequest};
-use stator_core::object::ObjectKey;
 use stator_core::object::context::{ContextError, SealedContext};
+use stator_core::object::{BucketName, ObjectKey};
 use stator_core::protocol::query::{Answers, Query};
 use stator_core::protocol::request::{ClientReply, Operation};
 use stator_core::protocol::status::NodeStatus;
@@ -46,6 +47,11 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Sends an administrative request to membership, which answers within `timeout`.
     fn admin(&self, request: AdminRequest, timeout: Duration) -> Reply<'_, AdminReply>;
+
+    /// Whether a bucket exists or is within the limit of buckets.
+    fn admit_bucket(&self, _bucket: &BucketName) -> Result<(), Denied> {
+        Ok(())
+    }
 
     /// Asks the node's own shards. Those that don't answer within the query's timeout are missing from the result.
     fn query(&self, query: Query) -> Reply<'_, Answers>;

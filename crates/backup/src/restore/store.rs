@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use stator_client::types::{Update, json};
 use stator_client::{
-    Client, ClientError, Conditions, Context, Decided, Expiry, ObjectName, RingClient,
-    StoredObject, StoredValue,
+    BucketSettings, Client, ClientError, Conditions, Context, Decided, Expiry, ObjectName,
+    RingClient, StoredObject, StoredValue,
 };
 use stator_core::object::{ObjectKey, StrongState};
 
@@ -20,6 +20,10 @@ use crate::same::is_same;
 
 /// The default provisional expiry, in seconds since 1970: 9876-05-04T03:02:01Z.
 const FAR_FUTURE: u64 = 249_499_969_321;
+
+/// The pauses after a bucket was created. A majority knows it at once, but the node that takes the write may be slower.
+const BUCKET_PAUSES: [Duration; 4] =
+    [Duration::ZERO, Duration::from_millis(200), Duration::from_secs(2), Duration::from_secs(10)];
 
 /// What became of an object.
 pub(super) enum Restored {
@@ -54,9 +58,16 @@ impl From<ClientError> for NotRestored {
             ClientError::Problem(problem) if matches!(problem.status, 401 | 403) => {
                 Self::Stopped(error)
             }
+            _ if may_lack_bucket(&error) => Self::Stopped(error),
             _ => Self::Failed(error.to_string()),
         }
     }
+}
+
+/// Whether the cluster's limit of buckets may have refused a write. The native protocol reports that as a missing right.
+fn may_lack_bucket(error: &ClientError) -> bool {
+    let ClientError::Problem(problem) = error else { return false };
+    matches!(problem.slug.as_str(), "too-many-buckets" | "no-right")
 }
 
 /// Where objects are restored to, and how.
@@ -68,10 +79,32 @@ pub struct Restore {
 }
 
 impl Restore {
-    /// Stores an object, whose members have these rows if it is a set or a map.
+    /// Stores an object, whose members have these rows if it is a set or a map. Beyond the cluster's limit of buckets,
+    /// a write doesn't create its bucket, so that is done here.
     pub(super) async fn store(
         &self,
         stored: Stored,
+        members: Vec<(ObjectKey, Bytes)>,
+    ) -> Result<Restored, NotRestored> {
+        for pause in BUCKET_PAUSES {
+            match self.try_store(&stored, members.clone()).await {
+                Err(NotRestored::Stopped(error)) if may_lack_bucket(&error) => {
+                    let defaults = BucketSettings::new();
+                    let create = || self.client.set_bucket(&stored.bucket, &defaults);
+                    if files::retried(create).await.is_err() {
+                        return Err(NotRestored::Stopped(error));
+                    }
+                    tokio::time::sleep(pause).await;
+                }
+                restored => return restored,
+            }
+        }
+        self.try_store(&stored, members).await
+    }
+
+    async fn try_store(
+        &self,
+        stored: &Stored,
         members: Vec<(ObjectKey, Bytes)>,
     ) -> Result<Restored, NotRestored> {
         let name = ObjectName { bucket: &stored.bucket, key: &stored.key };

@@ -30,6 +30,25 @@ pub enum Denied {
         "the bucket {bucket} is limited to {most} bytes and has about {bytes}: delete objects, or raise its max_bytes"
     )]
     Full { bucket: BucketName, most: u64, bytes: u64 },
+    #[error(
+        "the bucket {bucket} doesn't exist, and the cluster has reached its limit of {max} buckets: use an existing one, or ask an operator to create it (`stator bucket set BUCKET ttl=none`) or to raise max_buckets"
+    )]
+    TooManyBuckets { bucket: BucketName, max: usize },
+    #[error("{}", too_many_feeds(*max, *exists))]
+    TooManyFeeds {
+        max: usize,
+        /// Whether the bucket of the refused feed exists.
+        exists: bool,
+    },
+}
+
+fn too_many_feeds(max: usize, exists: bool) -> String {
+    let (which, way_out) =
+        if exists { ("", "") } else { (" that don't exist", "create the bucket first, or ") };
+    format!(
+        "{max} other buckets{which} are being watched, which is the limit: {way_out}stop another \
+         feed and try again in a minute"
+    )
 }
 
 /// How to grant a right.

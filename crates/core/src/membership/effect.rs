@@ -1,5 +1,6 @@
 //! The events and effects of the membership machine.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::identity::{BootNonce, BootNumber, ClusterId, NodeId};
@@ -46,8 +47,8 @@ pub enum MembershipInput {
     Expelled,
     /// A peer knows a newer ring.
     NewerRing { at: NodeId, version: RingVersion },
-    /// The first write to a bucket has created it with default properties.
-    BucketCreated(BucketName),
+    /// First writes have created these buckets with default properties.
+    BucketsCreated(BTreeSet<BucketName>),
     /// Everything that a shard has confirmed and handed over so far, as far as it is on disk.
     ShardMoved {
         shard: u8,

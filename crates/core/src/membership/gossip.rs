@@ -13,6 +13,7 @@
 //! gossip.) Until then a node that has just left still hands over partitions (rule 17, moving partitions),
 //! and continues to coordinate requests.
 
+use std::cell::OnceCell;
 use std::sync::Arc;
 
 use crate::bucket::BucketFact;
@@ -23,9 +24,17 @@ use crate::ring::{Ring, RingVersion, StageSlot};
 use crate::time::Stamp;
 
 /// Everything that a node knows about its cluster.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub struct FactBase {
     facts: Facts,
+    /// Kept until a bucket changes, since every probe needs it and clients decide how many buckets there are.
+    buckets_hash: OnceCell<u64>,
+}
+
+impl PartialEq for FactBase {
+    fn eq(&self, other: &Self) -> bool {
+        self.facts == other.facts
+    }
 }
 
 /// Why a merge was refused.
@@ -41,7 +50,7 @@ pub enum RefusedFacts {
 
 impl FactBase {
     pub const fn new(facts: Facts) -> Self {
-        Self { facts }
+        Self { facts, buckets_hash: OnceCell::new() }
     }
 
     pub const fn facts(&self) -> &Facts {
@@ -138,11 +147,14 @@ impl FactBase {
 
     /// Merges the properties of a bucket.
     pub fn bucket(&mut self, bucket: &BucketName, fact: &BucketFact) -> bool {
-        if let Some(known) = self.facts.buckets.get_mut(bucket) {
-            return known.merge(fact);
+        let is_news = match self.facts.buckets.get_mut(bucket) {
+            Some(known) => known.merge(fact),
+            None => self.facts.buckets.insert(bucket.detached(), *fact).is_none(),
+        };
+        if is_news {
+            self.buckets_hash.take();
         }
-        self.facts.buckets.insert(bucket.clone(), *fact);
-        true
+        is_news
     }
 
     /// All stamps that were seen. A new stamp must be above them.
@@ -265,8 +277,12 @@ impl FactBase {
         first_bits(&hash)
     }
 
-    /// The stamps of its creation and last changes identify a bucket's properties.
     fn buckets_hash(&self) -> u64 {
+        *self.buckets_hash.get_or_init(|| self.hash_buckets())
+    }
+
+    /// The stamps of its creation and last changes identify a bucket's properties.
+    fn hash_buckets(&self) -> u64 {
         let mut hash = blake3::Hasher::new();
         for (bucket, fact) in &self.facts.buckets {
             let name = bucket.as_bytes();

@@ -54,6 +54,10 @@ use crate::ring::{Member, Ring, Weight};
 use crate::time::{Instant, Now};
 use crate::token::PartitionCount;
 
+/// More buckets than these travel in a message of their own. It may be too large for the link, and users and rings must
+/// arrive all the same.
+const MAX_BUCKETS_BESIDE_FACTS: usize = 1000;
+
 #[derive(Clone, Debug)]
 pub struct MembershipConfig {
     pub me: NodeId,
@@ -212,7 +216,7 @@ impl Membership {
                 self.peers.suspect(node);
             }
             MembershipInput::NewerRing { at, version } => self.ask_for_ring(at, version),
-            MembershipInput::BucketCreated(bucket) => self.bucket_made(&bucket),
+            MembershipInput::BucketsCreated(buckets) => self.add_buckets(buckets),
             MembershipInput::Expelled => self.expelled(),
             MembershipInput::ShardMoved { shard, progress } => self.shard_moved(shard, progress),
             MembershipInput::Saved(id) => self.saved(id),
@@ -308,7 +312,11 @@ impl Membership {
     }
 
     /// Sends facts, and asks for those that the receiver's answer should bring up to date, if any.
-    fn send_facts(&mut self, to: NodeId, facts: Facts, wants: Option<FactsDigest>) {
+    fn send_facts(&mut self, to: NodeId, mut facts: Facts, wants: Option<FactsDigest>) {
+        if facts.buckets.len() > MAX_BUCKETS_BESIDE_FACTS {
+            let buckets = Facts { buckets: std::mem::take(&mut facts.buckets), ..Facts::default() };
+            self.send_facts(to, std::mem::replace(&mut facts, buckets), None);
+        }
         self.send(to, MembershipMessage::Delta { facts: Box::new(facts), wants });
     }
 

@@ -53,6 +53,12 @@ pub fn objection(facts: &Facts, node: NodeId, change: &StagedChange) -> Option<S
         return Some(format!("node {node} was removed and can't rejoin with the same id"));
     }
     match change {
+        // Plans and the status print it to terminals.
+        StagedChange::Zone(zone) | StagedChange::Join { zone, .. }
+            if zone.contains(char::is_control) =>
+        {
+            Some("the zone's name has a control character: use printable text".to_owned())
+        }
         StagedChange::Join { name, .. } => joiner_objection(facts, ring, node, name),
         StagedChange::ReplaceBy(other) => {
             let known = facts.nodes.contains_key(other);
@@ -140,9 +146,16 @@ mod tests {
     }
 
     #[test]
-    fn only_an_empty_zone_is_objected_to() {
+    fn a_zone_is_printable_and_not_empty() {
         let zone = |name: &str| objection(&facts(&[]), ME, &StagedChange::Zone(name.into()));
         assert_eq!(zone("rack 1"), None);
         assert!(zone(" ").is_some_and(|why| why.contains("empty")));
+        for name in ["a\nb", "\x1b[2J", "\u{9b}2J"] {
+            let join =
+                StagedChange::Join { name: "n2".into(), zone: name.into(), weight: weight(1) };
+            for why in [zone(name), objection(&facts(&[]), OTHER, &join)] {
+                assert!(why.is_some_and(|why| why.contains("control character")), "{name:?}");
+            }
+        }
     }
 }

@@ -65,6 +65,11 @@ impl BucketName {
         &self.0
     }
 
+    /// A copy to keep. The name itself may share the memory of a whole message or record.
+    pub fn detached(&self) -> Self {
+        Self(Bytes::copy_from_slice(&self.0))
+    }
+
     /// Whether a majority agrees on each change of this bucket's keys ([`crate::strong`]).
     pub fn is_strong(&self) -> bool {
         self.0.starts_with(b"strong.")
@@ -201,6 +206,12 @@ impl ObjectKey {
         let container =
             *[Container::Set, Container::Map, Container::Sorted].get(usize::from(rest.get_u8()))?;
         Some((container, rest))
+    }
+
+    /// What the name adds to the size of its bucket: the key, and for a member also the member's name.
+    pub fn counted_bytes(&self) -> u64 {
+        let of_member = |spelled: &Arc<Bytes>| spelled.len() - 9 - self.bucket.0.len();
+        self.member.as_ref().map_or(self.key.0.len(), of_member) as u64
     }
 
     /// For a member, the name of its object.

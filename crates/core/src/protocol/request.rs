@@ -16,7 +16,7 @@ use crate::protocol::collect::CollectRound;
 use crate::quorum::{ImpossibleQuorum, QuorumOptions};
 use crate::strong::{Refusal, Work};
 use crate::time::Deadline;
-use crate::token::Partition;
+use crate::token::{Partition, Token};
 use crate::types::{Change, Seen, TypeError};
 
 /// Identifies a request from this node's own APIs, so that the reply reaches the right connection.
@@ -182,6 +182,17 @@ pub struct MembersOf {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ListPosition(pub Bytes);
 
+impl ListPosition {
+    pub fn token(&self) -> Option<Token> {
+        self.0.first_chunk().map(|token| Token::new(u128::from_be_bytes(*token)))
+    }
+
+    /// Whether a page that begins or ends here may lack some rows of this object's members.
+    pub fn splits(&self, key: &ObjectKey) -> bool {
+        self.token().is_some_and(|token| token.members() == key.token().members())
+    }
+}
+
 /// The answer of a shard.
 pub type ClientReply = Result<Done, RequestError>;
 
@@ -279,7 +290,8 @@ pub struct ListEntry {
     pub key: ObjectKey,
     /// The object's state without the bytes of its values.
     pub outline: ObjectState,
-    /// The size of the whole state; 0 if the replica did not say it, as the first release does.
+    /// The size of the whole state; 0 if the replica did not say it, as the first release does. It includes the object's
+    /// members with their names, unless an end of the page [splits](ListPosition::splits) them.
     pub bytes: u64,
     /// Whether this is a set or a map that has no members.
     pub is_emptied: bool,
@@ -366,7 +378,8 @@ pub enum RequestError {
         "a strong key always requires a majority of its owners: leave out r, pr, w, pw, dw, node_confirms and quorum"
     )]
     MajorityOnly,
-    /// The client has no right to this, or has used up what it may use. Nothing was sent. Shards never answer this.
+    /// The client has no right to this, or has used up what it may use. Nothing was sent. It never crosses the network
+    /// between nodes.
     #[error(transparent)]
     Denied(#[from] Box<Denied>),
     #[error(transparent)]

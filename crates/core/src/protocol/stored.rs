@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::object::BucketName;
 
-/// Objects, and the size of their states.
+/// Objects, and their size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stored {
     /// Objects with a value. A value that has expired counts until it is collected.
@@ -17,12 +17,12 @@ pub struct Stored {
     pub conflicts: u64,
     /// Deleted objects, whose tombstones are not collected yet.
     pub deletions: u64,
-    /// The size of all these states, with their metadata.
+    /// The size of all of them: keys, values, metadata and members. A tombstone counts too, since it keeps its key.
     pub bytes: u64,
 }
 
 impl Stored {
-    /// One object with so many different values, whose state has this size.
+    /// One object with so many different values, and of this size.
     pub fn object(values: u32, bytes: u64) -> Self {
         Self {
             objects: u64::from(values > 0),

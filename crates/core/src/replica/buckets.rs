@@ -6,8 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-
 use super::Replica;
 use crate::object::BucketName;
 use crate::protocol::stored::{BucketPart, Stored, StoredPart};
@@ -83,9 +81,7 @@ impl CountedBuckets {
     /// Gives a bucket the next number.
     fn add(&mut self, bucket: &BucketName) -> usize {
         let number = self.numbers.len();
-        // The name may share the memory of a whole message or record.
-        let name = BucketName::new(Bytes::copy_from_slice(bucket.as_bytes()));
-        self.numbers.insert(name.unwrap_or_else(|_| bucket.clone()), number);
+        self.numbers.insert(bucket.detached(), number);
         number
     }
 

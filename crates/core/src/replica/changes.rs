@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use self::rows::{Entry, Head, LogId, Subject};
 use super::CommitQueue;
+use crate::access::Denied;
 use crate::identity::BootNumber;
 use crate::object::{BucketName, ObjectKey, ObjectState, StrongState};
 use crate::protocol::changes::{Checkpoint, Fingerprint, Offset};
@@ -23,8 +24,8 @@ use crate::token::Partition;
 
 pub use rows::change_log_rows;
 
-/// The most buckets that can be watched at a time.
-const MOST_LOGS: usize = 1024;
+/// The most buckets that can be watched at a time. Those that don't exist yet are counted apart, up to the same number.
+const MAX_LOGS: usize = 1024;
 /// The most entries that a node keeps for one bucket, in all of its shards.
 const MOST_ENTRIES: u64 = 10_000_000;
 /// How many entries one step deletes.
@@ -156,24 +157,22 @@ impl ChangeLogs {
         self.unsynced.front().map_or(self.last, |(_, first)| first.previous())
     }
 
-    /// Starts a bucket's log if that is possible. `complete` are the partitions that this node has as a whole.
+    /// Starts a bucket's log, unless those of earlier starts are still unknown. `complete` are the partitions that this
+    /// node has as a whole.
     pub fn start(
         &mut self,
         bucket: &BucketName,
+        exists: impl Fn(&BucketName) -> bool,
         complete: BTreeSet<Partition>,
         (commits, out): (&mut CommitQueue, &mut Effects),
-    ) {
-        if self.logs.len() >= MOST_LOGS {
-            // The log whose reader has been away for longest makes room.
-            let idle = self.logs.values().filter(|head| head.read_at.after(LEASE) < self.now.wall);
-            let oldest = idle.min_by_key(|head| head.until).map(|head| head.bucket.clone());
-            let Some(head) = oldest.and_then(|bucket| self.logs.remove(&bucket)) else { return };
+    ) -> Result<(), Denied> {
+        if let Some(head) = self.make_room(bucket, exists)? {
             let mut batch = Batch::new();
             self.end(head.id, &mut batch);
             commits.write(batch, out);
         }
         if !self.is_loaded {
-            return;
+            return Ok(());
         }
         self.last = advanced(self.last.next(), self.now);
         let head = Head {
@@ -189,6 +188,30 @@ impl ChangeLogs {
             recent: [Checkpoint { offset: self.last, written: self.now.wall }].into(),
         };
         self.logs.insert(bucket.clone(), head);
+        Ok(())
+    }
+
+    /// At the limit, removes the log whose reader has been away for longest. Anybody can think up names, so buckets that
+    /// don't exist compete only with each other.
+    fn make_room(
+        &mut self,
+        bucket: &BucketName,
+        exists: impl Fn(&BucketName) -> bool,
+    ) -> Result<Option<Head>, Denied> {
+        if self.logs.len() < MAX_LOGS {
+            return Ok(None);
+        }
+        let is_known = exists(bucket);
+        let rivals: Vec<&Head> =
+            self.logs.values().filter(|head| exists(&head.bucket) == is_known).collect();
+        // Buckets that are created while they are watched must not let the logs grow without end.
+        if rivals.len() < MAX_LOGS && self.logs.len() < 2 * MAX_LOGS {
+            return Ok(None);
+        }
+        let idle = rivals.into_iter().filter(|head| head.read_at.after(LEASE) < self.now.wall);
+        let oldest = idle.min_by_key(|head| head.until).map(|head| head.bucket.clone());
+        let oldest = oldest.ok_or(Denied::TooManyFeeds { max: MAX_LOGS, exists: is_known })?;
+        Ok(self.logs.remove(&oldest))
     }
 
     /// Follows the partitions of this node: those that it `keeps` stay covered, and those that have become `complete`

@@ -1,5 +1,7 @@
 //! Lists the keys of a bucket on this replica, a page at a time.
 
+use std::collections::BTreeMap;
+
 use super::lost::may_be_key_of;
 use super::{Replica, StoreKey, Unreadable};
 use crate::protocol::request::{ListEntry, ListPage, ListPosition, ListRequest};
@@ -39,7 +41,8 @@ impl Replica {
         {
             return Err(Unreadable("a member is damaged".to_owned()));
         }
-        let mut last = None;
+        page.next = found.more_after.map(|at| ListPosition(at.as_bytes().clone()));
+        let (mut last, mut member_bytes) = (None, BTreeMap::<_, u64>::new());
         for row in found.rows {
             let position = ListPosition(row.at.as_bytes().clone());
             if row.object.is_err()
@@ -48,6 +51,13 @@ impl Replica {
             {
                 return Err(Unreadable("an object is damaged".to_owned()));
             }
+            if let Ok((key, encoded)) = &row.object
+                && key.is_member()
+                && of.is_none()
+            {
+                let bytes = key.counted_bytes() + encoded.as_bytes().len() as u64;
+                *member_bytes.entry(key.token().members()).or_default() += bytes;
+            }
             // Otherwise a damaged object must not end the listing. The other replicas that are asked have it.
             if let Ok((key, encoded)) = row.object
                 && key.bucket() == &request.bucket
@@ -55,7 +65,7 @@ impl Replica {
             {
                 if page.entries.len() == limit {
                     page.next = last;
-                    return Ok(page);
+                    break;
                 }
                 if let Ok(state) = encoded.decode() {
                     let is_emptied = of.is_none() && self.is_emptied(&key, &state, store);
@@ -72,7 +82,13 @@ impl Replica {
             }
             last = Some(position);
         }
-        page.next = found.more_after.map(|at| ListPosition(at.as_bytes().clone()));
+        for entry in &mut page.entries {
+            if let Some(bytes) = member_bytes.get(&entry.key.token().members())
+                && !request.after.iter().chain(&page.next).any(|end| end.splits(&entry.key))
+            {
+                entry.bytes += bytes;
+            }
+        }
         Ok(page)
     }
 }

@@ -5,9 +5,9 @@
 //! value = start that wrote it (8 bytes) tombstones (8) longest vector (4) bytes of states (8),
 //!         then for each leaf that is not empty: leaf (2 bytes) sum (16 bytes)
 //!
-//! key   = "trees/buckets/2/" partition (4 bytes)
+//! key   = "trees/buckets/3/" partition (4 bytes)
 //! value = start that wrote it (8 bytes) whether there are too many buckets to count them all (1),
-//!         then for each bucket with objects: objects (8 bytes) conflicts (8) deletions (8) bytes of states (8)
+//!         then for each bucket with objects: objects (8 bytes) conflicts (8) deletions (8) bytes of names and states (8)
 //!         length of the name (2) name
 //! ```
 //!
@@ -31,8 +31,9 @@ use crate::token::Partition;
 const PREFIX: &[u8] = b"trees/";
 /// The version of the digests from which the sums are made. Trees with other digests are not found.
 const KIND: &[u8] = b"2/";
-/// Earlier releases have saved only sizes, as `buckets/1/`. These are not read, and the objects are counted again.
-const BUCKETS: &[u8] = b"buckets/2/";
+/// Earlier releases have saved only sizes (`buckets/1/`), or sizes without names (`buckets/2/`). These are not read, and
+/// the objects are counted again.
+const BUCKETS: &[u8] = b"buckets/3/";
 
 /// The range of all saved trees. They can be lost without harm, because trees can be built from the
 /// objects.

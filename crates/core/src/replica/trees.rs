@@ -39,18 +39,18 @@ impl From<Option<EncodedState>> for Before {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Counts {
     sum: TreeSum,
-    pub(super) stored: Stored,
+    state_bytes: u64,
+    /// What it adds to its bucket, including its name.
+    stored: Stored,
 }
 
 impl Counts {
     /// The contribution of a state with this digest. A member only adds to the size of its object.
     pub(super) fn of(key: &ObjectKey, digest: ObjectDigest, stored: Stored) -> Self {
-        let stored = if key.is_member() {
-            Stored { bytes: stored.bytes, ..Stored::default() }
-        } else {
-            stored
-        };
-        Self { sum: TreeSum::of(key, digest), stored }
+        let state_bytes = stored.bytes;
+        let objects = if key.is_member() { Stored::default() } else { stored };
+        let stored = Stored { bytes: state_bytes + key.counted_bytes(), ..objects };
+        Self { sum: TreeSum::of(key, digest), state_bytes, stored }
     }
 
     /// The contribution before a write; none if it is not known.
@@ -95,14 +95,14 @@ impl Kept {
         before: Option<Counts>,
         after: Counts,
     ) {
-        self.bytes += after.stored.bytes;
+        self.bytes += after.state_bytes;
         if let Some(bucket) = bucket {
             let before = before.unwrap_or_default().stored;
             self.buckets.replace(bucket, before, after.stored);
         }
         match before {
             Some(before) => {
-                self.bytes = self.bytes.saturating_sub(before.stored.bytes);
+                self.bytes = self.bytes.saturating_sub(before.state_bytes);
                 self.tree.replace(leaf, before.sum, after.sum);
             }
             None => drop(self.dirty.insert(leaf)),

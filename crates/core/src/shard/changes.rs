@@ -2,31 +2,36 @@
 
 use std::collections::BTreeSet;
 
+use crate::access::Denied;
 use crate::protocol::changes::{ChangesPage, ChangesRequest};
 use crate::shard::{Phase, Shard};
 use crate::token::Partition;
 use crate::turn::Env;
 
 impl Shard {
+    /// The next page of a bucket's log; none if it can't be read now.
     pub(super) fn serve_changes(
         &mut self,
         request: &ChangesRequest,
         env: &mut Env<'_>,
-    ) -> Option<ChangesPage> {
-        let ring = self.view.ring.clone().filter(|_| self.phase == Phase::Running)?;
+    ) -> Result<Option<ChangesPage>, Denied> {
+        let Some(ring) = self.view.ring.clone().filter(|_| self.phase == Phase::Running) else {
+            return Ok(None);
+        };
         if !self.replica.changes.is_watched(&request.bucket) {
             let (_, complete) = self.partitions_to_cover();
             self.replica.changes.start(
                 &request.bucket,
+                |bucket| self.view.buckets.contains_key(bucket),
                 complete,
                 (&mut self.replica.commits, env.out),
-            );
+            )?;
         }
         let (view, n) = (&self.view, self.view.bucket(&request.bucket).fixed.n);
         let is_primary = |partition| {
             !view.is_moving(partition) && ring.primaries(partition, n).contains(&view.me)
         };
-        self.replica.changes_page(request, is_primary, env.store, env.out)
+        Ok(self.replica.changes_page(request, is_primary, env.store, env.out))
     }
 
     /// Brings the logs up to date with the partitions that this node has.

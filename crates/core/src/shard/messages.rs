@@ -80,7 +80,8 @@ impl Shard {
                 });
             }
             ShardMessage::Changes { request, asked } => {
-                let page = self.serve_changes(&asked, env);
+                // Readers ask every member, so their own node tells them of the limit.
+                let page = self.serve_changes(&asked, env).unwrap_or_default();
                 let message = ShardMessage::ChangesAnswered { request, page };
                 env.out.push(Effect::Send { to: from, message });
             }

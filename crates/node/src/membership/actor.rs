@@ -5,18 +5,17 @@ use std::sync::Arc;
 
 use stator_core::identity::{ClusterId, NodeId};
 use stator_core::membership::Membership;
-use stator_core::membership::admin::{AdminId, AdminReply};
+use stator_core::membership::admin::AdminId;
 use stator_core::membership::effect::{MembershipEffect, MembershipInput, Save, SaveId};
 use stator_core::protocol::effect::Input;
 use stator_core::ring::view::View;
 use stator_core::time::{Deadline, Instant};
-use tokio::sync::oneshot;
 
 use super::peers::{Event, Peers};
 use super::thread::Setup;
 use crate::inbox::Inbox;
 use crate::listener::{Arrival, Listener};
-use crate::mail::{AdminCall, MembershipMail, ShardEvent};
+use crate::mail::{AdminCall, Caller, MembershipMail, ShardEvent};
 use crate::owner::Owner;
 use crate::store_writer::Job;
 
@@ -34,7 +33,7 @@ pub(super) struct Actor {
     dialled_by: BTreeSet<NodeId>,
     /// A cluster id that is being saved. The rest of the node learns it once it is on disk.
     cluster_to_come: Option<(SaveId, ClusterId)>,
-    operators: HashMap<AdminId, oneshot::Sender<AdminReply>>,
+    operators: HashMap<AdminId, Caller>,
     next_admin: u64,
 }
 
@@ -77,8 +76,9 @@ impl Actor {
             let due = self.timer.map(|at| self.setup.me.clock.wake_at(at));
             tokio::select! {
                 biased;
-                Some(mail) = self.setup.mail.recv() => self.take_mail(mail).await,
+                // Clients can keep the mail from running dry. Every step does what is due, so the timer can come last.
                 Some(arrival) = arrivals.recv() => self.arrived(arrival).await,
+                Some(mail) = self.setup.mail.recv() => self.take_mail(mail).await,
                 () = self.inbox.pushed() => {}
                 () = sleep_until(due) => {
                     self.timer = None;
@@ -103,11 +103,14 @@ impl Actor {
                 self.cluster_is_durable(id).await;
                 self.step(MembershipInput::Saved(id)).await;
             }
-            MembershipMail::Admin(AdminCall { request, timeout, reply }) => {
-                self.operators.retain(|_, reply| !reply.is_closed());
+            MembershipMail::NewBuckets(buckets) => {
+                self.step(MembershipInput::BucketsCreated(buckets.take())).await;
+            }
+            MembershipMail::Admin(AdminCall { request, timeout, caller }) => {
+                self.operators.retain(|_, caller| !caller.can_be_forgotten());
                 self.next_admin += 1;
                 let id = AdminId(self.next_admin);
-                self.operators.insert(id, reply);
+                self.operators.insert(id, caller);
                 let deadline = Deadline::after(self.setup.me.clock.instant(), timeout);
                 self.step(MembershipInput::Admin { id, request, deadline }).await;
             }
@@ -188,7 +191,7 @@ impl Actor {
         }
         // Whoever learns that a change is done finds it in effect on this node.
         for (operator, reply) in replies {
-            let _ = operator.send(reply);
+            let _ = operator.reply.send(reply);
         }
     }
 

@@ -10,6 +10,7 @@ use std::thread::JoinHandle;
 use arc_swap::ArcSwap;
 use rand::TryRngCore;
 use rand::rngs::OsRng;
+use stator_core::bucket::BucketLimit;
 use stator_core::identity::{BootNonce, ClusterId, NodeId};
 use stator_core::membership::facts::Addresses;
 use stator_core::membership::{FoundCluster, MembershipConfig, Restored};
@@ -317,6 +318,7 @@ impl Parts {
             in_flight: InFlight::default(),
             turns: AtomicUsize::new(0),
             key_locks: KeyLocks::default(),
+            bucket_limit: BucketLimit::new(self.config.max_buckets).into(),
             top,
             copying,
         });

@@ -364,7 +364,7 @@ impl CoreLoop {
                 self.setup.me.failure.rolled_back(&self.setup.me.name_of(witness));
             }
             Effect::NewerRing { at, version } => membership.newer_ring(at, version),
-            Effect::BucketCreated(bucket) => membership.bucket_made(bucket),
+            Effect::BucketCreated(bucket) => membership.bucket_created(bucket),
             Effect::Moved(progress) => membership.shard_moved(self.setup.index.0, progress),
             Effect::Answered { id, mut answer } => {
                 if let Answer::Status(status) = &mut answer {

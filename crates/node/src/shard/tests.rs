@@ -35,6 +35,7 @@ fn config(me: &Me) -> NodeConfig {
         shards: me.shards,
         engine: Engine::Memory,
         max_requests: 1,
+        max_buckets: 10_000,
         hint_limits: HintLimits::default(),
         cache_bytes: 0,
         scrub_interval: Duration::from_hours(1),

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use stator_core::access::Denied;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminReply, AdminRequest};
-use stator_core::object::ObjectKey;
 use stator_core::object::context::{ContextError, SealedContext};
+use stator_core::object::{BucketName, ObjectKey};
 use stator_core::protocol::query::{Answers, Query};
 use stator_core::protocol::request::{ClientReply, Operation};
 use stator_core::ring::view::View;
@@ -36,6 +37,10 @@ impl Backend for NodeHandle {
 
     fn admin(&self, request: AdminRequest, timeout: Duration) -> Reply<'_, AdminReply> {
         Box::pin(NodeHandle::admin(self, request, timeout))
+    }
+
+    fn admit_bucket(&self, bucket: &BucketName) -> Result<(), Denied> {
+        NodeHandle::admit_bucket(self, bucket)
     }
 
     fn query(&self, query: Query) -> Reply<'_, Answers> {

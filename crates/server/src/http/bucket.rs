@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use http::{Method, StatusCode};
-use stator_core::access::Limits;
+use stator_core::access::{Denied, Limits, Right};
 use stator_core::membership::admin::{AdminDone, AdminError, AdminRequest};
 use stator_core::object::BucketName;
 use tokio::time::{Instant, sleep};
 
 use self::properties::Changes;
+use crate::access::On;
 use crate::http::front::{Front, Shared};
 use crate::http::path::{self, Target};
 use crate::http::problem::{Answer, Intent, Problem, kind};
@@ -65,6 +66,9 @@ async fn set(front: Shared, bucket: BucketName, request: Request) -> Answer {
         return Err(Problem::mismatched(Intent::Write));
     };
     let mutable = changes.applied(&current, fact.as_ref())?;
+    if fact.is_none() {
+        may_create(&front, &bucket).map_err(|denied| Problem::from(&denied))?;
+    }
     let request = AdminRequest::SetBucket {
         bucket: bucket.clone(),
         n: changes.n,
@@ -83,6 +87,15 @@ async fn set(front: Shared, bucket: BucketName, request: Request) -> Answer {
     }
     let document = properties::document(&bucket, &held, limits, true);
     Ok(json::response(StatusCode::OK, &document))
+}
+
+/// Operators create buckets beyond the limit, so that one team's mistake doesn't lock out the others.
+fn may_create(front: &Front, bucket: &BucketName) -> Result<(), Denied> {
+    front.client.may_all(&[Right::Admin], On::All(bucket))?;
+    if front.client.allows(&[Right::Cluster], On::Cluster) {
+        return Ok(());
+    }
+    front.unguarded.admit_bucket(bucket)
 }
 
 /// What all users of a bucket together may use.

@@ -9,6 +9,8 @@ pub(super) struct Counted {
     pub(super) part: StoredPart,
     /// The number of the ring's partitions.
     pub(super) partitions: u64,
+    /// Whether a node of an earlier release has left keys and names of members out of its sizes.
+    pub(super) lacks_names: bool,
     /// Names of the members that did not answer.
     pub(super) not_asked: Vec<String>,
 }
@@ -17,6 +19,7 @@ impl Counted {
     /// What a bucket has, and whether all of it was counted; none if nothing was.
     pub(super) fn stored(&self, bucket: &BucketName) -> Option<(Stored, bool)> {
         let part = self.part.of(bucket);
-        Some((part.estimate(self.partitions)?, part.partitions == self.partitions))
+        let is_exact = part.partitions == self.partitions && !self.lacks_names;
+        Some((part.estimate(self.partitions)?, is_exact))
     }
 }

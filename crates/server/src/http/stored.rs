@@ -1,13 +1,15 @@
 //! How much is stored: in each bucket, and below each prefix of a bucket's keys.
 //!
 //! ```text
-//! survey  asks all nodes for what they have counted of each bucket
-//! level   reads a bucket's keys for a limited time, and sorts them by their prefixes
+//! survey   asks all nodes for what they have counted of each bucket
+//! level    reads a bucket's keys for a limited time, and sorts them by their prefixes
+//! members  measures a large set or map for it
 //! ```
 //!
 //! Only clients that may list all keys of a bucket learn how many it has.
 
 pub(super) mod level;
+mod members;
 pub(super) mod survey;
 
 use std::collections::BTreeSet;
@@ -126,6 +128,7 @@ pub(super) async fn part(front: Shared, request: Request) -> Answer {
         id: front.backend.me().to_string(),
         buckets: part.buckets.iter().map(bucket).collect(),
         others_empty: part.others_empty,
+        counts_names: true,
     };
     Ok(json::response(StatusCode::OK, &document))
 }

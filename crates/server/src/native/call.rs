@@ -208,8 +208,9 @@ fn told(denied: &Denied) -> CallError {
     let text = denied.to_string();
     let why = match denied {
         Denied::NotSignedIn(_) | Denied::NoUser | Denied::SignedOut(_) => Denial::SignIn,
-        Denied::NoRight { .. } => Denial::NoRight,
-        Denied::TooFast { .. } | Denied::Full { .. } => Denial::Limit,
+        // Clients repeat a request that has met a limit, but only an operator can create this bucket.
+        Denied::NoRight { .. } | Denied::TooManyBuckets { .. } => Denial::NoRight,
+        Denied::TooFast { .. } | Denied::Full { .. } | Denied::TooManyFeeds { .. } => Denial::Limit,
         Denied::TooLarge { .. } => return CallError::TooLarge { what: Large::Object, text },
     };
     CallError::Denied { why, text }

@@ -21,7 +21,7 @@ use stator_core::token::PartitionCount;
 use crate::client::Api;
 use crate::fake::{self, Fake, ME, key, state, value};
 
-/// The size of each object.
+/// The size of each object with its key.
 const SIZE: u64 = 100;
 
 fn member(name: &str, id: u64, state: MemberState) -> MemberStatus {
@@ -56,7 +56,7 @@ fn having(objects: Vec<(Vec<u8>, Vec<Content>)>) -> Arc<Fake> {
                 position,
                 key,
                 outline: state(versions).outline(),
-                bytes: SIZE,
+                bytes: SIZE.saturating_sub(name.len() as u64),
                 is_emptied: false,
             }
         })

@@ -169,7 +169,7 @@ impl World {
                 self.tell_membership(at.node, MembershipInput::NewerRing { at: peer, version });
             }
             Effect::BucketCreated(bucket) => {
-                self.tell_membership(at.node, MembershipInput::BucketCreated(bucket));
+                self.tell_membership(at.node, MembershipInput::BucketsCreated([bucket].into()));
             }
             Effect::Moved(progress) => {
                 self.tell_membership(at.node, MembershipInput::ShardMoved { shard, progress });

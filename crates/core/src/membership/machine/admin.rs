@@ -87,6 +87,10 @@ impl Membership {
                 self.push_done(id, facts, done, deadline);
                 return Ok(None);
             }
+            // Many clients may ask at the same moment. One push is enough.
+            AdminRequest::UseTypes if self.facts.facts().uses_types => {
+                return Ok(Some(AdminDone::TypesUsed));
+            }
             AdminRequest::UseTypes => {
                 self.do_all_support(TYPES, |names| AdminError::WithoutTypes { names })?;
                 let facts = Facts { uses_types: true, ..Facts::default() };
@@ -136,18 +140,21 @@ impl Membership {
         Ok(AdminDone::Bucket { properties, fact })
     }
 
-    /// The first write to a bucket has created it with default properties.
-    pub(super) fn bucket_made(&mut self, bucket: &BucketName) {
-        let Ok(ring) = self.member_ring() else { return };
-        if self.facts.facts().buckets.contains_key(bucket) {
+    /// First writes have created these buckets with default properties. Their data exists, so no limit applies here.
+    pub(super) fn add_buckets(&mut self, mut buckets: BTreeSet<BucketName>) {
+        let Ok(&Ring { replicas, .. }) = self.member_ring() else { return };
+        buckets.retain(|bucket| !self.facts.facts().buckets.contains_key(bucket));
+        if buckets.is_empty() {
             return;
         }
-        let BucketProperties { fixed, mutable } = BucketProperties::defaults(bucket, ring.replicas);
-        let at = self.mint();
+        let made = self.mint();
         // This stamp is below all others, so properties that an operator sets at the same time on another node win.
-        let changed = LastChanges::all((Stamp::default(), at.1));
-        let fact = BucketFact { fixed, made: at, mutable, changed };
-        self.learn(&Facts { buckets: [(bucket.clone(), fact)].into(), ..Facts::default() });
+        let changed = LastChanges::all((Stamp::default(), made.1));
+        let fact = |bucket: BucketName| {
+            let BucketProperties { fixed, mutable } = BucketProperties::defaults(&bucket, replicas);
+            (bucket, BucketFact { fixed, made, mutable, changed })
+        };
+        self.learn(&Facts { buckets: buckets.into_iter().map(fact).collect(), ..Facts::default() });
     }
 
     fn set_bucket(&self, request: BucketRequest) -> Result<Answer, AdminError> {

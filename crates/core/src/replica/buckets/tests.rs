@@ -5,8 +5,11 @@ use super::super::{Replica, Write};
 use super::*;
 use crate::identity::BootNumber;
 use crate::object::context::Context;
-use crate::object::{Content, ObjectKey};
+use crate::object::{Container, Content, ObjectKey};
 use crate::protocol::effect::Effects;
+use crate::protocol::request::{ListPosition, ListRequest};
+use crate::protocol::store::Keyspace;
+use crate::quorum::QuorumOptions;
 use crate::random::Random;
 use crate::time::{Now, WallTime};
 
@@ -107,6 +110,54 @@ fn a_bucket_has_objects_conflicts_and_deletions() {
     bench.put(&object("b1", b"k"), "x");
     assert_eq!(bench.counts(&bucket(1)), Some((1, 0, 0)));
     assert_eq!(bench.counts(&bucket(2)), Some((0, 0, 0)), "nothing was ever in it");
+}
+
+#[test]
+fn the_size_of_a_bucket_includes_keys_and_names_of_members() {
+    let mut bench = Bench::new();
+    bench.scrub();
+    let head = object("b0", &[b'k'; 700]);
+    bench.put(&head, "");
+    bench.put(&head.of_member(Container::Set, &[b'm'; 5000]), "");
+    bench.delete(&object("b0", &[b'd'; 60_000]), Context::default());
+    let bytes = bench.replica.bytes(WHOLE) + 700 + (700 + 5000) + 60_000;
+    let expected = Stored { objects: 1, conflicts: 0, deletions: 1, bytes };
+    assert_eq!(bench.part().of(&bucket(0)).stored, expected);
+
+    bench.replica = fresh();
+    bench.scrub();
+    assert_eq!(bench.part().of(&bucket(0)).stored, expected, "a scrub finds the same");
+}
+
+#[test]
+fn a_listing_adds_members_to_their_object_unless_the_page_ends_among_them() {
+    let mut bench = Bench::new();
+    bench.scrub();
+    let head = object("b0", b"k");
+    bench.put(&head, "");
+    let alone = bench.replica.bytes(WHOLE);
+    (0..9).for_each(|name| drop(bench.put(&head.of_member(Container::Set, &[name; 100]), "")));
+    let listed = |after| {
+        let (quorum, members) = (QuorumOptions::default(), None);
+        let request =
+            ListRequest { bucket: bucket(0), partition: WHOLE, after, limit: 9, quorum, members };
+        bench.replica.list(ONE, &request, &bench.disk).expect("readable").entries[0].bytes
+    };
+    assert_eq!(listed(None) + 1, bench.part().of(&bucket(0)).stored.bytes);
+    let (first, _) = head.token().members();
+    assert_eq!(listed(Some(ListPosition(first.to_be_bytes().to_vec().into()))), alone);
+}
+
+/// Released versions have saved sizes without names under these keys.
+#[test]
+fn counts_without_names_are_not_read() {
+    let mut bench = Bench::new();
+    bench.scrub();
+    bench.put(&object("b0", b"k"), "x");
+    bench.restart(1);
+    let rows = bench.disk.rows(Keyspace::Meta);
+    let saved: Vec<_> = rows.keys().filter(|key| key.starts_with(b"trees/buckets/")).collect();
+    assert!(!saved.is_empty() && saved.iter().all(|key| !key.starts_with(b"trees/buckets/2/")));
 }
 
 #[test]

@@ -59,11 +59,9 @@ impl Rig {
     fn page(&mut self) -> ChangesPage {
         let bucket = BucketName::new("carts".into()).expect("a name");
         if !self.replica.changes.is_watched(&bucket) {
-            self.replica.changes.start(
-                &bucket,
-                BTreeSet::from([WHOLE]),
-                (&mut self.replica.commits, &mut self.out),
-            );
+            let writer = (&mut self.replica.commits, &mut self.out);
+            let complete = BTreeSet::from([WHOLE]);
+            self.replica.changes.start(&bucket, |_| true, complete, writer).expect("there is room");
         }
         let (node, prefix, after) = (NodeId::new(1), Bytes::new(), self.offset);
         let checkpoint = self.checkpoint;
@@ -81,6 +79,16 @@ impl Rig {
         (self.offset, self.checkpoint) = (Some(page.reached), page.checkpoint);
         let keys = page.entries.iter().map(|entry| entry.key.to_string());
         keys.chain(page.partitions.iter().map(|_| "scan".to_owned())).collect()
+    }
+
+    /// Starts another log. Buckets exist unless their names begin with a question mark.
+    fn watch(&mut self, name: &str) -> Result<(), Denied> {
+        let bucket = BucketName::new(name.to_owned().into()).expect("a name");
+        let exists = |bucket: &BucketName| !bucket.as_bytes().starts_with(b"?");
+        let Replica { changes, commits, .. } = &mut self.replica;
+        let started = changes.start(&bucket, exists, BTreeSet::new(), (commits, &mut self.out));
+        assert_eq!(changes.is_watched(&bucket), started.is_ok());
+        started
     }
 
     fn wait(&mut self, time: Duration) {
@@ -166,16 +174,23 @@ fn a_partition_that_is_being_filled_gets_one_entry_at_the_end() {
 #[test]
 fn a_log_without_a_reader_makes_room_for_a_new_one() {
     let mut rig = Rig::new();
-    let start = |rig: &mut Rig, number: usize| {
-        let bucket = BucketName::new(number.to_string().into()).expect("a name");
-        let Replica { changes, commits, .. } = &mut rig.replica;
-        changes.start(&bucket, BTreeSet::new(), (commits, &mut rig.out));
-        changes.is_watched(&bucket)
-    };
-    assert!((1..MOST_LOGS).all(|number| start(&mut rig, number)) && !start(&mut rig, 0));
+    let start = |rig: &mut Rig, number: usize| rig.watch(&number.to_string()).is_ok();
+    assert!((1..MAX_LOGS).all(|number| start(&mut rig, number)) && !start(&mut rig, 0));
     rig.replica.changes.now.wall = WallTime::default().after(3 * LEASE);
     assert!(start(&mut rig, 0));
     assert!(rig.read().is_empty(), "the log that lasts longest is kept");
+}
+
+#[test]
+fn buckets_that_do_not_exist_take_no_room_from_those_that_do() {
+    let mut rig = Rig::new();
+    for (prefix, first, exists) in [("?", 0, false), ("", 1, true)] {
+        for number in first..MAX_LOGS {
+            assert_eq!(rig.watch(&format!("{prefix}{number}")), Ok(()));
+        }
+        let refusal = Denied::TooManyFeeds { max: MAX_LOGS, exists };
+        assert_eq!(rig.watch(&format!("{prefix}more")), Err(refusal));
+    }
 }
 
 #[test]

@@ -167,9 +167,10 @@ impl Bench {
         let (first, last) = self.partitions.range_of(WHOLE);
         let rows = self.replica.rows(&StoreKey::range(first, last), usize::MAX, &self.disk);
         let objects = rows.expect("readable").rows.into_iter().filter_map(|row| row.object.ok());
-        objects.fold(Stored::default(), |all, (_, encoded)| {
+        objects.fold(Stored::default(), |all, (key, encoded)| {
             let values = encoded.decode().expect("a state").count_different_values();
-            all.plus(Stored::object(values, encoded.as_bytes().len() as u64))
+            let bytes = key.key().as_bytes().len() + encoded.as_bytes().len();
+            all.plus(Stored::object(values, bytes as u64))
         })
     }
 

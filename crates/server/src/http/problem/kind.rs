@@ -67,6 +67,8 @@ pub(crate) const BODY_TIMEOUT: Kind =
 
 pub(crate) const BUCKET_FIXED: Kind =
     kind(409, "bucket-fixed", "Fixed when the bucket was created");
+pub(crate) const TOO_MANY_BUCKETS: Kind =
+    kind(409, "too-many-buckets", "The cluster has reached its limit of buckets");
 pub(crate) const COMMIT_UNDER_WAY: Kind =
     kind(409, "commit-under-way", "Another commit is in progress");
 pub(crate) const MAJORITY_LIVES: Kind =

@@ -37,6 +37,8 @@ impl From<&Denied> for Problem {
             Denied::TooFast { .. } => kind::TOO_FAST,
             Denied::Full { .. } => kind::BUCKET_FULL,
             Denied::TooLarge { .. } => kind::OBJECT_TOO_LARGE,
+            Denied::TooManyBuckets { .. } => kind::TOO_MANY_BUCKETS,
+            Denied::TooManyFeeds { .. } => kind::OVERLOADED,
         };
         let problem = Self::new(kind, denied.to_string());
         match kind.status {

@@ -17,6 +17,7 @@ use stator_core::token::Token;
 use stator_db::{Scan, ThrottledScan};
 use tokio::time::Instant;
 
+use super::members;
 use crate::http::front::Front;
 use crate::http::problem::{Problem, kind};
 use crate::http::query::DbOptions;
@@ -104,7 +105,7 @@ impl Level {
 
     /// Whether all objects were read, with their sizes.
     pub(in crate::http) fn is_exact(&self, reading: &Reading) -> bool {
-        reading.is_whole() && self.without_size == 0
+        reading.is_whole() && !reading.has_estimates && self.without_size == 0
     }
 
     /// What the whole bucket has, if this was found in what was read.
@@ -120,6 +121,8 @@ pub(in crate::http) struct Reading {
     scan: ThrottledScan,
     began: u64,
     until: Instant,
+    /// Whether the size of some object's members is an estimate.
+    has_estimates: bool,
 }
 
 impl Reading {
@@ -139,10 +142,12 @@ impl Reading {
             began: scan.reached(),
             scan: ThrottledScan::new(scan),
             until: Instant::now() + patience,
+            has_estimates: false,
         })
     }
 
-    /// The next keys; none at the end of the bucket, or if the time is up. At least one page is read.
+    /// The next keys; none at the end of the bucket, or if the time is up. At least one page is read. The size of an entry
+    /// is what counts for its bucket: with its key and all its members.
     pub(in crate::http) async fn next(
         &mut self,
         front: &Front,
@@ -153,11 +158,21 @@ impl Reading {
         }
         // One replica is enough for an overview.
         let quorum = QuorumOptions { r: Some(Replicas::One), ..QuorumOptions::default() };
+        let after = self.position();
         let page = self
             .scan
             .page(&front.db(DbOptions { quorum, timeout: None }), ThrottledScan::PAGE)
             .await;
-        page.map(Some).map_err(Problem::of_read)
+        let mut page = page.map_err(Problem::of_read)?;
+        for entry in page.entries.iter_mut().filter(|entry| entry.bytes > 0) {
+            entry.bytes += entry.key.counted_bytes();
+            if after.iter().chain(&page.next).any(|end| end.splits(&entry.key)) {
+                let members = members::measure(front, &entry.key, quorum, self.until).await;
+                entry.bytes = entry.bytes.saturating_add(members.bytes);
+                self.has_estimates |= !members.is_exact;
+            }
+        }
+        Ok(Some(page))
     }
 
     pub(in crate::http) fn is_at_end(&self) -> bool {

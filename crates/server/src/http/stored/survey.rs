@@ -35,57 +35,64 @@ pub(in crate::http) async fn all(front: &Front) -> Result<Arc<Counted>, Problem>
     let members = peer::cluster(front).await?.members;
     let away = members.iter().filter(|member| peer::is_away(member));
     let mut without: BTreeSet<NodeId> = away.map(|member| member.id).collect();
-    let (mut part, silent) = ask(front, &members, &without).await;
-    if !silent.is_empty() {
-        without.extend(silent);
-        let (again, more) = ask(front, &members, &without).await;
-        part = again;
-        without.extend(more);
+    let mut sum = ask(front, &members, &without).await;
+    if !sum.silent.is_empty() {
+        without.extend(sum.silent);
+        sum = ask(front, &members, &without).await;
     }
+    let Sum { part, lacks_names, silent } = sum;
+    without.extend(silent);
     // A node that was removed has no objects any more.
     let is_missed =
         |it: &&MemberStatus| without.contains(&it.id) && it.state != MemberState::Removed;
     let not_asked = members.iter().filter(is_missed).map(|member| member.name.clone()).collect();
     let view = front.backend.view();
     let partitions = view.ring.as_ref().map_or(0, |ring| ring.partitions.get().into());
-    let counted = Arc::new(Counted { at: Instant::now(), part, partitions, not_asked });
+    let at = Instant::now();
+    let counted = Arc::new(Counted { at, part, partitions, lacks_names, not_asked });
     *last = Some(Arc::clone(&counted));
     Ok(counted)
 }
 
-/// Asks all members but those `without`. Returns the sum, and the nodes that did not answer.
-async fn ask(
-    front: &Front,
-    members: &[MemberStatus],
-    without: &BTreeSet<NodeId>,
-) -> (StoredPart, BTreeSet<NodeId>) {
+/// The answers of several nodes.
+#[derive(Default)]
+struct Sum {
+    part: StoredPart,
+    lacks_names: bool,
+    /// The nodes that did not answer.
+    silent: BTreeSet<NodeId>,
+}
+
+/// Asks all members but those `without`.
+async fn ask(front: &Front, members: &[MemberStatus], without: &BTreeSet<NodeId>) -> Sum {
     let ids: Vec<String> = without.iter().map(NodeId::to_string).collect();
     let asked = members.iter().filter(|member| !without.contains(&member.id)).cloned();
     let asked: Vec<MemberStatus> = asked.collect();
     let answers = stream::iter(asked).map(async |member: MemberStatus| {
         if member.id == front.backend.me() {
             let query = Query::Stored { without: without.clone() };
-            return (member.id, Some(front.unguarded.query(query).await.into_stored()));
+            let part = front.unguarded.query(query).await.into_stored();
+            return Sum { part, ..Sum::default() };
         }
         let said = peer::ask(front, &member, Shown::Stored, async |client| {
             let said = client.stored_part(&ids).await?;
             Ok((said.id.clone(), said))
         });
-        (member.id, said.await.ok().and_then(read))
+        let silent = || Sum { silent: [member.id].into(), ..Sum::default() };
+        said.await.ok().and_then(read).unwrap_or_else(silent)
     });
-    let answers: Vec<(NodeId, Option<StoredPart>)> = answers.buffered(AT_ONCE).collect().await;
-    let (mut sum, mut silent) = (StoredPart::default(), BTreeSet::new());
-    for (node, part) in answers {
-        match part {
-            Some(part) => sum.absorb(&part),
-            None => drop(silent.insert(node)),
-        }
+    let answers: Vec<Sum> = answers.buffered(AT_ONCE).collect().await;
+    let mut sum = Sum::default();
+    for answer in answers {
+        sum.part.absorb(&answer.part);
+        sum.lacks_names |= answer.lacks_names;
+        sum.silent.extend(answer.silent);
     }
-    (sum, silent)
+    sum
 }
 
 /// What another node has counted; none if its answer has no sense.
-fn read(said: StoredPartDocument) -> Option<StoredPart> {
+fn read(said: StoredPartDocument) -> Option<Sum> {
     let bucket = |part: BucketPartDocument| {
         let stored = Stored {
             objects: part.stored.objects,
@@ -97,5 +104,6 @@ fn read(said: StoredPartDocument) -> Option<StoredPart> {
         Some((name, BucketPart { stored, partitions: part.partitions }))
     };
     let buckets = said.buckets.into_iter().map(bucket).collect::<Option<_>>()?;
-    Some(StoredPart { buckets, others_empty: said.others_empty })
+    let part = StoredPart { buckets, others_empty: said.others_empty };
+    Some(Sum { part, lacks_names: !said.counts_names, silent: BTreeSet::new() })
 }

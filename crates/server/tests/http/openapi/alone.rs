@@ -59,6 +59,7 @@ fn config(data: &TempDir) -> NodeConfig {
         shards: 2,
         engine: Engine::Memory,
         max_requests: 1000,
+        max_buckets: 10_000,
         hint_limits: HintLimits::default(),
         cache_bytes: 32 << 20,
         scrub_interval: Duration::from_hours(1),

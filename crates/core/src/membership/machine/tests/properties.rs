@@ -4,13 +4,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::super::MAX_BUCKETS_BESIDE_FACTS;
 use super::world::{World, assert_nothing_planned, assert_refused, id};
 use crate::bucket::{MutableProperties, Part};
+use crate::membership::MembershipMessage;
 use crate::membership::admin::{AdminDone, AdminError, AdminReply, AdminRequest};
-use crate::membership::effect::MembershipInput;
+use crate::membership::effect::{MembershipEffect, MembershipInput};
+use crate::membership::facts::FactsDigest;
 use crate::object::{BucketName, ConflictRule};
 use crate::quorum::{Level, QuorumOptions};
 use crate::ring::{StagedChange, Weight};
+use crate::time::Now;
 
 fn carts() -> BucketName {
     BucketName::new(Bytes::from_static(b"carts")).expect("a name")
@@ -56,7 +60,7 @@ fn all_buckets_are_listed_even_those_made_elsewhere_a_moment_ago() {
         let mut world = World::cluster(seed, 3);
         let reply = world.get(id(1), AdminRequest::Buckets);
         assert_eq!(buckets(&reply), (vec![], &[][..]));
-        world.step(id(3), MembershipInput::BucketCreated(carts()));
+        world.step(id(3), MembershipInput::BucketsCreated([carts()].into()));
         let asked = world.now;
         let reply = world.get(id(1), AdminRequest::Buckets);
         assert_eq!(buckets(&reply), (vec!["carts".to_owned()], &[][..]), "seed {seed}");
@@ -68,7 +72,7 @@ fn all_buckets_are_listed_even_those_made_elsewhere_a_moment_ago() {
 fn a_list_of_buckets_names_the_members_that_could_not_be_asked() {
     let mut world = World::cluster(1, 3);
     world.split(&[1, 2], &[3]);
-    world.step(id(3), MembershipInput::BucketCreated(carts()));
+    world.step(id(3), MembershipInput::BucketsCreated([carts()].into()));
     for _ in 0..2 {
         // The first request waits for n3. By the second one, n3 is known to be down.
         let reply = world.get(id(1), AdminRequest::Buckets);
@@ -81,6 +85,29 @@ fn a_list_of_buckets_names_the_members_that_could_not_be_asked() {
     assert_eq!(buckets(&reply), (vec!["carts".to_owned()], &[][..]));
 }
 
+#[test]
+fn many_new_buckets_reach_all_nodes_and_travel_apart_from_the_other_facts() {
+    let mut world = World::cluster(1, 3);
+    let count = MAX_BUCKETS_BESIDE_FACTS + 1;
+    let bucket = |number: usize| BucketName::new(number.to_string().into()).expect("a name");
+    world.step(id(1), MembershipInput::BucketsCreated((0..count).map(bucket).collect()));
+    world.run_until("all nodes know them", |world| {
+        (1..=3).all(|number| world.facts(id(number)).buckets.len() == count)
+    });
+
+    let message = MembershipMessage::Digest(FactsDigest::default());
+    let machine = world.nodes.get_mut(&id(1)).and_then(|node| node.machine.as_mut());
+    let (input, mut out) = (MembershipInput::Peer { from: id(2), message }, Vec::new());
+    machine.expect("it runs").step(Now::default(), input, &mut out);
+    let sent = out.iter().filter_map(|effect| match effect {
+        MembershipEffect::Send { message: MembershipMessage::Delta { facts, .. }, .. } => {
+            Some((facts.ring.is_some(), facts.buckets.len()))
+        }
+        _ => None,
+    });
+    assert_eq!(sent.collect::<Vec<_>>(), [(true, 0), (false, count)]);
+}
+
 /// The writer's node had not heard of the bucket yet and considers it new.
 #[test]
 fn a_first_write_takes_back_no_properties() {
@@ -90,7 +117,7 @@ fn a_first_write_takes_back_no_properties() {
     let reply = world.get(id(2), change(Part::MaxSiblings, mutable));
     assert!(matches!(reply, Ok(AdminDone::BucketSet(_))));
     world.run(Duration::from_secs(1));
-    world.step(id(1), MembershipInput::BucketCreated(carts()));
+    world.step(id(1), MembershipInput::BucketsCreated([carts()].into()));
     world.heal();
     world.run(Duration::from_secs(10));
     for number in 1..=3 {
@@ -102,7 +129,7 @@ fn a_first_write_takes_back_no_properties() {
 #[test]
 fn what_is_fixed_when_a_bucket_is_made_stays() {
     let mut world = World::cluster(1, 3);
-    world.step(id(1), MembershipInput::BucketCreated(carts()));
+    world.step(id(1), MembershipInput::BucketsCreated([carts()].into()));
     world.run(Duration::from_secs(5));
     for kind in [set(carts(), Some(2), None), set(carts(), None, Some(ConflictRule::LastWriteWins))]
     {
@@ -120,7 +147,7 @@ fn what_is_fixed_when_a_bucket_is_made_stays() {
 fn two_makings_of_one_bucket_end_in_the_earlier() {
     let mut world = World::cluster(1, 3);
     world.split(&[1], &[2, 3]);
-    world.step(id(1), MembershipInput::BucketCreated(carts()));
+    world.step(id(1), MembershipInput::BucketsCreated([carts()].into()));
     world.run(Duration::from_millis(10));
     let reply = world.get(id(2), set(carts(), Some(1), None));
     assert!(matches!(reply, Ok(AdminDone::BucketSet(_))));

@@ -52,7 +52,7 @@ pub(super) struct Flags {
 #[derive(Debug, Default)]
 pub(super) struct Node {
     pub(super) directory: Directory,
-    machine: Option<Membership>,
+    pub(super) machine: Option<Membership>,
     unsynced: Vec<(SaveId, Save)>,
     timer: Option<Instant>,
     address: String,

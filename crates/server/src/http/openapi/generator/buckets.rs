@@ -69,6 +69,7 @@ fn set() -> OperationBuilder {
         kind::PROPERTY_UNKNOWN,
         kind::BUCKET_INVALID,
         kind::BUCKET_FIXED,
+        kind::TOO_MANY_BUCKETS,
         kind::IMPOSSIBLE_QUORUM,
         kind::NOT_BUILT,
     ];

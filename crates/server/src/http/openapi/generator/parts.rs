@@ -345,6 +345,7 @@ pub(super) const READ: &[Kind] = &[
 pub(super) const WRITE: &[Kind] = &[
     kind::CONTEXT_INVALID,
     kind::IMPOSSIBLE_QUORUM,
+    kind::TOO_MANY_BUCKETS,
     kind::TOO_MANY_SIBLINGS,
     kind::NOT_ENOUGH_REPLICAS,
     kind::NOT_MEMBER,
