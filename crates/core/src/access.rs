@@ -11,6 +11,8 @@
 mod change;
 mod denied;
 mod grant;
+mod position;
+mod sign_outs;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,6 +22,7 @@ use std::sync::Arc;
 pub use change::{ChangeError, Revoked, UserChange};
 pub use denied::Denied;
 pub use grant::{Grant, InvalidGrant, Right, Scope};
+pub use sign_outs::{SessionId, SignOuts};
 
 use crate::bucket::Moment;
 use crate::identity::NodeId;
@@ -45,6 +48,11 @@ impl UserName {
     /// Clients that have not signed in.
     pub fn anonymous() -> Self {
         Self("anonymous".into())
+    }
+
+    /// Clients that have the admin token.
+    pub fn operator() -> Self {
+        Self("operator".into())
     }
 
     pub fn as_str(&self) -> &str {
@@ -158,6 +166,7 @@ pub struct User {
     /// Whether the user has each right, and since when.
     pub grants: BTreeMap<Grant, (bool, Moment)>,
     pub limits: (Limits, Moment),
+    pub sign_outs: SignOuts,
 }
 
 impl User {
@@ -183,6 +192,7 @@ impl User {
         if other.limits.1 > self.limits.1 {
             self.limits = other.limits;
         }
+        self.sign_outs.merge(&other.sign_outs);
     }
 }
 
@@ -227,6 +237,7 @@ pub struct Access {
     pub limits: BTreeMap<BucketName, (Limits, Moment)>,
     /// When everybody was let in again. Users from before don't count.
     pub reset: Option<Moment>,
+    pub operator_sign_outs: SignOuts,
 }
 
 impl Access {
@@ -241,6 +252,7 @@ impl Access {
         }
         let before = self.clone();
         self.reset = self.reset.max(other.reset);
+        self.operator_sign_outs.merge(&other.operator_sign_outs);
         for (name, known) in &other.names {
             self.names.entry(name.clone()).or_default().merge(known);
         }
@@ -271,6 +283,14 @@ impl Access {
     /// All users that exist, `native` included.
     pub fn users(&self) -> impl Iterator<Item = (&UserName, &User)> {
         self.names.iter().filter_map(|(name, known)| Some((name, known.user.as_ref()?)))
+    }
+
+    /// The sessions that a user or the operator has ended; none if there is no such user.
+    pub fn sign_outs(&self, name: &UserName) -> Option<&SignOuts> {
+        if name.is_operator() {
+            return Some(&self.operator_sign_outs);
+        }
+        self.user(name).map(|user| &user.sign_outs)
     }
 
     /// Whether nobody has changed or removed `native`.
@@ -364,6 +384,7 @@ impl Access {
         };
         let earliest = (Stamp::default(), NodeId::new(0));
         text(&moment(self.reset.unwrap_or(earliest)));
+        self.operator_sign_outs.sessions().for_each(|session| text(&session.0.to_be_bytes()));
         for (bucket, (_, at)) in &self.limits {
             text(bucket.as_bytes());
             text(&moment(*at));
@@ -374,6 +395,7 @@ impl Access {
             let Some(user) = &known.user else { continue };
             text(&moment(user.made));
             text(&moment(user.limits.1));
+            user.sign_outs.sessions().for_each(|session| text(&session.0.to_be_bytes()));
             for (id, secret) in &user.secrets {
                 text(&[&id.0.to_be_bytes()[..], &[u8::from(secret.is_some())]].concat());
             }

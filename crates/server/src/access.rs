@@ -5,6 +5,7 @@
 //! guarded    the node as one client may use it: every request is checked here
 //! passwords  hashes of passwords, a few at a time, and those that were right before
 //! pass       what this cluster has signed: sessions of the console, and requests of one node to another
+//! sign_outs  how often a user may sign out
 //! pace       how many requests a second users and buckets have sent
 //! sizes      how large the buckets are whose size is limited
 //! audit      who changed what, and who was refused
@@ -21,14 +22,17 @@ mod guarded;
 mod pace;
 mod pass;
 mod passwords;
+mod sign_outs;
 mod sizes;
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use rand::TryRngCore;
 use rand::rngs::OsRng;
 use stator_core::access::{Access, UserName};
+use stator_core::membership::admin::{AdminError, AdminRequest};
 use stator_wire::secret::{ClientKey, Secret};
 
 pub use self::audit::Audit;
@@ -36,10 +40,15 @@ pub(crate) use self::caller::{Caller, Needs, On};
 pub(crate) use self::guarded::{Guarded, WATCH};
 use self::pace::Pace;
 use self::pass::Signer;
-pub(crate) use self::pass::{Pass, SESSION, Shown};
+pub(crate) use self::pass::{Pass, SESSION, Session, Shown};
 use self::passwords::Passwords;
 pub(crate) use self::passwords::hashed;
+use self::sign_outs::SignOutPace;
 use self::sizes::Sizes;
+use crate::backend::Backend;
+
+/// How long a sign-out waits for membership.
+const SIGN_OUT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the APIs of a node share to tell users apart.
 #[derive(Clone, Debug)]
@@ -53,6 +62,7 @@ struct Inner {
     native: Vec<String>,
     signer: Signer,
     passwords: Passwords,
+    sign_outs: SignOutPace,
     pace: Pace,
     sizes: Sizes,
     audit: Option<Audit>,
@@ -79,6 +89,7 @@ impl AccessControl {
             native: real().map(|secret| ClientKey::derive(secret).token()).collect(),
             signer: Signer::new(secrets),
             passwords: Passwords::new(),
+            sign_outs: SignOutPace::default(),
             pace: Pace::default(),
             sizes: Sizes::default(),
             audit,
@@ -118,8 +129,13 @@ impl AccessControl {
         if found.is_none()
             && let Some(audit) = self.audit()
         {
-            let name = if let Credentials::Password(name, _) = given { name } else { "" };
-            audit.sign_in_failed(name, from);
+            // Any other name may be a token or a password in the wrong field.
+            let name = match given {
+                Credentials::Password(name, _) => name.parse().ok(),
+                Credentials::Token(_) => None,
+            };
+            let name = name.filter(|name: &UserName| name.is_reserved() || access.knows(name));
+            audit.sign_in_failed(name.as_ref(), from);
         }
         found.ok_or(Wrong)
     }
@@ -132,8 +148,9 @@ impl AccessControl {
         if is_one_of(&self.0.native) {
             return Some(Caller::User(UserName::native(), None));
         }
-        if let Some(pass) = self.0.signer.read(access, token) {
-            return Some(pass.into());
+        // A session is no token, or it could begin another one and never end.
+        if let Some((Pass::Node(shown), _)) = self.0.signer.read(access, token) {
+            return Some(Caller::Node(shown));
         }
         let (name, id) = access.of_token(&token_digest(token))?;
         Some(Caller::User(name.clone(), Some(id)))
@@ -162,9 +179,27 @@ impl AccessControl {
         self.0.signer.sign(access, pass)
     }
 
-    /// What a text proves; none if this cluster has not signed it, or not lately.
-    pub(crate) fn read(&self, access: &Access, text: &[u8]) -> Option<Caller> {
-        self.0.signer.read(access, text).map(Caller::from)
+    /// The session that a cookie proves; none if this cluster has not signed it, or if it is over.
+    pub(crate) fn session(&self, access: &Access, cookie: &[u8]) -> Option<Session> {
+        let (pass, id) = self.0.signer.read(access, cookie)?;
+        let caller = match pass {
+            Pass::Operator if self.has_operator() => Caller::Operator,
+            Pass::User(name, secret) => Caller::User(name, Some(secret)),
+            Pass::Operator | Pass::Node(_) => return None,
+        };
+        Some(Session { caller, id }).filter(|session| !session.is_over(access))
+    }
+
+    /// Ends a session on all nodes. `node` must not check rights: every user may do this.
+    pub(crate) async fn sign_out(
+        &self,
+        node: &dyn Backend,
+        session: &Session,
+    ) -> Result<(), AdminError> {
+        let name = session.user();
+        let _turn = self.0.sign_outs.turn(&name).await;
+        let Some(facts) = node.view().access.signed_out(&name, session.id) else { return Ok(()) };
+        node.admin(AdminRequest::AdoptAccess(Box::new(facts)), SIGN_OUT_TIMEOUT).await.map(drop)
     }
 }
 

@@ -5,7 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{Access, Grant, Known, Limits, Scope, Secret, SecretId, User, UserName};
+use super::{
+    Access, Grant, Known, Limits, Scope, Secret, SecretId, SessionId, SignOuts, User, UserName,
+};
 use crate::bucket::Moment;
 use crate::identity::NodeId;
 use crate::time::Stamp;
@@ -66,18 +68,8 @@ impl Access {
         let mut user = match known {
             Some(_) if change.is_new => return Err(ChangeError::Exists(name.clone())),
             // Only what changes is sent.
-            Some(user) => User {
-                made: user.made,
-                secrets: BTreeMap::new(),
-                grants: BTreeMap::new(),
-                limits: user.limits,
-            },
-            None if change.is_new => User {
-                made: at,
-                secrets: BTreeMap::new(),
-                grants: BTreeMap::new(),
-                limits: (Limits::default(), at),
-            },
+            Some(user) => User { limits: user.limits, ..User::new(user.made) },
+            None if change.is_new => User::new(at),
             None if self.knows(name) => self.usual_native(),
             None => return Err(ChangeError::Unknown(name.clone())),
         };
@@ -108,12 +100,22 @@ impl Access {
         let made = (self.reset.map_or(Stamp::default(), |(stamp, _)| stamp).next(), NodeId::new(0));
         let usual =
             Self::USUAL_RIGHTS_OF_NATIVE.map(|right| Grant { right, scope: Scope::Everything });
-        User {
-            made,
-            secrets: BTreeMap::new(),
-            grants: usual.map(|grant| (grant, (true, made))).into(),
-            limits: (Limits::default(), made),
+        User { grants: usual.map(|grant| (grant, (true, made))).into(), ..User::new(made) }
+    }
+
+    /// The facts that end a session of a user or of the operator; none if it has ended already.
+    pub fn signed_out(&self, name: &UserName, session: SessionId) -> Option<Self> {
+        if self.sign_outs(name)?.has_ended(session) {
+            return None;
         }
+        let sign_outs = SignOuts::from_iter([session]);
+        if name.is_operator() {
+            return Some(Self { operator_sign_outs: sign_outs, ..Self::default() });
+        }
+        let known = self.user(name)?;
+        let user = User { limits: known.limits, sign_outs, ..User::new(known.made) };
+        let known = Known { removed: None, user: Some(user) };
+        Some(Self { names: [(name.clone(), known)].into(), ..Self::default() })
     }
 
     /// The facts that remove a user.
@@ -123,6 +125,19 @@ impl Access {
         }
         let known = Known { removed: Some(at), user: None };
         Ok(Self { names: [(name.clone(), known)].into(), ..Self::default() })
+    }
+}
+
+impl User {
+    /// A user without passwords, rights and limits.
+    pub fn new(made: Moment) -> Self {
+        Self {
+            made,
+            secrets: BTreeMap::new(),
+            grants: BTreeMap::new(),
+            limits: (Limits::default(), made),
+            sign_outs: SignOuts::default(),
+        }
     }
 }
 

@@ -1,7 +1,9 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::protocol::request::ListPosition;
 use crate::time::WallTime;
+use crate::token::Token;
 
 fn at(millis: u64) -> Moment {
     (Stamp::at(WallTime::from_millis(millis)), NodeId::new(millis % 3))
@@ -41,6 +43,8 @@ enum Deed {
     Revoke,
     Remove,
     LetIn,
+    SignOut(u8),
+    OperatorSignsOut(u8),
 }
 
 const GRANTS: [&str; 3] = ["read:carts", "read:*", "cluster"];
@@ -58,9 +62,20 @@ fn carry_out(access: &mut Access, who: &str, deed: &Deed, at: Moment) {
         Deed::Revoke => access.changed(&UserChange { revoked: Revoked::All, ..plain }, at),
         Deed::Remove => access.without(&plain.name, at),
         Deed::LetIn => Ok(Access { reset: Some(at), ..Access::default() }),
+        Deed::SignOut(first) => return sign_out(access, &plain.name, *first),
+        Deed::OperatorSignsOut(first) => return sign_out(access, &UserName::operator(), *first),
     };
     if let Ok(news) = news {
         access.merge(&news);
+    }
+}
+
+/// Ends so many sessions that two such calls exceed what is kept.
+fn sign_out(access: &mut Access, name: &UserName, first: u8) {
+    for session in (u64::from(first)..).step_by(3).take(20) {
+        if let Some(news) = access.signed_out(name, SessionId(session)) {
+            access.merge(&news);
+        }
     }
 }
 
@@ -73,6 +88,8 @@ fn any_deed() -> impl Strategy<Value = Deed> {
         1 => Just(Deed::Revoke),
         2 => Just(Deed::Remove),
         1 => Just(Deed::LetIn),
+        3 => any::<u8>().prop_map(Deed::SignOut),
+        2 => any::<u8>().prop_map(Deed::OperatorSignsOut),
     ]
 }
 
@@ -107,6 +124,32 @@ proptest! {
         for ((one, left), (other, right)) in digests.iter().zip(&digests[1..]) {
             prop_assert_eq!(one == other, left == right);
         }
+    }
+
+    #[test]
+    fn an_ended_session_stays_ended([a, b, c] in apart(), earliest in 0_u64..320) {
+        let all = merged([&a, &b, &c]);
+        for name in [name("ann"), UserName::operator()] {
+            let Some(now) = all.sign_outs(&name) else { continue };
+            prop_assert!(now.sessions().count() <= SignOuts::MAX_KEPT);
+            let unused = (earliest..).map(SessionId).find(|session| !now.has_ended(*session));
+            prop_assert_eq!(Some(now.first_unused(SessionId(earliest))), unused);
+            let made = |access: &Access| access.user(&name).map(|user| user.made);
+            for node in [&a, &b, &c].into_iter().filter(|node| made(node) == made(&all)) {
+                let before = node.sign_outs(&name).expect("the same user");
+                prop_assert!(before.sessions().all(|session| now.has_ended(session)));
+            }
+        }
+    }
+
+    #[test]
+    fn a_concealed_position_skips_nothing_and_repeats_nothing(one: u128, other: u128) {
+        prop_assume!(one != other);
+        let row = |token: u128| ListPosition([&token.to_be_bytes()[..], b"name"].concat().into());
+        let (passed, end) = (row(one.min(other)), row(one.max(other)));
+        let concealed = end.concealed(&passed);
+        prop_assert!(passed < concealed && concealed < end);
+        prop_assert_eq!(end.concealed(&end), end);
     }
 
     #[test]
@@ -242,4 +285,12 @@ fn names_can_be_written_in_urls_and_headers() {
     for bad in ["", "-ann", "a:b", "a b", "é", &"x".repeat(65)] {
         assert_eq!(bad.parse::<UserName>(), Err(InvalidName), "{bad:?}");
     }
+}
+
+#[test]
+fn a_concealed_position_has_neither_the_name_nor_the_token_of_its_row() {
+    let token: u128 = 0x4a7f_1234_5678_9abc_def0_1234_5678_9abc;
+    let row = ListPosition([&token.to_be_bytes()[..], b"theirs/customer"].concat().into());
+    let passed = ListPosition::before(Token::new(0x41 << 120));
+    assert_eq!(row.concealed(&passed), ListPosition::before(Token::new(0x48 << 120)));
 }

@@ -19,13 +19,18 @@ const RETRY_AFTER: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
 pub(super) struct Scan {
+    /// As the client gets it, so it names no key that is not watched.
     at: ScanPosition,
+    /// The last row that was passed in the present partition, of whatever key.
+    passed: Option<ListPosition>,
     is_busy: bool,
     /// Where the present page ends; none at the end of its partition.
     page_end: Option<ListPosition>,
     retry_at: Instant,
     /// The positions of the present page's keys. The offsets of their claims count them.
     page: Vec<ListPosition>,
+    /// Where the present page begins, and the positions of its watched keys.
+    watched: Vec<ListPosition>,
     /// Whether the last page has brought the scan no further.
     pub(super) is_stuck: bool,
 }
@@ -74,7 +79,9 @@ impl Scan {
             self.at.current = Some((self.at.due.pop_first()?, ListPosition(Bytes::new())));
         }
         let (partition, after) = self.at.current.clone()?;
-        self.is_busy = true;
+        let after = self.passed.clone().unwrap_or(after);
+        let first = ListPosition::before(partitions.range_of(partition).0);
+        (self.is_busy, self.watched) = (true, vec![first.max(after.clone())]);
         let request = ListRequest {
             bucket: watched.bucket.clone(),
             partition,
@@ -94,11 +101,14 @@ impl Scan {
     ) -> Vec<(ObjectKey, Claim)> {
         self.page_end = page.next;
         self.page = page.entries.iter().map(|entry| entry.position.clone()).collect();
+        let is_watched = |key: &ObjectKey| key.key().as_bytes().starts_with(&watched.prefix);
+        let entries = page.entries.iter().filter(|entry| is_watched(&entry.key));
+        self.watched.extend(entries.map(|entry| entry.position.clone()));
         let claim = |(micros, ListEntry { key, outline, .. })| {
             let has_members = outline.entries().iter().any(|it| matches!(it.cell, Cell::Head(_)));
             let fingerprint =
                 if has_members { Fingerprint::MEMBER } else { Fingerprint::of(&outline) };
-            let is_wanted = key.key().as_bytes().starts_with(&watched.prefix)
+            let is_wanted = is_watched(&key)
                 && outline.newest_stamp().wall() >= self.at.written_since
                 && !(self.at.skips_deleted && fingerprint.is_deleted());
             // An outline lacks the version of a strong key.
@@ -118,7 +128,12 @@ impl Scan {
             Some(place) => Some(self.page[place - 1].clone()),
         };
         (self.is_busy, self.is_stuck) = (false, false);
-        self.at.current = self.at.current.take().map(|(partition, _)| partition).zip(after);
+        let concealed = after.as_ref().map(|after| {
+            let known = self.watched.iter().rfind(|known| *known <= after);
+            after.concealed(known.unwrap_or(after))
+        });
+        self.at.current = self.at.current.take().map(|(partition, _)| partition).zip(concealed);
+        self.passed = after;
     }
 
     pub(super) fn failed(&mut self, now: Instant) {

@@ -239,3 +239,20 @@ fn a_position_keeps_its_scan_with_and_without_checkpoints() {
         assert_eq!(Position::decode(&bytes, ClusterId::new(1), &watched("")), Ok(position));
     }
 }
+
+#[test]
+fn a_position_has_no_token_of_a_key_that_is_not_watched() {
+    let partitions = PartitionCount::new(4).expect("a power of two");
+    let (now, watched) = (Instant::default(), watched("mine/"));
+    let mut scan = Scan::of_all(partitions);
+    scan.ask(now, &watched, partitions).expect("the first page");
+    let foreign = ListPosition(Bytes::from_static(&[0x17; 24]));
+    scan.answered(ListPage { next: Some(foreign.clone()), ..ListPage::default() }, &watched);
+    scan.finished(now, None);
+    let round = ListPosition::before(crate::token::Token::new(0x10 << 120));
+    assert_eq!(scan.position().current, Some((Partition::new(0), round)));
+    let Some((_, Operation::List(next))) = scan.ask(now, &watched, partitions) else {
+        panic!("no second page")
+    };
+    assert_eq!(next.after, Some(foreign), "the scan itself reads nothing twice");
+}

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Map, Value, json};
-use stator_core::access::{Denied, Revoked, Secret};
+use stator_core::access::{ChangeError, Denied, Revoked, Secret, UserName};
 use stator_core::membership::admin::{AdminError, AdminRequest};
 use stator_core::protocol::request::Operation;
 use stator_node::RequestTag;
@@ -23,6 +23,8 @@ use super::Caller;
 
 /// How many lines may wait for the disk.
 const WAITING: usize = 10_000;
+/// A longer text in a line is cut.
+const MAX_FIELD_BYTES: usize = 4096;
 /// How often a user is noted who has reached a limit, and how long that is remembered.
 const EVERY: Duration = Duration::from_secs(1);
 const REMEMBERED: Duration = Duration::from_mins(1);
@@ -81,6 +83,14 @@ impl Audit {
         if let Value::Object(more) = more {
             line.extend(more);
         }
+        for value in line.values_mut() {
+            if let Value::String(text) = value
+                && text.len() > MAX_FIELD_BYTES
+            {
+                text.truncate(text.floor_char_boundary(MAX_FIELD_BYTES));
+                text.push('…');
+            }
+        }
         let left_out = self.left_out.swap(0, Ordering::Relaxed);
         if left_out > 0 {
             line.insert("left_out_before".to_owned(), json!(left_out));
@@ -91,8 +101,8 @@ impl Audit {
         }
     }
 
-    pub(super) fn sign_in_failed(&self, name: &str, from: Option<IpAddr>) {
-        self.note("sign-in-failed", (name, from), json!({}));
+    pub(super) fn sign_in_failed(&self, user: Option<&UserName>, from: Option<IpAddr>) {
+        self.note("sign-in-failed", (user.map_or("", UserName::as_str), from), json!({}));
     }
 
     pub(super) fn denied(
@@ -135,7 +145,24 @@ impl Audit {
         error: Option<&AdminError>,
     ) {
         match error {
-            None => self.note("changed", (caller.name(), from), json!({ "what": what })),
+            // A long change takes several lines, since a cut could hide a granted right.
+            None => {
+                let mut rest = what;
+                while !rest.is_empty() {
+                    let (first, later) = rest.split_at(rest.floor_char_boundary(MAX_FIELD_BYTES));
+                    let mut more = json!({ "what": first });
+                    if !later.is_empty() {
+                        more["continues"] = json!(true);
+                    }
+                    self.note("changed", (caller.name(), from), more);
+                    rest = later;
+                }
+            }
+            // Somebody who wants to revoke a token may have typed it as the name.
+            Some(AdminError::User(ChangeError::Unknown(_))) => {
+                let more = json!({ "what": "change or remove a user", "why": "no such user" });
+                self.note("change-failed", (caller.name(), from), more);
+            }
             Some(error) => {
                 let more = json!({ "what": what, "why": error.to_string() });
                 self.note("change-failed", (caller.name(), from), more);
@@ -236,8 +263,7 @@ fn write(path: Option<&PathBuf>, bytes: &[u8]) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_reached_limit_is_noted_once_a_second() {
+    fn audit() -> (Audit, Receiver<String>) {
         let (lines, receiver) = sync_channel(1000);
         let audit = Audit {
             lines,
@@ -246,6 +272,27 @@ mod tests {
             with_writes: false,
             limited: Arc::default(),
         };
+        (audit, receiver)
+    }
+
+    #[test]
+    fn long_fields_are_cut_but_a_change_is_noted_in_full() {
+        let (audit, receiver) = audit();
+        let long = "€".repeat(10_000);
+        audit.denied(&Caller::Anonymous, None, long.clone(), &Denied::NoUser);
+        audit.changed(&Caller::Operator, None, &long, None);
+        let lines: Vec<String> = receiver.try_iter().collect();
+        assert!(lines.iter().all(|line| line.len() < MAX_FIELD_BYTES + 300));
+        let what = |line: &String| {
+            let line: Value = serde_json::from_str(line).expect("a line of JSON");
+            line["what"].as_str().expect("a text").to_owned()
+        };
+        assert_eq!(lines[1..].iter().map(what).collect::<String>(), long);
+    }
+
+    #[test]
+    fn a_reached_limit_is_noted_once_a_second() {
+        let (audit, receiver) = audit();
         let start = Instant::now();
         for _ in 0..100 {
             audit.limited(&Caller::Operator, None, &Denied::NoUser);

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use stator_core::access::{Access, Denied, Grant, Right, Scope, SecretId, UserName};
 use stator_core::object::{BucketName, ObjectKey};
 
-use super::pass::{Pass, Shown};
+use super::pass::{Session, Shown};
 
 static ANONYMOUS: LazyLock<UserName> = LazyLock::new(UserName::anonymous);
 
@@ -16,6 +16,8 @@ pub(crate) enum Caller {
     Operator,
     /// A user, and the password or token with which it has signed in. Clients with the client key have none.
     User(UserName, Option<SecretId>),
+    /// A user or the operator, for as long as a session of the console lasts.
+    Session(Box<Session>),
     /// Another node of the cluster, which asks for what its console shows.
     Node(Shown),
 }
@@ -57,6 +59,7 @@ impl Caller {
             Self::Anonymous => "anonymous",
             Self::Operator => "operator",
             Self::User(name, _) => name.as_str(),
+            Self::Session(session) => session.caller.name(),
             Self::Node(_) => "node",
         }
     }
@@ -66,13 +69,19 @@ impl Caller {
         match self {
             Self::Anonymous => Some(&ANONYMOUS),
             Self::User(name, _) => Some(name),
+            Self::Session(session) => session.caller.user(),
             Self::Operator | Self::Node(_) => None,
         }
     }
 
     /// Whether the client is still who it has proved to be.
     pub(crate) fn check(&self, access: &Access) -> Result<(), Denied> {
-        let Self::User(name, id) = self else { return Ok(()) };
+        let (name, id) = match self {
+            Self::User(name, id) => (name, id),
+            Self::Session(session) if session.is_over(access) => return Err(Denied::NoUser),
+            Self::Session(session) => return session.caller.check(access),
+            Self::Anonymous | Self::Operator | Self::Node(_) => return Ok(()),
+        };
         let counts = match id {
             None => access.knows(name),
             Some(id) => {
@@ -97,6 +106,7 @@ impl Caller {
         self.check(access)?;
         let name = match self {
             Self::Operator => return Ok(()),
+            Self::Session(session) => return session.caller.may(access, right, on),
             Self::Node(shown) if shown.has(right, on) => return Ok(()),
             Self::Node(_) | Self::Anonymous => &*ANONYMOUS,
             Self::User(name, _) => name,
@@ -115,15 +125,5 @@ impl Caller {
             Self::User(name, _) => Denied::NoRight { name: name.clone(), grant },
             _ => Denied::NotSignedIn(grant),
         })
-    }
-}
-
-impl From<Pass> for Caller {
-    fn from(pass: Pass) -> Self {
-        match pass {
-            Pass::Operator => Self::Operator,
-            Pass::User(name, id) => Self::User(name, Some(id)),
-            Pass::Node(shown) => Self::Node(shown),
-        }
     }
 }

@@ -6,17 +6,20 @@
 //!
 //! The key is derived from the cluster's secret, so that every node accepts what another has signed. Without one, it is
 //! derived from what is stored of the users' passwords and tokens, which only nodes know. Sessions then end when a
-//! password changes.
+//! password changes. That is no weaker than such a cluster itself: it runs on loopback, and any local process can connect
+//! as a node.
+//!
+//! A session is named by its user and by `expires`, under which a sign-out is recorded ([`stator_core::access::SignOuts`]).
 
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use stator_core::access::{Access, Right, Secret as UserSecret, SecretId, UserName};
+use stator_core::access::{Access, Right, Secret as UserSecret, SecretId, SessionId, UserName};
 use stator_core::object::ObjectKey;
 use stator_wire::secret::Secret;
 
-use super::caller::On;
+use super::caller::{Caller, On};
 use super::same;
 use crate::clock;
 
@@ -33,6 +36,30 @@ pub(crate) enum Pass {
     User(UserName, SecretId),
     /// A node that asks for this.
     Node(Shown),
+}
+
+/// A session of the console.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Session {
+    /// The user or the operator who has signed in.
+    pub(super) caller: Caller,
+    pub(super) id: SessionId,
+}
+
+impl Session {
+    pub(super) fn user(&self) -> UserName {
+        self.caller.user().cloned().unwrap_or_else(UserName::operator)
+    }
+
+    /// Whether it has expired, or its user has signed out.
+    pub(super) fn is_over(&self, access: &Access) -> bool {
+        has_expired(self.id)
+            || access.sign_outs(&self.user()).is_some_and(|ended| ended.has_ended(self.id))
+    }
+}
+
+fn has_expired(SessionId(expires): SessionId) -> bool {
+    clock::now().as_millis() / 1000 >= expires
 }
 
 /// What a node shows of another one.
@@ -65,8 +92,16 @@ impl Shown {
 }
 
 impl Pass {
-    fn lasts(&self) -> Duration {
-        if let Self::Node(_) = self { REQUEST } else { SESSION }
+    /// When it expires if it is signed now.
+    fn expires(&self, access: &Access) -> SessionId {
+        let (lasts, sign_outs) = match self {
+            Self::Operator => (SESSION, Some(&access.operator_sign_outs)),
+            Self::User(name, _) => (SESSION, access.sign_outs(name)),
+            Self::Node(_) => (REQUEST, None),
+        };
+        let expires = SessionId(clock::now().after(lasts).as_millis() / 1000);
+        // A session that began in the same second may have ended already.
+        sign_outs.map_or(expires, |ended| ended.first_unused(expires))
     }
 
     fn bytes(&self) -> Vec<u8> {
@@ -139,14 +174,14 @@ impl Signer {
 
     pub(super) fn sign(&self, access: &Access, pass: &Pass) -> String {
         let Key(key) = self.keys(access)[0];
-        let expires = clock::now().after(pass.lasts()).as_millis() / 1000;
+        let SessionId(expires) = pass.expires(access);
         let mut bytes = [&expires.to_be_bytes()[..], &pass.bytes()].concat();
         let hash = blake3::keyed_hash(&key, &bytes);
         bytes.extend_from_slice(hash.as_bytes());
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    pub(super) fn read(&self, access: &Access, text: &[u8]) -> Option<Pass> {
+    pub(super) fn read(&self, access: &Access, text: &[u8]) -> Option<(Pass, SessionId)> {
         let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
         let (signed, hash) = bytes.split_at_checked(bytes.len().checked_sub(HASH)?)?;
         let is_ours = |Key(key): &Key| same(hash, blake3::keyed_hash(key, signed).as_bytes());
@@ -154,7 +189,7 @@ impl Signer {
             return None;
         }
         let (expires, what) = signed.split_at_checked(8)?;
-        let expires = u64::from_be_bytes(expires.try_into().ok()?);
-        (clock::now().as_millis() / 1000 < expires).then(|| Pass::of_bytes(what)).flatten()
+        let expires = SessionId(u64::from_be_bytes(expires.try_into().ok()?));
+        Some((Pass::of_bytes(what)?, expires)).filter(|_| !has_expired(expires))
     }
 }

@@ -129,14 +129,64 @@ fn what_a_cluster_has_signed_proves_nothing_to_another() {
     let (access, pass) = (users(), Pass::User("ann".parse().expect("a name"), SecretId(2)));
     for secret in [&b"s3cret"[..], b""] {
         let text = control(secret).sign(&access, &pass);
-        assert_eq!(control(secret).read(&access, text.as_bytes()), Some(ann(2)), "another node");
-        assert_eq!(control(b"other").read(&access, text.as_bytes()), None);
+        let session = control(secret).session(&access, text.as_bytes());
+        assert_eq!(session.map(|session| session.caller), Some(ann(2)), "another node");
+        assert_eq!(control(b"other").session(&access, text.as_bytes()), None);
         let forged = text.replacen(|c: char| c.is_ascii_lowercase(), "B", 1);
-        assert_eq!(control(secret).read(&access, forged.as_bytes()), None);
+        assert_eq!(control(secret).session(&access, forged.as_bytes()), None);
     }
     // Without a secret, only nodes know what the key is made of.
-    let text = control(b"").sign(&Access::default(), &Pass::Operator);
-    assert_eq!(control(b"").read(&access, text.as_bytes()), None);
+    let text = control(b"").sign(&Access::default(), &pass);
+    assert_eq!(control(b"").session(&access, text.as_bytes()), None);
+}
+
+#[test]
+fn without_a_secret_no_session_is_the_operators() {
+    let (control, access) = (control(b""), users());
+    let text = control.sign(&access, &Pass::Operator);
+    assert_eq!(control.session(&access, text.as_bytes()), None);
+}
+
+#[tokio::test]
+async fn a_session_is_no_token_and_a_nodes_pass_is_no_session() {
+    let (control, access) = (control(b"s3cret"), users());
+    for pass in [Pass::Operator, Pass::User("ann".parse().expect("a name"), SecretId(2))] {
+        let text = control.sign(&access, &pass);
+        let signed_in = control.sign_in(&access, Credentials::Token(text.as_bytes()), HERE).await;
+        assert_eq!(signed_in, Err(Wrong));
+    }
+    let text = control.sign(&access, &Pass::Node(Shown::Condition));
+    assert_eq!(control.session(&access, text.as_bytes()), None);
+    let signed_in = control.sign_in(&access, Credentials::Token(text.as_bytes()), HERE).await;
+    assert_eq!(signed_in, Ok(Caller::Node(Shown::Condition)));
+}
+
+#[test]
+fn a_sign_out_ends_its_session_and_not_the_next_one() {
+    let (control, mut access) = (control(b"s3cret"), users());
+    for pass in [Pass::Operator, Pass::User("ann".parse().expect("a name"), SecretId(2))] {
+        let mut ended = Vec::new();
+        for _ in 0..2 * access::SignOuts::MAX_KEPT {
+            let cookie = control.sign(&access, &pass);
+            let session = control.session(&access, cookie.as_bytes()).expect("a new session");
+            access.merge(&access.signed_out(&session.user(), session.id).expect("not ended yet"));
+            ended.push((cookie, Caller::Session(Box::new(session))));
+        }
+        for (cookie, on_a_live_page) in ended {
+            assert_eq!(control.session(&access, cookie.as_bytes()), None);
+            assert!(on_a_live_page.is_somebody(&access).is_err());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sign_outs_wait_only_for_those_of_the_same_user() {
+    let (pace, began) = (SignOutPace::default(), Instant::now());
+    for _ in 0..3 {
+        pace.turn(&UserName::native()).await;
+    }
+    pace.turn(&UserName::operator()).await;
+    assert_eq!(began.elapsed().as_secs(), 2 * sign_outs::INTERVAL.as_secs());
 }
 
 #[test]

@@ -7,6 +7,7 @@
 //! events    the stream that keeps a page up to date, with a check every second
 //! survey    what only the other nodes know: asks them, within limits
 //! form      the parameters of a page, or a form; `origin` checks that a form came from the console
+//! budget    limits the size of lists
 //! session   the page on which people sign in
 //! overview  the cluster's health in words
 //! ring, nodes, buckets, key, changes, traffic   the pages
@@ -20,6 +21,7 @@
 
 mod asset;
 mod buckets;
+mod budget;
 mod changes;
 mod content;
 mod events;
@@ -50,6 +52,9 @@ use crate::http::problem::{Answer, Problem, kind};
 use crate::memory::Part;
 
 pub(super) use overview::home;
+
+/// A form has a field for each entry of a value's metadata, and a few more.
+const MAX_FORM_FIELDS: usize = 10_000;
 
 /// `/console` and everything below it.
 pub(super) async fn answer(front: Shared, request: Request) -> Answer {
@@ -125,6 +130,10 @@ async fn sent(front: &Front, request: Request) -> Result<(Form, Part), Problem> 
     origin::check(request.headers())?;
     let (parts, mut content) = request.into_parts();
     let held = crate::http::body::object(front, &parts.headers, &mut content).await?;
+    if memchr::memchr_iter(b'&', &held.bytes).nth(MAX_FORM_FIELDS - 1).is_some() {
+        let detail = format!("the form has more than {MAX_FORM_FIELDS} fields");
+        return Err(Problem::new(kind::BODY_MALFORMED, detail));
+    }
     Ok((Form::read(&held.bytes), held.part))
 }
 

@@ -2,20 +2,41 @@
 //! and the connections to them.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use stator_client::{
     Client, ClusterDocument, Endpoint, HistoryDocument, InvalidEndpoint, NodeDocument,
     StalenessDocument,
 };
 use stator_core::membership::admin::MemberStatus;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 
 use crate::tls::Tls;
 use tokio::time::Instant;
 
-/// The most pages that may be kept up to date at the same time.
-const STREAMS: usize = 64;
+/// How many pages of each [`Audience`] may be kept up to date at the same time, and how many of one user.
+const MAX_STREAMS: usize = 64;
+const MAX_STREAMS_PER_USER: usize = 32;
+
+/// Those who administer the cluster have streams of their own, which other users can't use up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Audience {
+    Administrators,
+    Others,
+}
+
+/// Who watches a page.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Viewer {
+    pub(super) audience: Audience,
+    /// None in a cluster without users.
+    pub(super) user: Option<String>,
+}
+
+/// Counts as one of a viewer's streams until it is dropped.
+pub(super) struct StreamPermit {
+    _viewer: Arc<Viewer>,
+}
 
 pub(super) struct Survey {
     pub(super) asked: Instant,
@@ -41,7 +62,7 @@ pub(super) struct Said {
 
 pub(super) struct ConsoleState {
     closing: OnceLock<watch::Receiver<()>>,
-    streams: Arc<Semaphore>,
+    streams: Mutex<Vec<Weak<Viewer>>>,
     /// Locked while members are asked. Other readers wait and then use the same answers.
     pub(super) survey: tokio::sync::Mutex<Option<Arc<Survey>>>,
     clients: Mutex<HashMap<String, Client>>,
@@ -52,7 +73,7 @@ impl ConsoleState {
     pub(super) fn new(tls: Tls) -> Self {
         Self {
             closing: OnceLock::new(),
-            streams: Arc::new(Semaphore::new(STREAMS)),
+            streams: Mutex::default(),
             survey: tokio::sync::Mutex::default(),
             clients: Mutex::default(),
             tls,
@@ -73,8 +94,18 @@ impl ConsoleState {
     }
 
     /// A place for one more stream, if there is one.
-    pub(super) fn stream(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.streams).try_acquire_owned().ok()
+    pub(super) fn stream(&self, viewer: Viewer) -> Option<StreamPermit> {
+        let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
+        streams.retain(|stream| stream.strong_count() > 0);
+        let open = || streams.iter().filter_map(Weak::upgrade);
+        let of_audience = open().filter(|other| other.audience == viewer.audience).count();
+        let of_user = open().filter(|other| other.user.is_some() && **other == viewer).count();
+        if of_audience >= MAX_STREAMS || of_user >= MAX_STREAMS_PER_USER {
+            return None;
+        }
+        let viewer = Arc::new(viewer);
+        streams.push(Arc::downgrade(&viewer));
+        Some(StreamPermit { _viewer: viewer })
     }
 
     /// A client for the node at an HTTP address. Clients, and their connections, are kept.

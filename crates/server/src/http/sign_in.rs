@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, COOKIE, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderValue};
 
-use crate::access::{Caller, Credentials};
+use crate::access::{Caller, Credentials, Session};
 use crate::http::front::{Front, Shared};
 use crate::http::problem::{Problem, kind, schemes};
 
@@ -38,9 +38,9 @@ pub(super) async fn front_of(
     if let Some(given) = headers.get(AUTHORIZATION) {
         authorize(&front, given).await?;
     } else if path.starts_with("/console")
-        && let Some(caller) = session(&front, headers)
+        && let Some(session) = session(&front, headers)
     {
-        front.client.become_somebody_else(caller);
+        front.client.become_somebody_else(Caller::Session(Box::new(session)));
     }
     Ok(front)
 }
@@ -68,10 +68,10 @@ pub(super) fn wrong(detail: &str) -> Problem {
     Problem::new(kind::WRONG_PASSWORD, detail).with_header(WWW_AUTHENTICATE, schemes())
 }
 
-/// Who the cookie of a request belongs to.
-fn session(front: &Front, headers: &HeaderMap) -> Option<Caller> {
+/// The session that the cookie of a request proves.
+pub(super) fn session(front: &Front, headers: &HeaderMap) -> Option<Session> {
     let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
     let mut pairs = cookies.flat_map(|value| value.split(';')).map(str::trim);
     let text = pairs.find_map(|pair| pair.strip_prefix(SESSION)?.strip_prefix('='))?;
-    front.config.access.read(&front.backend.view().access, text.as_bytes())
+    front.config.access.session(&front.backend.view().access, text.as_bytes())
 }

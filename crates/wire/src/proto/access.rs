@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use stator_core::access::{
-    Access, Grant, Known, Limits, PasswordHash, Scope, Secret, SecretId, User, UserName,
+    Access, Grant, Known, Limits, PasswordHash, Scope, Secret, SecretId, SessionId, User, UserName,
 };
 use stator_core::bucket::Moment;
 
@@ -28,7 +28,8 @@ impl From<&Access> for AccessMessage {
             limits: Some(LimitsMessage::from(limits)),
         });
         let reset = access.reset.map(MomentMessage::from);
-        Self { names: names.collect(), limits: limits.collect(), reset }
+        let operator_sign_outs = access.operator_sign_outs.sessions().map(|id| id.0).collect();
+        Self { names: names.collect(), limits: limits.collect(), reset, operator_sign_outs }
     }
 }
 
@@ -50,6 +51,7 @@ impl TryFrom<AccessMessage> for Access {
             names: distinct("access.names", message.names.into_iter().map(name))?,
             limits: distinct("access.limits", message.limits.into_iter().map(limits))?,
             reset: optional("access.reset", message.reset)?,
+            operator_sign_outs: message.operator_sign_outs.into_iter().map(SessionId).collect(),
         })
     }
 }
@@ -68,6 +70,7 @@ impl From<&User> for UserMessage {
             secrets: secrets.collect(),
             grants: user.grants.iter().map(GrantEntry::from).collect(),
             limits: Some((&user.limits).into()),
+            sign_outs: user.sign_outs.sessions().map(|id| id.0).collect(),
         }
     }
 }
@@ -84,6 +87,7 @@ impl TryFrom<UserMessage> for User {
             secrets: distinct("access.secrets", message.secrets.into_iter().map(secret))?,
             grants: distinct("access.grants", message.grants.into_iter().map(TryInto::try_into))?,
             limits: required("access.user_limits", message.limits)?.try_into()?,
+            sign_outs: message.sign_outs.into_iter().map(SessionId).collect(),
         })
     }
 }

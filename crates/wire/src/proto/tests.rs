@@ -16,6 +16,7 @@ use proptest::collection::vec;
 use proptest::prelude::{Strategy, any};
 use proptest::sample::Index;
 use proptest::{prop_assert_eq, proptest};
+use stator_core::access::SessionId;
 use stator_core::merkle::LeafIndex;
 use stator_core::object::{BucketName, Key, ObjectKey};
 use stator_core::protocol::collect::CollectRound;
@@ -283,4 +284,16 @@ fn an_exchange_that_asks_for_too_much_is_refused() {
     assert!(refused(ExchangeAsk::Items(vec![leaf; MAX_LEAVES_ASKED + 1])));
     assert!(!refused(ExchangeAsk::States(vec![Token::new(0); MAX_STATES_ASKED])));
     assert!(refused(ExchangeAsk::States(vec![Token::new(0); MAX_STATES_ASKED + 1])));
+}
+
+proptest! {
+    #[test]
+    fn sign_outs_survive(mut access in clusters::access(), ended in vec(any::<u64>(), 2..40)) {
+        let sessions = || ended.iter().copied().map(SessionId);
+        access.operator_sign_outs = sessions().collect();
+        for user in access.names.values_mut().filter_map(|known| known.user.as_mut()) {
+            user.sign_outs = sessions().skip(1).collect();
+        }
+        prop_assert_eq!(decode_access(encoded(&access, encode_access)), Ok(access));
+    }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::access::{Access, Known, Limits, User, UserName};
+use crate::access::{Access, Known, User, UserName};
 use crate::bucket::{FixedProperties, LastChanges, Moment, MutableProperties};
 use crate::identity::{BootNonce, BootNumber};
 use crate::membership::facts::{Addresses, ChangeFacts};
@@ -83,8 +83,7 @@ prop_compose! {
 /// Users that were created and removed at these times.
 fn access(users: BTreeMap<u8, (Moment, Option<Moment>)>) -> Access {
     let known = |(number, (made, removed)): (u8, (Moment, Option<Moment>))| {
-        let limits = (Limits::default(), made);
-        let user = User { made, secrets: BTreeMap::new(), grants: BTreeMap::new(), limits };
+        let user = User::new(made);
         let name: UserName = format!("user{number}").parse().expect("a name");
         (name, Known { removed, user: Some(user).filter(|_| Some(made) > removed) })
     };

@@ -12,7 +12,7 @@ use stator_core::object::BucketName;
 
 use super::content::Content;
 use super::form::{self, Form};
-use super::show;
+use super::{budget, show};
 use crate::access::{Needs, On};
 use crate::http::front::Front;
 use crate::http::path;
@@ -21,6 +21,8 @@ use crate::http::stored;
 
 /// How many buckets are listed.
 const LISTED: usize = 500;
+/// How many characters of a long name are shown.
+const MAX_NAME_CHARS: usize = 160;
 
 /// The bucket, if one is open, and what is shown of it.
 pub(super) struct Asked {
@@ -74,25 +76,20 @@ fn open() -> Markup {
 }
 
 fn table(all: &StoredBucketsDocument) -> Markup {
-    let counted = &all.buckets[..all.buckets.len().min(LISTED)];
-    let not_counted = &all.not_counted[..all.not_counted.len().min(LISTED)];
-    let left_out = all.buckets.len() + all.not_counted.len() - counted.len() - not_counted.len();
+    let counted = all.buckets.iter().take(LISTED).map(row);
+    let not_counted = all.not_counted.iter().take(LISTED).map(|name| {
+        html! { tr { (link(name)) td colspan="4" class="quiet" { "not counted yet, or one of too many buckets" } } }
+    });
+    let (rows, listed) = budget::rows(counted.chain(not_counted));
+    let left_out = all.buckets.len() + all.not_counted.len() - listed;
     html! {
-        @if counted.is_empty() && not_counted.is_empty() {
+        @if listed == 0 {
             p { "Nothing is stored yet, or nothing that you may list. " a href="/console/key" { "Put a first object" } "." }
         } @else {
             div class="scroll" {
                 table {
                     thead { tr { th scope="col" { "bucket" } (heads()) } }
-                    tbody {
-                        @for bucket in counted { (row(bucket)) }
-                        @for name in not_counted {
-                            tr {
-                                th scope="row" class="text" { a href=(address_of(name)) { (name) } }
-                                td colspan="4" class="quiet" { "not counted yet, or one of too many buckets" }
-                            }
-                        }
-                    }
+                    tbody { (rows) }
                 }
             }
         }
@@ -112,12 +109,11 @@ fn table(all: &StoredBucketsDocument) -> Markup {
 }
 
 fn row(bucket: &StoredBucketDocument) -> Markup {
-    html! {
-        tr {
-            th scope="row" class="text" { a href=(address_of(&bucket.bucket)) { (bucket.bucket) } }
-            (figures(&bucket.stored, bucket.exact))
-        }
-    }
+    html! { tr { (link(&bucket.bucket)) (figures(&bucket.stored, bucket.exact)) } }
+}
+
+fn link(bucket: &str) -> Markup {
+    html! { th scope="row" class="text" { a href=(address_of(bucket)) { (show::shortened(bucket, MAX_NAME_CHARS)) } } }
 }
 
 /// The heads of the columns of [`figures`].

@@ -14,11 +14,13 @@ use futures_util::stream::{Stream, unfold};
 use http::HeaderValue;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use serde::Serialize;
-use tokio::sync::OwnedSemaphorePermit;
+use stator_core::access::Right;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use super::layout;
 use super::page::Page;
+use crate::access::On;
+use crate::http::console_state::{Audience, StreamPermit, Viewer};
 use crate::http::front::Shared;
 use crate::http::problem::{Answer, Problem, kind};
 
@@ -32,7 +34,14 @@ const LASTS: Duration = Duration::from_mins(30);
 
 /// `GET /console/events/…`: the stream of a page.
 pub(super) fn answer(front: Shared, page: Page) -> Answer {
-    let Some(permit) = front.console.stream() else {
+    let client = &front.client;
+    let audience = if client.allows(&[Right::Cluster], On::Cluster) {
+        Audience::Administrators
+    } else {
+        Audience::Others
+    };
+    let user = client.is_enforced().then(|| client.caller().name().to_owned());
+    let Some(permit) = front.console.stream(Viewer { audience, user }) else {
         let detail = "too many pages update themselves already: reload this one by hand";
         return Err(Problem::new(kind::OVERLOADED, detail));
     };
@@ -68,7 +77,7 @@ struct Watch {
     ticks: Interval,
     quiet: u32,
     ends: Instant,
-    _permit: OwnedSemaphorePermit,
+    _permit: StreamPermit,
 }
 
 /// A block in the format of the stream.
@@ -97,6 +106,8 @@ impl Watch {
                 () = self.front.console.closed() => return None,
                 _ = self.ticks.tick() => {}
             }
+            // The viewer may have signed out, or lost the right.
+            self.page.check(&self.front).ok()?;
             let text = self.round().await;
             if !text.is_empty() {
                 self.quiet = 0;

@@ -6,6 +6,7 @@
 //! happens only when somebody opens the forms, never because a page keeps itself up to date.
 
 mod edit;
+mod read;
 mod send;
 mod side;
 

@@ -13,6 +13,7 @@ use stator_core::protocol::request::Outcome;
 
 use super::content::Content;
 use super::page::{Page, TABS};
+use super::show;
 use crate::http::front::Front;
 use crate::http::problem::Problem;
 
@@ -20,6 +21,9 @@ use crate::http::problem::Problem;
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; \
                       connect-src 'self'; form-action 'self'; base-uri 'none'; \
                       frame-ancestors 'none'";
+
+/// An error may repeat a field of a form, which can be as large as an object.
+const MAX_DETAIL_CHARS: usize = 4096;
 
 /// The headers that all answers of the console have.
 pub(super) fn guard(headers: &mut HeaderMap) {
@@ -78,7 +82,7 @@ pub(super) fn refusal(problem: &Problem) -> Markup {
     html! {
         div class="notice bad" role="alert" {
             strong { (problem.title()) }
-            p { (problem.detail()) }
+            p { (show::shortened(problem.detail(), MAX_DETAIL_CHARS)) }
             @if problem.outcome() == Outcome::Indeterminate {
                 p { "Indeterminate: the write may appear later, completely or not at all." }
             }

@@ -1,8 +1,8 @@
 //! The page on which people sign in, and their sessions.
 //!
 //! A session is a cookie that this cluster has signed, so that every node accepts it. Scripts can't read it, and browsers
-//! send it only with requests that come from the console's own pages. It ends when the password or token is removed with
-//! which it began.
+//! send it only with requests that come from the console's own pages. It ends when its user signs out, or when the password
+//! or token is removed with which it began.
 
 use std::sync::Arc;
 
@@ -14,16 +14,18 @@ use maud::html;
 use stator_core::access::Right;
 
 use super::form::{self, Form};
-use super::{layout, sent};
+use super::{layout, sent, show};
 use crate::access::{Caller, Credentials, On, Pass};
 use crate::http::front::Front;
 use crate::http::path::Target;
 use crate::http::problem::{Answer, Problem};
-use crate::http::sign_in::{Peer, SESSION};
+use crate::http::sign_in::{self, Peer, SESSION};
 
 /// The path of the page below `/console`.
 pub(super) const SIGN_IN: &str = "sign-in";
 pub(super) const SIGN_OUT: &str = "sign-out";
+/// No node accepts a longer address.
+const MAX_ADDRESS_BYTES: usize = 64 << 10;
 
 /// `GET` and `POST /console/sign-in`.
 pub(super) async fn sign_in(front: &Front, request: Request) -> Answer {
@@ -46,7 +48,7 @@ pub(super) async fn sign_in(front: &Front, request: Request) -> Answer {
         (Ok(()), Caller::Operator) => Pass::Operator,
         (Ok(()), Caller::User(name, Some(id))) => Pass::User(name.clone(), *id),
         _ => {
-            return Ok(page(front, form.get("next"), Some(user)));
+            return Ok(page(front, form.get("next"), Some(show::start(user, 64))));
         }
     };
     let access = Arc::clone(&front.backend.view().access);
@@ -55,7 +57,7 @@ pub(super) async fn sign_in(front: &Front, request: Request) -> Answer {
     let next = form.get("next").filter(|next| is_of_console(next) && *next != "/console");
     let next = next.unwrap_or(first);
     Ok(with_cookie(
-        next,
+        layout::see_other(next),
         &front.config.access.sign(&front.backend.view().access, &pass),
         is_encrypted,
     ))
@@ -66,8 +68,25 @@ pub(super) async fn sign_out(front: &Front, request: Request) -> Answer {
     if *request.method() != Method::POST {
         return Err(Problem::method_not_allowed(request.method(), "POST"));
     }
+    let session = sign_in::session(front, request.headers());
     sent(front, request).await?;
-    Ok(with_cookie("/console/sign-in", "", false))
+    let ended = match &session {
+        Some(session) => front.config.access.sign_out(&*front.unguarded, session).await,
+        None => Ok(()),
+    };
+    let response = match ended {
+        Ok(()) => layout::see_other("/console/sign-in"),
+        Err(error) => {
+            let content = html! {
+                p class="notice bad" role="alert" {
+                    "This browser has signed out, but a copy of its cookie may work until the session expires \
+                     or its password or token is removed: " (error)
+                }
+            };
+            layout::response(StatusCode::SERVICE_UNAVAILABLE, &layout::bare("Sign out", &content))
+        }
+    };
+    Ok(with_cookie(response, "", false))
 }
 
 /// Leads a browser to the page where people sign in, and back afterwards.
@@ -80,11 +99,11 @@ pub(super) fn first_sign_in(request: &Request) -> Response {
 fn is_of_console(address: &str) -> bool {
     let rest = address.strip_prefix("/console");
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(['/', '?']))
+        && address.len() <= MAX_ADDRESS_BYTES
         && address.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-fn with_cookie(next: &str, value: &str, is_encrypted: bool) -> Response {
-    let mut response = layout::see_other(next);
+fn with_cookie(mut response: Response, value: &str, is_encrypted: bool) -> Response {
     let lasts = if value.is_empty() { 0 } else { crate::access::SESSION.as_secs() };
     let secure = if is_encrypted { "; Secure" } else { "" };
     let cookie = format!(

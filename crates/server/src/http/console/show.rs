@@ -1,18 +1,26 @@
 //! Formats numbers, times, states and stored values for people.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Markup, PreEscaped, html};
 use stator_client::types::{Document, json};
 use stator_core::membership::admin::{MemberState, MemberStatus};
 use stator_core::time::WallTime;
 
+use super::budget::MAX_LIST_BYTES;
 use crate::http::when;
 
 /// How many bytes of a text value are shown.
 const TEXT_BYTES: usize = 2048;
 /// How many bytes of any other value are shown, in hex.
 const HEX_BYTES: usize = 256;
+
+/// The size of the largest value that can be edited.
+pub(super) const MAX_EDITABLE_BYTES: usize = 64 << 10;
+/// How many members of a set or a map are shown, and how many characters of each.
+const MAX_MEMBERS: usize = 100;
+const MAX_MEMBER_CHARS: usize = 200;
 
 /// The number of colours for nodes; with more nodes, colours repeat.
 const COLOURS: usize = 12;
@@ -98,6 +106,17 @@ pub(super) fn short(hex: &str) -> &str {
     hex.get(..8).unwrap_or(hex)
 }
 
+/// The first characters of a text.
+pub(super) fn start(text: &str, max_chars: usize) -> &str {
+    text.char_indices().nth(max_chars).map_or(text, |(end, _)| &text[..end])
+}
+
+/// The same, with a mark if there are more.
+pub(super) fn shortened(text: &str, max_chars: usize) -> Markup {
+    let start = start(text, max_chars);
+    html! { (start) @if start.len() < text.len() { "…" } }
+}
+
 /// The first bytes of a value of `whole` bytes: as text if it is readable, otherwise in hex.
 pub(super) fn value(first: &[u8], whole: usize) -> Markup {
     let (text, shown) = match readable(first, whole) {
@@ -118,38 +137,87 @@ pub(super) fn value(first: &[u8], whole: usize) -> Markup {
 
 /// A typed value as what it is: a number, a list of members, a table of fields.
 pub(super) fn typed(value: &Document) -> Markup {
-    const SHOWN: usize = 100;
-    let text = |bytes: &[u8]| {
-        let whole = std::str::from_utf8(bytes).map_or_else(|_| json::text(bytes), str::to_owned);
-        whole.chars().take(200).collect::<String>()
-    };
-    let size = |all: usize, what| {
-        html! {
-            " " span class="quiet" { (stator_client::human::counted(all as u64, what)) @if all > SHOWN { ", the first " (SHOWN) } }
-        }
-    };
+    typed_within(value, MAX_LIST_BYTES)
+}
+
+/// Some of the members of a set or a map that is too large to read for a page.
+pub(super) fn sample(members: &Document) -> Markup {
+    let (list, shown) = members_within(members, MAX_LIST_BYTES);
+    html! {
+        span class="badge" { (members.kind()) } " "
+        span class="quiet" { "too large to show in full; " (shown) " of its members" }
+        (list)
+    }
+}
+
+fn typed_within(value: &Document, max_bytes: usize) -> Markup {
     html! {
         span class="badge" { (value.kind()) }
         @match value {
-            Document::Register(bytes) => { " " code { (text(bytes)) } },
+            Document::Register(bytes) => { " " code { (member(bytes)) } },
             Document::Counter(amount) => { " " strong { (amount) } },
             Document::Flag(is_on) => { " " strong { @if *is_on { "on" } @else { "off" } } },
             Document::Min(number) | Document::Max(number) => { " " strong { (number) } },
             Document::Distinct(sketch) => { " about " strong { (count(sketch.estimate())) } },
-            Document::Set(members) => {
-                (size(members.len(), "member"))
-                p { @for member in members.iter().take(SHOWN) { code class="dot" { (text(member)) } " " } }
-            },
-            Document::Sorted(members) => {
-                (size(members.len(), "member"))
-                table { @for (name, score) in members.iter().take(SHOWN) { tr { th scope="row" { (text(name)) } td { (text(score)) } } } }
-            },
-            Document::Map(fields) => {
-                (size(fields.len(), "field"))
-                table { @for (name, field) in fields.iter().take(SHOWN) { tr { th scope="row" { (text(name)) } td { (typed(field)) } } } }
+            Document::Set(_) | Document::Sorted(_) | Document::Map(_) => {
+                @let (list, shown) = members_within(value, max_bytes);
+                @let what = if matches!(value, Document::Map(_)) { "field" } else { "member" };
+                " " span class="quiet" {
+                    (stator_client::human::counted(value.len() as u64, what))
+                    @if shown < value.len() { ", the first " (shown) }
+                }
+                (list)
             },
         }
     }
+}
+
+/// The first members of a set or a map, and their number. Nested ones count towards the same size.
+fn members_within(value: &Document, max_bytes: usize) -> (Markup, usize) {
+    let row = |name: &[u8], cell: Markup| html! { tr { th scope="row" { (member(name)) } td { (cell) } } };
+    match value {
+        Document::Set(members) => {
+            let (list, shown) = list_within(members, max_bytes, |name, _| {
+                html! { code class="dot" { (member(name)) } " " }
+            });
+            (html! { p { (list) } }, shown)
+        }
+        Document::Sorted(members) => {
+            let (list, shown) = list_within(members, max_bytes, |(name, score), _| {
+                row(name, html! { (member(score)) })
+            });
+            (html! { table { (list) } }, shown)
+        }
+        Document::Map(fields) => {
+            let (list, shown) = list_within(fields, max_bytes, |(name, field), left| {
+                row(name, typed_within(field, left))
+            });
+            (html! { table { (list) } }, shown)
+        }
+        _ => (html! {}, 0),
+    }
+}
+
+/// Renders members until they have `max_bytes`. `render` is told how many bytes are left.
+fn list_within<T>(
+    members: impl IntoIterator<Item = T>,
+    max_bytes: usize,
+    render: impl Fn(T, usize) -> Markup,
+) -> (Markup, usize) {
+    let (mut list, mut shown) = (String::new(), 0);
+    for member in members.into_iter().take(MAX_MEMBERS) {
+        if list.len() >= max_bytes {
+            break;
+        }
+        list.push_str(&render(member, max_bytes - list.len()).0);
+        shown += 1;
+    }
+    (PreEscaped(list), shown)
+}
+
+fn member(bytes: &[u8]) -> String {
+    let text = std::str::from_utf8(bytes).map_or_else(|_| json::text(bytes).into(), Cow::Borrowed);
+    start(&text, MAX_MEMBER_CHARS).to_owned()
 }
 
 /// The beginning of a value as text; none if it is not readable.
@@ -184,7 +252,10 @@ pub(super) fn hex(bytes: &[u8]) -> String {
 /// A value as text that can be edited and stored again unchanged; none if that is impossible or the
 /// value is too long.
 pub(super) fn editable(value: &[u8]) -> Option<&str> {
-    let text = std::str::from_utf8(value).ok().filter(|text| text.len() <= 64 * 1024)?;
+    if value.len() > MAX_EDITABLE_BYTES {
+        return None;
+    }
+    let text = std::str::from_utf8(value).ok()?;
     // Browsers send line breaks as CR LF, so a single CR would be lost.
     let is_lost = |c: char| c.is_control() && !matches!(c, '\n' | '\t');
     (!text.chars().any(is_lost)).then_some(text)
@@ -205,6 +276,16 @@ mod tests {
         let long = vec![b'x'; 5000];
         assert!(value(&long, 5000).0.contains("2\u{202f}952 bytes more"));
         assert!(value(&[0; 1024], 1024).0.contains("768 bytes more"));
+    }
+
+    #[test]
+    fn nested_maps_share_one_limit() {
+        let name = |number: usize| format!("{number:0>200}").into();
+        let set = Document::Set((0..100).map(name).collect());
+        let map = Document::Map((0..100).map(|number| (name(number), set.clone())).collect());
+        let shown = typed(&map).0;
+        assert!(shown.len() < MAX_LIST_BYTES + 4096, "{} bytes", shown.len());
+        assert!(shown.contains("100 fields, the first "));
     }
 
     #[test]

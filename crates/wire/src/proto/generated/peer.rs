@@ -1082,6 +1082,8 @@ pub(crate) struct AccessMessage {
     pub(crate) limits: ::prost::alloc::vec::Vec<BucketLimits>,
     #[prost(message, optional, tag = "3")]
     pub(crate) reset: ::core::option::Option<MomentMessage>,
+    #[prost(uint64, repeated, tag = "4")]
+    pub(crate) operator_sign_outs: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct NameEntry {
@@ -1109,6 +1111,8 @@ pub(crate) struct UserMessage {
     pub(crate) grants: ::prost::alloc::vec::Vec<GrantEntry>,
     #[prost(message, optional, tag = "4")]
     pub(crate) limits: ::core::option::Option<LimitsMessage>,
+    #[prost(uint64, repeated, tag = "5")]
+    pub(crate) sign_outs: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct SecretEntry {

@@ -196,10 +196,10 @@ fn user() -> impl Strategy<Value = User> {
     let secrets = btree_map(any::<u64>().prop_map(SecretId), option::of(secret()), 0..3);
     let grants = btree_map(grant(), (any::<bool>(), moment()), 0..4);
     (moment(), secrets, grants, limits()).prop_map(|(made, secrets, grants, limits)| User {
-        made,
         secrets,
         grants,
         limits,
+        ..User::new(made)
     })
 }
 
@@ -208,7 +208,7 @@ pub(super) fn access() -> impl Strategy<Value = Access> {
     let known = (option::of(moment()), option::of(user()));
     let names = btree_map(name, known.prop_map(|(removed, user)| Known { removed, user }), 0..3);
     (names, btree_map(bucket(), limits(), 0..3), option::of(moment()))
-        .prop_map(|(names, limits, reset)| Access { names, limits, reset })
+        .prop_map(|(names, limits, reset)| Access { names, limits, reset, ..Access::default() })
 }
 
 pub(super) fn facts() -> BoxedStrategy<Facts> {

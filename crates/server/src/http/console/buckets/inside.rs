@@ -9,14 +9,16 @@ use bytes::Bytes;
 use maud::{Markup, html};
 use stator_client::StoredDocument;
 use stator_core::object::BucketName;
+use stator_core::protocol::request::ListPosition;
 use stator_core::protocol::stored::Stored;
+use tokio::time::Instant;
 
 use super::keys::{Found, Keys, Wanted};
-use super::{address, figures, heads};
+use super::{MAX_NAME_CHARS, address, figures, heads};
 use crate::clock;
 use crate::http::console::content::Content;
 use crate::http::console::form::{self, Form, KeyForm};
-use crate::http::console::show;
+use crate::http::console::{budget, show};
 use crate::http::front::Front;
 use crate::http::listing::cursor;
 use crate::http::problem::Problem;
@@ -27,8 +29,9 @@ use crate::http::{stored, when};
 const PATIENCE: Duration = Duration::from_secs(2);
 /// What separates the levels.
 const DELIMITER: &[u8] = b"/";
-/// How many characters of a long name are shown.
-const SHOWN: usize = 160;
+/// How many levels the way back has, and how many bytes their prefixes have together. The last one is always shown.
+const MAX_WAY_LEVELS: usize = 32;
+const MAX_WAY_BYTES: usize = 32 << 10;
 
 /// What was read for a page.
 struct Read<'a> {
@@ -36,6 +39,8 @@ struct Read<'a> {
     level: Level,
     keys: Keys,
     reading: Reading,
+    /// The last key that the client may list, or where the last part of the reading began.
+    passed: Option<ListPosition>,
     /// Whether this page continues another one, and so has only keys.
     goes_on: bool,
 }
@@ -52,18 +57,23 @@ pub(super) async fn content(
     let after = form.get("after").map(cursor::read).transpose()?;
     let goes_on = after.is_some();
     let asked = Asked { prefix: prefix.clone(), delimiter: delimiter.clone() };
-    let wanted = Wanted { prefix, delimiter, text: text.as_bytes().to_vec() };
+    let wanted = Wanted { prefix, delimiter, text: text.as_bytes().to_ascii_lowercase() };
     let reading = Reading::begin(front, bucket.clone(), after, PATIENCE)?;
-    let mut read =
-        Read { bucket, level: Level::of(asked), keys: Keys::of(wanted), reading, goes_on };
-    let at = clock::now();
-    while let Some(page) = read.reading.next(front).await? {
+    let level = Level::of(asked);
+    let mut read = Read { bucket, level, keys: Keys::of(wanted), reading, passed: None, goes_on };
+    let (at, deadline) = (clock::now(), Instant::now() + PATIENCE);
+    loop {
+        let began = read.reading.position();
+        let Some(page) = read.reading.next(front).await? else { break };
+        read.passed = page.entries.last().map(|entry| entry.position.clone()).or(began);
         for entry in &page.entries {
             read.level.add(entry);
             read.keys.add(entry, at);
         }
         // Only a first page without a search tells how much there is.
-        if read.keys.next.is_some() && (goes_on || !text.is_empty()) {
+        let is_full = read.keys.next.is_some() && (goes_on || !text.is_empty());
+        // A reading that begins among the members of a large set would otherwise pass all of them.
+        if is_full || Instant::now() >= deadline {
             break;
         }
     }
@@ -86,12 +96,20 @@ fn way(read: &Read<'_>) -> Markup {
     if levels.last() != Some(&prefix.len()) && !prefix.is_empty() {
         levels.push(prefix.len());
     }
+    // Each link repeats the prefix up to its level, so only the last ones are shown.
+    let mut bytes = 0;
+    let fitting = levels.iter().rev().take(MAX_WAY_LEVELS).take_while(|end| {
+        bytes += **end;
+        bytes <= MAX_WAY_BYTES
+    });
+    let hidden = levels.len().saturating_sub(fitting.count().max(1));
     let begins = std::iter::once(0).chain(levels.iter().copied());
     html! {
         p class="way" {
             a href="/console/buckets" { "all buckets" } " › "
             a href=(address(bucket, b"", &[])) { (read.bucket) }
-            @for (begin, &end) in begins.zip(&levels) {
+            @if hidden > 0 { " › …" }
+            @for (begin, &end) in begins.zip(&levels).skip(hidden) {
                 " › " a href=(address(bucket, &prefix[..end], &[])) { (name(&prefix[begin..end])) }
             }
         }
@@ -131,7 +149,20 @@ fn levels(read: &Read<'_>) -> Markup {
     let whole = |stored: Stored| -> StoredDocument {
         stored::document(level.estimate(stored, &read.reading))
     };
-    let others = [("other prefixes", level.others), ("keys without a further slash", level.keys)];
+    let (rows, listed) = budget::rows(level.prefixes.iter().map(|(prefix, stored)| {
+        html! {
+            tr {
+                th scope="row" class="text" {
+                    a href=(address(read.bucket.as_bytes(), prefix, &[])) {
+                        (name(&prefix[level.asked.prefix.len()..]))
+                    }
+                }
+                (figures(&whole(*stored), is_exact))
+            }
+        }
+    }));
+    let unlisted = level.prefixes.values().skip(listed).copied().fold(level.others, Stored::plus);
+    let others = [("other prefixes", unlisted), ("keys without a further slash", level.keys)];
     let others = others
         .into_iter()
         .filter(|(_, stored)| !level.prefixes.is_empty() && *stored != Stored::default());
@@ -141,16 +172,7 @@ fn levels(read: &Read<'_>) -> Markup {
                 table {
                     thead { tr { th scope="col" { "prefix" } (heads()) } }
                     tbody {
-                        @for (prefix, stored) in &level.prefixes {
-                            tr {
-                                th scope="row" class="text" {
-                                    a href=(address(read.bucket.as_bytes(), prefix, &[])) {
-                                        (name(&prefix[level.asked.prefix.len()..]))
-                                    }
-                                }
-                                (figures(&whole(*stored), is_exact))
-                            }
-                        }
+                        (rows)
                         @for (what, stored) in others {
                             tr { th scope="row" class="text" { (what) } (figures(&whole(stored), is_exact)) }
                         }
@@ -210,8 +232,9 @@ fn stopped(read: &Read<'_>, text: &str) -> Markup {
     let is_cut = !read.reading.is_at_end();
     let next = match &read.keys.next {
         Some(next) => Some(next.clone()),
-        None if is_cut => read.reading.position(),
-        None => None,
+        // The reading may have stopped at somebody else's key.
+        None => (read.reading.position().zip(read.passed.as_ref()))
+            .map(|(position, passed)| position.concealed(passed)),
     };
     let (bucket, prefix) = (read.bucket.as_bytes(), &read.level.asked.prefix);
     let text = Some(text).filter(|text| !text.is_empty());
@@ -241,9 +264,8 @@ fn stopped(read: &Read<'_>, text: &str) -> Markup {
 /// A part of a key or a prefix: as text if it is readable, otherwise in hex.
 fn name(bytes: &[u8]) -> Markup {
     let (written, text) = form::written(bytes);
-    let cut = text.char_indices().nth(SHOWN).map(|(at, _)| at);
     html! {
         @if written == KeyForm::Hex { span class="quiet" { "hex " } }
-        (text[..cut.unwrap_or(text.len())]) @if cut.is_some() { "…" }
+        (show::shortened(&text, MAX_NAME_CHARS))
     }
 }

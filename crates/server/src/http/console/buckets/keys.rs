@@ -26,7 +26,7 @@ pub(super) struct Wanted {
     pub(super) prefix: Bytes,
     /// Keys that have this behind the prefix belong to a lower level. If it is empty, there are no levels.
     pub(super) delimiter: Bytes,
-    /// What the key has behind the prefix; letters of either case.
+    /// What the key has behind the prefix, in lower case. Letters of either case match.
     pub(super) text: Vec<u8>,
 }
 
@@ -37,7 +37,8 @@ impl Wanted {
             return false;
         }
         self.text.is_empty()
-            || memmem::find(&rest.to_ascii_lowercase(), &self.text.to_ascii_lowercase()).is_some()
+            || self.text.len() <= rest.len()
+                && memmem::find(&rest.to_ascii_lowercase(), &self.text).is_some()
     }
 }
 

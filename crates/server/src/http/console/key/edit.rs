@@ -1,14 +1,16 @@
 //! The result of a quorum read, and forms to change the object. Each form has the context of that
 //! read, so that it replaces only what was shown.
 
+use std::collections::HashSet;
+
 use maud::{Markup, PreEscaped, html};
 use stator_core::object::{ObjectKey, Sibling, Value};
-use stator_core::protocol::request::GetReply;
 use stator_core::time::WallTime;
+use stator_core::types::Document;
 use stator_db::json;
 
-use super::super::form;
-use super::super::show;
+use super::super::{budget, form, show};
+use super::read::{self, Found};
 use crate::clock;
 use crate::http::front::Front;
 use crate::http::kv::headers;
@@ -17,13 +19,12 @@ use crate::http::query::DbOptions;
 use crate::http::when;
 use stator_db::context;
 
-/// Reads an object with the default quorum.
-pub(super) async fn read(front: &Front, key: &ObjectKey) -> Result<GetReply, Problem> {
-    front.db(DbOptions::default()).get(key).await.map_err(Problem::of_read)
-}
+/// The size of the siblings with which the text field is filled in.
+const MAX_MERGED_BYTES: usize = 2 * show::MAX_EDITABLE_BYTES;
 
 pub(super) async fn forms(front: &Front, key: &ObjectKey) -> Result<Markup, Problem> {
-    let found = read(front, key).await?;
+    let Found { reply: found, sample } =
+        read::object(&front.db(DbOptions::default()), key).await.map_err(Problem::of_read)?;
     let at = clock::now();
     let shown = found.state.shown(at);
     let mut live = shown.siblings().to_vec();
@@ -34,6 +35,17 @@ pub(super) async fn forms(front: &Front, key: &ObjectKey) -> Result<Markup, Prob
         context: found.context.as_ref().map(context::text),
     };
     let answered = found.answered;
+    let has_siblings = live.len() > 1;
+    let (versions, listed) = budget::rows(
+        live.iter().map(|sibling| version(&names, (sibling, sample.as_ref()), at, has_siblings)),
+    );
+    let values: Vec<&Value> = live.iter().filter_map(|sibling| sibling.live(at)).collect();
+    let bytes: usize = values.iter().map(|value| value.bytes.len()).sum();
+    let is_editable = sample.is_none() && bytes <= MAX_MERGED_BYTES;
+    let texts: Vec<Option<&str>> = values
+        .iter()
+        .map(|value| is_editable.then(|| show::editable(&value.bytes)).flatten())
+        .collect();
     Ok(html! {
         section id="edit" class="panel" {
             h2 { "Result of a read" }
@@ -46,8 +58,11 @@ pub(super) async fn forms(front: &Front, key: &ObjectKey) -> Result<Markup, Prob
             @else if live.len() > 1 {
                 p class="warn" { (live.len()) " siblings: keep one of them, or put a merged value." }
             }
-            @for sibling in &live { (version(&names, sibling, at, live.len() > 1)) }
-            (put(&names, &live, at))
+            (versions)
+            @if listed < live.len() {
+                p class="warn" { "… and " (live.len() - listed) " more, which a change replaces too." }
+            }
+            (put(&names, &values, &texts))
             @if !found.state.is_unwritten() && !live.is_empty() {
                 form class="line" action="/console/key" method="post" {
                     (names.hidden()) button name="action" value="delete" class="danger" { "Delete" }
@@ -76,17 +91,25 @@ impl Names {
     }
 }
 
-fn version(names: &Names, sibling: &Sibling, at: WallTime, one_of_several: bool) -> Markup {
+fn version(
+    names: &Names,
+    (sibling, sample): (&Sibling, Option<&Document>),
+    at: WallTime,
+    one_of_several: bool,
+) -> Markup {
     let Some(value) = sibling.live(at) else { return html! {} };
+    let sample = sample.filter(|_| json::kind_of(value).is_some());
     let kind = String::from_utf8_lossy(&value.metadata.content_type);
     html! {
         div class="version" {
-            @match json::kind_of(value).and_then(|_| json::read(&value.bytes).ok()) {
-                Some(typed) => (show::typed(&typed)),
-                None => (show::value(&value.bytes, value.bytes.len())),
+            @match (sample, json::kind_of(value).and_then(|_| json::read(&value.bytes).ok())) {
+                (Some(members), _) => (show::sample(members)),
+                (None, Some(typed)) => (show::typed(&typed)),
+                (None, None) => (show::value(&value.bytes, value.bytes.len())),
             }
             p class="quiet" {
-                (show::bytes(value.bytes.len() as u64)) " " (kind) ", written " (when::rfc3339(sibling.stamp.wall()))
+                @if sample.is_none() { (show::bytes(value.bytes.len() as u64)) " " }
+                (kind) ", written " (when::rfc3339(sibling.stamp.wall()))
             }
             @if one_of_several {
                 form class="line" action="/console/key" method="post" {
@@ -99,11 +122,9 @@ fn version(names: &Names, sibling: &Sibling, at: WallTime, one_of_several: bool)
     }
 }
 
-fn put(names: &Names, live: &[&Sibling], at: WallTime) -> Markup {
-    let values: Vec<_> = live.iter().filter_map(|sibling| sibling.live(at)).collect();
-    let texts: Vec<Option<&str>> =
-        values.iter().map(|value| show::editable(&value.bytes)).collect();
-    let united = united(&texts);
+/// The form that replaces some values. `texts` has those that can be edited.
+fn put(names: &Names, values: &[&Value], texts: &[Option<&str>]) -> Markup {
+    let united = united(texts);
     // If one sibling can't be shown as text, none is filled in: a click would lose that one.
     let joined = || texts.iter().copied().collect::<Option<Vec<&str>>>().map(|all| all.join("\n"));
     let text = united.clone().or_else(joined).unwrap_or_default();
@@ -113,8 +134,8 @@ fn put(names: &Names, live: &[&Sibling], at: WallTime) -> Markup {
         form class="put" action="/console/key" method="post" {
             (names.hidden())
             label for="value" {
-                @if live.len() > 1 { "Replace all siblings" }
-                @else if live.is_empty() { "Put a value" }
+                @if values.len() > 1 { "Replace all siblings" }
+                @else if values.is_empty() { "Put a value" }
                 @else { "Replace the value" }
             }
             @if united.is_some() { p class="quiet" { "Filled in with the union of the siblings’ lists." } }
@@ -126,7 +147,7 @@ fn put(names: &Names, live: &[&Sibling], at: WallTime) -> Markup {
             }
             // Browsers remove the first line break of a text field.
             textarea id="value" name="value" rows="5" spellcheck="false" { (PreEscaped("\n")) (text) }
-            @if let [only] = &values[..] { (kept(only)) }
+            @if let [only] = values { (kept(only)) }
             @else if values.iter().copied().any(has_more_than_text) {
                 p class="quiet" { "Metadata and expiry of the siblings are not kept." }
             }
@@ -176,14 +197,11 @@ fn united(texts: &[Option<&str>]) -> Option<String> {
     }
     let mut all: Vec<serde_json::Value> = Vec::new();
     for text in texts {
-        let list: Vec<serde_json::Value> = serde_json::from_str((*text)?).ok()?;
-        for element in list {
-            if !all.contains(&element) {
-                all.push(element);
-            }
-        }
+        all.extend(serde_json::from_str::<Vec<serde_json::Value>>((*text)?).ok()?);
     }
-    serde_json::to_string(&all).ok()
+    let mut seen = HashSet::new();
+    let distinct: Vec<_> = all.iter().filter(|element| seen.insert(*element)).collect();
+    serde_json::to_string(&distinct).ok()
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use stator_db::{Expiry, Put};
 use super::super::form::{self, Form};
 use super::super::page::Page;
 use super::super::{layout, sent};
-use super::{Asked, edit};
+use super::Asked;
 use crate::clock;
 use crate::http::front::Front;
 use crate::http::kv::{headers, put};
@@ -105,7 +105,7 @@ fn written(key: &ObjectKey, form: &Form) -> Result<Put, Problem> {
 
 /// A put of one sibling, which replaces everything that the form's context covers.
 async fn kept(front: &Front, key: &ObjectKey, form: &Form) -> Result<Put, Problem> {
-    let found = edit::read(front, key).await?;
+    let found = front.db(DbOptions::default()).get(key).await.map_err(Problem::of_read)?;
     let tag = form.get("etag");
     let chosen = found
         .state
