@@ -136,16 +136,18 @@ async fn serve(
         }
     };
     let access = access_control(settings, secret, node.handle().name())?;
+    let http = http_config(settings, secret, (tls, &access));
     let (stop_apis, apis_stop) = watch::channel(());
     let mut apis = JoinSet::new();
     apis.spawn(stator_server::serve(
         listener,
         node.handle().through(Api::Http),
-        http_config(settings, secret, (tls, &access)),
+        http.clone(),
         stopped(apis_stop.clone()),
     ));
     let resp = resp_listener.map(|(address, listener)| {
-        let config = resp_config(settings, tls, &access);
+        let config =
+            RespConfig { memory: http.memory.clone(), ..resp_config(settings, tls, &access) };
         let until = stopped(apis_stop.clone());
         let node = node.handle().through(Api::Resp);
         apis.spawn(stator_server::resp::serve(listener, node, config, until));
@@ -153,7 +155,9 @@ async fn serve(
     });
     let resp = resp.map_or_else(|| "nowhere".to_owned(), |address| address.to_string());
     if let Some(clients) = node.clients() {
-        let (config, until) = (native_config(settings, &access), stopped(apis_stop));
+        let config =
+            NativeConfig { memory: http.memory.clone(), ..native_config(settings, &access) };
+        let until = stopped(apis_stop);
         let node = node.handle().through(Api::Native);
         apis.spawn(stator_server::native::serve(clients, node, config, until));
     }

@@ -9,10 +9,12 @@ use stator_core::time::WallTime;
 use stator_core::types::{Document, Kind, TypeError, Update};
 
 use crate::typed::{self, TypedObject};
-use crate::{Db, Draft, Error, Expiry, Updated, json, outline};
+use crate::{Db, Draft, Error, Expiry, MEMBER_BYTES, Updated, json, outline};
 
 /// The most bytes of a set or a map that is read as a whole.
 pub const MAX_DOCUMENT_BYTES: usize = 64 << 20;
+/// The memory of a set or a map within a map, beside that of its members.
+pub(crate) const NESTED_BYTES: usize = 4096;
 /// The low bits of a member's token that a cursor leaves out, so that it fits into a double.
 const CURSOR_SHIFT: u32 = 11;
 
@@ -43,6 +45,7 @@ impl Db<'_> {
         expiry: Expiry,
     ) -> Result<Updated, Error> {
         self.enable_types().await?;
+        self.budget.reserve(update_bytes(update)).await?;
         update.check(self.now())?;
         self.check_size(largest_part(update))?;
         let expires_at = self.expires_at(key.bucket(), expiry);
@@ -57,7 +60,7 @@ impl Db<'_> {
         if let Update::Set(document) = update
             && !document.is_empty()
         {
-            let value = strong_value(document, expires_at);
+            let value = self.strong_value(document, expires_at).await?;
             self.check_size(value.bytes.len())?;
             self.write_if(key, Condition::None, Change::Put(value)).await?;
             return Ok(Updated { after: Some(document.clone()), ..Updated::default() });
@@ -71,7 +74,7 @@ impl Db<'_> {
     pub async fn document(&self, key: &ObjectKey, kind: Kind) -> Result<Option<Document>, Error> {
         if key.bucket().is_strong() {
             let state = self.read_strong(key).await?;
-            return Ok(state.value().map(|value| strong_document(value, kind)).transpose()?);
+            return self.strong_document(state.value(), kind).await;
         }
         TypedObject::read(self, key).await?.of_kind(kind).await?.value(MAX_DOCUMENT_BYTES).await
     }
@@ -104,7 +107,9 @@ impl Db<'_> {
                 TypedObject::read_with(self, key, container, std::slice::from_ref(name)).await?.1
             }
             (None, None) => None,
-            (None, Some(value)) if has_members(value) => Some(json::read(&value.bytes)?),
+            (None, Some(value)) if has_members(value) => {
+                Some(self.parse(&value.bytes, json::read).await?)
+            }
             (None, Some(_)) => return Err(Error::NoMembers),
         };
         let member = match whole {
@@ -161,6 +166,55 @@ impl Db<'_> {
         TypedObject::new(self, key, head).is_emptied().await
     }
 
+    /// Parses JSON with [`json::read`] or [`json::read_update`], once there is memory for the result.
+    pub async fn parse<T>(
+        &self,
+        text: &[u8],
+        read: fn(&[u8]) -> Result<T, TypeError>,
+    ) -> Result<T, Error> {
+        self.budget.spend(text.len()).await;
+        self.budget.reserve(json::max_parsed_bytes(text)).await?;
+        Ok(read(text)?)
+    }
+
+    /// As [`json::to_value`], once there is memory for the result.
+    pub async fn to_value(
+        &self,
+        document: &Document,
+        expires_at: Option<WallTime>,
+    ) -> Result<Value, Error> {
+        self.budget.spend(document.bytes()).await;
+        self.budget.reserve(json::max_written_bytes(document)).await?;
+        Ok(json::to_value(document, expires_at))
+    }
+
+    /// A typed value as a strong key stores it. A counter is plain digits there, to which the owners can add.
+    pub(crate) async fn strong_value(
+        &self,
+        document: &Document,
+        expires_at: Option<WallTime>,
+    ) -> Result<Value, Error> {
+        let mut value = self.to_value(document, expires_at).await?;
+        if document.kind() == Kind::Counter {
+            value.metadata = Metadata { expires_at, ..Metadata::default() };
+        }
+        Ok(value)
+    }
+
+    /// The typed value of a strong key, for a request of this type.
+    async fn strong_document(
+        &self,
+        value: Option<&Value>,
+        asked: Kind,
+    ) -> Result<Option<Document>, Error> {
+        let Some(value) = value else { return Ok(None) };
+        match json::kind_of(value) {
+            Some(found) if found == asked => self.parse(&value.bytes, json::read).await.map(Some),
+            None if asked == Kind::Counter => Ok(Some(Document::Register(value.bytes.clone()))),
+            found => Err(TypeError::WrongType { found, asked }.into()),
+        }
+    }
+
     /// Updates the value of a draft.
     async fn update_value(
         &self,
@@ -171,17 +225,19 @@ impl Db<'_> {
         let state = self.read_strong(key).await?;
         let replaces = matches!(update, Update::Set(_));
         let old = state.value().filter(|_| !replaces);
-        let before = old.map(|value| strong_document(value, update.kind())).transpose()?;
-        let after = update.apply(before.clone())?;
+        let whole = self.strong_document(old, update.kind()).await?;
+        let before = whole.as_ref().and_then(|whole| update.named_in(whole));
+        let whole = update.apply(whole)?;
+        let after = whole.as_ref().and_then(|whole| update.named_in(whole));
         // As in Redis, a watcher notices a field that is set to its old value.
         let sets_field =
             matches!(update, Update::Fields(fields) if fields.values().any(Option::is_some));
-        let change = match &after {
+        let change = match &whole {
             None => Some(Change::Delete),
             Some(_) if after == before && !sets_field => None,
             Some(document) => {
-                let value =
-                    strong_value(document, old.map_or(expires_at, |old| old.metadata.expires_at));
+                let expires_at = old.map_or(expires_at, |old| old.metadata.expires_at);
+                let value = self.strong_value(document, expires_at).await?;
                 // A value that is above the limit may still shrink.
                 if value.bytes.len() > state.bytes() {
                     self.check_size(value.bytes.len())?;
@@ -192,8 +248,7 @@ impl Db<'_> {
         if let Some(change) = change {
             self.write_if(key, Condition::None, change).await?;
         }
-        let named = |document: Option<Document>| update.named_in(document?);
-        Ok(Updated { before: named(before), after: named(after), written: None })
+        Ok(Updated { before, after, written: None })
     }
 }
 
@@ -216,20 +271,29 @@ fn largest_part(update: &Update) -> usize {
     largest.unwrap_or(0)
 }
 
-/// A typed value as a strong key stores it. A counter is plain digits there, to which the owners can add.
-pub(crate) fn strong_value(document: &Document, expires_at: Option<WallTime>) -> Value {
-    let mut value = json::to_value(document, expires_at);
-    if document.kind() == Kind::Counter {
-        value.metadata = Metadata { expires_at, ..Metadata::default() };
-    }
-    value
-}
-
-/// The typed value of a strong key, for a request of this type.
-fn strong_document(value: &Value, asked: Kind) -> Result<Document, TypeError> {
-    match json::kind_of(value) {
-        Some(found) if found == asked => json::read(&value.bytes),
-        None if asked == Kind::Counter => Ok(Document::Register(value.bytes.clone())),
-        found => Err(TypeError::WrongType { found, asked }),
+/// The memory that an update takes beside itself: copies of its members, and the values before and after it.
+fn update_bytes(update: &Update) -> usize {
+    let nested = |update: &Update| match update {
+        Update::Set(document) if document.kind().container().is_none() => 0,
+        Update::Members(_) | Update::Fields(_) | Update::Set(_) => {
+            NESTED_BYTES + 2 * update_bytes(update)
+        }
+        _ => 0,
+    };
+    match update {
+        Update::Members(members) => members.len() * MEMBER_BYTES,
+        Update::Fields(fields) | Update::Scores(fields) => {
+            fields.values().map(|field| 2 * MEMBER_BYTES + field.as_ref().map_or(0, nested)).sum()
+        }
+        Update::Set(Document::Map(fields)) => {
+            let field = |value: &Document| match value.len() {
+                0 => 2 * MEMBER_BYTES,
+                members => NESTED_BYTES + 4 * members * MEMBER_BYTES,
+            };
+            fields.values().map(field).sum()
+        }
+        Update::Set(Document::Sorted(members)) => members.len() * 2 * MEMBER_BYTES,
+        Update::Set(document) => document.len() * MEMBER_BYTES,
+        _ => 0,
     }
 }

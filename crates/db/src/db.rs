@@ -6,20 +6,24 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use stator_core::membership::admin::AdminError;
 use stator_core::object::context::SealedContext;
-use stator_core::object::{BucketName, ObjectKey};
+use stator_core::object::{BucketName, Entry, ObjectKey, ObjectState, Sibling};
 use stator_core::protocol::request::{
     Done, GetReply, ListPage, ListRequest, NewValue, Operation, Precedence, PutReply, PutRequest,
-    RequestError, StrongDone, StrongRequest,
+    RequestError, StrongDone, StrongReply, StrongRequest,
 };
 use stator_core::quorum::{QuorumMode, QuorumOptions};
 use stator_core::time::{Instant, WallTime};
 use stator_core::token::PartitionCount;
 use stator_core::types::TypeError;
 
-use crate::{Error, Node, SizeLimit};
+use crate::budget::UNCOUNTED;
+use crate::{Budget, Error, Node, SizeLimit};
 
 /// The pause before the cluster is asked again to allow types.
 const TYPES_RETRY: Duration = Duration::from_millis(50);
+
+/// The memory of a row beside its versions: its context, its vector and its place in a response.
+const ROW_BYTES: usize = 640;
 
 /// The database, for the requests of one client.
 #[derive(Clone)]
@@ -30,6 +34,7 @@ pub struct Db<'a> {
     deadline: Option<OnceLock<Instant>>,
     pub(crate) max_value_bytes: usize,
     pub(crate) quorum: QuorumOptions,
+    pub(crate) budget: &'a Budget,
 }
 
 /// When a new value expires.
@@ -51,7 +56,18 @@ impl From<Option<WallTime>> for Expiry {
 impl<'a> Db<'a> {
     /// Each operation of a call gets `timeout`, so that a large set can be read or written in many steps.
     pub fn new(node: &'a dyn Node, timeout: Duration, max_value_bytes: usize) -> Self {
-        Self { node, timeout, deadline: None, max_value_bytes, quorum: QuorumOptions::default() }
+        let quorum = QuorumOptions::default();
+        Self { node, timeout, deadline: None, max_value_bytes, quorum, budget: &UNCOUNTED }
+    }
+
+    /// The same for a request whose memory and work are counted.
+    #[must_use]
+    pub fn with_budget(&self, budget: &'a Budget) -> Self {
+        Self { budget, ..self.clone() }
+    }
+
+    pub const fn budget(&self) -> &'a Budget {
+        self.budget
     }
 
     /// The same with one timeout for all operations together.
@@ -87,6 +103,13 @@ impl<'a> Db<'a> {
     pub fn check_size(&self, bytes: usize) -> Result<(), Error> {
         let limit = self.size_limit();
         if bytes > limit.bytes { Err(Error::TooLarge { bytes, limit }) } else { Ok(()) }
+    }
+
+    /// The same, with the limits of the client and the bucket. For a call that writes several rows.
+    pub fn check_value(&self, bucket: &BucketName, bytes: usize) -> Result<(), Error> {
+        self.check_size(bytes)?;
+        let checked = self.node.check_value(bucket, bytes);
+        checked.map_err(|denied| RequestError::from(Box::new(denied)).into())
     }
 
     pub(crate) fn expires_at(&self, bucket: &BucketName, expiry: Expiry) -> Option<WallTime> {
@@ -147,15 +170,39 @@ impl<'a> Db<'a> {
         }
     }
 
-    // These return a future that holds no copy of the request, which keeps the futures of all callers small.
-
     /// Reads an object as it is stored. Of a set or a map, that is only the head.
-    pub fn get_row(&self, key: ObjectKey) -> impl Future<Output = Result<GetReply, Error>> + 'a {
-        self.request(Operation::Get { key, quorum: self.quorum }, |done| match done {
-            Done::Got(reply) => Some(reply),
-            _ => None,
-        })
+    pub async fn get_row(&self, key: ObjectKey) -> Result<GetReply, Error> {
+        match self.read(|| Operation::Get { key: key.clone(), quorum: self.quorum }).await? {
+            Done::Got(reply) => Ok(reply),
+            _ => Err(Error::Mismatched),
+        }
     }
+
+    pub(crate) async fn list(&self, request: ListRequest) -> Result<ListPage, Error> {
+        let done = self.read(|| Operation::List(request.clone())).await?;
+        self.budget.spend(response_bytes(&done)).await;
+        if let Done::Listed(page) = done { Ok(page) } else { Err(Error::Mismatched) }
+    }
+
+    /// Executes a read, and reserves memory for its response. The size is unknown until then. So if there is no memory, the
+    /// response is dropped and read again later: waiting with it would use memory without a reservation.
+    pub(crate) async fn read(&self, operation: impl Fn() -> Operation) -> Result<Done, Error> {
+        let mut held = 0;
+        loop {
+            let missing = {
+                let done = self.node.request(operation(), self.remaining()).await?;
+                let missing = response_bytes(&done).saturating_sub(held);
+                if missing == 0 || self.budget.try_hold(missing) {
+                    return Ok(done);
+                }
+                missing
+            };
+            Box::pin(self.budget.hold(missing)).await?;
+            held += missing;
+        }
+    }
+
+    // These return a future that holds no copy of the request, which keeps the futures of all callers small.
 
     /// Writes a tombstone or a row as it is, without limits or a default expiry.
     pub fn put_row(
@@ -179,16 +226,6 @@ impl<'a> Db<'a> {
         })
     }
 
-    pub(crate) fn list(
-        &self,
-        request: ListRequest,
-    ) -> impl Future<Output = Result<ListPage, Error>> + 'a {
-        self.request(Operation::List(request), |done| match done {
-            Done::Listed(page) => Some(page),
-            _ => None,
-        })
-    }
-
     pub(crate) fn strong(
         &self,
         request: StrongRequest,
@@ -207,4 +244,26 @@ impl<'a> Db<'a> {
         let reply = self.node.request(operation, self.remaining());
         reply.map(|reply| expected(reply?).ok_or(Error::Mismatched))
     }
+}
+
+/// About how much memory the response to a read takes.
+pub fn response_bytes(done: &Done) -> usize {
+    match done {
+        Done::Got(reply) => state_bytes(&reply.state),
+        Done::Listed(page) => {
+            let rows = page.entries.iter();
+            rows.map(|row| 2 * row.position.0.len() + state_bytes(&row.outline)).sum()
+        }
+        Done::Strong(StrongDone { reply: StrongReply::State(state), .. }) => state.bytes(),
+        _ => 0,
+    }
+}
+
+fn state_bytes(state: &ObjectState) -> usize {
+    let sibling = |sibling: &Sibling| size_of::<Sibling>() + sibling.content.bytes();
+    let entry = |entry: &Entry| {
+        size_of::<Entry>() + entry.cell.bytes() + entry.slot.as_ref().map_or(0, bytes::Bytes::len)
+    };
+    let siblings: usize = state.siblings().iter().map(sibling).sum();
+    ROW_BYTES + siblings + state.entries().iter().map(entry).sum::<usize>()
 }

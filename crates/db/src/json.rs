@@ -4,6 +4,7 @@
 //! of a type's marker, such as `$min`. That keeps every name and value unambiguous.
 
 mod parsed;
+mod size;
 
 use std::collections::BTreeMap;
 
@@ -16,6 +17,7 @@ use stator_core::types::{Document, Kind, Tally, TypeError, Update, score};
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::parsed::{Fields, Json};
+pub(crate) use self::size::{max_parsed_bytes, max_written_bytes};
 
 /// The media type of a typed value.
 pub const MEDIA_TYPE: &str = "application/vnd.stator+json";
@@ -55,24 +57,43 @@ fn quoted(bytes: &[u8]) -> String {
     serde_json::Value::from(text(bytes)).to_string()
 }
 
-fn list(items: impl Iterator<Item = String>) -> String {
-    format!("[{}]", items.collect::<Vec<_>>().join(","))
+fn write_list<T>(
+    out: &mut String,
+    [open, close]: [char; 2],
+    items: impl IntoIterator<Item = T>,
+    write: impl Fn(&mut String, T),
+) {
+    out.push(open);
+    for (index, item) in items.into_iter().enumerate() {
+        out.extend((index > 0).then_some(','));
+        write(out, item);
+    }
+    out.push(close);
 }
 
-fn fields<'a>(fields: impl Iterator<Item = (&'a Bytes, String)>) -> String {
-    let fields = fields.map(|(name, value)| {
-        if MARKERS.iter().any(|marker| marker == name) {
-            format!(r#""{}":{value}"#, encoded(name))
-        } else {
-            format!("{}:{value}", quoted(name))
-        }
+fn write_names<'a>(out: &mut String, names: impl IntoIterator<Item = &'a Bytes>) {
+    write_list(out, ['[', ']'], names, |out, name| out.push_str(&quoted(name)));
+}
+
+fn write_fields<T>(out: &mut String, fields: &BTreeMap<Bytes, T>, write: impl Fn(&mut String, &T)) {
+    write_list(out, ['{', '}'], fields, |out, (name, value)| {
+        let is_marker = MARKERS.iter().any(|marker| marker == name);
+        out.push_str(&if is_marker { format!(r#""{}""#, encoded(name)) } else { quoted(name) });
+        out.push(':');
+        write(out, value);
     });
-    format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
 }
 
 /// Writes a value.
 pub fn write(document: &Document) -> String {
-    match document {
+    let mut out = String::with_capacity(size::max_length(document));
+    write_to(&mut out, document);
+    out.shrink_to_fit();
+    out
+}
+
+fn write_to(out: &mut String, document: &Document) {
+    let text = match document {
         Document::Counter(amount) => amount.to_string(),
         Document::Register(bytes) => quoted(bytes),
         Document::Flag(is_on) => is_on.to_string(),
@@ -85,15 +106,15 @@ pub fn write(document: &Document) -> String {
                 STANDARD.encode(sketch.as_bytes())
             )
         }
-        Document::Set(members) => list(members.iter().map(|member| quoted(member))),
+        Document::Set(members) => return write_names(out, members),
         Document::Sorted(members) => {
-            format!(
-                r#"{{"$scores":{}}}"#,
-                fields(members.iter().map(|(name, it)| (name, write_score(it))))
-            )
+            out.push_str(r#"{"$scores":"#);
+            write_fields(out, members, |out, score| out.push_str(&write_score(score)));
+            return out.push('}');
         }
-        Document::Map(map) => fields(map.iter().map(|(name, value)| (name, write(value)))),
-    }
+        Document::Map(map) => return write_fields(out, map, write_to),
+    };
+    out.push_str(&text);
 }
 
 /// A score is a number, unless JSON has none for it.
@@ -122,17 +143,20 @@ pub fn write_update(update: &Update) -> String {
             format!(r#"{{"observe":{}}}"#, write(&Document::Distinct(sketch.clone())))
         }
         Update::Members(members) => {
-            let those = |which| {
-                list(members.iter().filter(|(_, it)| **it == which).map(|(name, _)| quoted(name)))
+            let those = |is_inserted| {
+                let mut out = String::new();
+                write_names(&mut out, members.keys().filter(|name| members[*name] == is_inserted));
+                out
             };
             format!(r#"{{"insert":{},"remove":{}}}"#, those(true), those(false))
         }
         Update::Fields(map) | Update::Scores(map) => {
-            let updates = map
-                .iter()
-                .map(|(name, it)| (name, it.as_ref().map_or("null".to_owned(), write_update)));
+            let mut fields = String::new();
+            write_fields(&mut fields, map, |out, update| {
+                out.push_str(&update.as_ref().map_or("null".to_owned(), write_update));
+            });
             let name = if update.kind() == Kind::Map { "fields" } else { "scores" };
-            format!(r#"{{"{name}":{}}}"#, fields(updates))
+            format!(r#"{{"{name}":{fields}}}"#)
         }
         Update::Set(document) => format!(r#"{{"set":{}}}"#, write(document)),
     }

@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! db           the handle: timeouts, limits, and single operations
+//! budget       the memory and the work of one request
 //! objects      get, put and delete with contexts and siblings, as in the paper
 //! values       keys with one value, as Redis clients see them
 //! collections  sets, maps and other typed values, in any bucket
@@ -16,6 +17,7 @@
 //! json         the JSON form of typed values, which strong keys also store
 //! ```
 
+mod budget;
 mod collections;
 pub mod context;
 mod db;
@@ -29,8 +31,11 @@ mod strong;
 mod typed;
 mod values;
 
+pub use budget::{
+    Budget, MAX_REQUEST_BYTES, MEMBER_BYTES, Resources, STEPS_PER_PAUSE, UNRESERVED_BYTES,
+};
 pub use collections::{MAX_DOCUMENT_BYTES, MemberPage, as_string, has_members};
-pub use db::{Db, Expiry};
+pub use db::{Db, Expiry, response_bytes};
 pub use error::{Error, HAS_SIBLINGS, SizeLimit};
 pub use node::{KeyLock, Node};
 pub use objects::{Guard, Idempotency, Mutation, Put, Written};

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use stator_core::access::Denied;
 use stator_core::membership::admin::AdminReply;
-use stator_core::object::ObjectKey;
+use stator_core::object::{BucketName, ObjectKey};
 use stator_core::protocol::request::{ClientReply, Operation};
 use stator_core::ring::view::View;
 use stator_core::time::{Instant, WallTime};
@@ -17,6 +18,11 @@ pub type KeyLock = Box<dyn Send + Sync>;
 pub trait Node: Sync {
     /// Sends an operation to the shard of its key, which answers within `timeout`.
     fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientReply>;
+
+    /// Refuses a value that is too large for this client or this bucket, so that a call can fail before its first write.
+    fn check_value(&self, _bucket: &BucketName, _bytes: usize) -> Result<(), Denied> {
+        Ok(())
+    }
 
     /// Asks the cluster to allow typed objects, which requires that all members support them.
     fn enable_types(&self, timeout: Duration) -> BoxFuture<'_, AdminReply>;

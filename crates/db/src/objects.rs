@@ -8,9 +8,8 @@ use stator_core::protocol::request::{
 };
 use stator_core::strong::{Change, Condition, Write};
 use stator_core::time::WallTime;
-use stator_core::types::{Document, Kind, Tally, TypeError, Update};
+use stator_core::types::{Document, Kind, Tally, Update};
 
-use crate::collections::strong_value;
 use crate::typed::{self, TypedObject};
 use crate::{Db, Error, Expiry, MAX_DOCUMENT_BYTES, Updated, json};
 
@@ -93,7 +92,12 @@ impl Db<'_> {
         }
         let object = TypedObject::new(self, key, reply);
         let content = match object.value(MAX_DOCUMENT_BYTES).await? {
-            Some(document) => Content::Value(json::to_value(&document, object.head.expires_at)),
+            Some(document) => {
+                let value = self.to_value(&document, object.head.expires_at).await?;
+                // The digest is that of an encoded copy.
+                self.budget.reserve(value.bytes.len()).await?;
+                Content::Value(value)
+            }
             None => Content::Tombstone,
         };
         let state = object.head.shown_as(&object.reply.state, content);
@@ -201,7 +205,8 @@ impl Db<'_> {
             let value = NewValue::Value(self.stored_form(&value).await?);
             return self.put_row(key, context, value, Precedence::Newest).await;
         }
-        let (document, expiry) = (document_in(&value)?, value.metadata.expires_at.into());
+        let (document, expiry) =
+            (self.document_in(&value).await?, value.metadata.expires_at.into());
         if context.is_none() || document.kind().container().is_none() {
             let updated = self.update(&key, &Update::Set(document), expiry).await?;
             return updated.written.ok_or(Error::Mismatched);
@@ -217,14 +222,21 @@ impl Db<'_> {
 
     /// A typed value that a client puts, as a strong key stores it.
     async fn stored_form(&self, value: &Value) -> Result<Value, Error> {
-        let document = document_in(value)?;
+        let document = self.document_in(value).await?;
         if document.is_empty() {
             let why = "a set or map without members doesn't exist: delete the key instead";
             return Err(Error::invalid(why));
         }
         self.enable_types().await?;
-        let stored = strong_value(&document, value.metadata.expires_at);
+        let stored = self.strong_value(&document, value.metadata.expires_at).await?;
         self.check_size(stored.bytes.len()).map(|()| stored)
+    }
+
+    async fn document_in(&self, value: &Value) -> Result<Document, Error> {
+        if value.metadata.user.len() > usize::from(json::kind_of(value).is_some()) {
+            return Err(Error::invalid("a typed object has no metadata: put it into a field"));
+        }
+        self.parse(&value.bytes, json::read).await
     }
 
     async fn renew(&self, key: &ObjectKey, at: Option<WallTime>) -> Result<PutReply, Error> {
@@ -238,14 +250,6 @@ impl Db<'_> {
         }
         typed::expire(self, key, at).await
     }
-}
-
-fn document_in(value: &Value) -> Result<Document, TypeError> {
-    if value.metadata.user.len() > usize::from(json::kind_of(value).is_some()) {
-        let why = "a typed object has no metadata: put it into a field";
-        return Err(TypeError::Invalid(why.to_owned()));
-    }
-    json::read(&value.bytes)
 }
 
 /// Turns each increment of a repeatable update into the only one of a writer.

@@ -65,7 +65,9 @@ impl Scan {
             quorum: db.quorum,
             members: None,
         };
-        let mut page = db.list(request).await?;
+        // The caller drops each page before it asks for the next.
+        let scope = db.budget.scope();
+        let mut page = db.with_budget(&scope).list(request).await?;
         for entry in &mut page.entries {
             entry.outline = outline(std::mem::take(&mut entry.outline), entry.is_emptied);
         }

@@ -21,7 +21,7 @@ use stator_core::strong::{Change, Condition, MEMORY, Revision, Work, Write};
 use stator_core::time::{Instant, WallTime};
 use stator_core::types::TypeError;
 
-use crate::{Db, Error, HAS_SIBLINGS, KeyLock, Node, json};
+use crate::{Budget, Db, Error, HAS_SIBLINGS, KeyLock, Node, json};
 
 /// The pause after another node has written first.
 const BACKOFF: Duration = Duration::from_millis(1);
@@ -65,7 +65,8 @@ impl Db<'_> {
         let until = self.node.instant().after(self.remaining());
         let _lock = self.node.lock(key, self.remaining()).await.ok_or(Error::Contended)?;
         loop {
-            let state = self.read_strong(key).await?;
+            let scope = self.budget.scope();
+            let state = self.with_budget(&scope).read_strong(key).await?;
             let revision = Revision::of(&state);
             if watch.is_some_and(|watch| !watch.holds(revision, self.node.instant())) {
                 return Ok(None);
@@ -94,9 +95,9 @@ impl Db<'_> {
 
     pub(crate) async fn read_strong(&self, key: &ObjectKey) -> Result<StrongState, Error> {
         self.check_majority(key)?;
-        let request = StrongRequest { key: key.clone(), work: Work::Read, context: None };
-        match self.strong(request).await?.reply {
-            StrongReply::State(state) => Ok(state),
+        let request = || StrongRequest { key: key.clone(), work: Work::Read, context: None };
+        match self.read(|| Operation::Strong(request())).await? {
+            Done::Strong(StrongDone { reply: StrongReply::State(state), .. }) => Ok(state),
             _ => Err(Error::Mismatched),
         }
     }
@@ -151,6 +152,7 @@ struct Shared {
     view: Arc<View>,
     wall: WallTime,
     max_value_bytes: usize,
+    budget: Budget,
     edited: Mutex<Edited>,
 }
 
@@ -175,6 +177,7 @@ impl Draft {
             view: db.node.view(),
             wall: db.now(),
             max_value_bytes: db.max_value_bytes,
+            budget: db.budget.scope(),
             edited: Mutex::new(Edited { content, changed: Changed::Nothing }),
         }))
     }
@@ -186,7 +189,7 @@ impl Draft {
 
     /// The database in which this is the only key.
     pub fn db(&self) -> Db<'_> {
-        Db::new(self, Duration::ZERO, self.0.max_value_bytes)
+        Db::new(self, Duration::ZERO, self.0.max_value_bytes).with_budget(&self.0.budget)
     }
 
     /// Undoes the writes of a step if it fails.

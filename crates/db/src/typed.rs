@@ -13,17 +13,20 @@ use futures_util::future::join_all;
 use stator_core::object::{Container, Content, ObjectKey, ObjectState};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::request::{
-    GetReply, ListPage, ListPosition, ListRequest, MembersOf, RequestError,
+    GetReply, ListEntry, ListPage, ListPosition, ListRequest, MembersOf, RequestError,
 };
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::types::{Document, Head, Kind, TypeError, member_value};
 
 pub use self::update::Updated;
 pub(crate) use self::update::{expire, update};
-use crate::{Db, Error, json};
+use crate::collections::NESTED_BYTES;
+use crate::{Db, Error, MEMBER_BYTES, json};
 
 /// How many rows are read or written at a time.
 const BATCH: usize = 64;
+/// The work of reading or writing a row.
+const ROW_STEPS: usize = 2048;
 /// How many rows a page of members has: the first one when only their existence matters, and all others.
 const FIRST_PAGE: u32 = 4;
 const PAGE: u32 = 1024;
@@ -69,6 +72,9 @@ impl<'a> TypedObject<'a> {
         let (head, rows) = read_rows(db, key, container, names).await?;
         let object = Self::new(db, key, head);
         let members = object.members_among(container, names, &rows);
+        if let Some(Document::Map(fields)) = &members {
+            db.budget.reserve(fields.values().map(shown_bytes).sum()).await?;
+        }
         Ok((object, members))
     }
 
@@ -117,8 +123,10 @@ impl<'a> TypedObject<'a> {
         let (mut count, mut after) = (0, None);
         loop {
             let limit = if after.is_none() && enough == 1 { FIRST_PAGE } else { PAGE };
-            let page = self.page(container, after, limit).await?;
-            (count, after) = (count + page.members.len(), page.next);
+            let scope = self.db.budget.scope();
+            let page = self.rows(&self.db.with_budget(&scope), after, limit).await?;
+            let members = page.entries.iter().filter_map(|row| self.member_in(row, container));
+            (count, after) = (count + members.count(), page.next);
             if count >= enough || after.is_none() {
                 return Ok(count);
             }
@@ -137,8 +145,44 @@ impl<'a> TypedObject<'a> {
         after: Option<ListPosition>,
         limit: u32,
     ) -> Result<Page, Error> {
+        let scope = self.db.budget.scope();
+        let page = self.rows(&self.db.with_budget(&scope), after, limit).await?;
+        let mut members = Vec::with_capacity(page.entries.len());
+        for row in page.entries {
+            let Some((name, value)) = self.member_in(&row, container) else { continue };
+            let value_bytes = match &value {
+                Document::Register(bytes) => bytes.len(),
+                _ if container == Container::Set => 0,
+                other => row.bytes as usize + shown_bytes(other),
+            };
+            self.db.budget.reserve(MEMBER_BYTES + name.len() + value_bytes).await?;
+            // A slice would keep its whole row in memory.
+            let value = match value {
+                Document::Register(bytes) => Document::Register(Bytes::copy_from_slice(&bytes)),
+                other => other,
+            };
+            members.push(Member {
+                position: row.position,
+                name: Bytes::copy_from_slice(&name),
+                value,
+            });
+        }
+        Ok(Page { members, next: page.next })
+    }
+
+    fn member_in(&self, row: &ListEntry, container: Container) -> Option<(Bytes, Document)> {
+        let (_, name) = row.key.member().filter(|(of, _)| *of == container)?;
+        Some((name, member_value(&row.outline, self.head.floor)?))
+    }
+
+    async fn rows(
+        &self,
+        db: &Db<'_>,
+        after: Option<ListPosition>,
+        limit: u32,
+    ) -> Result<ListPage, Error> {
         let (mut round, mut retries) = (CollectRound::default(), 1..MAX_ATTEMPTS);
-        let page = loop {
+        loop {
             let request = ListRequest {
                 bucket: self.key.bucket().clone(),
                 partition: self.db.partitions()?.partition_of(self.key.token()),
@@ -147,37 +191,31 @@ impl<'a> TypedObject<'a> {
                 quorum: self.db.quorum,
                 members: Some(MembersOf { key: self.key.key().clone(), round }),
             };
-            match self.list(request).await {
+            match self.list(db, request).await {
                 Err(Error::Request(RequestError::LaterRound(later)))
                     if retries.next().is_some() =>
                 {
                     round = later;
                 }
-                page => break page?,
+                page => return page,
             }
-        };
-        let members = page.entries.into_iter().filter_map(|entry| {
-            let (_, name) = entry.key.member().filter(|(of, _)| *of == container)?;
-            let value = member_value(&entry.outline, self.head.floor)?;
-            Some(Member { position: entry.position, name, value })
-        });
-        Ok(Page { members: members.collect(), next: page.next })
+        }
     }
 
     /// Fallbacks can't list. So where a sloppy get is answered by one primary and a fallback, that primary alone lists.
-    async fn list(&self, request: ListRequest) -> Result<ListPage, Error> {
-        if !self.db.is_sloppy(self.key.bucket()) {
-            return self.db.list(request).await;
+    async fn list(&self, db: &Db<'_>, request: ListRequest) -> Result<ListPage, Error> {
+        if !db.is_sloppy(self.key.bucket()) {
+            return db.list(request).await;
         }
         let answered = self.reply.answered;
         if answered.fallbacks == 0 || answered.primaries > 1 {
-            match self.db.first_attempt().list(request.clone()).await {
+            match db.first_attempt().list(request.clone()).await {
                 Err(error) if error.is_unavailable() => {}
                 page => return page,
             }
         }
         let quorum = QuorumOptions { r: Some(Level::One), ..request.quorum };
-        self.db.list(ListRequest { quorum, ..request }).await
+        db.list(ListRequest { quorum, ..request }).await
     }
 
     /// Those of some rows that are members; none if there are none.
@@ -208,15 +246,27 @@ async fn read_rows(
     names: &[Bytes],
 ) -> Result<(GetReply, Vec<GetReply>), Error> {
     // The head is last, so that it is at least as new as the members of earlier batches.
-    let members = names.iter().map(|name| key.of_member(container, name));
-    let keys: Vec<ObjectKey> = members.chain([key.clone()]).collect();
-    let mut rows = Vec::with_capacity(keys.len());
-    for keys in keys.chunks(BATCH) {
-        for reply in join_all(keys.iter().map(|key| db.get_row(key.clone()))).await {
+    let key_at = |at: usize| {
+        names.get(at).map_or_else(|| key.clone(), |name| key.of_member(container, name))
+    };
+    let mut rows = Vec::new();
+    while rows.len() <= names.len() {
+        let batch = rows.len()..(rows.len() + BATCH).min(names.len() + 1);
+        db.budget.spend(batch.len() * (ROW_STEPS + key.key().as_bytes().len())).await;
+        for reply in join_all(batch.map(|at| db.get_row(key_at(at)))).await {
             rows.push(reply?);
         }
     }
     Ok((rows.pop().ok_or(Error::Mismatched)?, rows))
+}
+
+/// The memory of a field's value as a document and as a string, beside the bytes of its row.
+fn shown_bytes(value: &Document) -> usize {
+    match value {
+        Document::Register(_) => 0,
+        _ if value.kind().container().is_none() => json::max_written_bytes(value),
+        _ => NESTED_BYTES + value.len() * MEMBER_BYTES + json::max_written_bytes(value),
+    }
 }
 
 /// A state without the members of a set or a map, as clients of plain objects see it.

@@ -9,14 +9,15 @@ use stator_core::time::WallTime;
 use stator_core::types::{Head, Kind, TypeError, Update};
 
 use crate::typed::{self, TypedObject};
-use crate::{Db, Error, Expiry, MAX_DOCUMENT_BYTES, as_string, has_members, json};
+use crate::{Budget, Db, Error, Expiry, MAX_DOCUMENT_BYTES, as_string, has_members, json};
 
 /// The result of [`Db::find`]. A write that builds on it does not replace a later value.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Found {
     /// None if the key was never written, was deleted or has expired. A set or a map may lack its members.
     pub value: Option<Value>,
     seen: Seen,
+    _memory: Option<Budget>,
 }
 
 #[derive(Clone, Debug)]
@@ -28,7 +29,7 @@ enum Seen {
 
 impl Found {
     /// The result for a key that no object can have.
-    pub const MISSING: Self = Self { value: None, seen: Seen::Plain(None) };
+    pub const MISSING: Self = Self { value: None, seen: Seen::Plain(None), _memory: None };
 
     pub fn expires_at(&self) -> Option<WallTime> {
         self.value.as_ref()?.metadata.expires_at
@@ -43,16 +44,20 @@ impl Found {
 impl Db<'_> {
     /// Reads a key's value.
     pub async fn find(&self, key: &ObjectKey) -> Result<Found, Error> {
-        if key.bucket().is_strong() {
-            let state = self.read_strong(key).await?;
-            let seen = Seen::Strong(Revision::of(&state));
-            return Ok(Found { value: state.value().cloned(), seen });
-        }
-        let reply = self.get_row(key.clone()).await?;
-        if Head::of(&reply.state).value.is_some() {
-            return Box::pin(self.find_typed(key, reply)).await;
-        }
-        Ok(Found { value: newest(&reply.state, self.now()), seen: Seen::Plain(reply.context) })
+        let scope = self.budget.scope();
+        let db = self.with_budget(&scope);
+        let (value, seen) = if key.bucket().is_strong() {
+            let state = db.read_strong(key).await?;
+            (state.value().cloned(), Seen::Strong(Revision::of(&state)))
+        } else {
+            let reply = db.get_row(key.clone()).await?;
+            if Head::of(&reply.state).value.is_some() {
+                Box::pin(db.find_typed(key, reply)).await?
+            } else {
+                (newest(&reply.state, self.now()), Seen::Plain(reply.context))
+            }
+        };
+        Ok(Found { value, seen, _memory: Some(scope) })
     }
 
     /// Stores a value without a read.
@@ -199,16 +204,20 @@ impl Db<'_> {
         Ok(true)
     }
 
-    async fn find_typed(&self, key: &ObjectKey, reply: GetReply) -> Result<Found, Error> {
+    async fn find_typed(
+        &self,
+        key: &ObjectKey,
+        reply: GetReply,
+    ) -> Result<(Option<Value>, Seen), Error> {
         let object = TypedObject::new(self, key, reply);
         let value = match object.head.live(self.now()) {
-            Some(document) if !object.is_emptied().await? => Some(Value {
-                bytes: as_string(document),
-                ..json::to_value(document, object.head.expires_at)
-            }),
+            Some(document) if !object.is_emptied().await? => {
+                let value = self.to_value(document, object.head.expires_at).await?;
+                Some(Value { bytes: as_string(document), ..value })
+            }
             _ => None,
         };
-        Ok(Found { value, seen: Seen::Typed(object.reply.context) })
+        Ok((value, Seen::Typed(object.reply.context)))
     }
 
     /// If the key has changed, the later write stays.

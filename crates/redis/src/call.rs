@@ -8,17 +8,14 @@ use stator_core::time::WallTime;
 use stator_core::types::{Document, Kind, Update};
 use stator_db::{Db, Draft, Expiry, Found, Updated, has_members};
 
-use crate::{Access, Answer, Command, Failure, Handler, Reply, Script, ScriptCommands, database};
+use crate::{Answer, Command, Failure, Handler, Script, ScriptCommands, database};
 
 /// How many keys of one command are handled at a time.
 pub(crate) const CONCURRENT_KEYS: usize = 32;
 /// The most bytes of values in one reply.
 pub(crate) const MAX_REPLY_BYTES: usize = 64 << 20;
-/// Values up to this size need no reservation, so that small requests go on while large ones hold all memory.
-const UNRESERVED_BYTES: usize = 4096;
-
-/// Gives memory back when it is dropped.
-pub type Reservation = Box<dyn Send + Sync>;
+/// The memory of an argument once a command has made a key or a member of it.
+const ARGUMENT_BYTES: usize = 192;
 
 /// What commands need beside the database.
 pub trait Host: Sync {
@@ -29,9 +26,6 @@ pub trait Host: Sync {
 
     /// Whether the client has a right on a key.
     fn check(&self, right: Right, key: &ObjectKey) -> Result<(), Denied>;
-
-    /// Waits for memory for a value on its way to the client.
-    fn reserve(&self, bytes: usize) -> BoxFuture<'_, Result<Reservation, Failure>>;
 
     /// Keeps a script for `EVALSHA`.
     fn keep_script(&self, source: &Bytes) -> Result<(), Failure>;
@@ -58,9 +52,7 @@ impl Client<'_> {
         if call.is_strong() && (command.needs_draft)(arguments) && !call.arg(1).is_empty() {
             return Box::pin(call.run_atomically()).await;
         }
-        let reply = call.run().await?;
-        // A write has reserved before it wrote: afterwards, its reply must not fail.
-        if command.access == Access::Writes { Ok(reply) } else { self.reserve(reply).await }
+        call.run().await
     }
 
     /// Executes a command on a draft. After an error, the draft is unchanged.
@@ -70,28 +62,14 @@ impl Client<'_> {
         command: &'static Command,
         arguments: &[Bytes],
     ) -> Answer {
-        let db = draft.db();
-        let call =
-            Call { is_on_draft: true, ..Call::new(Client { db: &db, ..self }, command, arguments) };
-        draft.undo_on_error(call.run()).await
+        let scope = self.db.budget().scope();
+        let db = draft.db().with_budget(&scope);
+        draft.undo_on_error(Call::new(Client { db: &db, ..self }, command, arguments).run()).await
     }
 
     /// The name of an object in the client's database.
     pub fn key(&self, name: &Bytes) -> Result<ObjectKey, Failure> {
         object_key(database::bucket(self.database), name, self.host.max_key_bytes())
-    }
-
-    /// Reserves memory for the large values of a reply, until it is sent.
-    pub(crate) async fn reserve(self, mut reply: Reply) -> Answer {
-        let mut large = Vec::new();
-        reply.find_values_above(UNRESERVED_BYTES, &mut large);
-        for value in large {
-            if let Reply::Bulk(bytes) = value {
-                let reservation = self.host.reserve(bytes.len()).await?;
-                *value = Reply::Reserved(with_reservation(std::mem::take(bytes), reservation));
-            }
-        }
-        Ok(reply)
     }
 }
 
@@ -103,16 +81,16 @@ pub(crate) struct Call<'a> {
     pub(crate) command: &'static Command,
     /// The command's name and its arguments, as many as its arity allows.
     pub(crate) arguments: &'a [Bytes],
-    is_on_draft: bool,
 }
 
 impl<'a> Call<'a> {
     const fn new(client: Client<'a>, command: &'static Command, arguments: &'a [Bytes]) -> Self {
-        Self { db: client.db, client, command, arguments, is_on_draft: false }
+        Self { db: client.db, client, command, arguments }
     }
 
     async fn run(self) -> Answer {
         self.command.check_supported(self.client.database)?;
+        self.reserve(self.arguments.len() * ARGUMENT_BYTES).await?;
         match self.command.handler {
             Handler::Function(function) => function(self).await,
             _ => Err(Failure::err(format!("{} needs a connection", self.command.name))),
@@ -121,8 +99,7 @@ impl<'a> Call<'a> {
 
     async fn run_atomically(self) -> Answer {
         let edit = |draft: Draft| async move {
-            let reply = self.client.execute_on(&draft, self.command, self.arguments).await?;
-            self.client.reserve(reply).await
+            self.client.execute_on(&draft, self.command, self.arguments).await
         };
         self.db.modify(&self.key()?, edit).await
     }
@@ -201,36 +178,15 @@ impl<'a> Call<'a> {
         Ok(self.db.update(&self.client.key(name)?, update, Expiry::Default).await?)
     }
 
-    /// Reserves memory for a reply before a write. The reply of a draft gets its memory before the draft is written.
-    pub(crate) async fn reserve(&self, reply: Reply) -> Answer {
-        if self.is_on_draft { Ok(reply) } else { self.client.reserve(reply).await }
+    /// Waits for the memory and the time to build something.
+    pub(crate) async fn reserve(&self, bytes: usize) -> Result<(), Failure> {
+        Ok(self.db.budget().reserve(bytes).await?)
     }
 
-    /// Builds a value that may be much larger than the request, once there is memory for it.
-    pub(crate) async fn build(
-        &self,
-        bytes: usize,
-        build: impl FnOnce() -> Bytes,
-    ) -> Result<Bytes, Failure> {
-        if bytes <= UNRESERVED_BYTES {
-            return Ok(build());
-        }
-        let reservation = self.client.host.reserve(bytes).await?;
-        Ok(with_reservation(build(), reservation))
+    /// The same call with the database of a [`Budget::scope`](stator_db::Budget::scope).
+    pub(crate) const fn with_db(self, db: &'a Db<'a>) -> Self {
+        Self { db, client: Client { db, ..self.client }, ..self }
     }
-}
-
-/// The same bytes, which keep a reservation as long as they live.
-fn with_reservation(bytes: Bytes, reservation: Reservation) -> Bytes {
-    struct Owner(Bytes, #[expect(dead_code, reason = "it is only dropped")] Reservation);
-
-    impl AsRef<[u8]> for Owner {
-        fn as_ref(&self) -> &[u8] {
-            &self.0
-        }
-    }
-
-    Bytes::from_owner(Owner(bytes, reservation))
 }
 
 pub fn object_key(

@@ -4,6 +4,27 @@
 //! Patterns come from clients. However many stars a pattern has, matching takes at most its length
 //! times that of the text, and no recursion.
 
+use crate::Failure;
+
+const MAX_PATTERN_BYTES: usize = 1024;
+
+/// Refuses a pattern that is too long to be matched in a bounded time.
+pub fn check(pattern: &[u8]) -> Result<(), Failure> {
+    if pattern.len() <= MAX_PATTERN_BYTES {
+        return Ok(());
+    }
+    Err(Failure::err(format!(
+        "the pattern has {} bytes: at most {MAX_PATTERN_BYTES} are allowed",
+        pattern.len()
+    )))
+}
+
+/// An upper bound for the steps of [`matches()`]. Only the part after a star is tried more than once.
+pub fn max_steps(pattern: &[u8], text_bytes: usize) -> usize {
+    let star = pattern.iter().position(|&byte| byte == b'*').unwrap_or(pattern.len());
+    pattern.len() + (pattern.len() - star) * text_bytes
+}
+
 /// Whether the pattern matches all of `text`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let (mut pattern, mut text) = (pattern, text);

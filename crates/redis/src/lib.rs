@@ -24,10 +24,10 @@ mod table;
 mod time;
 mod transaction;
 
-pub use call::{Client, Host, Reservation, integer, object_key};
+pub use call::{Client, Host, integer, object_key};
 pub use command::{Access, Arity, Command, Handler, Keys, Rights, Session};
 pub use commands::script::{Script, ScriptCommands, script_body};
 pub use failure::{Answer, Failure};
-pub use reply::{Protocol, Reply};
+pub use reply::{Elements, Protocol, Reply};
 pub use table::{commands, find};
 pub use transaction::{AtomicStep, Plan, Queued, Transaction};

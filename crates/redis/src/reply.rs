@@ -36,8 +36,6 @@ pub enum Reply {
     /// A bulk string in RESP2.
     Score(f64),
     Bulk(Bytes),
-    /// A bulk string whose memory is reserved until it is dropped.
-    Reserved(Bytes),
     Null,
     /// Of a transaction that was not carried out.
     NullArray,
@@ -57,6 +55,9 @@ pub enum Reply {
     /// An array in RESP2.
     Set(Vec<Reply>),
 }
+
+/// The replies that follow the head of an array or a map.
+pub type Elements = Box<dyn Iterator<Item = Reply> + Send>;
 
 impl Reply {
     pub const OK: Self = Self::Simple("OK");
@@ -90,24 +91,21 @@ impl Reply {
         Self::Integer(i64::try_from(count).unwrap_or(i64::MAX))
     }
 
-    /// Collects the bulk strings that have more than `size` bytes and no reservation.
-    pub(crate) fn find_values_above<'a>(&'a mut self, size: usize, found: &mut Vec<&'a mut Self>) {
-        if matches!(self, Self::Bulk(bytes) if bytes.len() > size) {
-            return found.push(self);
-        }
-        match self {
-            Self::Array(replies) | Self::Set(replies) => {
-                for reply in replies {
-                    reply.find_values_above(size, found);
-                }
-            }
+    /// About how much memory the reply takes, if no two of its values share their bytes.
+    pub fn bytes(&self) -> usize {
+        let content = match self {
+            Self::Status(text) | Self::Error(text) => text.len(),
+            Self::Bulk(bytes) => bytes.len(),
+            Self::Array(replies)
+            | Self::Push(replies)
+            | Self::Set(replies)
+            | Self::Several(replies) => replies.iter().map(Self::bytes).sum(),
             Self::Map(pairs) | Self::Pairs(pairs) => {
-                for (_, value) in pairs {
-                    value.find_values_above(size, found);
-                }
+                pairs.iter().map(|(key, value)| key.bytes() + value.bytes()).sum()
             }
-            _ => {}
-        }
+            _ => 0,
+        };
+        size_of::<Self>() + content
     }
 
     /// Writes what precedes the bytes of a bulk string, so that a large one need not be copied.
@@ -120,21 +118,27 @@ impl Reply {
         out.put_slice(b"\r\n");
     }
 
-    pub fn write(&self, protocol: Protocol, out: &mut BytesMut) {
+    pub fn write(self, protocol: Protocol, out: &mut BytesMut) {
+        for element in self.write_head(protocol, out).into_iter().flatten() {
+            element.write(protocol, out);
+        }
+    }
+
+    /// Writes a reply without its elements, and returns those. So a large reply can be sent in pieces.
+    pub fn write_head(self, protocol: Protocol, out: &mut BytesMut) -> Option<Elements> {
+        let is_resp3 = protocol == Protocol::Resp3;
         match self {
             Self::Simple(word) => line(out, '+', word),
             Self::Status(text) => line(out, '+', text.replace(['\r', '\n'], " ")),
             Self::Error(text) => line(out, '-', text.replace(['\r', '\n'], " ")),
             Self::Integer(number) => line(out, ':', number),
-            Self::Bulk(bytes) | Self::Reserved(bytes) => {
+            Self::Bulk(bytes) => {
                 Self::write_bulk_head(bytes.len(), out);
-                out.put_slice(bytes);
+                out.put_slice(&bytes);
                 Self::write_bulk_end(out);
             }
-            Self::Score(score) if protocol == Protocol::Resp3 => {
-                line(out, ',', Self::score_text(*score));
-            }
-            Self::Score(score) => Self::text(Self::score_text(*score)).write(protocol, out),
+            Self::Score(score) if is_resp3 => line(out, ',', Self::score_text(score)),
+            Self::Score(score) => Self::text(Self::score_text(score)).write(protocol, out),
             Self::Null => out.put_slice(match protocol {
                 Protocol::Resp2 => b"$-1\r\n",
                 Protocol::Resp3 => b"_\r\n",
@@ -144,37 +148,32 @@ impl Reply {
                 Protocol::Resp3 => b"_\r\n",
             }),
             Self::Later => {}
-            Self::Array(replies)
-            | Self::Push(replies)
-            | Self::Set(replies)
-            | Self::Several(replies) => {
-                match (self, protocol) {
-                    (Self::Several(_), _) => {}
-                    (Self::Push(_), Protocol::Resp3) => line(out, '>', replies.len()),
-                    (Self::Set(_), Protocol::Resp3) => line(out, '~', replies.len()),
-                    _ => line(out, '*', replies.len()),
-                }
-                for reply in replies {
-                    reply.write(protocol, out);
-                }
-            }
             Self::ArrayOf(count) => line(out, '*', count),
+            Self::Several(replies) => return Some(Box::new(replies.into_iter())),
+            Self::Push(replies) if is_resp3 => return Some(list(out, '>', replies)),
+            Self::Set(replies) if is_resp3 => return Some(list(out, '~', replies)),
+            Self::Array(replies) | Self::Push(replies) | Self::Set(replies) => {
+                return Some(list(out, '*', replies));
+            }
+            Self::Pairs(pairs) if is_resp3 => {
+                line(out, '*', pairs.len());
+                let nested = |(key, value)| [Self::ArrayOf(2), key, value];
+                return Some(Box::new(pairs.into_iter().flat_map(nested)));
+            }
             Self::Map(pairs) | Self::Pairs(pairs) => {
-                let is_nested = protocol == Protocol::Resp3 && matches!(self, Self::Pairs(_));
-                match protocol {
-                    Protocol::Resp2 => line(out, '*', pairs.len() * 2),
-                    Protocol::Resp3 => line(out, if is_nested { '*' } else { '%' }, pairs.len()),
-                }
-                for (key, value) in pairs {
-                    if is_nested {
-                        line(out, '*', 2);
-                    }
-                    key.write(protocol, out);
-                    value.write(protocol, out);
-                }
+                let (kind, count) =
+                    if is_resp3 { ('%', pairs.len()) } else { ('*', 2 * pairs.len()) };
+                line(out, kind, count);
+                return Some(Box::new(pairs.into_iter().flat_map(<[_; 2]>::from)));
             }
         }
+        None
     }
+}
+
+fn list(out: &mut BytesMut, kind: char, replies: Vec<Reply>) -> Elements {
+    line(out, kind, replies.len());
+    Box::new(replies.into_iter())
 }
 
 fn line(out: &mut BytesMut, kind: char, what: impl std::fmt::Display) {

@@ -4,6 +4,7 @@
 //! Others run in order, but not isolated. If a command or a `WATCH` was refused, none runs: the client may not have noticed.
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use stator_db::{Draft, Watch};
@@ -13,6 +14,10 @@ use crate::{Answer, Client, Command, Failure, Reply, Session, database, integer}
 /// The memory that a command takes, and each of its arguments, beside their bytes.
 const OVERHEAD: usize = 64;
 
+/// How long an atomic transaction may work on its key, which others wait for.
+const MAX_DURATION: Duration = Duration::from_secs(10);
+
+const TOO_LONG: &str = "Transaction discarded because it took more than 10 s: send fewer commands";
 const REFUSED: &str = "Transaction discarded because of previous errors.";
 const NOT_WATCHED: &str = "Transaction discarded because WATCH was refused: others may \
      have changed the keys. To accept that, send UNWATCH before MULTI";
@@ -72,6 +77,10 @@ enum Work {
 impl Transaction {
     pub const fn is_open(&self) -> bool {
         self.is_open
+    }
+
+    pub fn queued(&self) -> &[Queued] {
+        &self.queued
     }
 
     /// The memory that the queued commands take.
@@ -226,16 +235,26 @@ impl AtomicStep {
             Work::Execute { queued, watch } => (queued, *watch),
         };
         let edit = |draft: Draft| async move {
-            let mut replies = Vec::with_capacity(queued.len());
+            let (mut replies, scope) = (Vec::new(), client.db.budget().scope());
+            let until = client.db.node().instant().after(MAX_DURATION);
             for queued in queued {
                 let answer = if queued.is_unwatch() {
                     Ok(Reply::OK)
                 } else {
                     client.execute_on(&draft, queued.command, &queued.arguments).await
                 };
-                replies.push(answer.unwrap_or_else(Failure::into_reply));
+                // All or nothing: a lack of memory is no error of this one command.
+                if let Err(failure @ Failure::Refused(_)) = answer {
+                    return Err(failure);
+                }
+                let reply = answer.unwrap_or_else(Failure::into_reply);
+                scope.reserve(size_of::<Reply>() + reply.bytes()).await?;
+                replies.push(reply);
+                if client.db.node().instant() > until {
+                    return Err(Failure::other("EXECABORT", TOO_LONG));
+                }
             }
-            client.reserve(Reply::Array(replies)).await
+            Ok(Reply::Array(replies))
         };
         Ok(client.db.modify_watched(&key, watch, edit).await?.unwrap_or(Reply::NullArray))
     }

@@ -20,7 +20,7 @@ pub(crate) fn to_lua(lua: &Lua, reply: Reply, protocol: Protocol) -> Result<Valu
         (Reply::Error(text), _) => tagged(lua, "err", text),
         // Lua 5.1 has no other numbers.
         (Reply::Integer(number), _) => Ok(Value::Number(number as f64)),
-        (Reply::Bulk(bytes) | Reply::Reserved(bytes), _) => {
+        (Reply::Bulk(bytes), _) => {
             lua.create_string(&bytes).map(Value::String)
         }
         (Reply::Score(score), Protocol::Resp2) => Reply::score_text(score).into_lua(lua),

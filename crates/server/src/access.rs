@@ -6,6 +6,7 @@
 //! passwords  hashes of passwords, a few at a time, and those that were right before
 //! pass       what this cluster has signed: sessions of the console, and requests of one node to another
 //! sign_outs  how often a user may sign out
+//! limits     admits or refuses a request as a whole
 //! pace       how many requests a second users and buckets have sent
 //! sizes      how large the buckets are whose size is limited
 //! audit      who changed what, and who was refused
@@ -19,6 +20,7 @@
 mod audit;
 mod caller;
 mod guarded;
+mod limits;
 mod pace;
 mod pass;
 mod passwords;
@@ -38,6 +40,7 @@ use stator_wire::secret::{ClientKey, Secret};
 pub use self::audit::Audit;
 pub(crate) use self::caller::{Caller, Needs, On};
 pub(crate) use self::guarded::{Guarded, WATCH};
+pub(crate) use self::limits::{Admission, Counts};
 use self::pace::Pace;
 use self::pass::Signer;
 pub(crate) use self::pass::{Pass, SESSION, Session, Shown};

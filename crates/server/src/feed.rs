@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use stator_core::access::Denied;
 use stator_core::feed::{Asked, FeedError, FeedEvent, Reader, Since, Watched};
 use stator_core::protocol::request::{ClientReply, RequestError};
 use stator_core::ring::Ring;
@@ -58,9 +57,7 @@ impl Feed {
                 () = tokio::time::sleep(self.reader.wake_at(now).since(now)) => None,
             };
             while let Some((asked, reply)) = answer {
-                if let Err(RequestError::Denied(denied)) = &reply
-                    && !matches!(**denied, Denied::TooFast { .. })
-                {
+                if let Err(RequestError::Denied(denied)) = &reply {
                     return Err(FeedError::Unreadable(denied.clone().into()));
                 }
                 self.reader.answered(self.now(), asked, reply);

@@ -62,7 +62,7 @@ use std::time::Duration;
 
 use crate::access::AccessControl;
 use crate::backend::DEFAULT_TIMEOUT;
-use crate::memory;
+use crate::memory::Memory;
 use crate::tls::Tls;
 
 /// Limits of the HTTP API, and who may administer the cluster through it.
@@ -74,9 +74,8 @@ pub struct HttpConfig {
     pub max_object_bytes: usize,
     /// The time limit of requests for data that name none.
     pub request_timeout: Duration,
-    /// How much memory the bodies, long heads and unsent answers of all requests may take together,
-    /// in bytes. Beyond it, requests are refused.
-    pub memory_bytes: usize,
+    /// The memory for requests, which the node's other APIs share.
+    pub memory: Memory,
     /// What `Authorization: Bearer` must have for administration through a listener that is not on
     /// loopback, derived from the cluster's secret. Without it, nobody can administer there.
     pub admin_token: Option<String>,
@@ -106,7 +105,7 @@ impl Default for HttpConfig {
             max_key_bytes: 64 * 1024,
             max_object_bytes: 8 * 1024 * 1024,
             request_timeout: DEFAULT_TIMEOUT,
-            memory_bytes: memory::BUDGET_BYTES,
+            memory: Memory::default(),
             admin_token: None,
             is_loopback: true,
             tls: Tls::Off,

@@ -5,20 +5,34 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use stator_core::access::Denied;
 use stator_core::membership::admin::{AdminReply, AdminRequest};
-use stator_core::object::ObjectKey;
+use stator_core::object::{BucketName, ObjectKey};
 use stator_core::protocol::request::{ClientReply, Operation};
 use stator_core::ring::view::View;
 use stator_core::time::{Instant, WallTime};
 use stator_db::{Db, KeyLock, Node};
 
+use crate::access::Admission;
 use crate::backend::Backend;
 use crate::clock;
 
 #[derive(Clone)]
-pub(crate) struct LocalNode(pub(crate) Arc<dyn Backend>);
+pub(crate) enum LocalNode {
+    /// For the node's own reads.
+    Own(Arc<dyn Backend>),
+    /// For one request of a client.
+    Request(Arc<Admission>),
+}
 
 impl LocalNode {
+    fn backend(&self) -> &dyn Backend {
+        match self {
+            Self::Own(backend) => &**backend,
+            Self::Request(admission) => &**admission.client(),
+        }
+    }
+
     /// The database for the node's own reads.
     pub(crate) fn reader(&self, timeout: Duration) -> Db<'_> {
         Db::new(self, timeout, 0)
@@ -27,15 +41,23 @@ impl LocalNode {
 
 impl Node for LocalNode {
     fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientReply> {
-        self.0.request(operation, timeout)
+        match self {
+            Self::Own(backend) => backend.request(operation, timeout),
+            Self::Request(admission) => admission.request(operation, timeout).boxed(),
+        }
+    }
+
+    fn check_value(&self, bucket: &BucketName, bytes: usize) -> Result<(), Denied> {
+        let Self::Request(admission) = self else { return Ok(()) };
+        admission.client().check_value(bucket, bytes as u64)
     }
 
     fn enable_types(&self, timeout: Duration) -> BoxFuture<'_, AdminReply> {
-        self.0.admin(AdminRequest::UseTypes, timeout)
+        self.backend().admin(AdminRequest::UseTypes, timeout)
     }
 
     fn lock(&self, key: &ObjectKey, timeout: Duration) -> BoxFuture<'_, Option<KeyLock>> {
-        tokio::time::timeout(timeout, self.0.lock(key.clone())).map(Result::ok).boxed()
+        tokio::time::timeout(timeout, self.backend().lock(key.clone())).map(Result::ok).boxed()
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
@@ -43,7 +65,7 @@ impl Node for LocalNode {
     }
 
     fn view(&self) -> Arc<View> {
-        self.0.view()
+        self.backend().view()
     }
 
     fn wall(&self) -> WallTime {

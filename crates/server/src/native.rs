@@ -23,7 +23,7 @@ mod picture;
 pub use connection::{serve, serve_within};
 
 use crate::access::AccessControl;
-use crate::memory;
+use crate::memory::Memory;
 
 #[derive(Clone, Debug)]
 pub struct NativeConfig {
@@ -34,8 +34,8 @@ pub struct NativeConfig {
     pub max_object_bytes: usize,
     /// How many operations of all connections may be under way at the node; others wait.
     pub max_under_way: usize,
-    /// How much memory calls, and values on their way to clients, may take together, in bytes.
-    pub max_memory_bytes: usize,
+    /// The memory for requests, which the node's other APIs share.
+    pub memory: Memory,
     /// Who may do what, as the node's other APIs have it.
     pub access: AccessControl,
 }
@@ -46,7 +46,7 @@ impl Default for NativeConfig {
             max_key_bytes: 64 * 1024,
             max_object_bytes: 8 * 1024 * 1024,
             max_under_way: 1024,
-            max_memory_bytes: memory::BUDGET_BYTES,
+            memory: Memory::default(),
             access: AccessControl::default(),
         }
     }

@@ -25,6 +25,7 @@ mod connection;
 mod executor;
 mod front;
 mod notifications;
+mod rates;
 mod reads;
 mod request;
 mod rights;
@@ -38,7 +39,7 @@ use std::time::Duration;
 
 use crate::access::AccessControl;
 use crate::backend::DEFAULT_TIMEOUT;
-use crate::memory;
+use crate::memory::Memory;
 use crate::tls::Tls;
 
 /// Limits of the Redis protocol's API.
@@ -53,8 +54,8 @@ pub struct RespConfig {
     pub request_timeout: Duration,
     /// How many operations of all connections may be under way at the node; others wait.
     pub max_under_way: usize,
-    /// How much memory all requests, and values on their way to clients, may take together, in bytes.
-    pub max_memory_bytes: usize,
+    /// The memory for requests, which the node's other APIs share.
+    pub memory: Memory,
     /// How many bytes of replies a client may leave unread while its commands go on. As many bytes of
     /// further commands are read and stored until it reads its replies.
     pub max_unread_bytes: usize,
@@ -70,7 +71,7 @@ impl Default for RespConfig {
             max_object_bytes: 8 * 1024 * 1024,
             request_timeout: DEFAULT_TIMEOUT,
             max_under_way: 1024,
-            max_memory_bytes: memory::BUDGET_BYTES,
+            memory: Memory::default(),
             max_unread_bytes: 64 * 1024 * 1024,
             tls: Tls::Off,
             access: AccessControl::default(),

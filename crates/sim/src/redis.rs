@@ -11,8 +11,8 @@ use futures_util::future::BoxFuture;
 use stator_core::access::{Denied, Right};
 use stator_core::object::{Key, ObjectKey};
 use stator_redis::{
-    Answer, Client, Command, Failure, Host, Plan, Queued, Reply, Reservation, Script,
-    ScriptCommands, Transaction,
+    Answer, Client, Command, Failure, Host, Plan, Queued, Reply, Script, ScriptCommands,
+    Transaction,
 };
 
 pub use self::history::{CommandCall, CommandHistory, Completion};
@@ -41,10 +41,6 @@ impl Host for PlainHost {
 
     fn check(&self, _right: Right, _key: &ObjectKey) -> Result<(), Denied> {
         Ok(())
-    }
-
-    fn reserve(&self, _bytes: usize) -> BoxFuture<'_, Result<Reservation, Failure>> {
-        ready(Ok(Box::new(()) as Reservation)).boxed()
     }
 
     fn keep_script(&self, _source: &Bytes) -> Result<(), Failure> {

@@ -18,11 +18,15 @@ pub enum Denied {
         command(name, grant)
     )]
     NoRight { name: UserName, grant: Grant },
-    #[error("{whose} is limited to {most} requests a second at each node: try again in a second")]
+    #[error(
+        "{whose} is limited to {most} requests a second at each node: try again in {seconds} s"
+    )]
     TooFast {
         /// A user or a bucket.
         whose: String,
         most: u32,
+        /// More than one after a batch that was larger than the limit.
+        seconds: u32,
     },
     #[error("{whose} is limited to values of {most} bytes, and this one has {bytes}")]
     TooLarge { whose: String, most: u64, bytes: u64 },

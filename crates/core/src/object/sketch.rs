@@ -3,6 +3,8 @@
 //!
 //! Replicas compare encodings, so the hash is fixed, and equal sketches have equal bytes.
 
+use std::cmp::Reverse;
+
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -11,6 +13,8 @@ const REGISTERS: usize = 1 << INDEX_BITS;
 const HIGHEST_RANK: u8 = (u64::BITS - INDEX_BITS + 1) as u8;
 /// The size of a register's index and rank in a sparse sketch.
 const PAIR: usize = 3;
+/// Sorting fewer ranks than this is cheaper than a pass over all registers.
+const SORTED: usize = 1024;
 
 /// For each register, the highest rank of its items. A sketch lists the registers in use for as long as that is shorter.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -64,21 +68,26 @@ impl Sketch {
         (0..).zip(dense.iter().copied()).chain(listed).filter(|(_, rank)| *rank > 0)
     }
 
-    fn with(ranks: impl Iterator<Item = (u16, u8)>) -> Self {
+    fn with(mut ranks: impl Iterator<Item = (u16, u8)>) -> Self {
+        let mut first: Vec<_> = ranks.by_ref().take(SORTED).collect();
+        if first.len() < SORTED {
+            first.sort_unstable_by_key(|&(index, rank)| (index, Reverse(rank)));
+            first.dedup_by_key(|(index, _)| *index);
+            return Self::sparse(first.into_iter());
+        }
         let mut dense = vec![0; REGISTERS];
-        for (index, rank) in ranks {
+        for (index, rank) in first.into_iter().chain(ranks) {
             dense[usize::from(index)] = rank.max(dense[usize::from(index)]);
         }
         let dense = Self(dense.into());
         if dense.used().count() * PAIR >= REGISTERS {
             return dense;
         }
-        Self(
-            dense
-                .used()
-                .flat_map(|(index, rank)| [(index >> 8) as u8, index as u8, rank])
-                .collect(),
-        )
+        Self::sparse(dense.used())
+    }
+
+    fn sparse(used: impl Iterator<Item = (u16, u8)>) -> Self {
+        Self(used.flat_map(|(index, rank)| [(index >> 8) as u8, index as u8, rank]).collect())
     }
 }
 

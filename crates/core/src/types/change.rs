@@ -17,6 +17,8 @@ use crate::version::Dot;
 
 /// The most bytes of values in a row. Nodes send each other rows of at most 64 MiB, and a merge can double one.
 const MOST_BYTES: usize = 32 << 20;
+/// The most edits of one row. Each takes a pass over the row's entries.
+const MAX_EDITS: usize = 8 * MOST_ENTRIES;
 /// An upper bound for the encoded entry of a client that counts with an id.
 const ID_BYTES: usize = 128;
 /// Of how many runs of nodes a marker keeps the steps, beside those that its own delete has seen. Nodes begin a new
@@ -50,6 +52,13 @@ pub enum Edit {
     Clear(Slot),
     /// Writes a cell. The total of a node's count is the amount to add.
     Write(Slot, Cell),
+}
+
+impl Edit {
+    const fn slot(&self) -> &Slot {
+        let (Self::Clear(slot) | Self::Write(slot, _)) = self;
+        slot
+    }
 }
 
 /// What the minting replica lends to a change.
@@ -134,8 +143,20 @@ impl Change {
         self.edits.iter().map(bytes).sum()
     }
 
+    /// Refuses a change that is too large for any row, before its edits take their time.
+    pub fn check(&self) -> Result<(), TypeError> {
+        // The edits of one slot are adjacent.
+        let writes = |edits: &&[Edit]| edits.iter().any(|edit| matches!(edit, Edit::Write(..)));
+        let slots = self.edits.chunk_by(|a, b| a.slot() == b.slot()).filter(writes);
+        if self.edits.len() > MAX_EDITS || slots.count() > MOST_ENTRIES {
+            return Err(TypeError::Full);
+        }
+        Ok(())
+    }
+
     /// Applies the change to a row into which [`Self::seen`] was merged. After an error the state must be dropped.
     pub fn apply(&self, state: &mut ObjectState, minter: Minter<'_>) -> Result<(), TypeError> {
+        self.check()?;
         let wall = minter.wall;
         let before = size(state, wall);
         let upto = state.newest_stamp();
@@ -206,8 +227,7 @@ impl Change {
         out.put_u8(u8::from(self.is_whole));
         put_number(&mut out, self.edits.len() as u64);
         for edit in &self.edits {
-            let (Edit::Clear(slot) | Edit::Write(slot, _)) = edit;
-            put_slot(&mut out, slot.as_ref());
+            put_slot(&mut out, edit.slot().as_ref());
             out.put_u8(u8::from(matches!(edit, Edit::Write(..))));
             if let Edit::Write(_, cell) = edit {
                 cell.put(&mut out);

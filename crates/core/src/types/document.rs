@@ -280,20 +280,24 @@ impl Update {
     }
 
     /// A value without the members that this update does not name; none if nothing is left.
-    pub fn named_in(&self, mut value: Document) -> Option<Document> {
-        match (self, &mut value) {
-            (Self::Members(named), Document::Set(members)) => {
-                members.retain(|name| named.contains_key(name));
-            }
-            (Self::Scores(named), Document::Sorted(members)) => {
-                members.retain(|name, _| named.contains_key(name));
-            }
-            (Self::Fields(named), Document::Map(fields)) => {
-                fields.retain(|name, _| named.contains_key(name));
-            }
-            _ => {}
+    pub fn named_in(&self, value: &Document) -> Option<Document> {
+        fn pick<T: Clone>(
+            named: &BTreeMap<Bytes, Option<Update>>,
+            all: &BTreeMap<Bytes, T>,
+        ) -> BTreeMap<Bytes, T> {
+            named.keys().filter_map(|name| Some((name.clone(), all.get(name)?.clone()))).collect()
         }
-        Some(value).filter(|value| !value.is_empty())
+        let named = match (self, value) {
+            (Self::Members(named), Document::Set(members)) => Document::Set(
+                named.keys().filter(|name| members.contains(*name)).cloned().collect(),
+            ),
+            (Self::Scores(named), Document::Sorted(members)) => {
+                Document::Sorted(pick(named, members))
+            }
+            (Self::Fields(named), Document::Map(fields)) => Document::Map(pick(named, fields)),
+            _ => value.clone(),
+        };
+        Some(named).filter(|named| !named.is_empty())
     }
 
     /// Refuses names that are too long, deep nesting, and increments that are repeated too late.

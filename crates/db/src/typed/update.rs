@@ -17,8 +17,8 @@ use stator_core::protocol::request::{
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{Change, Document, Edit, Head, Update, member_value};
 
-use super::{BATCH, MAX_ATTEMPTS, TypedObject, read_rows};
-use crate::{Db, Error};
+use super::{BATCH, MAX_ATTEMPTS, ROW_STEPS, TypedObject, read_rows};
+use crate::{Db, Error, MEMBER_BYTES};
 
 /// The result of an update. Of a set or a map, both values have only the members that the update names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -99,17 +99,28 @@ impl<'a> Updater<'a> {
             Update::Set(document) => &Update::with_members_of(document.clone()),
             other => other,
         };
-        let (names, mut changes) = row_changes(update);
+        let (names, mut stores, mut row_bytes) = (names_in(update), false, 0);
+        for name in &names {
+            let change = row_change(update, name);
+            change.check()?;
+            self.db.check_value(self.key.bucket(), change.bytes())?;
+            stores |= change.bytes() > 0;
+            if container != Container::Set {
+                row_bytes += MEMBER_BYTES / 2 + change.bytes();
+            }
+        }
+        // The new values are slices of the written rows.
+        self.db.budget.reserve(row_bytes).await?;
         // Replaced members go with the floor, so their rows need not be read.
         let (mut object, rows) = self.read(container, if replaces { &[] } else { &names }).await?;
         if !replaces {
             object = object.of_kind(update.kind()).await?;
         }
         let before = object.members_among(container, &names, &rows);
-        let expected = update.apply(before.clone())?;
-        let mut updated = Updated { before, after: expected, written: None };
+        update.apply(before.clone())?;
+        let mut updated = Updated { before, after: None, written: None };
         let mut within = (object.head.floor, Stamp::default());
-        if changes.iter().any(|change| change.bytes() > 0) {
+        if stores {
             let mut change = self.head_change(&object);
             if replaces || object.head.value.as_ref().is_some_and(|old| old.kind() != update.kind())
             {
@@ -123,20 +134,21 @@ impl<'a> Updater<'a> {
         } else if updated.before.is_none() {
             return Ok(updated);
         }
-        let mut rows = rows.iter();
-        for change in &mut changes {
-            change.seen = Some(rows.next().map(GetReply::seen).unwrap_or_default());
-            change.within = Some(within);
-        }
-        let keys = names.iter().map(|name| self.key.of_member(container, name));
-        let written = self.put_members(keys.zip(changes).collect(), replaces).await?;
+        let change_at = |at: usize| {
+            let seen = Some(rows.get(at).map(GetReply::seen).unwrap_or_default());
+            (
+                names[at].clone(),
+                Change { seen, within: Some(within), ..row_change(update, &names[at]) },
+            )
+        };
         let mut after = Document::empty(container);
-        for (name, reply) in names.into_iter().zip(written) {
+        let written = |name: &Bytes, reply: PutReply| {
             if let Some(value) = member_value(&row_of(&reply), within.0) {
-                after.insert(name, value);
+                after.insert(name.clone(), value);
             }
             updated.written.get_or_insert(reply);
-        }
+        };
+        self.put_members(container, (0..names.len()).map(change_at), replaces, written).await?;
         if after.is_empty()
             && object.head.expires_at.is_some()
             && object.is_emptied().await == Ok(true)
@@ -168,36 +180,48 @@ impl<'a> Updater<'a> {
         Change { seen: Some(object.reply.seen()), expires_at: self.expires_at, ..Change::default() }
     }
 
-    /// Writes the rows of members. A failure is a refusal only if nothing that readers see `has_changed`.
+    /// Writes the rows of members, and passes each acknowledgement to `written`. A failure is a refusal only if nothing that
+    /// readers see `has_changed`.
     async fn put_members(
         &self,
-        rows: Vec<(ObjectKey, Change)>,
+        container: Container,
+        mut rows: impl Iterator<Item = (Bytes, Change)>,
         mut has_changed: bool,
-    ) -> Result<Vec<PutReply>, Error> {
-        let mut written = Vec::with_capacity(rows.len());
-        for rows in rows.chunks(BATCH) {
-            let puts = rows.iter().map(|(key, change)| put(self.db, key.clone(), change.clone()));
+        mut written: impl FnMut(&Bytes, PutReply),
+    ) -> Result<(), Error> {
+        loop {
+            let with_key = |(name, change): (Bytes, _)| {
+                (name.clone(), self.key.of_member(container, &name), change)
+            };
+            let batch: Vec<_> = rows.by_ref().take(BATCH).map(with_key).collect();
+            if batch.is_empty() {
+                return Ok(());
+            }
+            self.db.budget.spend(batch.len() * (ROW_STEPS + self.key.key().as_bytes().len())).await;
+            let puts =
+                batch.iter().map(|(_, key, change)| put(self.db, key.clone(), change.clone()));
             let mut failure = None;
-            for ((key, change), mut reply) in rows.iter().zip(join_all(puts).await) {
+            for ((name, key, change), mut reply) in batch.iter().zip(join_all(puts).await) {
                 if let Err(Error::Request(RequestError::LaterRound(_) | RequestError::Overloaded)) =
                     reply
                 {
                     reply = self.put_again(key, change).await;
                 }
                 match reply {
-                    Ok(reply) => written.push(reply),
+                    Ok(reply) => {
+                        has_changed = true;
+                        written(name, reply);
+                    }
                     Err(error) => {
                         has_changed |= error.outcome() == Outcome::Indeterminate;
                         failure = Some(error);
                     }
                 }
             }
-            has_changed |= !written.is_empty();
             if let Some(error) = failure {
                 return Err(if has_changed { error.after_write() } else { error });
             }
         }
-        Ok(written)
     }
 
     /// Reads a row once more, and writes it.
@@ -249,30 +273,30 @@ async fn retry<T, F: Future<Output = Result<T, Error>>>(
     }
 }
 
-/// The members that an update of a set or a map names, and the change of each one's row.
-fn row_changes(update: &Update) -> (Vec<Bytes>, Vec<Change>) {
-    let with = |edit| Change { edits: vec![edit], ..Change::default() };
+/// The members that an update of a set or a map names.
+fn names_in(update: &Update) -> Vec<Bytes> {
     match update {
-        Update::Members(members) => {
-            let edit = |is_inserted| {
-                if is_inserted { Edit::Write(None, Cell::Member) } else { Edit::Clear(None) }
-            };
-            members
-                .iter()
-                .map(|(name, is_inserted)| (name.clone(), with(edit(*is_inserted))))
-                .unzip()
-        }
-        Update::Fields(fields) | Update::Scores(fields) => {
-            let change = |update: Option<&Update>| {
-                let Some(update) = update else { return with(Edit::Clear(None)) };
-                let mut change = Change::default();
-                change.push(None, update);
-                change
-            };
-            fields.iter().map(|(name, update)| (name.clone(), change(update.as_ref()))).unzip()
-        }
-        _ => Default::default(),
+        Update::Members(members) => members.keys().cloned().collect(),
+        Update::Fields(fields) | Update::Scores(fields) => fields.keys().cloned().collect(),
+        _ => Vec::new(),
     }
+}
+
+/// The change of one member's row. It is built when needed, since all of them would take much more memory than the update.
+fn row_change(update: &Update, name: &Bytes) -> Change {
+    let mut change = Change::default();
+    match update {
+        Update::Members(members) if members.get(name) == Some(&true) => {
+            change.edits.push(Edit::Write(None, Cell::Member));
+        }
+        Update::Fields(fields) | Update::Scores(fields)
+            if let Some(Some(field)) = fields.get(name) =>
+        {
+            change.push(None, field);
+        }
+        _ => change.edits.push(Edit::Clear(None)),
+    }
+    change
 }
 
 fn row_of(written: &PutReply) -> ObjectState {

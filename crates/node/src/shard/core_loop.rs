@@ -39,6 +39,8 @@ use stator_core::identity::NodeId;
 const INBOX: usize = 4096;
 /// The most events or calls from one source per turn, so that none starves another.
 const PER_TURN: usize = 1024;
+/// After this time a turn takes no more calls. Otherwise a thousand reads would load their values before the first is sent.
+const MAX_TURN: Duration = Duration::from_millis(5);
 /// With this many bytes of all shards on their way to the disk, nothing more is read from peers.
 const UNSYNCED_LIMIT: usize = 128 * 1024 * 1024;
 /// How long a stopping shard lets puts finish that peers have forwarded to it.
@@ -192,7 +194,9 @@ impl CoreLoop {
             biased;
             () = self.inbox.pushed() => {}
             Some(event) = self.mail.events.recv() => self.take_event(event),
-            Some(call) = self.mail.calls.recv() => self.take_call(call),
+            Some(call) = self.mail.calls.recv() => {
+                self.take_call(call);
+            }
             () = self.alarm.rings(next) => {}
         }
     }
@@ -216,8 +220,11 @@ impl CoreLoop {
         }
         for _ in 0..PER_TURN {
             let Ok(call) = self.mail.calls.try_recv() else { break };
-            self.take_call(call);
+            let taken = self.take_call(call);
             self.step_returned(now);
+            if taken.is_some_and(|taken| taken.since(now.instant) > MAX_TURN) {
+                break;
+            }
         }
         self.step_timers(now);
         self.flush();
@@ -324,9 +331,10 @@ impl CoreLoop {
         self.pending.push_back(Input::Query { id, query });
     }
 
-    fn take_call(&mut self, call: ClientCall) {
+    /// Returns when the call was taken; none if its client has gone.
+    fn take_call(&mut self, call: ClientCall) -> Option<Instant> {
         if call.reply.is_closed() {
-            return;
+            return None;
         }
         self.next_client += 1;
         let id = ClientRequestId(self.next_client);
@@ -334,6 +342,7 @@ impl CoreLoop {
         self.waiting.insert(id, Waits { reply: call.reply, taken });
         let (operation, deadline) = (call.operation, call.deadline);
         self.pending.push_back(Input::Client(ClientRequest { id, operation, deadline }));
+        Some(taken)
     }
 
     fn apply(&mut self, effect: Effect) {

@@ -71,7 +71,7 @@ fn ping(call: Call<'_>) -> Answer {
 
 /// `ECHO message`. The connection has reserved its memory.
 fn echo(call: Call<'_>) -> Reply {
-    Reply::Reserved(call.arg(1).clone())
+    Reply::Bulk(call.arg(1).clone())
 }
 
 /// `TIME`: seconds and microseconds.

@@ -22,7 +22,12 @@ pub(crate) const COMMANDS: &[Command] = &[
 async fn union(call: Call<'_>, names: &[Bytes]) -> Result<Sketch, Failure> {
     let mut all = Sketch::default();
     for name in names {
-        if let Some(Document::Distinct(sketch)) = call.document(name, Kind::Distinct).await? {
+        let scope = call.db.budget().scope();
+        let db = call.db.with_budget(&scope);
+        if let Some(Document::Distinct(sketch)) =
+            call.with_db(&db).document(name, Kind::Distinct).await?
+        {
+            scope.reserve(4 * (all.as_bytes().len() + sketch.as_bytes().len())).await?;
             all = all.union(&sketch);
         }
     }

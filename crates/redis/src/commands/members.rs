@@ -43,8 +43,13 @@ pub(super) async fn read_all(call: Call<'_>, kind: Kind) -> Result<Vec<Member>, 
 
 /// The values of the members that the arguments after the key name.
 pub(super) async fn read_named(call: Call<'_>, kind: Kind) -> Result<Vec<Option<Bytes>>, Failure> {
-    let found = call.members(call.arg(1), kind, call.rest(2)).await?;
-    Ok(call.rest(2).iter().map(|name| value_of(found.as_ref(), name)).collect())
+    // A member that is named many times is read once.
+    let mut names = call.rest(2).to_vec();
+    names.sort_unstable();
+    names.dedup();
+    let found = call.members(call.arg(1), kind, &names).await?;
+    let values: Vec<_> = names.iter().map(|name| value_of(found.as_ref(), name)).collect();
+    Ok(call.rest(2).iter().map(|name| values[names.binary_search(name).ok()?].clone()).collect())
 }
 
 /// The same for a command that names one member.
@@ -100,6 +105,7 @@ pub(super) async fn draw(call: Call<'_>, kind: Kind, count: i64) -> Result<Vec<M
         |bound: usize, draw: usize| xxh3_64_with_seed(&draw.to_le_bytes(), seed) as usize % bound;
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     if count < 0 && !members.is_empty() {
+        call.reserve(wanted * (size_of::<Member>() + 2 * size_of::<Reply>())).await?;
         return Ok((0..wanted).map(|draw| members[below(members.len(), draw)].clone()).collect());
     }
     for place in 0..wanted.min(members.len()) {

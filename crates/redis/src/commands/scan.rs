@@ -48,6 +48,8 @@ const fn scans(
 const COUNT: u32 = 10;
 /// The most keys that one `SCAN` examines.
 const MAX_COUNT: u32 = 10_000;
+/// The memory of a key in a reply, beside its bytes.
+const KEY_BYTES: usize = 96;
 /// Keys requested from a partition at a time.
 const PAGE: u32 = 256;
 /// Partitions that one `SCAN` examines before it returns what it has found.
@@ -93,6 +95,7 @@ impl Options {
             }
             let [given, after @ ..] = after else { break };
             if word.eq_ignore_ascii_case(b"MATCH") {
+                glob::check(given)?;
                 options.pattern = Some(given.clone());
             } else if word.eq_ignore_ascii_case(b"COUNT") {
                 let count = integer(given).ok_or(Failure::NotAnInteger)?;
@@ -109,18 +112,20 @@ impl Options {
         if rest.is_empty() { Ok(options) } else { Err(Failure::Syntax) }
     }
 
+    /// Whether a key has a value of the requested type.
     fn wants(&self, entry: &ListEntry, at: WallTime) -> bool {
         let value = entry.outline.siblings().iter().find_map(|sibling| sibling.live(at));
         value.is_some()
-            && self.matches(entry.key.key().as_bytes())
             && self
                 .kind
                 .as_ref()
                 .is_none_or(|kind| kind.eq_ignore_ascii_case(type_name(value).as_bytes()))
     }
 
-    fn matches(&self, name: &[u8]) -> bool {
-        self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name))
+    async fn matches(&self, call: Call<'_>, name: &[u8]) -> bool {
+        let Some(pattern) = &self.pattern else { return true };
+        call.db.budget().spend(glob::max_steps(pattern, name.len())).await;
+        glob::matches(pattern, name)
     }
 }
 
@@ -175,8 +180,12 @@ pub(super) async fn members(call: Call<'_>, kind: Kind) -> Answer {
         }
         None => MemberPage::default(),
     };
-    let mut members = super::members::all(page.members);
-    members.retain(|(name, _)| options.matches(name));
+    let (mut members, mut matches) = (super::members::all(page.members), Vec::new());
+    for (name, _) in &members {
+        matches.push(options.matches(call, name).await);
+    }
+    let mut matches = matches.into_iter();
+    members.retain(|_| matches.next() == Some(true));
     // Redis returns a small sorted set in its order, and libraries rely on that.
     if kind == Kind::Sorted {
         sorted_set::rank(&mut members);
@@ -195,6 +204,7 @@ fn nothing() -> Reply {
 
 /// `KEYS pattern`: a whole scan.
 async fn keys(call: Call<'_>) -> Answer {
+    glob::check(call.arg(1))?;
     let mut options =
         Options { pattern: Some(call.arg(1).clone()), count: MAX_COUNT, ..Options::from(0) };
     let view = call.db.node().view();
@@ -241,8 +251,11 @@ async fn piece(call: Call<'_>, ring: &Ring, options: &Options) -> Result<Piece, 
                 piece.next = Some(Cursor::before(group));
                 return Ok(piece);
             }
-            if options.wants(&entry, at) {
-                piece.keys.push(entry.key.key().as_bytes().clone());
+            let name = entry.key.key().as_bytes();
+            if options.wants(&entry, at) && options.matches(call, name).await {
+                call.reserve(KEY_BYTES + name.len()).await?;
+                // A slice would keep the key's value in memory.
+                piece.keys.push(Bytes::copy_from_slice(name));
             }
             (looked_at, last) = (looked_at + 1, Some(group));
         }

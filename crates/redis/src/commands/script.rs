@@ -1,18 +1,19 @@
 //! Scripts, which many libraries use for locks and limits. A script runs on a draft of its key, so it is one atomic step.
 
 use std::future::ready;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use stator_core::access::{Denied, Right};
 use stator_core::object::ObjectKey;
-use stator_db::Draft;
+use stator_db::{Budget, Draft, MAX_REQUEST_BYTES, Resources};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Arity::AtLeast;
 use crate::call::Call;
-use crate::{Access, Answer, Client, Command, Failure, Host, Keys, Reply, Reservation, Rights};
+use crate::{Access, Answer, Client, Command, Failure, Host, Keys, Reply, Rights};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::write("EVAL", AtLeast(3), "Runs a script on one key", |call| eval(call).boxed())
@@ -94,7 +95,10 @@ async fn run(call: Call<'_>, source: &Bytes) -> Answer {
             may_write,
             may_delete: key.as_ref().map_or(Ok(()), |key| host.check(Right::Delete, key)),
         };
-        async move { call.reserve(host.run_script(script, commands).await?).await }
+        async move {
+            let reply = host.run_script(script, commands).await?;
+            call.reserve(reply.bytes()).await.map(|()| reply)
+        }
     };
     match &key {
         Some(key) => call.db.modify(key, run).await,
@@ -152,10 +156,28 @@ impl ScriptCommands {
         if matches!(command.rights, Rights::Keys(rights) if rights.contains(&Right::Delete)) {
             self.may_delete.clone()?;
         }
-        let db = self.draft.db();
+        let budget = Budget::new(Arc::new(Fixed(MAX_REQUEST_BYTES)));
+        let db = self.draft.db().with_budget(&budget);
         let client = Client { db: &db, host: self, database: self.database };
         let answer = client.execute_on(&self.draft, command, arguments).now_or_never();
         answer.unwrap_or_else(|| Err(stator_db::Error::Mismatched.into()))
+    }
+}
+
+/// The memory for a command inside a script, which has a thread of its own and never waits.
+struct Fixed(usize);
+
+impl Resources for Fixed {
+    fn try_grow(&self, total: usize) -> bool {
+        total <= self.0
+    }
+
+    fn grow(&self, total: usize) -> BoxFuture<'_, bool> {
+        ready(self.try_grow(total)).boxed()
+    }
+
+    fn pause(&self) -> BoxFuture<'_, ()> {
+        ready(()).boxed()
     }
 }
 
@@ -171,10 +193,6 @@ impl Host for ScriptCommands {
 
     fn check(&self, right: Right, _key: &ObjectKey) -> Result<(), Denied> {
         if right == Right::Delete { self.may_delete.clone() } else { Ok(()) }
-    }
-
-    fn reserve(&self, _bytes: usize) -> BoxFuture<'_, Result<Reservation, Failure>> {
-        ready(Ok(Box::new(()) as Reservation)).boxed()
     }
 
     fn keep_script(&self, _source: &Bytes) -> Result<(), Failure> {

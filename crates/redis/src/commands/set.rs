@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use stator_core::types::{Document, Kind, Update};
-use stator_db::{MAX_DOCUMENT_BYTES, Updated};
+use stator_db::{MAX_DOCUMENT_BYTES, MEMBER_BYTES, Updated};
 
 use super::{members, scan};
 use crate::Arity::{AtLeast, Exactly};
@@ -69,11 +69,12 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 type Members = BTreeSet<Bytes>;
-type Combine = fn(&Members, &Members) -> Members;
+/// Changes the result so far by the next set. Its work grows with that set, except for the first intersection.
+type Combine = fn(&mut Members, Members);
 
-const INTERSECTION: Combine = |one, other| one & other;
-const UNION: Combine = |one, other| one | other;
-const DIFFERENCE: Combine = |one, other| one - other;
+const INTERSECTION: Combine = |result, next| result.retain(|member| next.contains(member));
+const UNION: Combine = |result, next| result.extend(next);
+const DIFFERENCE: Combine = |result, next| next.iter().for_each(|member| _ = result.remove(member));
 
 async fn insert(call: Call<'_>, name: &Bytes, members: &[Bytes]) -> Result<Updated, Failure> {
     call.update(
@@ -163,24 +164,33 @@ async fn srandmember(call: Call<'_>) -> Answer {
 }
 
 async fn combined(call: Call<'_>, names: &[Bytes], combine: Combine) -> Result<Members, Failure> {
-    let mut result: Option<Members> = None;
-    for name in names {
-        let next = match call.document(name, Kind::Set).await? {
+    let (mut result, mut bytes) = (Members::new(), 0);
+    for (index, name) in names.iter().enumerate() {
+        let scope = call.db.budget().scope();
+        let db = call.db.with_budget(&scope);
+        let next = match call.with_db(&db).document(name, Kind::Set).await? {
             Some(Document::Set(members)) => members,
             _ => Members::new(),
         };
-        let so_far = match result {
-            Some(so_far) => combine(&so_far, &next),
-            None => next,
-        };
-        if so_far.iter().map(Bytes::len).sum::<usize>() > MAX_DOCUMENT_BYTES {
+        let new: Vec<Bytes> = next.iter().filter(|name| !result.contains(*name)).cloned().collect();
+        if index == 0 {
+            UNION(&mut result, next)
+        } else {
+            combine(&mut result, next)
+        }
+        let added = new.iter().filter(|name| result.contains(*name));
+        let (count, length) =
+            added.fold((0, 0), |(count, sum), name| (count + 1, sum + name.len()));
+        drop(scope);
+        call.reserve(count * MEMBER_BYTES + length).await?;
+        bytes += length;
+        if bytes > MAX_DOCUMENT_BYTES {
             return Err(Failure::err(format!(
                 "the result has more than {MAX_DOCUMENT_BYTES} bytes: use SSCAN"
             )));
         }
-        result = Some(so_far);
     }
-    Ok(result.unwrap_or_default())
+    Ok(result)
 }
 
 /// `SINTER`, `SUNION` and `SDIFF key …`.

@@ -16,6 +16,9 @@ pub(crate) const COMMANDS: &[Command] =
     &[Command::read("SORT", AtLeast(2), "Sorts members", |call| sort(call).boxed())
         .access(Access::Scans)];
 
+/// The memory of a value that was looked up, beside its bytes.
+const VALUE_BYTES: usize = 128;
+
 #[derive(Default)]
 struct Options {
     by: Option<Bytes>,
@@ -74,11 +77,23 @@ async fn look_up(call: Call<'_>, pattern: &Bytes, member: Bytes) -> Result<Optio
 /// Looks up pairs of a pattern and a member, some at a time.
 async fn look_up_all(
     call: Call<'_>,
-    asked: Vec<(Bytes, Bytes)>,
+    count: usize,
+    pair_at: impl Fn(usize) -> (Bytes, Bytes),
 ) -> Result<Vec<Option<Bytes>>, Failure> {
-    let one = |(pattern, member)| async move { look_up(call, &pattern, member).await };
+    let one = |index| {
+        let (pattern, member): (Bytes, Bytes) = pair_at(index);
+        async move {
+            let scope = call.db.budget().scope();
+            let db = call.db.with_budget(&scope);
+            scope.reserve(2 * (pattern.len() + member.len())).await?;
+            let value = look_up(call.with_db(&db), &pattern, member).await?;
+            call.reserve(VALUE_BYTES + value.as_ref().map_or(0, Bytes::len)).await?;
+            // A slice would keep its whole row in memory.
+            Ok::<_, Failure>(value.map(|value| Bytes::copy_from_slice(&value)))
+        }
+    };
     let (mut found, mut all, mut bytes) =
-        (stream::iter(asked).map(one).buffered(CONCURRENT_KEYS), Vec::new(), 0);
+        (stream::iter(0..count).map(one).buffered(CONCURRENT_KEYS), Vec::new(), 0);
     while let Some(value) = found.try_next().await? {
         bytes += size_of::<Reply>() + value.as_ref().map_or(0, Bytes::len);
         if bytes > MAX_REPLY_BYTES {
@@ -100,9 +115,7 @@ async fn sorted(
     if options.by.is_some() && !by.contains(&b'*') {
         return Ok(members);
     }
-    let weights =
-        look_up_all(call, members.iter().map(|member| (by.clone(), member.clone())).collect())
-            .await?;
+    let weights = look_up_all(call, members.len(), |at| (by.clone(), members[at].clone())).await?;
     let mut all = Vec::with_capacity(members.len());
     for (weight, member) in weights.into_iter().zip(members) {
         all.push(match weight {
@@ -127,11 +140,9 @@ async fn sort(call: Call<'_>) -> Answer {
     }
     let (offset, count) = options.limit.unwrap_or((0, -1));
     let members = members.into_iter().skip(usize::try_from(offset).unwrap_or(0));
-    let members = members.take(usize::try_from(count).unwrap_or(usize::MAX));
+    let members: Vec<Bytes> = members.take(usize::try_from(count).unwrap_or(usize::MAX)).collect();
     let gets = if options.gets.is_empty() { vec![Bytes::from_static(b"#")] } else { options.gets };
-    let asked =
-        members.flat_map(|member| gets.iter().map(move |get| (get.clone(), member.clone())));
-    let values =
-        look_up_all(call, asked.take(MAX_REPLY_BYTES / size_of::<Reply>() + 1).collect()).await?;
+    let pair_at = |at: usize| (gets[at % gets.len()].clone(), members[at / gets.len()].clone());
+    let values = look_up_all(call, members.len() * gets.len(), pair_at).await?;
     Ok(Reply::Array(values.into_iter().map(Reply::bulk).collect()))
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use stator_core::object::Amount;
 use stator_core::types::{Document, Kind, Update, score};
-use stator_db::{MAX_DOCUMENT_BYTES, Updated};
+use stator_db::{MAX_DOCUMENT_BYTES, MEMBER_BYTES, Updated};
 
 use self::range::Order::{Ascending, Descending};
 use self::range::{By, Order, Range};
@@ -198,7 +198,12 @@ async fn zadd(call: Call<'_>) -> Answer {
         AddOptions::CONDITIONS.iter().chain(&["CH", "INCR"]).any(|option| is(word, option))
     };
     let (options, pairs) = call.rest(2).split_at(call.rest(2).iter().take_while(is_option).count());
-    let (options, (pairs @ [_, ..], [])) = (AddOptions(options), pairs.as_chunks()) else {
+    // Each member is checked against all options, so repeated ones are dropped.
+    let mut options: Vec<Bytes> =
+        options.iter().map(|word| word.to_ascii_uppercase().into()).collect();
+    options.sort_unstable();
+    options.dedup();
+    let (options, (pairs @ [_, ..], [])) = (AddOptions(&options), pairs.as_chunks()) else {
         return Err(Failure::Syntax);
     };
     options.check(pairs.len())?;
@@ -358,8 +363,15 @@ async fn store(call: Call<'_>, keep: Keep) -> Answer {
     // As in Redis, infinities that cancel each other give 0.
     let defined = |score: f64| if score.is_nan() { 0.0 } else { score };
     let mut all: BTreeMap<Bytes, (f64, usize)> = BTreeMap::new();
+    let mut bytes = 0;
     for (name, weight) in names.iter().zip(weights) {
-        for (member, score) in scored(call, name).await? {
+        let scope = call.db.budget().scope();
+        let db = call.db.with_budget(&scope);
+        for (member, score) in scored(call.with_db(&db), name).await? {
+            if !all.contains_key(&member) {
+                bytes += member.len();
+                call.reserve(MEMBER_BYTES + member.len()).await?;
+            }
             let score = defined(score * weight);
             all.entry(member)
                 .and_modify(|(total, sets)| {
@@ -367,7 +379,7 @@ async fn store(call: Call<'_>, keep: Keep) -> Answer {
                 })
                 .or_insert((score, 1));
         }
-        if all.keys().map(Bytes::len).sum::<usize>() > MAX_DOCUMENT_BYTES {
+        if bytes > MAX_DOCUMENT_BYTES {
             return Err(Failure::err(format!(
                 "the result has more than {MAX_DOCUMENT_BYTES} bytes: use ZSCAN"
             )));

@@ -113,7 +113,8 @@ async fn mget(call: Call<'_>) -> Answer {
                 "the values have more than {MAX_REPLY_BYTES} bytes together: ask for fewer at a time"
             )));
         }
-        replies.push(call.reserve(Reply::bulk(value)).await?);
+        call.db.budget().hold(value.as_ref().map_or(0, Bytes::len)).await?;
+        replies.push(Reply::bulk(value));
     }
     Ok(Reply::Array(replies))
 }
@@ -205,7 +206,7 @@ async fn read_and_set(call: Call<'_>, options: SetOptions) -> Answer {
     };
     let is_set = options.exists.is_none_or(|exists| found.value.is_some() == exists);
     let reply = match (options.returns_old, is_set) {
-        (true, _) => call.reserve(reply_of(&found)).await?,
+        (true, _) => reply_of(&found),
         (false, true) => Reply::OK,
         (false, false) => Reply::Null,
     };
@@ -239,8 +240,9 @@ async fn mset(call: Call<'_>) -> Answer {
     let (pairs, []) = call.rest(1).as_chunks() else { return Err(Failure::wrong_number("mset")) };
     let mut values = BTreeMap::new();
     for [name, value] in pairs {
-        values.insert(call.client.key(name)?, value.clone());
-        call.db.check_size(value.len())?;
+        let key = call.client.key(name)?;
+        call.db.check_value(key.bucket(), value.len())?;
+        values.insert(key, value.clone());
     }
     let set = |(key, bytes)| async move {
         Ok(call.db.set(key, bytes, Expiry::Default).await.map(|()| true)?)
@@ -261,7 +263,7 @@ async fn getex(call: Call<'_>) -> Answer {
         _ => return Err(Failure::Syntax),
     };
     let found = call.find_string().await?;
-    let reply = call.reserve(reply_of(&found)).await?;
+    let reply = reply_of(&found);
     if let Some(at) =
         expiry.filter(|at| found.value.is_some() && at.or(found.expires_at()).is_some())
     {
@@ -273,7 +275,7 @@ async fn getex(call: Call<'_>) -> Answer {
 /// `GETDEL key`.
 async fn getdel(call: Call<'_>) -> Answer {
     let found = call.find_string().await?;
-    let reply = call.reserve(reply_of(&found)).await?;
+    let reply = reply_of(&found);
     if found.value.is_some() {
         call.db.remove_found(call.key()?, found).await?;
     }
@@ -283,6 +285,7 @@ async fn getdel(call: Call<'_>) -> Answer {
 /// `APPEND key value`.
 async fn append(call: Call<'_>) -> Answer {
     let found = call.find_string().await?;
+    call.reserve(bytes_of(&found).len() + call.arg(2).len()).await?;
     let bytes = Bytes::from([&bytes_of(&found)[..], call.arg(2)].concat());
     let length = Reply::count(bytes.len());
     rewrite(call, found, bytes).await.map(|()| length)
@@ -301,12 +304,10 @@ async fn setrange(call: Call<'_>) -> Answer {
         return Err(Failure::err("string exceeds maximum allowed size (max_object_bytes)"));
     }
     let length = old.len().max(end);
-    let overwrite = || {
-        let mut bytes = old.to_vec();
-        bytes.resize(length, 0);
-        bytes[offset..end].copy_from_slice(part);
-        bytes.into()
-    };
-    rewrite(call, found, call.build(length, overwrite).await?).await?;
+    call.reserve(length).await?;
+    let mut bytes = vec![0; length];
+    bytes[..old.len()].copy_from_slice(&old);
+    bytes[offset..end].copy_from_slice(part);
+    rewrite(call, found, bytes.into()).await?;
     Ok(Reply::count(length))
 }

@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use stator_core::access::{Access, Denied, Limits, Right};
+use stator_core::access::{Access, Denied, Right};
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminDone, AdminError, AdminReply, AdminRequest};
 use stator_core::object::context::{ContextError, SealedContext};
@@ -26,8 +26,8 @@ use crate::backend::{Backend, Reply};
 
 /// The node, with the rights of one client. A connection has one, whose caller may sign in later.
 pub(crate) struct Guarded {
-    node: Arc<dyn Backend>,
-    control: AccessControl,
+    pub(super) node: Arc<dyn Backend>,
+    pub(super) control: AccessControl,
     caller: ArcSwap<Caller>,
     from: Option<IpAddr>,
 }
@@ -80,12 +80,14 @@ fn object(operation: &Operation) -> Option<&ObjectKey> {
     }
 }
 
-/// The size of the value that an operation stores.
-fn value_bytes(operation: &Operation) -> u64 {
+/// The bucket of an operation.
+pub(super) fn bucket(operation: &Operation) -> &BucketName {
     match operation {
-        Operation::Put(put) => put.value.bytes() as u64,
-        Operation::Strong(StrongRequest { work: Work::Write(write), .. }) => write.change.bytes(),
-        _ => 0,
+        Operation::Get { key, .. } | Operation::Delete { key, .. } => key.bucket(),
+        Operation::Put(put) => put.key.bucket(),
+        Operation::Strong(request) => request.key.bucket(),
+        Operation::List(request) => &request.bucket,
+        Operation::Changes(request) => &request.bucket,
     }
 }
 
@@ -185,95 +187,55 @@ impl Guarded {
         }
     }
 
-    fn may_carry_out(&self, operation: &Operation) -> Result<(), Denied> {
-        if let Operation::Changes(request) = operation {
-            // Limits count the gets of changed keys, not the waiting for them.
-            return self.may_watch(&request.bucket, &request.prefix);
-        }
-        if let Operation::List(ListRequest { bucket, members: Some(members), .. }) = operation {
-            // Limits count the get of the head.
-            return self.may_all(
-                &[Right::Read],
-                On::Key(&ObjectKey::new(bucket.clone(), members.key.clone())),
-            );
-        }
+    pub(super) fn may_execute(&self, operation: &Operation) -> Result<(), Denied> {
         let view = self.node.view();
-        let access = &view.access;
-        if access.is_enforced() {
-            let on = match (object(operation), operation) {
-                (Some(key), _) => On::Key(key),
-                (None, Operation::List(request)) => On::Some(&request.bucket),
-                (None, _) => On::Cluster,
-            };
-            self.may_all(rights(operation), on)?;
+        if !view.access.is_enforced() {
+            return Ok(());
         }
-        self.is_within_limits(access, operation).map_err(|denied| self.limited(denied))
+        match (object(operation), operation) {
+            (Some(key), _) => self.may_all(rights(operation), On::Key(key)),
+            (None, Operation::Changes(request)) => self.may_watch(&request.bucket, &request.prefix),
+            (None, Operation::List(ListRequest { bucket, members: Some(members), .. })) => {
+                let key = ObjectKey::new(bucket.clone(), members.key.clone());
+                self.may_all(&[Right::Read], On::Key(&key))
+            }
+            (None, _) => self.may_all(rights(operation), On::Some(bucket(operation))),
+        }
     }
 
-    fn limited(&self, denied: Denied) -> Denied {
+    /// Executes an operation that [`Self::may_execute`] has allowed.
+    pub(super) fn execute(
+        &self,
+        operation: Operation,
+        timeout: Duration,
+    ) -> Reply<'_, ClientReply> {
+        if let Some(audit) = self.control.audit() {
+            audit.operation(&self.caller.load(), self.from, &operation);
+        }
+        let Operation::List(request @ ListRequest { members: None, .. }) = &operation else {
+            return self.node.request(operation, timeout);
+        };
+        let Some(access) = self.enforced() else { return self.node.request(operation, timeout) };
+        let caller = self.caller();
+        if caller.may(&access, Right::List, On::All(&request.bucket)).is_ok() {
+            return self.node.request(operation, timeout);
+        }
+        Box::pin(async move {
+            let mut done = self.node.request(operation, timeout).await?;
+            if let Done::Listed(page) = &mut done {
+                page.entries
+                    .retain(|entry| caller.may(&access, Right::List, On::Key(&entry.key)).is_ok());
+            }
+            Ok(done)
+        })
+    }
+
+    /// Records that a limit was reached.
+    pub(super) fn limited(&self, denied: Denied) -> Denied {
         if let Some(audit) = self.control.audit() {
             audit.limited(&self.caller.load(), self.from, &denied);
         }
         denied
-    }
-
-    fn is_within_limits(&self, access: &Access, operation: &Operation) -> Result<(), Denied> {
-        let caller = self.caller.load();
-        if let Some((name, user)) = caller.user().and_then(|name| Some((name, access.user(name)?)))
-        {
-            self.check_limits(user.limits.0, || format!("the user {name}"), operation)?;
-        }
-        if access.limits.is_empty() {
-            return Ok(());
-        }
-        let bucket = match (object(operation), operation) {
-            (Some(key), _) => key.bucket(),
-            (None, Operation::List(request)) => &request.bucket,
-            (None, _) => return Ok(()),
-        };
-        let Some((limits, _)) = access.limits.get(bucket) else { return Ok(()) };
-        self.check_limits(*limits, || format!("the bucket {bucket}"), operation)
-    }
-
-    fn check_limits(
-        &self,
-        limits: Limits,
-        whose: impl Fn() -> String,
-        operation: &Operation,
-    ) -> Result<(), Denied> {
-        let bytes = value_bytes(operation);
-        if let Some(most) = limits.object_bytes.filter(|most| bytes > *most) {
-            return Err(Denied::TooLarge { whose: whose(), most, bytes });
-        }
-        // A request counts by its head, however many members it names.
-        let is_member = object(operation).is_some_and(ObjectKey::is_member);
-        let Some(most) = limits.requests.filter(|_| !is_member) else { return Ok(()) };
-        let whose = whose();
-        if self.control.0.pace.allows(&whose, most, Instant::now()) {
-            return Ok(());
-        }
-        Err(Denied::TooFast { whose, most })
-    }
-
-    /// The bucket that an operation adds to, and its limit, if its size is limited.
-    fn size_limit(&self, operation: &Operation) -> Option<(BucketName, u64)> {
-        let view = self.node.view();
-        if view.access.limits.is_empty() || value_bytes(operation) == 0 {
-            return None;
-        }
-        let bucket = object(operation)?.bucket();
-        let (limits, _) = view.access.limits.get(bucket)?;
-        Some((bucket.clone(), limits.stored_bytes?))
-    }
-
-    /// Whether a bucket is still below the limit of its size.
-    async fn has_room(&self, bucket: &BucketName, most: u64) -> Result<(), Denied> {
-        match self.control.0.sizes.of(&*self.node, bucket).await {
-            Some(bytes) if bytes >= most => {
-                Err(self.limited(Denied::Full { bucket: bucket.clone(), most, bytes }))
-            }
-            _ => Ok(()),
-        }
     }
 
     /// What an operator's request requires.
@@ -304,7 +266,7 @@ impl Guarded {
     }
 }
 
-fn sees(caller: &Caller, access: &Access, bucket: &BucketName) -> bool {
+pub(super) fn sees(caller: &Caller, access: &Access, bucket: &BucketName) -> bool {
     let mut rights = Right::ALL.into_iter();
     rights.any(|right| caller.may(access, right, On::Some(bucket)).is_ok())
 }
@@ -321,34 +283,10 @@ const fn required_right(query: &Query) -> Option<(Right, On<'_>)> {
 
 impl Backend for Guarded {
     fn request(&self, operation: Operation, timeout: Duration) -> Reply<'_, ClientReply> {
-        if let Err(denied) = self.may_carry_out(&operation) {
-            return Box::pin(async move { Err(Box::new(denied).into()) });
+        match self.may_execute(&operation) {
+            Ok(()) => self.execute(operation, timeout),
+            Err(denied) => Box::pin(async move { Err(Box::new(denied).into()) }),
         }
-        if let Some(audit) = self.control.audit() {
-            audit.operation(&self.caller.load(), self.from, &operation);
-        }
-        if let Some((bucket, most)) = self.size_limit(&operation) {
-            return Box::pin(async move {
-                self.has_room(&bucket, most).await.map_err(Box::new)?;
-                self.node.request(operation, timeout).await
-            });
-        }
-        let Operation::List(request @ ListRequest { members: None, .. }) = &operation else {
-            return self.node.request(operation, timeout);
-        };
-        let Some(access) = self.enforced() else { return self.node.request(operation, timeout) };
-        let caller = self.caller();
-        if caller.may(&access, Right::List, On::All(&request.bucket)).is_ok() {
-            return self.node.request(operation, timeout);
-        }
-        Box::pin(async move {
-            let mut done = self.node.request(operation, timeout).await?;
-            if let Done::Listed(page) = &mut done {
-                page.entries
-                    .retain(|entry| caller.may(&access, Right::List, On::Key(&entry.key)).is_ok());
-            }
-            Ok(done)
-        })
     }
 
     fn lock(&self, key: ObjectKey) -> Reply<'_, KeyLock> {

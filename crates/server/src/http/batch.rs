@@ -3,7 +3,7 @@
 //!
 //! A batch only transports operations; it is no transaction. Each operation is carried out as if it
 //! had come alone. Operations run at the same time, except that those on one object keep their order.
-//! If anything is malformed, the whole batch is refused before anything is written. An operation that
+//! If anything is malformed, the whole batch is refused before anything is written. So is a batch beyond a limit of requests. An operation that
 //! is well-formed but impossible (too large, an impossible quorum, a context of another key) fails
 //! alone.
 //!
@@ -30,14 +30,14 @@ use tokio::sync::oneshot;
 
 use self::form::Form;
 use self::operation::Ordered;
-use self::outcome::Outcome;
+use crate::access::Counts;
 use crate::clock;
 use crate::http::body::{self, Held};
 use crate::http::front::Shared;
 use crate::http::path::Target;
 use crate::http::problem::{Answer, Problem, kind};
 use crate::http::query::{OBJECT_PARAMS, QueryParams};
-use crate::memory::Part;
+use crate::memory::{Reservation, keep_with};
 
 pub(super) const MAX_OPERATIONS: usize = 1000;
 
@@ -52,6 +52,13 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
     let params = QueryParams::parse(Target::of(&request).query, OBJECT_PARAMS)?;
     let (parts, mut content) = request.into_parts();
     let (operations, part) = read(&front, &params, &parts.headers, &mut content).await?;
+    front.admit(|| {
+        let mut counts = Counts::new();
+        for key in operations.iter().filter_map(Ordered::object) {
+            *counts.entry(key.bucket().clone()).or_default() += 1;
+        }
+        counts
+    })?;
     Ok(respond(front, operations, part, Form::answered(&parts.headers)))
 }
 
@@ -61,10 +68,11 @@ async fn read(
     params: &QueryParams,
     headers: &HeaderMap,
     content: &mut Body,
-) -> Result<(Vec<Ordered>, Part), Problem> {
+) -> Result<(Vec<Ordered>, Reservation), Problem> {
     // Errors in the request's own parameters are reported once, not for each operation.
     params.quorum()?;
     let Held { bytes, part } = body::batch(front, headers, content).await?;
+    front.budget().spend(bytes.len()).await;
     let text = bytes.strip_prefix(body::BYTE_ORDER_MARK).unwrap_or(&bytes);
     let text = std::str::from_utf8(text).map_err(|error| {
         Problem::new(kind::BATCH_MALFORMED, format!("the batch is not UTF-8: {error}"))
@@ -78,7 +86,7 @@ async fn read(
     Ok((operations, part))
 }
 
-fn respond(front: Shared, operations: Vec<Ordered>, part: Part, form: Form) -> Response {
+fn respond(front: Shared, operations: Vec<Ordered>, part: Reservation, form: Form) -> Response {
     let outcomes = carried_out(front, operations, part);
     let body = Body::from_stream(form.framed(outcomes).map(Ok::<_, std::convert::Infallible>));
     let mut response = Response::new(body);
@@ -92,18 +100,25 @@ fn respond(front: Shared, operations: Vec<Ordered>, part: Part, form: Form) -> R
 fn carried_out(
     front: Shared,
     operations: Vec<Ordered>,
-    part: Part,
+    part: Reservation,
 ) -> impl Stream<Item = Bytes> + Send + 'static {
-    let asked = front.clone();
     let ordered = in_order_of_objects(operations).into_iter().enumerate();
-    let outcomes = stream::iter(ordered).map(move |(index, (ordered, turn))| {
-        let front = asked.clone();
-        async move { (index, turn.after(ordered.carry_out(&front)).await) }
+    let lines = stream::iter(ordered).map(move |(index, (ordered, turn))| {
+        let line = front.execute(move |front| {
+            Box::pin(async move {
+                let outcome = turn.after(ordered.carry_out(&front)).await;
+                outcome.line(index, front.budget(), clock::now()).await
+            })
+        });
+        async move {
+            let (line, workspace) = line.await;
+            workspace.finish(line.len());
+            keep_with(line, workspace)
+        }
     });
-    outcomes.buffered(SIDE_BY_SIDE).map(move |(index, outcome): (usize, Outcome)| {
+    lines.buffered(SIDE_BY_SIDE).inspect(move |_| {
         // The operations' bytes, and the memory reserved for them, are held until the last outcome.
         let _held = &part;
-        outcome.line(index, &front.memory, clock::now())
     })
 }
 

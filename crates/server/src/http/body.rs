@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::http::front::Front;
 use crate::http::problem::{Kind, Problem, kind};
 use crate::http::query::DbOptions;
-use crate::memory::{Memory, Part, Standing};
+use crate::memory::{Memory, Reservation, Standing};
 
 /// Bodies up to this size, in bytes, are never cut off because others need their memory.
 const LITTLE: usize = 64 * 1024;
@@ -42,7 +42,7 @@ pub(super) fn no_memory() -> Problem {
 #[derive(Debug)]
 pub(super) struct Held {
     pub(super) bytes: Bytes,
-    pub(super) part: Part,
+    pub(super) part: Reservation,
 }
 
 /// The maximum size of a body, and the error if it is exceeded.
@@ -79,7 +79,7 @@ pub(super) async fn batch(
     let most = SizeLimit::of(front.config.max_batch_bytes());
     let limit = Limit { most, kind: kind::BATCH_TOO_LARGE };
     let mut held = read(front, headers, body, limit).await?;
-    if !held.part.grow_to(2 * held.bytes.len(), &front.memory) {
+    if !held.part.grow_to(2 * held.bytes.len()) {
         return Err(no_memory());
     }
     Ok(held)
@@ -130,7 +130,7 @@ async fn read(
         if length > limit.most.bytes {
             return Err(limit.exceeded());
         }
-        if !part.make_room_to(length, &front.memory).await {
+        if !part.make_room_to(length).await {
             return Err(no_memory());
         }
         sender.has_sent(piece.len(), length, &front.memory);

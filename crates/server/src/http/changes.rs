@@ -30,6 +30,7 @@ use crate::http::path::{self, PREFIX, Target};
 use crate::http::problem::{Answer, Intent, Problem, kind};
 use crate::http::query::{DbOptions, QueryParams};
 use crate::http::{accept, body, json};
+use crate::memory::Workspace;
 
 pub(super) const PARAMS: &[&str] = &[PREFIX, "since", "follow"];
 
@@ -126,6 +127,7 @@ impl Changes {
         };
         let wanted = |kind, subkind| accept::wanted(request.headers(), kind, subkind);
         let is_sse = wanted("text", "event-stream") > wanted("application", "x-ndjson");
+        front.admit(|| [(watched.bucket.clone(), 1)].into())?;
         let (backend, timeout) = (Arc::clone(&front.backend), front.config.request_timeout);
         let feed = Feed::new(backend, (watched.clone(), since), ring, timeout);
         Ok(Self { front, feed, cluster, watched, is_sse, follows, stage: Stage::Running })
@@ -160,7 +162,7 @@ impl Changes {
         };
         let mut lines = Vec::new();
         while let Some(event) = next.take() {
-            let line = self.line(event).await?;
+            let (line, _memory) = self.line(event).await?;
             if let Line::Position { position, caught_up, .. } = &line {
                 if self.is_sse {
                     lines.extend_from_slice(format!("id: {position}\n").as_bytes());
@@ -178,30 +180,27 @@ impl Changes {
         Ok(part.ok_or_else(body::no_memory)?.until_gone(lines.into()))
     }
 
-    async fn line(&mut self, event: FeedEvent) -> Result<Line, Problem> {
+    /// The line of an event, and the memory of its values.
+    async fn line(&mut self, event: FeedEvent) -> Result<(Line, Option<Arc<Workspace>>), Problem> {
         Ok(match event {
             FeedEvent::Changed(key, reply) => {
-                let db = self.front.db(DbOptions::default());
-                let shown = match db.complete(&key, GetReply::clone(&reply)).await {
-                    // A set or a map that is too large to be sent must not hold up the feed.
-                    Err(Error::Request(RequestError::Type(_))) => GetReply {
-                        state: outline(reply.state.clone(), false),
-                        ..GetReply::clone(&reply)
-                    },
-                    shown => shown.map_err(Problem::of_read)?,
-                };
-                changed(&key, &shown)
+                let line = self
+                    .front
+                    .execute(|front| Box::pin(async move { read(&front, &key, &reply).await }));
+                let (line, workspace) = line.await;
+                (line?, Some(workspace))
             }
             FeedEvent::Position { position, is_caught_up, unreachable } => {
                 let view = self.front.backend.view();
                 let name =
                     |node: &NodeId| Some(view.ring.as_ref()?.members.get(node)?.name.clone());
                 let names: Vec<String> = unreachable.iter().filter_map(name).collect();
-                Line::Position {
+                let line = Line::Position {
                     position: URL_SAFE_NO_PAD.encode(position.encode(self.cluster, &self.watched)),
                     caught_up: is_caught_up,
                     unreachable: Some(names).filter(|names| !names.is_empty()),
-                }
+                };
+                (line, None)
             }
         })
     }
@@ -219,6 +218,28 @@ impl Changes {
 #[serde(tag = "event", rename_all = "lowercase")]
 enum Failed {
     Error(crate::http::problem::Document),
+}
+
+/// The line for a changed object, with all members of a set or a map.
+async fn read(front: &Shared, key: &ObjectKey, reply: &GetReply) -> Result<Line, Problem> {
+    let whole = async {
+        let scope = front.budget().scope();
+        let whole =
+            front.db(DbOptions::default()).with_budget(&scope).complete(key, reply.clone()).await?;
+        drop(scope);
+        // The values, their text, and the line.
+        let bytes: usize =
+            whole.state.siblings().iter().map(|sibling| sibling.content.bytes()).sum();
+        front.budget().reserve(3 * bytes).await.map(|()| whole)
+    };
+    let shown = match whole.await {
+        // A set or a map that is too large to be sent must not hold up the feed.
+        Err(Error::Request(RequestError::Type(_))) => {
+            GetReply { state: outline(reply.state.clone(), false), ..reply.clone() }
+        }
+        shown => shown.map_err(Problem::of_read)?,
+    };
+    Ok(changed(key, &shown))
 }
 
 fn changed(name: &ObjectKey, reply: &GetReply) -> Line {

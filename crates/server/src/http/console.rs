@@ -49,7 +49,7 @@ use self::page::Page;
 use crate::http::front::{Front, Shared};
 use crate::http::path::Target;
 use crate::http::problem::{Answer, Problem, kind};
-use crate::memory::Part;
+use crate::memory::Reservation;
 
 pub(super) use overview::home;
 
@@ -126,7 +126,7 @@ async fn page_response(front: &Front, page: &Page) -> Response {
 }
 
 /// Reads a form that one of the console's pages has sent. Returns it with its reserved memory.
-async fn sent(front: &Front, request: Request) -> Result<(Form, Part), Problem> {
+async fn sent(front: &Front, request: Request) -> Result<(Form, Reservation), Problem> {
     origin::check(request.headers())?;
     let (parts, mut content) = request.into_parts();
     let held = crate::http::body::object(front, &parts.headers, &mut content).await?;

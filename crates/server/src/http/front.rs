@@ -8,25 +8,24 @@ use futures_util::future::BoxFuture;
 use stator_client::StalenessDocument;
 use stator_core::access::Right;
 use stator_core::object::ObjectKey;
-use stator_db::Db;
-use stator_node::RequestTag;
+use stator_db::{Budget, Db};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::access::{Caller, Guarded, On};
+use crate::access::{Admission, Caller, Counts, Guarded, On};
 use crate::backend::Backend;
 use crate::clock;
 use crate::http::HttpConfig;
 use crate::http::console_state::ConsoleState;
 use crate::http::counted::Counted;
 use crate::http::history::History;
-use crate::http::problem::{Answer, Problem};
+use crate::http::problem::Problem;
 use crate::http::query::DbOptions;
 use crate::http::requests::Requests;
 use crate::local::LocalNode;
-use crate::memory::Memory;
+use crate::memory::{Memory, Workspace};
+use crate::workers::Placement;
 
 pub(super) type Shared = Arc<Front>;
 
@@ -35,7 +34,11 @@ pub(super) struct Front {
     pub(super) backend: Arc<dyn Backend>,
     /// The same, to ask what the client may do.
     pub(super) client: Arc<Guarded>,
+    /// Within the share of the client's user.
+    pub(super) memory: Memory,
     node: LocalNode,
+    /// Counts nothing outside [`Self::execute`].
+    budget: Budget,
     common: Arc<Common>,
 }
 
@@ -52,7 +55,6 @@ pub(super) struct Common {
     /// The node without checks of rights. Its caller has to check them first.
     pub(super) unguarded: Arc<dyn Backend>,
     pub(super) config: HttpConfig,
-    pub(super) memory: Memory,
     /// How long the next piece of a request's body may take.
     pub(super) patience: Duration,
     pub(super) requests: Requests,
@@ -64,20 +66,18 @@ pub(super) struct Common {
     pub(super) stored: Mutex<Option<Arc<Counted>>>,
     /// What the console's pages share.
     pub(super) console: ConsoleState,
-    /// The runtime for long computations.
+    /// The runtime for routes that are not about single objects, which must not hold up a shard.
     pub(super) runtime: Handle,
 }
 
 impl Front {
     /// The API for the node itself. Must be called on the API's own runtime.
     pub(super) fn new(node: Arc<dyn Backend>, config: HttpConfig, patience: Duration) -> Shared {
-        let memory = Memory::of(config.memory_bytes);
         let client =
             Guarded::new(Arc::clone(&node), config.access.clone(), (Caller::Operator, None));
         let common = Arc::new(Common {
             requests: Requests::numbered_from(first_id(&*node)),
             unguarded: node,
-            memory,
             patience,
             history: History::default(),
             staleness: Mutex::default(),
@@ -91,8 +91,41 @@ impl Front {
 
     fn with(client: Guarded, common: Arc<Common>) -> Shared {
         let client = Arc::new(client);
-        let node = LocalNode(Arc::<Guarded>::clone(&client));
-        Arc::new(Self { backend: Arc::<Guarded>::clone(&client), client, node, common })
+        let backend: Arc<dyn Backend> = Arc::<Guarded>::clone(&client);
+        let (node, memory) = (LocalNode::Own(Arc::clone(&backend)), common.config.memory.clone());
+        Arc::new(Self { backend, client, memory, node, budget: Budget::default(), common })
+    }
+
+    /// Executes a request within the client's limits and the node's memory. Long work moves to a worker. A request within
+    /// another, such as an operation of a batch, is admitted with that one. The workspace holds the memory for the result.
+    pub(super) fn execute<T: Send + 'static, F: FnOnce(Shared) -> BoxFuture<'static, T>>(
+        &self,
+        request: F,
+    ) -> impl Future<Output = (T, Arc<Workspace>)> + Send + use<T, F> {
+        let admission = match &self.node {
+            LocalNode::Request(admission) => Arc::clone(admission),
+            LocalNode::Own(_) => Arc::new(Admission::new(&self.client, &self.config.memory)),
+        };
+        let workspace = Workspace::new(admission.memory.clone(), Placement::default(), None);
+        let request = request(Arc::new(Self {
+            backend: Arc::clone(&self.backend),
+            client: Arc::clone(&self.client),
+            memory: admission.memory.clone(),
+            node: LocalNode::Request(admission),
+            budget: workspace.budget(),
+            common: Arc::clone(&self.common),
+        }));
+        async move { (workspace.run(request).await, workspace) }
+    }
+
+    /// Counts the request as a batch. Otherwise it counts once, at its first operation.
+    pub(super) fn admit(&self, counts: impl FnOnce() -> Counts) -> Result<(), Problem> {
+        let LocalNode::Request(admission) = &self.node else { return Ok(()) };
+        admission.admit(counts).map_err(|denied| Problem::from(&denied))
+    }
+
+    pub(super) const fn budget(&self) -> &Budget {
+        &self.budget
     }
 
     /// The API for a client at this address.
@@ -104,31 +137,13 @@ impl Front {
     /// The database, as this client may use it.
     pub(super) fn db(&self, options: DbOptions) -> Db<'_> {
         let db = Db::new(&self.node, self.config.request_timeout, self.config.max_object_bytes);
-        let db = db.with_quorum(options.quorum);
+        let db = db.with_budget(&self.budget).with_quorum(options.quorum);
         if let Some(timeout) = options.timeout { db.within(timeout) } else { db }
     }
 
     /// Refuses a client without these rights on an object.
     pub(super) fn may(&self, rights: &[Right], key: &ObjectKey) -> Result<(), Problem> {
         self.client.may_all(rights, On::Key(key)).map_err(|denied| Problem::from(&denied))
-    }
-
-    /// Runs long computations on the API's own runtime: a connection may be served by a shard's
-    /// thread, which must not be held up. The work ends if nobody waits for it any more.
-    pub(super) async fn offload(self: Arc<Self>, work: BoxFuture<'static, Answer>) -> Answer {
-        let mut task = JoinSet::new();
-        match RequestTag::current() {
-            Some(tag) => task.spawn_on(tag.scope(work), &self.runtime),
-            None => task.spawn_on(work, &self.runtime),
-        };
-        match task.join_next().await.expect("one task was spawned") {
-            Ok(done) => done,
-            Err(error) => match error.try_into_panic() {
-                Ok(panic) => std::panic::resume_unwind(panic),
-                // The runtime is shutting down, and the process with it.
-                Err(_cancelled) => std::future::pending().await,
-            },
-        }
     }
 }
 

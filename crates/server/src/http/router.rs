@@ -12,6 +12,7 @@ use axum::response::Response;
 use axum::routing::{MethodRouter, any};
 use futures_util::future::BoxFuture;
 use stator_core::access;
+use stator_db::Resources;
 
 use crate::access::{Caller, Needs};
 use crate::http::front::Shared;
@@ -22,7 +23,8 @@ use crate::http::{
     backup, batch, body, bucket, changes, cluster, console, health, kv, locate, metrics, node,
     openapi, replica, sign_in, staleness, stored, top, users,
 };
-use crate::memory::{Charged, Memory};
+use crate::memory::{Charged, Workspace};
+use crate::workers;
 
 pub(super) fn of(front: &Shared) -> Router {
     let mut router = Router::new();
@@ -93,24 +95,28 @@ const CLUSTER: Rule = Rule { needs: Needs::Cluster(access::Right::Cluster), ..BU
 
 /// What answers the requests of a route. It has the same type for all routes, so that everything around it
 /// is compiled once.
-type Handler = Arc<dyn Fn(Shared, Request) -> BoxFuture<'static, Answer> + Send + Sync>;
+type Handler =
+    Arc<dyn Fn(Shared, Request) -> BoxFuture<'static, (Answer, Arc<Workspace>)> + Send + Sync>;
 
-/// Runs an answer on the thread of its connection.
+/// Runs an answer on the thread of its connection, until its work turns out to be long.
 fn inline<F>(answer: fn(Shared, Request) -> F) -> Handler
 where
     F: Future<Output = Answer> + Send + 'static,
 {
-    Arc::new(move |front, request| Box::pin(answer(front, request)))
+    Arc::new(move |front, request| {
+        Box::pin(front.execute(move |front| Box::pin(answer(front, request))))
+    })
 }
 
-/// Runs an answer that may compute for long on the API's own runtime.
+/// The same on the API's own runtime.
 fn offloaded<F>(answer: fn(Shared, Request) -> F) -> Handler
 where
     F: Future<Output = Answer> + Send + 'static,
 {
+    let inline = inline(answer);
     Arc::new(move |front, request| {
-        let work = Box::pin(answer(Shared::clone(&front), request));
-        Box::pin(front.offload(work))
+        let (runtime, work) = (front.runtime.clone(), inline(front, request));
+        Box::pin(async move { workers::run_on(&runtime, work).await })
     })
 }
 
@@ -134,26 +140,31 @@ fn route(rule: Rule, handler: Handler) -> MethodRouter<Shared> {
                 _ => sign_in::front_of(&everybody, peer, said).await?,
             };
             front.client.may(rule.needs).map_err(|denied| Problem::from(&denied))?;
-            let answer = handler(Shared::clone(&front), request).await?;
-            match Intent::of(&method) {
-                Intent::Read => charged(answer, &front.memory).await,
-                Intent::Write => Ok(answer),
-            }
+            let (answer, workspace) = handler(front, request).await;
+            charged(answer?, workspace, Intent::of(&method)).await
         });
         let answered = answered.await;
         everybody.requests.close(tag, &method, answered)
     })
 }
 
-/// Reserves memory for the result of a read until the client has received it. (An answer of unknown
-/// length reserves memory as it is made.)
-async fn charged(mut answer: Response, memory: &Memory) -> Answer {
-    let Some(bytes) = answer.body().size_hint().exact().filter(|&bytes| bytes > 0) else {
-        return Ok(answer);
-    };
-    let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-    let part = memory.make_room_for_answer(bytes).await.ok_or_else(body::no_memory)?;
-    answer.extensions_mut().insert(Charged::new(part));
+/// Keeps the memory of a response until the client has received it. (A response of unknown length reserves memory as it is
+/// made.)
+async fn charged(mut answer: Response, workspace: Arc<Workspace>, intent: Intent) -> Answer {
+    let length = answer.body().size_hint().exact();
+    let bytes = length.map_or(0, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+    // A write has reserved before it wrote: afterwards, its response must not fail.
+    if bytes > 0
+        && intent == Intent::Read
+        && !workspace.try_grow(bytes)
+        && !workspace.grow(bytes).await
+    {
+        return Err(body::no_memory());
+    }
+    workspace.finish(bytes);
+    if bytes > 0 && workspace.holds_memory() {
+        answer.extensions_mut().insert(Charged { _workspace: workspace });
+    }
     Ok(answer)
 }
 

@@ -9,10 +9,10 @@ fn what_is_taken_is_missing_until_it_is_dropped() {
     let memory = Memory::of(100 * KIB);
     let mut part = memory.take(40 * KIB).expect("there is room");
     assert!(memory.take(60 * KIB + 1).is_none());
-    assert!(part.grow_to(100 * KIB, &memory));
+    assert!(part.grow_to(100 * KIB));
     assert!(memory.take(20 * KIB).is_none());
-    assert!(!part.grow_to(100 * KIB + 1, &memory));
-    assert!(part.grow_to(5, &memory), "what is there already need not be asked for");
+    assert!(!part.grow_to(100 * KIB + 1));
+    assert!(part.grow_to(5), "what is there already need not be asked for");
     drop(part);
     assert!(memory.take(100 * KIB).is_some());
 }
@@ -27,10 +27,10 @@ fn small_requests_find_room_whatever_large_ones_hold() {
     let memory = Memory::of(100 * KIB);
     let all = memory.take(100 * KIB).expect("there is room");
     let mut small = memory.take(1).expect("a small one has room");
-    assert!(small.grow_to(16 * KIB, &memory));
-    assert!(!small.grow_to(16 * KIB + 1, &memory), "it is no longer small");
+    assert!(small.grow_to(16 * KIB));
+    assert!(!small.grow_to(16 * KIB + 1), "it is no longer small");
     drop(all);
-    assert!(small.grow_to(60 * KIB, &memory));
+    assert!(small.grow_to(60 * KIB));
     assert!(memory.take(40 * KIB + 1).is_none(), "all of it is held among the large ones");
     assert!(memory.take(16 * KIB).is_some(), "and nothing among the small ones");
 }

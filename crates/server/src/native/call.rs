@@ -11,25 +11,24 @@ use stator_core::quorum::QuorumOptions;
 use stator_core::ring::RingVersion;
 use stator_core::time::WallTime;
 use stator_core::types::TypeError;
-use stator_db::{Db, Error, Expiry, Put};
+use stator_db::{Budget, Db, Error, Expiry, Put};
 use stator_wire::client::{Answer, Ask, CallError, ClientCall, Denial, Got, GotSibling, Large};
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 
 use super::front::Shared;
 use super::picture;
-use crate::access::{Credentials, Guarded, Needs};
+use crate::access::{Admission, Credentials, Guarded, Needs};
 use crate::clock;
 use crate::local::LocalNode;
-use crate::memory::Part;
+use crate::memory::Workspace;
+use crate::workers::Placement;
 
-/// Values up to this size are sent without a reservation of memory.
-const FREE_BYTES: usize = 4096;
 /// The maximum size of a value's metadata, in bytes, as through HTTP.
 const METADATA_BYTES: usize = 16 * 1024;
 
 /// The result of a call, and the memory that it holds until it is sent.
-pub(super) type Outcome = (Result<Answer, CallError>, Option<Part>);
+pub(super) type Outcome = (Result<Answer, CallError>, Option<Arc<Workspace>>);
 
 pub(super) struct Call {
     front: Shared,
@@ -50,13 +49,22 @@ impl Call {
     /// Carries out the call. Returns its number, the newest ring known by then, and the result.
     pub(super) async fn carry_out(self) -> (u64, RingVersion, Outcome) {
         let Self { front, node, id, until, ask } = self;
-        let asking = Asking { front, local: LocalNode(Arc::<Guarded>::clone(&node)), node, until };
-        let outcome = match asking.answer(ask).await {
-            Ok(answer) => asking.with_memory(answer).await,
-            Err(CallError::Request(RequestError::Denied(denied))) => (Err(told(&denied)), None),
-            Err(error) => (Err(error), None),
+        let admission = Admission::new(&node, &front.memory);
+        let workspace = Workspace::new(admission.memory.clone(), Placement::default(), None);
+        let (local, budget) = (LocalNode::Request(Arc::new(admission)), workspace.budget());
+        let asking = Asking { front: Arc::clone(&front), local, node, budget, until };
+        let answer = match workspace.run(Box::pin(async move { asking.answer(ask).await })).await {
+            Err(CallError::Request(RequestError::Denied(denied))) => Err(told(&denied)),
+            // Clients know only this refusal.
+            Err(CallError::Request(RequestError::NoMemory)) => Err(RequestError::Overloaded.into()),
+            answer => answer,
         };
-        (id, asking.front.ring(), outcome)
+        let bytes = match &answer {
+            Ok(Answer::Got(got)) => got.siblings.iter().map(|sibling| size(&sibling.content)).sum(),
+            _ => 0,
+        };
+        workspace.finish(bytes);
+        (id, front.ring(), (answer, (bytes > 0 && workspace.holds_memory()).then_some(workspace)))
     }
 }
 
@@ -66,6 +74,7 @@ pub(super) struct Asking {
     /// The node, as this client may use it.
     pub(super) node: Arc<Guarded>,
     local: LocalNode,
+    budget: Budget,
     until: Instant,
 }
 
@@ -125,7 +134,10 @@ impl Asking {
 
     fn db(&self, quorum: QuorumOptions) -> Db<'_> {
         let (timeout, max_bytes) = (self.remaining(), self.front.config.max_object_bytes);
-        Db::new(&self.local, timeout, max_bytes).within(timeout).with_quorum(quorum)
+        Db::new(&self.local, timeout, max_bytes)
+            .with_budget(&self.budget)
+            .within(timeout)
+            .with_quorum(quorum)
     }
 
     async fn get(
@@ -175,19 +187,6 @@ impl Asking {
         }
         let text = NameError::TooLong { what: "key", len, max }.to_string();
         Err(CallError::TooLarge { what: Large::Key, text })
-    }
-
-    /// Reserves memory for a large answer. If there is none, the call is refused.
-    async fn with_memory(&self, answer: Answer) -> Outcome {
-        let Answer::Got(got) = &answer else { return (Ok(answer), None) };
-        let bytes: usize = got.siblings.iter().map(|sibling| size(&sibling.content)).sum();
-        if bytes <= FREE_BYTES {
-            return (Ok(answer), None);
-        }
-        match self.front.memory.make_room_for_answer(bytes).await {
-            Some(part) => (Ok(answer), Some(part)),
-            None => (Err(RequestError::Overloaded.into()), None),
-        }
     }
 }
 

@@ -34,7 +34,7 @@ impl Front {
         Arc::new(Self {
             backend,
             limits,
-            memory: Memory::of(config.max_memory_bytes),
+            memory: config.memory.clone(),
             under_way: Semaphore::new(config.max_under_way.max(1)),
             config,
         })

@@ -5,10 +5,13 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesOrdered, StreamExt};
 use stator_redis::{Access, Answer};
+
+use crate::memory::Workspace;
 
 /// The most commands that one connection may run at a time.
 const MOST_COMMANDS: usize = 64;
@@ -16,7 +19,19 @@ const MOST_COMMANDS: usize = 64;
 const MOST_BYTES: usize = 1024 * 1024;
 
 /// A command that is being executed.
-pub(super) type InFlight = Pin<Box<dyn Future<Output = Answer> + Send>>;
+pub(super) type InFlight = Pin<Box<dyn Future<Output = Response> + Send>>;
+
+/// The result of a command, and the memory that it holds until it is sent.
+pub(super) struct Response {
+    pub(super) answer: Answer,
+    pub(super) memory: Option<Arc<Workspace>>,
+}
+
+impl From<Answer> for Response {
+    fn from(answer: Answer) -> Self {
+        Self { answer, memory: None }
+    }
+}
 
 const fn is_of_all(access: Access) -> bool {
     matches!(access, Access::Scans | Access::Clears)
@@ -37,7 +52,7 @@ pub(super) struct Batch {
     alone: Option<(Touched, InFlight)>,
     under_way: FuturesOrdered<InFlight>,
     /// Answers that came while the connection waited for its client.
-    answered: VecDeque<Answer>,
+    answered: VecDeque<Response>,
     /// The keys that these commands access, and whether they are written.
     keys: HashMap<Bytes, Access>,
     scans: bool,
@@ -92,7 +107,7 @@ impl Batch {
     }
 
     /// Waits for the next command's answer; none if all were answered.
-    pub(super) async fn next(&mut self) -> Option<Answer> {
+    pub(super) async fn next(&mut self) -> Option<Response> {
         if let Some((_, command)) = &mut self.alone {
             let answer = command.await;
             self.alone = None;

@@ -6,12 +6,29 @@ mod script;
 mod subscribe;
 
 use bytes::Bytes;
-use stator_redis::{Answer, Plan, Reply, Session, Transaction};
+use stator_redis::{Answer, Failure, Plan, Reply, Session, Transaction};
 
 pub(super) use self::connection::credentials;
 pub(super) use self::subscribe::answer_subscriber;
 use super::client::Client;
 use super::front::Front;
+
+/// Each argument may ask for a description, which is built without a reservation.
+const MAX_ARGUMENTS: usize = 1024;
+
+/// An upper bound for the work of [`answer`], as far as a client can choose it.
+pub(super) fn max_steps(session: Session, client: &Client, arguments: &[Bytes]) -> usize {
+    let bytes: usize = arguments.iter().map(Bytes::len).sum();
+    match session {
+        // Each name is compared with the channels of all databases, and each pattern with all settings.
+        Session::Subscribe => 1024 * bytes,
+        Session::Config | Session::Command | Session::Info => 256 * bytes,
+        Session::Script => 64 * bytes,
+        Session::Exec => client.transaction.bytes(),
+        Session::Unsubscribe => 128 * client.subscriptions.count(),
+        _ => bytes,
+    }
+}
 
 pub(super) fn answer(
     session: Session,
@@ -20,6 +37,10 @@ pub(super) fn answer(
     arguments: &[Bytes],
 ) -> Answer {
     let database = front.database(client.database);
+    let names_channels = matches!(session, Session::Subscribe | Session::Unsubscribe);
+    if arguments.len() > MAX_ARGUMENTS && !names_channels && session != Session::Watch {
+        return Err(Failure::err(format!("this command takes at most {MAX_ARGUMENTS} arguments")));
+    }
     match session {
         Session::Acl => connection::acl(front, client, arguments),
         Session::Auth => connection::auth(client, arguments),

@@ -18,7 +18,8 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use stator_core::protocol::request::RequestError;
-use stator_redis::{Access, Answer, Command, Failure, Plan, Queued, Reply};
+use stator_db::STEPS_PER_PAUSE;
+use stator_redis::{Access, Answer, Command, Elements, Failure, Plan, Queued, Reply};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -26,16 +27,16 @@ use tokio::time::{sleep_until, timeout};
 
 use self::stream::{Moved, Stream, Waits};
 use super::RespConfig;
-use super::batch::{Batch, Touched};
+use super::batch::{Batch, Response, Touched};
 use super::client::Client;
 use super::executor::Executor;
 use super::front::{Front, Shared};
 use super::request::{Parser, Request, Taken};
-use super::{commands, rights};
+use super::{commands, rates, rights};
 use crate::access::{Caller, Guarded, Needs};
 use crate::backend::Backend;
 use crate::listener::{self, ConnectionLimits};
-use crate::memory::{Part, Standing};
+use crate::memory::{Reservation, Standing};
 use crate::socket::Socket;
 use crate::tls::Speaks;
 
@@ -47,6 +48,9 @@ const HELD_BACK: Duration = Duration::from_millis(50);
 
 /// How much a connection may hold of requests without a reservation of memory.
 const FREE_BYTES: usize = 16 * 1024;
+
+/// The work for an argument or an element of a reply, beside its bytes.
+const ARGUMENT_STEPS: usize = 64;
 
 /// The answer to a client without TLS where TLS is required.
 const PLAIN: &[u8] =
@@ -85,7 +89,9 @@ pub fn serve_within(
                 else {
                     return;
                 };
-                if let Err(error) = Connection::new(front, stream, closing).serve().await {
+                let connection = Connection::new(front, stream, closing);
+                let placement = connection.executor.placement.clone();
+                if let Err(error) = placement.run(Box::pin(connection.serve())).await {
                     tracing::debug!(%error, "a connection of the Redis protocol ended early");
                 }
             }
@@ -122,13 +128,15 @@ struct Connection {
     batch: Batch,
     executor: Arc<Executor>,
     /// The memory reserved for requests that were read and replies that were not accepted.
-    part: Option<Part>,
+    part: Option<Reservation>,
     standing: Arc<Standing>,
     _presence: Arc<()>,
     /// Whether the client sends no more.
     has_ended: bool,
     /// Whether a command was answered since the node last waited for one.
     has_answered: bool,
+    /// The work since it last gave up its thread.
+    steps: usize,
 }
 
 impl Connection {
@@ -151,6 +159,7 @@ impl Connection {
             _presence: front.presence(),
             has_ended: false,
             has_answered: false,
+            steps: 0,
             front,
         }
     }
@@ -182,6 +191,9 @@ impl Connection {
                 if self.read.is_empty() && self.beyond() == 0 {
                     self.rest();
                 }
+                if self.parser.held() == 0 && !self.client.transaction.is_open() {
+                    self.executor.placement.come_back();
+                }
                 let is_between = !self.parser.is_under_way() && self.read.is_empty();
                 let waits = if is_between { Waits::ForACommand } else { Waits::ForTheRest };
                 if is_between && self.client.subscriptions.count() > 0 {
@@ -201,17 +213,35 @@ impl Connection {
 
     /// Waits for a subscriber's next command or messages.
     async fn listen(&mut self) -> io::Result<Goes> {
-        let messages = tokio::select! {
+        let notifications = tokio::select! {
             biased;
             read = self.stream.read(&mut self.read, Waits::AsSubscriber) => {
                 return Ok(if read? == 0 { Goes::Away } else { Goes::On });
             }
-            messages = self.client.subscriptions.next(&self.client.node) => messages,
+            notifications = self.client.subscriptions.next(&self.client.node) => notifications,
         };
-        match messages {
-            Ok(messages) => self.answer(Ok(messages)).await.map(|()| Goes::On),
-            Err(failure) => self.leave(failure).await.map(|()| Goes::Away),
+        let notifications = match notifications {
+            Ok(notifications) => notifications,
+            Err(failure) => return self.leave(failure).await.map(|()| Goes::Away),
+        };
+        for notification in notifications {
+            self.spend(self.client.subscriptions.max_steps(&notification)).await;
+            self.answer(Ok(self.client.subscriptions.messages(&notification))).await?;
         }
+        Ok(Goes::On)
+    }
+
+    /// Announces the connection's own work. Many small steps only yield the thread; a large one moves to a worker.
+    async fn spend(&mut self, steps: usize) {
+        self.steps += steps;
+        if steps >= STEPS_PER_PAUSE {
+            self.executor.placement.leave().await;
+        } else if self.steps >= STEPS_PER_PAUSE {
+            tokio::task::yield_now().await;
+        } else {
+            return;
+        }
+        self.steps = 0;
     }
 
     /// Frees the memory that a large request or many replies needed. Both buffers are empty.
@@ -259,6 +289,8 @@ impl Connection {
     async fn take(&mut self, request: Request) -> io::Result<()> {
         self.front.count_command();
         let Request { arguments } = request;
+        self.spend(arguments.iter().map(|argument| ARGUMENT_STEPS + argument.len() / 8).sum())
+            .await;
         let database = self.database_of_the_next();
         let command = match self.admit(database, &arguments) {
             Ok(command) => command,
@@ -272,6 +304,9 @@ impl Connection {
             let answer = self.client.transaction.add(Queued { command, arguments }, max_bytes);
             return self.answer(answer).await;
         }
+        if let Err(denied) = rates::count(&self.front, &mut self.client, command, &arguments) {
+            return self.answer_in_turn(Err(denied.into()), &arguments).await;
+        }
         self.start(command, arguments).await?;
         match self.client.next.take() {
             Some(Plan::Atomic(step)) => {
@@ -281,6 +316,7 @@ impl Connection {
             }
             Some(Plan::InOrder(queued)) => {
                 for Queued { command, arguments } in queued {
+                    self.spend(arguments.len() * ARGUMENT_STEPS).await;
                     self.start(command, arguments).await?;
                     self.settle().await?;
                 }
@@ -317,6 +353,7 @@ impl Connection {
             if let Err(failure) = sign_in(&node, command, &arguments).await {
                 return self.answer(Err(failure)).await;
             }
+            self.spend(commands::max_steps(session, &self.client, &arguments)).await;
             let answer = commands::answer(session, &self.front, &mut self.client, &arguments);
             self.client.subscriptions.begun().await;
             return self.answer(answer).await;
@@ -355,14 +392,15 @@ impl Connection {
 
     /// Waits for all commands under way, and adds their replies to the buffer.
     async fn settle(&mut self) -> io::Result<()> {
-        while let Some(answer) = self.next_answer().await? {
-            self.answer(answer).await?;
+        while let Some(response) = self.next_answer().await? {
+            self.send(response).await?;
+            self.executor.has_answered();
         }
         Ok(())
     }
 
     /// Waits for the next command under way. If that takes long, the replies before its own are sent.
-    async fn next_answer(&mut self) -> io::Result<Option<Answer>> {
+    async fn next_answer(&mut self) -> io::Result<Option<Response>> {
         if !self.written.is_empty() {
             let heard_nothing = sleep_until(self.stream.moved() + HELD_BACK);
             tokio::select! {
@@ -374,31 +412,46 @@ impl Connection {
         Ok(self.batch.next().await)
     }
 
-    /// Adds a reply to the buffer, and sends the buffer if it is large. Until then the reply keeps
-    /// its memory.
     async fn answer(&mut self, answer: Answer) -> io::Result<()> {
-        let reply: Reply = answer.unwrap_or_else(Failure::into_reply);
-        if let Reply::Reserved(value) = &reply
-            && value.len() >= SENT_AT
-        {
-            // A large value is sent without copying it.
-            Reply::write_bulk_head(value.len(), &mut self.written);
-            self.standing.holds(true);
-            let mut bytes = value.clone();
-            while bytes.has_remaining() {
-                self.exchange(&mut bytes).await?;
+        self.send(answer.into()).await
+    }
+
+    /// Adds a reply to the buffer piece by piece, and sends the buffer whenever it is large. Until the end the reply keeps
+    /// its memory.
+    async fn send(&mut self, Response { answer, memory }: Response) -> io::Result<()> {
+        let (mut next, mut open) = (Some(answer.unwrap_or_else(Failure::into_reply)), Vec::new());
+        while let Some(reply) = next {
+            match reply {
+                // A large value is sent without copying it.
+                Reply::Bulk(mut bytes)
+                    if bytes.len() >= SENT_AT && (memory.is_some() || !open.is_empty()) =>
+                {
+                    Reply::write_bulk_head(bytes.len(), &mut self.written);
+                    self.standing.holds(true);
+                    while bytes.has_remaining() {
+                        let before = bytes.len();
+                        self.exchange(&mut bytes).await?;
+                        self.spend((before - bytes.len()).min(SENT_AT)).await;
+                    }
+                    Reply::write_bulk_end(&mut self.written);
+                }
+                reply => {
+                    let before = self.written.len();
+                    open.extend(reply.write_head(self.client.protocol, &mut self.written));
+                    self.steps += ARGUMENT_STEPS + self.written.len() - before;
+                }
             }
-            self.standing.holds(self.part.is_some());
-            Reply::write_bulk_end(&mut self.written);
-            return Ok(());
-        }
-        reply.write(self.client.protocol, &mut self.written);
-        if self.written.len() >= SENT_AT {
-            self.stream.write_at_once(&mut self.written)?;
-            if self.written.len() > self.front.config.max_unread_bytes || !self.has_memory() {
-                self.send_all().await?;
+            if self.written.len() >= SENT_AT {
+                self.spend(0).await;
+                self.stream.write_at_once(&mut self.written)?;
+                if self.written.len() > self.front.config.max_unread_bytes || !self.has_memory() {
+                    self.standing.holds(memory.is_some() || self.part.is_some());
+                    self.send_all().await?;
+                }
             }
+            next = next_element(&mut open);
         }
+        self.standing.holds(self.part.is_some());
         Ok(())
     }
 
@@ -466,9 +519,9 @@ impl Connection {
             return true;
         }
         if let Some(part) = &mut self.part {
-            return part.grow_to(beyond, &self.front.memory);
+            return part.grow_to(beyond);
         }
-        self.part = self.front.memory.take(beyond);
+        self.part = self.client.node.share_of(&self.front.memory).take(beyond);
         if self.part.is_some() {
             self.standing.holds(true);
         }
@@ -481,7 +534,8 @@ impl Connection {
         self.part = None;
         self.standing.holds(false);
         let arrived = self.client.transaction.bytes() + self.arrived();
-        let room = self.front.memory.make_room(arrived.saturating_sub(FREE_BYTES), self.beyond());
+        let memory = self.client.node.share_of(&self.front.memory);
+        let room = memory.make_room(arrived.saturating_sub(FREE_BYTES), self.beyond());
         self.part = timeout(self.front.limits.head, room).await.ok().flatten();
         self.standing.holds(self.part.is_some());
         self.part.is_some()
@@ -495,6 +549,16 @@ async fn sign_in(node: &Guarded, command: &Command, arguments: &[Bytes]) -> Resu
             node.sign_in(given).await.map_err(|_| Failure::wrong_password())
         }
         _ => Ok(()),
+    }
+}
+
+/// The next element of the innermost array that has one.
+fn next_element(open: &mut Vec<Elements>) -> Option<Reply> {
+    loop {
+        if let Some(element) = open.last_mut()?.next() {
+            return Some(element);
+        }
+        open.pop();
     }
 }
 

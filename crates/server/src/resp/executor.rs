@@ -1,6 +1,7 @@
 //! The node and the host of one connection's commands ([`stator_redis`]), within the API's limits of concurrency and memory.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,38 +9,44 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use stator_core::access::{Denied, Right};
 use stator_core::membership::admin::AdminReply;
-use stator_core::object::ObjectKey;
-use stator_core::protocol::request::{
-    ClientReply, Done, NewValue, Operation, RequestError, StrongReply,
-};
+use stator_core::object::{BucketName, ObjectKey};
+use stator_core::protocol::request::{ClientReply, NewValue, Operation};
 use stator_core::ring::view::View;
 use stator_core::strong::Work;
 use stator_core::time::{Instant, WallTime};
-use stator_db::{Db, KeyLock, Node};
+use stator_db::{Db, KeyLock, Node, response_bytes};
 use stator_redis::{
-    Answer, AtomicStep, Client, Command, Failure, Host, Reservation, Script, ScriptCommands,
+    Answer, AtomicStep, Client, Command, Failure, Host, Reply, Script, ScriptCommands,
 };
 
-use super::batch::InFlight;
+use super::batch::{InFlight, Response};
 use super::front::Shared;
-use super::window::{Expected, Window};
-use crate::access::{Guarded, On};
+use super::window::Window;
+use crate::access::{Admission, Guarded, On};
 use crate::local::LocalNode;
-
-/// How long a client waits for the reply that there is no memory, so that it does not retry at once.
-const REFUSED_AFTER: Duration = Duration::from_secs(1);
+use crate::memory::Workspace;
+use crate::workers::Placement;
 
 pub(super) struct Executor {
     front: Shared,
     client: Arc<Guarded>,
-    node: LocalNode,
     pub(super) window: Window,
+    /// Of the connection with all its commands.
+    pub(super) placement: Placement,
+    started: AtomicU64,
+    answered: AtomicU64,
+}
+
+/// The node for one command.
+struct CommandNode<'a> {
+    executor: &'a Executor,
+    node: LocalNode,
 }
 
 impl Executor {
     pub(super) fn new(front: Shared, client: Arc<Guarded>) -> Self {
-        let node = LocalNode(Arc::<Guarded>::clone(&client));
-        Self { front, client, node, window: Window::new() }
+        let (placement, started, answered) = Default::default();
+        Self { front, client, window: Window::new(), placement, started, answered }
     }
 
     pub(super) fn execute(
@@ -48,32 +55,59 @@ impl Executor {
         command: &'static Command,
         arguments: Vec<Bytes>,
     ) -> InFlight {
+        let (admission, workspace) = self.begin();
         Box::pin(async move {
-            Client { db: &self.db(), host: &*self, database }.execute(command, &arguments).await
+            let (node, budget) = (self.node(admission), workspace.budget());
+            let db = self.db(&node).with_budget(&budget);
+            let answer =
+                Client { db: &db, host: &*self, database }.execute(command, &arguments).await;
+            response(answer, workspace)
         })
     }
 
     pub(super) fn run(self: Arc<Self>, database: u8, step: AtomicStep) -> InFlight {
-        Box::pin(async move { step.run(Client { db: &self.db(), host: &*self, database }).await })
+        let (admission, workspace) = self.begin();
+        Box::pin(async move {
+            let (node, budget) = (self.node(admission), workspace.budget());
+            let db = self.db(&node).with_budget(&budget);
+            response(step.run(Client { db: &db, host: &*self, database }).await, workspace)
+        })
     }
 
-    fn db(&self) -> Db<'_> {
-        Db::new(self, self.front.config.request_timeout, self.front.config.max_object_bytes)
+    /// Records that the reply to the oldest command was passed on.
+    pub(super) fn has_answered(&self) {
+        self.answered.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Waits for memory. Without any, the client hears of it only after a pause.
-    async fn memory(&self, bytes: usize) -> Option<crate::memory::Part> {
-        let part = self.front.memory.make_room_for_answer(bytes).await;
-        if part.is_none() {
-            tokio::time::sleep(REFUSED_AFTER).await;
-        }
-        part
+    /// Only the oldest command may take a turn. The replies of later ones would hold the memory that it needs.
+    fn begin(self: &Arc<Self>) -> (Admission, Arc<Workspace>) {
+        let admission = Admission::new(&self.client, &self.front.memory).counted();
+        let (number, executor) = (self.started.fetch_add(1, Ordering::Relaxed), Arc::clone(self));
+        let is_next = move || executor.answered.load(Ordering::Relaxed) >= number;
+        let (memory, placement) = (admission.memory.clone(), self.placement.clone());
+        (admission, Workspace::new(memory, placement, Some(Box::new(is_next))))
     }
+
+    fn node(&self, admission: Admission) -> CommandNode<'_> {
+        CommandNode { executor: self, node: LocalNode::Request(Arc::new(admission)) }
+    }
+
+    fn db<'a>(&self, node: &'a CommandNode<'a>) -> Db<'a> {
+        Db::new(node, self.front.config.request_timeout, self.front.config.max_object_bytes)
+    }
+}
+
+fn response(answer: Answer, workspace: Arc<Workspace>) -> Response {
+    // A reply may be a slice of any value that the command has read.
+    let is_plain =
+        matches!(answer, Err(_) | Ok(Reply::Simple(_) | Reply::Integer(_) | Reply::Null));
+    workspace.finish(usize::MAX);
+    Response { answer, memory: (!is_plain && workspace.holds_memory()).then_some(workspace) }
 }
 
 /// How an operation waits for room.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Admission {
+enum Queue {
     /// In the connection's window, and among the reads.
     Read,
     /// In the connection's window.
@@ -82,7 +116,7 @@ enum Admission {
     Row,
 }
 
-impl Admission {
+impl Queue {
     fn of(operation: &Operation) -> Self {
         match operation {
             Operation::Get { key, .. } if key.is_member() => Self::Row,
@@ -95,42 +129,29 @@ impl Admission {
     }
 }
 
-/// The size of the values that a read has returned.
-fn size(done: &Done) -> usize {
-    match done {
-        Done::Got(reply) => {
-            reply.state.siblings().iter().map(|sibling| sibling.content.bytes()).sum()
-        }
-        Done::Strong(done) if let StrongReply::State(state) = &done.reply => state.bytes(),
-        _ => 0,
-    }
-}
-
-impl Node for Executor {
-    /// If the connection's last answer was large, the next one may be too: then a value is read only if there is memory for it.
+impl Node for CommandNode<'_> {
     fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientReply> {
-        let admission = Admission::of(&operation);
+        let (queue, Executor { front, window, .. }) = (Queue::of(&operation), self.executor);
         Box::pin(async move {
-            let place = if admission == Admission::Row { None } else { self.window.enter().await };
-            let (mut _memory, mut _reading) = (None, None);
-            if admission == Admission::Read {
-                // Memory comes first, since others may need the place among the reads meanwhile.
-                let expected = self.window.expects();
-                if let Expected::Large(bytes) = expected {
-                    _memory =
-                        Some(Box::pin(self.memory(bytes)).await.ok_or(RequestError::NoMemory)?);
-                }
-                _reading = Some(self.front.reads.enter(expected).await);
-            }
+            let place = if queue == Queue::Row { None } else { window.enter().await };
+            let _reading = if queue == Queue::Read {
+                Some(front.reads.enter(window.expects()).await)
+            } else {
+                None
+            };
             // `acquire` fails only if the semaphore is closed, and this one never is.
-            let _in_flight = self.front.under_way.acquire().await.ok();
+            let _in_flight = front.under_way.acquire().await.ok();
             let done = self.node.request(operation, timeout).await?;
-            if admission != Admission::Row {
-                self.window
-                    .answered(place, if admission == Admission::Read { size(&done) } else { 0 });
+            if queue != Queue::Row {
+                window
+                    .answered(place, if queue == Queue::Read { response_bytes(&done) } else { 0 });
             }
             Ok(done)
         })
+    }
+
+    fn check_value(&self, bucket: &BucketName, bytes: usize) -> Result<(), Denied> {
+        self.node.check_value(bucket, bytes)
     }
 
     fn enable_types(&self, timeout: Duration) -> BoxFuture<'_, AdminReply> {
@@ -169,12 +190,6 @@ impl Host for Executor {
 
     fn check(&self, right: Right, key: &ObjectKey) -> Result<(), Denied> {
         self.client.peek(right, On::Key(key))
-    }
-
-    fn reserve(&self, bytes: usize) -> BoxFuture<'_, Result<Reservation, Failure>> {
-        Box::pin(async move {
-            Ok(Box::new(self.memory(bytes).await.ok_or(RequestError::NoMemory)?) as Reservation)
-        })
     }
 
     fn keep_script(&self, source: &Bytes) -> Result<(), Failure> {

@@ -55,7 +55,7 @@ impl Front {
             notifier: Notifier::new(Arc::clone(&backend), config.request_timeout),
             backend,
             limits,
-            memory: Memory::of(config.max_memory_bytes),
+            memory: config.memory.clone(),
             under_way: Arc::new(Semaphore::new(config.max_under_way.max(1))),
             reads: Reads::new(&config),
             config,

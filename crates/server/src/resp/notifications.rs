@@ -166,7 +166,7 @@ impl Database {
 
     /// Whether a set or a map has lost its last member. A failed read is repeated, since it tells neither.
     async fn is_emptied(&self, key: &ObjectKey, head: &GetReply) -> bool {
-        let node = LocalNode(Arc::clone(&self.backend));
+        let node = LocalNode::Own(Arc::clone(&self.backend));
         while !head.state.entries().is_empty() {
             match node.reader(self.timeout).is_emptied(key, head.clone()).await {
                 Err(error) if error.is_unavailable() => sleep(PAUSE).await,

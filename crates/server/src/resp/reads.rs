@@ -30,7 +30,7 @@ pub(super) struct Reading<'a> {
 
 impl Reads {
     pub(super) fn new(config: &RespConfig) -> Self {
-        let all = (config.max_memory_bytes / config.max_object_bytes.max(1)).clamp(1, MOST);
+        let all = (config.memory.bytes() / config.max_object_bytes.max(1)).clamp(1, MOST);
         let large = (all / SMALL_FOR_A_LARGE).max(1);
         Self { all: Semaphore::new(all), large: Semaphore::new(large) }
     }

@@ -75,6 +75,9 @@ impl Subscriptions {
     }
 
     pub(super) fn check_room_for(&self, kind: Kind, names: &[Bytes]) -> Result<(), Failure> {
+        if kind == Kind::Pattern {
+            names.iter().try_for_each(|name| glob::check(name))?;
+        }
         if kind == Kind::Pattern && self.patterns.len() + names.len() > MOST_PATTERNS {
             return Err(Failure::err(format!(
                 "a connection may subscribe to {MOST_PATTERNS} patterns: use wider ones"
@@ -114,8 +117,8 @@ impl Subscriptions {
         }
     }
 
-    /// Waits for notifications, and returns the client's messages for them, which may be none.
-    pub(super) async fn next(&mut self, node: &Guarded) -> Result<Reply, Failure> {
+    /// Waits for notifications, and returns those that the client may see, which may be none.
+    pub(super) async fn next(&mut self, node: &Guarded) -> Result<Vec<Notification>, Failure> {
         // A client that has lost its rights must not take the silence for a quiet database.
         for follower in self.followers.values() {
             node.may_all(WATCH, On::Some(&follower.bucket))?;
@@ -127,20 +130,24 @@ impl Subscriptions {
             )
         };
         let Ok(first) = timeout(RIGHTS_EVERY, receiver.recv()).await else {
-            return Ok(Reply::Several(Vec::new()));
+            return Ok(Vec::new());
         };
         let mut notifications = vec![first.map_err(|_| lagged())?];
         for _ in 0..receiver.len().min(AT_ONCE / self.patterns.len().max(1)) {
             notifications.push(receiver.try_recv().map_err(|_| lagged())?);
         }
-        let mut messages = Vec::new();
-        for notification in notifications.iter().filter(|it| node.allows(WATCH, On::Key(&it.key))) {
-            self.write(notification, &mut messages);
-        }
-        Ok(Reply::Several(messages))
+        notifications.retain(|notification| node.allows(WATCH, On::Key(&notification.key)));
+        Ok(notifications)
     }
 
-    fn write(&self, Notification { key, event }: &Notification, messages: &mut Vec<Reply>) {
+    /// An upper bound for the work of [`Self::messages`].
+    pub(super) fn max_steps(&self, notification: &Notification) -> usize {
+        let bytes = HEAD + notification.key.key().as_bytes().len();
+        bytes + self.patterns.iter().map(|pattern| glob::max_steps(pattern, bytes)).sum::<usize>()
+    }
+
+    pub(super) fn messages(&self, Notification { key, event }: &Notification) -> Reply {
+        let mut messages = Vec::new();
         let (name, event) = (key.key().as_bytes(), &Bytes::from_static(event.as_bytes()));
         let mut push = |kind, parts: &[&Bytes]| {
             let parts = parts.iter().map(|&part| Reply::Bulk(part.clone()));
@@ -158,5 +165,6 @@ impl Subscriptions {
                 }
             }
         }
+        Reply::Several(messages)
     }
 }

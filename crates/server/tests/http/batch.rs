@@ -325,7 +325,8 @@ async fn a_batch_above_its_limits_is_refused_whole() {
 #[tokio::test]
 async fn values_that_there_is_no_room_for_are_refused_one_by_one() {
     let fake = Fake::having(state([value(&vec![7; 1024 * 1024])]));
-    let config = HttpConfig { memory_bytes: 6 * 1024 * 1024, ..HttpConfig::default() };
+    let config =
+        HttpConfig { memory: stator_server::Memory::of(6 * 1024 * 1024), ..HttpConfig::default() };
     let api = Api::with(fake, config, ConnectionLimits::default()).await;
     let gets: Vec<_> = (0..10).map(|key| json!({ "op": "get", "key": key.to_string() })).collect();
     let results = batch(&api, &json!(gets)).await;

@@ -23,6 +23,9 @@ use crate::http::path;
 use crate::http::problem::{Intent, Problem, kind};
 use crate::http::query::{DbOptions, QueryParams};
 
+/// Each entry of metadata has at least a byte, and all of them at most 16 KiB.
+const MAX_META_ENTRIES: usize = 16 * 1024;
+
 /// What an operation does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -184,7 +187,7 @@ impl Ordered {
             Action::Get => db
                 .get(&key)
                 .await
-                .map(|reply| Outcome::got(key, reply, &front.memory))
+                .map(|reply| Outcome::Got { key, reply })
                 .map_err(Problem::of_read),
             Action::Put(put) => db.put(*put).await.map(Outcome::Written).map_err(Problem::of_write),
             Action::Delete(context) => {
@@ -250,6 +253,10 @@ impl Written<'_> {
             said.insert(CONTENT_TYPE, header_value("content_type", &text)?);
         }
         for (name, text) in self.meta.take().unwrap_or_default() {
+            // A map of headers can't hold many more, and they are too large by now.
+            if said.len() > MAX_META_ENTRIES {
+                break;
+            }
             let header = HeaderName::from_bytes(format!("{}{name}", headers::META).as_bytes());
             let header = header.map_err(|_| {
                 let detail =

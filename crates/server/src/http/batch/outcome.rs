@@ -5,20 +5,19 @@ use serde::Serialize;
 use stator_core::object::{Content, ObjectKey, Sibling};
 use stator_core::protocol::request::{GetReply, PutReply};
 use stator_core::time::WallTime;
+use stator_db::{Budget, context};
 
+use crate::http::json;
 use crate::http::kv::get::nothing;
 use crate::http::kv::headers;
 use crate::http::kv::strong;
 use crate::http::kv::told::{Count, Replicas, Version};
 use crate::http::problem::{Document, Intent, Problem};
-use crate::http::{body, json};
-use crate::memory::{Memory, Part};
-use stator_db::context;
 
 /// The outcome of an operation.
 pub(super) enum Outcome {
-    /// The result of a get, with memory reserved until it is sent.
-    Got { key: ObjectKey, reply: GetReply, part: Part },
+    /// The result of a get.
+    Got { key: ObjectKey, reply: GetReply },
     /// A put or a delete that was acknowledged.
     Written(PutReply),
     /// Any other outcome.
@@ -62,16 +61,8 @@ impl Outcome {
         Self::Problem(problem, intent)
     }
 
-    /// The outcome of a get, which is refused if there is no memory for its values.
-    pub(super) fn got(key: ObjectKey, reply: GetReply, memory: &Memory) -> Self {
-        match memory.take(size(&reply)) {
-            Some(part) => Self::Got { key, reply, part },
-            None => Self::Problem(body::no_memory(), Intent::Read),
-        }
-    }
-
-    /// The outcome as a line, with memory reserved until it has left.
-    pub(super) fn line(self, index: usize, memory: &Memory, at: WallTime) -> Bytes {
+    /// The outcome as a line. That of a get is refused if there is no memory for it.
+    pub(super) async fn line(self, index: usize, budget: &Budget, at: WallTime) -> Bytes {
         match self {
             Self::Written(reply) => {
                 let line = Line {
@@ -86,13 +77,12 @@ impl Outcome {
                 json::text(&Line::failed(index, &problem, intent)).into()
             }
             // Base64 needs four bytes for three, and is in memory twice while it is written.
-            Self::Got { key, reply, mut part } => {
-                if !part.grow_to(4 * size(&reply), memory) {
-                    let problem = body::no_memory();
-                    return json::text(&Line::failed(index, &problem, Intent::Read)).into();
+            Self::Got { key, reply } => match budget.reserve(3 * size(&reply)).await {
+                Ok(()) => json::text(&Line::got(index, &key, &reply, at)).into(),
+                Err(error) => {
+                    json::text(&Line::failed(index, &Problem::of_read(error), Intent::Read)).into()
                 }
-                part.until_gone(json::text(&Line::got(index, &key, &reply, at)).into())
-            }
+            },
         }
     }
 }

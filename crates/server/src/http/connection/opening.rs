@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::http::path::LongTarget;
-use crate::memory::{Memory, Part};
+use crate::memory::{Memory, Reservation};
 
 /// The beginning of an HTTP/2 connection with prior knowledge.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -46,7 +46,7 @@ pub(super) struct Opening {
     /// The first request's target, if it was put aside.
     pub(super) target: Option<LongTarget>,
     /// Memory reserved for a long line while its request is under way.
-    pub(super) part: Option<Part>,
+    pub(super) part: Option<Reservation>,
 }
 
 /// Why a connection can't be served.

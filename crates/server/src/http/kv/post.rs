@@ -17,7 +17,7 @@ use crate::clock;
 use crate::http::front::Front;
 use crate::http::path::Target;
 use crate::http::problem::{Answer, Problem, kind};
-use crate::http::query::{POST_PARAMS, QueryParams};
+use crate::http::query::{DbOptions, POST_PARAMS, QueryParams};
 use crate::http::{body, when};
 
 /// `POST …?add=N` adds to a number, `POST …?renew=SECONDS` lets a value expire later, and a body updates a typed object.
@@ -36,7 +36,9 @@ pub(super) async fn post(front: &Front, key: ObjectKey, request: Request) -> Ans
     let mutation = match (add, renew, &held.bytes[..]) {
         (Some(text), None, []) => Mutation::Add(amount(text)?, expiry()?),
         (None, Some(text), []) => Mutation::Renew(time(text)?),
-        (None, None, body @ [_, ..]) => Mutation::Update(update(&parts.headers, body)?, expiry()?),
+        (None, None, body @ [_, ..]) => {
+            Mutation::Update(update(front, &parts.headers, body).await?, expiry()?)
+        }
         _ => {
             return Err(invalid(
                 "a POST does one thing: write ?add=N, or ?renew=SECONDS, or send an update such as {\"insert\": [\"apple\"]}",
@@ -69,12 +71,13 @@ fn time(text: &str) -> Result<Option<WallTime>, Problem> {
 }
 
 /// An update, or a set or a map whose members are added.
-fn update(headers: &HeaderMap, body: &[u8]) -> Result<Update, Problem> {
-    let update =
-        if headers.get(CONTENT_TYPE).is_some_and(|media_type| media_type == json::MEDIA_TYPE) {
-            json::read(body).map(Update::with_members_of)
-        } else {
-            json::read_update(body)
-        };
-    update.map_err(Problem::of_write)
+async fn update(front: &Front, headers: &HeaderMap, body: &[u8]) -> Result<Update, Problem> {
+    let is_value =
+        headers.get(CONTENT_TYPE).is_some_and(|media_type| media_type == json::MEDIA_TYPE);
+    let read: fn(&[u8]) -> _ = if is_value {
+        |body| json::read(body).map(Update::with_members_of)
+    } else {
+        json::read_update
+    };
+    front.db(DbOptions::default()).parse(body, read).await.map_err(Problem::of_write)
 }

@@ -47,7 +47,9 @@ impl From<&Denied> for Problem {
             429 if matches!(denied, Denied::Full { .. }) => {
                 problem.with_header(RETRY_AFTER, HeaderValue::from_static("60"))
             }
-            429 => problem.with_header(RETRY_AFTER, HeaderValue::from_static("1")),
+            429 if let Denied::TooFast { seconds, .. } = denied => {
+                problem.with_header(RETRY_AFTER, HeaderValue::from(*seconds))
+            }
             _ => problem,
         }
     }
@@ -127,7 +129,7 @@ fn request_kind(error: &RequestError, intent: Intent) -> Kind {
         RequestError::Quorum(_) => kind::IMPOSSIBLE_QUORUM,
         RequestError::NotEnoughReplicas { .. } => kind::NOT_ENOUGH_REPLICAS,
         RequestError::TooManySiblings { .. } => kind::TOO_MANY_SIBLINGS,
-        RequestError::Overloaded => kind::OVERLOADED,
+        RequestError::Overloaded | RequestError::NoMemory => kind::OVERLOADED,
         RequestError::Moving { .. } => kind::MOVING,
         RequestError::NotMember => kind::NOT_MEMBER,
         RequestError::Expired => kind::EXPIRED,

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::super::front::Shared;
-use crate::memory::{Memory, Part, Standing};
+use crate::memory::{Memory, Reservation, Standing};
 
 /// How much is read at a time. Quiet connections get a small buffer, so that they cost little.
 const READ_LITTLE: usize = 8 * 1024;
@@ -31,7 +31,7 @@ pub(super) struct Reading {
     frames: FrameReader,
     memory: Memory,
     /// The memory reserved for the frame that is being read.
-    part: Option<Part>,
+    part: Option<Reservation>,
     standing: Arc<Standing>,
     /// How long the rest of a frame may take, and how long the client may be silent between frames.
     head: Duration,
@@ -43,7 +43,7 @@ pub(super) struct Reading {
 /// A frame, and the memory reserved for it.
 pub(super) struct Heard {
     pub(super) frame: Bytes,
-    pub(super) part: Option<Part>,
+    pub(super) part: Option<Reservation>,
 }
 
 impl Reading {

@@ -16,7 +16,7 @@ use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 
-use crate::memory::{Memory, Part, Standing};
+use crate::memory::{Memory, Standing, Workspace};
 
 /// Answers are collected until they have this many bytes, or until no more are ready.
 const SENT_AT: usize = 64 * 1024;
@@ -24,7 +24,7 @@ const SENT_AT: usize = 64 * 1024;
 /// An answer, with the memory and the place among calls that it holds until it is sent.
 pub(super) struct Outgoing {
     pub(super) answer: NodeAnswer,
-    pub(super) _part: Option<Part>,
+    pub(super) _part: Option<Arc<Workspace>>,
     pub(super) _place: Option<OwnedSemaphorePermit>,
 }
 

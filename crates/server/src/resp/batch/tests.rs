@@ -9,7 +9,7 @@ fn touched(access: Access, keys: &[&'static str]) -> Touched {
 }
 
 fn add(batch: &mut Batch, touched: Touched) {
-    batch.add(touched, Box::pin(std::future::ready(Ok(Reply::OK))));
+    batch.add(touched, Box::pin(std::future::ready(Ok(Reply::OK).into())));
 }
 
 #[test]
@@ -64,7 +64,7 @@ async fn commands_go_on_while_something_else_is_waited_for() {
             tokio::task::yield_now().await;
             Ok(Reply::Integer(number))
         };
-        batch.add(touched(Access::Reads, &["a"]), Box::pin(answer));
+        batch.add(touched(Access::Reads, &["a"]), Box::pin(answer.map(Response::from)));
     }
     let other = async {
         for _ in 0..10 {
@@ -73,7 +73,7 @@ async fn commands_go_on_while_something_else_is_waited_for() {
     };
     batch.go_on_until(other).await;
     for number in 0..3 {
-        let answer = batch.next().now_or_never().flatten().expect("it was answered");
+        let answer = batch.next().now_or_never().flatten().expect("it was answered").answer;
         assert!(matches!(answer, Ok(Reply::Integer(found)) if found == number));
     }
     assert!(batch.next().await.is_none());

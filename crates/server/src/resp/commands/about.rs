@@ -128,6 +128,7 @@ pub(super) fn config(front: &Front, arguments: &[Bytes]) -> Answer {
     if patterns.is_empty() {
         return Err(Failure::wrong_number("config|get"));
     }
+    patterns.iter().try_for_each(|pattern| glob::check(pattern))?;
     let settings = [
         ("appendonly", "yes".to_owned()),
         ("databases", DATABASES.to_string()),

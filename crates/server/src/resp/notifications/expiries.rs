@@ -98,7 +98,7 @@ impl Database {
     /// Learns the expiries from this time on.
     async fn list_expiries(&self, from: WallTime) {
         let Some(ring) = self.backend.view().ring.clone() else { return };
-        let node = LocalNode(Arc::clone(&self.backend));
+        let node = LocalNode::Own(Arc::clone(&self.backend));
         let mut scan = ThrottledScan::new(Scan::new(&ring, self.bucket.clone(), None));
         while !scan.scan.is_done() {
             let Ok(page) = scan.page(&node.reader(self.timeout), ThrottledScan::PAGE).await else {
@@ -122,7 +122,7 @@ impl Database {
     /// Reads a key that is due, since it may just have been renewed. If that fails, the key stays due.
     async fn check(&self, (due, key): (WallTime, Key)) {
         let key = ObjectKey::new(self.bucket.clone(), key);
-        let node = LocalNode(Arc::clone(&self.backend));
+        let node = LocalNode::Own(Arc::clone(&self.backend));
         let Ok(reply) = node.reader(self.timeout).get_row(key.clone()).await else { return };
         // The get has made the owners of a strong key delete it, which the feed reports in a moment.
         let awaits_feed = self.bucket.is_strong() && clock::now() < due.after(5 * RETRY_AFTER);

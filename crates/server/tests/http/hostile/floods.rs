@@ -63,7 +63,8 @@ async fn a_target_that_never_ends_is_refused() {
 /// there is no room, and short requests go on.
 #[tokio::test]
 async fn long_lines_hold_a_bounded_part_of_the_memory() {
-    let config = HttpConfig { memory_bytes: 2 * 1024 * 1024, ..HttpConfig::default() };
+    let config =
+        HttpConfig { memory: stator_server::Memory::of(2 * 1024 * 1024), ..HttpConfig::default() };
     let api = Api::with(Fake::new(), config, ConnectionLimits::default()).await;
     let long = [&b"GET /v1/kv/b/"[..], &vec![b'k'; 150_000]].concat();
     let mut streams = Vec::new();

@@ -23,7 +23,8 @@ const GET: &[u8] = b"GET /v1/kv/b/k HTTP/1.1\r\nHost: localhost\r\n\r\n";
 /// An API to a large object, with room for two answers of it and for requests.
 async fn api(reader: Duration) -> Api {
     let fake = Fake::having(state([value(&vec![7; LARGE])]));
-    let config = HttpConfig { memory_bytes: LARGE * 3, ..HttpConfig::default() };
+    let config =
+        HttpConfig { memory: stator_server::Memory::of(LARGE * 3), ..HttpConfig::default() };
     let limits = ConnectionLimits { reader, ..ConnectionLimits::default() };
     Api::with(fake, config, limits).await
 }
@@ -66,8 +67,11 @@ async fn a_reader_that_takes_some_all_the_while_is_not() {
 /// has stood still for longest makes room.
 #[tokio::test]
 async fn who_takes_nothing_gives_way_to_others() {
-    let config =
-        HttpConfig { memory_bytes: LARGE * 3, max_object_bytes: LARGE, ..HttpConfig::default() };
+    let config = HttpConfig {
+        memory: stator_server::Memory::of(LARGE * 3),
+        max_object_bytes: LARGE,
+        ..HttpConfig::default()
+    };
     let limits = ConnectionLimits { reader: 10 * PATIENCE, ..ConnectionLimits::default() };
     let api = Api::with(shelf(), config, limits).await;
     assert_eq!(api.put("/v1/kv/b/k", &vec![7; LARGE]).await.status, 204);

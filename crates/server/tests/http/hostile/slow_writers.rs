@@ -60,7 +60,8 @@ async fn a_body_that_drips_is_refused() {
 /// An announced length costs its sender nothing, so it must cost others nothing.
 #[tokio::test]
 async fn announced_bodies_take_no_memory_from_others() {
-    let config = HttpConfig { memory_bytes: 1024 * 1024, ..HttpConfig::default() };
+    let config =
+        HttpConfig { memory: stator_server::Memory::of(1024 * 1024), ..HttpConfig::default() };
     let fake = Fake::new();
     let api = Api::with(fake.clone(), config, ConnectionLimits::default()).await;
     let mut announced = Vec::new();
@@ -79,7 +80,8 @@ async fn announced_bodies_take_no_memory_from_others() {
 /// What has come of a body holds memory. Once others need it, a sender that stands still must let go.
 #[tokio::test]
 async fn who_sends_nothing_gives_way_to_others() {
-    let config = HttpConfig { memory_bytes: 1024 * 1024, ..HttpConfig::default() };
+    let config =
+        HttpConfig { memory: stator_server::Memory::of(1024 * 1024), ..HttpConfig::default() };
     let limits = ConnectionLimits { body: 10 * PATIENCE, ..ConnectionLimits::default() };
     let api = Api::with(Fake::new(), config, limits).await;
     let mut holding = api.connect().await;

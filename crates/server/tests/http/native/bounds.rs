@@ -123,7 +123,8 @@ async fn an_api_that_closes_lets_calls_under_way_end() {
 #[tokio::test]
 async fn who_takes_nothing_gives_way_to_others() {
     const LARGE: usize = 8 * 1024 * 1024;
-    let config = NativeConfig { max_memory_bytes: 2 * LARGE, ..NativeConfig::default() };
+    let config =
+        NativeConfig { memory: stator_server::Memory::of(2 * LARGE), ..NativeConfig::default() };
     let api = Api::within(ConnectionLimits::default(), config, shelf());
     let (mut slow, mut other) = (api.client().await, api.client().await);
     slow.ask(1, put("k", value(&vec![7; LARGE]))).await.outcome.expect("there is room");

@@ -232,7 +232,8 @@ async fn a_reader_that_takes_nothing_is_let_go() {
 #[tokio::test]
 async fn who_takes_nothing_gives_way_to_others() {
     const LARGE: usize = 4 * 1024 * 1024;
-    let config = RespConfig { max_memory_bytes: 2 * LARGE, ..RespConfig::default() };
+    let config =
+        RespConfig { memory: stator_server::Memory::of(2 * LARGE), ..RespConfig::default() };
     let api = Api::with(shelf(), config, ConnectionLimits::default()).await;
     let mut other = api.connect().await;
     let value = vec![b'v'; LARGE];
@@ -262,7 +263,11 @@ async fn who_takes_nothing_keeps_nobody_from_reading() {
     let node = shelf().gated(is_large);
     // There is room for 16 reads at a time.
     let (max_memory_bytes, max_object_bytes) = (256 * MIB, 16 * MIB);
-    let config = RespConfig { max_memory_bytes, max_object_bytes, ..RespConfig::default() };
+    let config = RespConfig {
+        memory: stator_server::Memory::of(max_memory_bytes),
+        max_object_bytes,
+        ..RespConfig::default()
+    };
     let api = Api::with(node.clone(), config, ConnectionLimits::default()).await;
     let mut slow = api.connect().await;
     slow.send(&written(&[b"SET", b"large", &vec![b'v'; 4 * MIB]])).await;
@@ -290,7 +295,8 @@ async fn sent(api: &Api, command: &[u8]) -> Option<String> {
 #[tokio::test]
 async fn large_values_that_are_sent_at_once_are_all_taken() {
     const LARGE: usize = 4 * 1024 * 1024;
-    let config = RespConfig { max_memory_bytes: 2 * LARGE, ..RespConfig::default() };
+    let config =
+        RespConfig { memory: stator_server::Memory::of(2 * LARGE), ..RespConfig::default() };
     let api = Api::with(shelf(), config, ConnectionLimits::default()).await;
     let command = set("k", &"v".repeat(LARGE));
     let are_taken = async || {

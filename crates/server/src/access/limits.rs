@@ -1,0 +1,156 @@
+//! The limits of users and buckets. They count what clients see: a request is admitted or refused as a whole, however many
+//! operations it takes at the node.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use stator_core::access::{Denied, Limits, UserName};
+use stator_core::object::BucketName;
+use stator_core::protocol::request::{ClientReply, NewValue, Operation, StrongRequest};
+use stator_core::strong::{Change, Work};
+
+use super::Guarded;
+use super::guarded::{bucket, sees};
+use super::pace::Demand;
+use crate::memory::Memory;
+
+/// How many requests a batch counts as in each bucket.
+pub(crate) type Counts = BTreeMap<BucketName, u32>;
+
+/// One request of a client, and what its limits have decided.
+pub(crate) struct Admission {
+    client: Arc<Guarded>,
+    /// Within the user's share.
+    pub(crate) memory: Memory,
+    /// Decided at the first operation, unless [`Self::admit`] came before.
+    rate: OnceLock<Result<(), Denied>>,
+    /// For each bucket with `max_bytes`, decided at the first write.
+    room: Mutex<BTreeMap<BucketName, Result<(), Denied>>>,
+}
+
+impl Admission {
+    pub(crate) fn new(client: &Arc<Guarded>, memory: &Memory) -> Self {
+        let (client, memory) = (Arc::clone(client), client.share_of(memory));
+        Self { client, memory, rate: OnceLock::new(), room: Mutex::default() }
+    }
+
+    /// The same for a request that was counted with its batch.
+    pub(crate) fn counted(self) -> Self {
+        Self { rate: OnceLock::from(Ok(())), ..self }
+    }
+
+    pub(crate) fn client(&self) -> &Arc<Guarded> {
+        &self.client
+    }
+
+    /// Counts the request as a batch.
+    pub(crate) fn admit(&self, counts: impl FnOnce() -> Counts) -> Result<(), Denied> {
+        self.rate.get_or_init(|| self.client.count(counts)).clone()
+    }
+
+    /// Executes an operation within the client's rights and limits.
+    pub(crate) async fn request(&self, operation: Operation, timeout: Duration) -> ClientReply {
+        self.client.may_execute(&operation).map_err(Box::new)?;
+        if self.client.has_limits() {
+            Box::pin(self.check(&operation)).await.map_err(Box::new)?;
+        }
+        let throttle = self.memory.throttle();
+        let _permit = throttle.enter(throttle.cost(&operation)).await?;
+        self.client.execute(operation, timeout).await.inspect(|done| throttle.record(done))
+    }
+
+    async fn check(&self, operation: &Operation) -> Result<(), Denied> {
+        let (bucket, stored) = (bucket(operation), stored_bytes(operation));
+        self.client.check_value(bucket, stored.unwrap_or(0))?;
+        self.admit(|| [(bucket.clone(), 1)].into())?;
+        let limits = self.client.node.view().access.limits.get(bucket).map(|(limits, _)| *limits);
+        let Some(most) = stored.and(limits).and_then(|limits| limits.stored_bytes) else {
+            return Ok(());
+        };
+        let size = self.client.control.0.sizes.of(&*self.client.node, bucket).await;
+        let decide = || match size.filter(|bytes| *bytes >= most) {
+            Some(bytes) => {
+                Err(self.client.limited(Denied::Full { bucket: bucket.clone(), most, bytes }))
+            }
+            None => Ok(()),
+        };
+        let mut room = self.room.lock().unwrap_or_else(PoisonError::into_inner);
+        room.entry(bucket.clone()).or_insert_with(decide).clone()
+    }
+}
+
+/// The size of the value that an operation stores; none if it only reads or removes. An empty value still stores its key.
+fn stored_bytes(operation: &Operation) -> Option<u64> {
+    match operation {
+        Operation::Put(put) => Some(put.value.bytes() as u64)
+            .filter(|bytes| *bytes > 0 || matches!(put.value, NewValue::Value(_))),
+        Operation::Strong(StrongRequest { work: Work::Write(write), .. }) => {
+            Some(write.change.bytes()).filter(|bytes| {
+                *bytes > 0 || matches!(write.change, Change::Put(_) | Change::Add { .. })
+            })
+        }
+        _ => None,
+    }
+}
+
+impl Guarded {
+    /// The memory that the client's user may use.
+    pub(crate) fn share_of(&self, memory: &Memory) -> Memory {
+        memory.of_user(self.caller().user().map(UserName::as_str))
+    }
+
+    fn has_limits(&self) -> bool {
+        let view = self.node.view();
+        view.access.is_enforced() || !view.access.limits.is_empty()
+    }
+
+    fn user_limits(&self) -> Option<(String, Limits)> {
+        let (caller, view) = (self.caller(), self.node.view());
+        let name = caller.user()?;
+        let limits = view.access.user(name)?.limits.0;
+        (limits != Limits::default()).then(|| (format!("the user {name}"), limits))
+    }
+
+    fn bucket_limits(&self, bucket: &BucketName) -> Option<(String, Limits)> {
+        let (limits, _) = *self.node.view().access.limits.get(bucket)?;
+        Some((format!("the bucket {bucket}"), limits))
+    }
+
+    /// Counts requests against the limits of the user and of their buckets: all of them, or none.
+    pub(crate) fn count(&self, counts: impl FnOnce() -> Counts) -> Result<(), Denied> {
+        if !self.has_limits() {
+            return Ok(());
+        }
+        let (counts, access, caller) =
+            (counts(), Arc::clone(&self.node.view().access), self.caller());
+        let of_user = self.user_limits().map(|limits| (limits, counts.values().sum()));
+        // A stranger must not use up a bucket's limit.
+        let buckets = counts
+            .iter()
+            .filter(|(bucket, _)| !access.is_enforced() || sees(&caller, &access, bucket));
+        let of_buckets =
+            buckets.filter_map(|(bucket, count)| Some((self.bucket_limits(bucket)?, *count)));
+        let demand = |((whose, limits), count): ((String, Limits), u32)| {
+            Some(Demand { whose, limit: limits.requests.filter(|_| count > 0)?, count })
+        };
+        let demands: Vec<_> = of_user.into_iter().chain(of_buckets).filter_map(demand).collect();
+        if demands.is_empty() {
+            return Ok(());
+        }
+        self.control.0.pace.admit(demands, Instant::now()).map_err(|denied| self.limited(denied))
+    }
+
+    /// Refuses a value above the limit of the user or the bucket.
+    pub(crate) fn check_value(&self, bucket: &BucketName, bytes: u64) -> Result<(), Denied> {
+        if bytes == 0 || !self.has_limits() {
+            return Ok(());
+        }
+        for (whose, limits) in self.user_limits().into_iter().chain(self.bucket_limits(bucket)) {
+            if let Some(most) = limits.object_bytes.filter(|most| bytes > *most) {
+                return Err(self.limited(Denied::TooLarge { whose, most, bytes }));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,51 @@
+//! How commands count against limits of requests a second: once for each key that they name, and at least once if they use
+//! a database. A transaction is counted as a whole, at `EXEC`.
+
+use bytes::Bytes;
+use stator_core::access::Denied;
+use stator_core::object::BucketName;
+use stator_redis::{Access, Command, Keys, Session, Transaction, database, integer};
+
+use super::client::Client;
+use super::front::Front;
+use crate::access::Counts;
+
+/// Counts a command that is about to start. A transaction that is refused has ended.
+pub(super) fn count(
+    front: &Front,
+    client: &mut Client,
+    command: &Command,
+    arguments: &[Bytes],
+) -> Result<(), Denied> {
+    let is_exec = command.session() == Some(Session::Exec);
+    let counted = client.node.count(|| {
+        let (mut counts, mut number) = (Counts::new(), client.database);
+        add(&mut counts, front.database(number), command, arguments);
+        for queued in client.transaction.queued().iter().filter(|_| is_exec) {
+            if queued.command.session() == Some(Session::Select) {
+                let chosen =
+                    queued.arguments.get(1).and_then(|text| u8::try_from(integer(text)?).ok());
+                number = chosen.filter(|chosen| *chosen < database::DATABASES).unwrap_or(number);
+            }
+            add(&mut counts, front.database(number), queued.command, &queued.arguments);
+        }
+        counts
+    });
+    if counted.is_err() && is_exec {
+        client.transaction = Transaction::default();
+    }
+    counted
+}
+
+fn add(counts: &mut Counts, number: u8, command: &Command, arguments: &[Bytes]) {
+    let bucket = match (command.session(), command.keys) {
+        // `WATCH` is among them: its `EXEC` counts.
+        (Some(_), _) => None,
+        _ if command.access == Access::None => None,
+        (_, Keys::OfBucket) => arguments.get(1).and_then(|name| BucketName::new(name.clone()).ok()),
+        _ => Some(database::bucket(number)),
+    };
+    if let Some(bucket) = bucket {
+        *counts.entry(bucket).or_default() += command.keys.among(arguments).count().max(1) as u32;
+    }
+}
