@@ -17,7 +17,7 @@ pub(crate) enum UserCommand {
     /// for a password.
     #[command(after_help = "Examples:\n  \
         stator user add ann --grant all:* --grant cluster\n  \
-        stator user add billing --token --grant read:carts/eu/ --grant all:invoices > token")]
+        stator user add billing --token --grant read,write,delete,list:invoices > token")]
     Add {
         /// The user's name
         name: String,

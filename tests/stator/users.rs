@@ -8,7 +8,7 @@ use std::process::Output;
 use serde_json::Value;
 use stator_wire::secret::{ClientKey, Secret};
 
-use crate::harness::{Cluster, Node, Redis, Request, run, stderr, succeeds, until};
+use crate::harness::{Cluster, Node, Redis, Request, read, run, stderr, succeeds, until};
 
 /// A file with the password that all users of this test have.
 fn password_file(dir: &Path) -> PathBuf {
@@ -126,6 +126,30 @@ fn rights_on_one_bucket_are_enough_to_work_with_it() {
 }
 
 #[test]
+fn the_manuals_recipe_for_a_team_does_not_let_it_raise_its_quota() {
+    let (_dir, node) = Node::alone(&[]);
+    succeeds(&node.cli(&["bucket", "set", "invoices", "max_bytes=1MiB"]));
+    let add = ["user", "add", "root", "--token", "--grant", "all:*", "--grant", "cluster"];
+    let root = succeeds(&node.cli(&add));
+    let manual = read("docs/security.md");
+    let recipes: Vec<&str> =
+        manual.lines().filter_map(|line| Some(line.split_once("user add billing ")?.1)).collect();
+    assert!(!recipes.is_empty());
+    for recipe in recipes {
+        let options = recipe.split_whitespace().take_while(|word| ![">", "#"].contains(word));
+        let add: Vec<&str> = ["user", "add", "billing"].into_iter().chain(options).collect();
+        let token = succeeds(&with_token(&node, root.trim(), &add));
+        let team = |arguments: &[&str]| with_token(&node, token.trim(), arguments);
+        succeeds(&team(&["put", "invoices", "7", "paid"]));
+        succeeds(&team(&["keys", "invoices"]));
+        succeeds(&team(&["delete", "invoices", "7"]));
+        let refusal = stderr(&team(&["bucket", "set", "invoices", "max_bytes=1TB"]));
+        assert!(refusal.contains("admin:invoices"), "{recipe}: {refusal}");
+        succeeds(&with_token(&node, root.trim(), &["user", "remove", "billing"]));
+    }
+}
+
+#[test]
 fn limits_hold_for_users_and_buckets() {
     let (_dir, node) = Node::alone(&[]);
     let limits = ["max_object_bytes=1KiB", "max_bytes=4KiB"];
@@ -180,6 +204,9 @@ fn the_audit_log_has_who_changed_what_and_who_was_refused() {
     succeeds(&node.cli(&add));
     succeeds(&by(&node, "root", &["put", "carts", "alice", "milk"]));
     assert!(!by(&node, "root", &["get", "carts", "alice"]).status.success());
+    let mut mistyped = node.client(&["get", "carts", "alice"]);
+    mistyped.env("STATOR_USER", "root").env("STATOR_PASSWORD", "milk and money");
+    assert!(!run(mistyped).status.success());
     assert!(!by(&node, "nobody", &["get", "carts", "alice"]).status.success());
     for path in ["/livez", "/readyz"] {
         let probe = Request::get(path).header("Authorization", "Bearer none");
@@ -189,7 +216,8 @@ fn the_audit_log_has_who_changed_what_and_who_was_refused() {
         let text = std::fs::read_to_string(log).ok()?;
         let lines: Vec<Value> =
             text.lines().map(|line| serde_json::from_str(line).expect("a line of JSON")).collect();
-        lines.iter().any(|line| line["event"] == "sign-in-failed").then_some(lines)
+        let is_last = |line: &Value| line["event"] == "sign-in-failed" && line["user"] != "root";
+        lines.iter().any(is_last).then_some(lines)
     });
     let has = |event: &str, user: &str, member: &str, part: &str| {
         lines.iter().any(|line| {
@@ -200,7 +228,8 @@ fn the_audit_log_has_who_changed_what_and_who_was_refused() {
     assert!(has("changed", "anonymous", "what", "add user root"), "{lines:#?}");
     assert!(has("write", "root", "object", "carts/alice"), "{lines:#?}");
     assert!(has("denied", "root", "why", "read:carts"), "{lines:#?}");
-    assert!(has("sign-in-failed", "nobody", "from", "127.0.0.1"), "{lines:#?}");
+    assert!(has("sign-in-failed", "root", "from", "127.0.0.1"), "{lines:#?}");
+    assert!(has("sign-in-failed", "", "from", "127.0.0.1"), "an unknown name: {lines:#?}");
     assert!(
         !std::fs::read_to_string(log).expect("it is there").contains("milk"),
         "no value, no password"

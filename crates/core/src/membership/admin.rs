@@ -72,7 +72,7 @@ pub enum AdminRequest {
     RemoveUser(UserName),
     /// Removes all users, so that everybody may do everything again.
     ResetAccess,
-    /// Adopts users and limits from a backup. What was taken from a user since stays taken.
+    /// Merges facts about users and limits: those of a backup, or a sign-out. What was taken from a user since stays taken.
     AdoptAccess(Box<Access>),
     /// Allows typed objects if all members know them. From then on no node can join that does not.
     UseTypes,

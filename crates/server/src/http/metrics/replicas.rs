@@ -42,7 +42,7 @@ fn stored(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     )?;
     page.gauge(
         "stator_stored_bytes",
-        "Bytes of all these objects, without their further replicas.",
+        "Bytes of all these objects with their keys and members, without further replicas.",
         all.bytes as f64,
     )
 }
