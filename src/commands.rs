@@ -25,10 +25,12 @@ mod user;
 mod verify;
 mod watch;
 
-use crate::cli::{Cli, ClusterCommand, Command};
+use std::path::PathBuf;
+
+use crate::cli::{BackupCommand, Cli, ClusterCommand, Command};
 use crate::config::misspelt_variables;
 use crate::failure::{Ended, Failure};
-use crate::{bench, demo, output};
+use crate::{bench, demo, output, private_files};
 
 pub(crate) fn run(cli: Cli) -> Ended {
     // `serve` reports them in the node's log.
@@ -51,6 +53,9 @@ pub(crate) fn run(cli: Cli) -> Ended {
     ) {
         output::is_only_a_report();
     }
+    if let Some(target) = private_target(&cli.command) {
+        private_files::create_in(&target);
+    }
     #[cfg(target_os = "linux")]
     if matches!(cli.command, Command::Backup(_)) {
         // Clearing a huge page keeps a processor from a node on this machine, on a virtual one for milliseconds.
@@ -69,6 +74,20 @@ pub(crate) fn run(cli: Cli) -> Ended {
     // A write to a disk that hangs must not keep the process.
     runtime.shutdown_background();
     ended
+}
+
+/// Where a command writes objects. `serve` learns that from its settings.
+fn private_target(command: &Command) -> Option<PathBuf> {
+    match command {
+        Command::Backup(args) => match &args.command {
+            Some(BackupCommand::Prune { target, .. }) => Some(target.into()),
+            _ => args.target.as_ref().map(PathBuf::from),
+        },
+        Command::Export(args) => Some(args.target.clone()),
+        Command::Demo(args) => Some(args.data.clone().unwrap_or_else(std::env::temp_dir)),
+        Command::AcceptLoss { data } | Command::DeclareRestore { data, .. } => Some(data.clone()),
+        _ => None,
+    }
 }
 
 async fn carry_out(command: Command) -> Ended {

@@ -24,7 +24,7 @@ use crate::config::{
 use crate::failure::{Ended, Exit, Failure};
 use crate::signals::StopSignals;
 use crate::traces::Exporter;
-use crate::{logs, open_files, output};
+use crate::{logs, open_files, output, private_files};
 
 /// Runs a node until a signal arrives or the node fails.
 pub(super) async fn run(args: ServeArgs) -> Ended {
@@ -52,6 +52,12 @@ pub(super) async fn run(args: ServeArgs) -> Ended {
         tracing::warn!("{GUESSABLE}; see \"Changing the cluster secret\" in docs/security.md");
     }
     open_files::allow_as_many_as_may_be();
+    if let Err(error) = private_files::create_in_data_directory(&settings.data) {
+        tracing::warn!(
+            "other accounts may be able to read {0}: {error}; close it with `chmod -R go-rwx {0}`",
+            settings.data.display()
+        );
+    }
     if let Some(parent) = args.stop_with_parent {
         stop_with(parent)?;
     }

@@ -20,7 +20,7 @@ use serde_json::Value;
 pub(crate) use cluster::{Cluster, version_to_commit};
 pub(crate) use http::{Answer, Request, encode};
 pub(crate) use node::{DEFAULT_DEADLINE, Node};
-pub(crate) use process::{free_ports, stator};
+pub(crate) use process::{behind, free_ports, stator};
 pub(crate) use redis::Redis;
 pub(crate) use undisturbed::{Watch, answered, undisturbed};
 

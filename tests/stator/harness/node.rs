@@ -7,7 +7,7 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::harness::{Answer, Request, answered, free_ports, run, run_with, stator, until};
+use crate::harness::{Answer, Request, answered, behind, free_ports, run, run_with, stator, until};
 
 /// For nodes that must answer as fast as by default.
 pub(crate) const DEFAULT_DEADLINE: [&str; 2] = ["--request-timeout", "2s"];
@@ -90,12 +90,9 @@ impl Node {
         self.start_behind(&format!("ulimit -n {files}"), more);
     }
 
-    fn start_behind(&mut self, limit: &str, more: &[&str]) {
-        let command = self.command(more);
-        let mut shell = Command::new("sh");
-        shell.arg("-c").arg(format!("{limit}; exec \"$0\" \"$@\""));
-        shell.arg(command.get_program()).args(command.get_args());
-        self.start_as(shell);
+    /// The same, from one that has run `setup`.
+    pub(crate) fn start_behind(&mut self, setup: &str, more: &[&str]) {
+        self.start_as(behind(setup, &self.command(more)));
     }
 
     fn start_as(&mut self, mut command: Command) {

@@ -63,3 +63,17 @@ pub(crate) fn stator(arguments: &[&str]) -> Command {
     }
     command
 }
+
+/// The same command, from a shell that has run `setup`.
+pub(crate) fn behind(setup: &str, command: &Command) -> Command {
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(format!("{setup}; exec \"$0\" \"$@\""));
+    shell.arg(command.get_program()).args(command.get_args());
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => shell.env(name, value),
+            None => shell.env_remove(name),
+        };
+    }
+    shell
+}

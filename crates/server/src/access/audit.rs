@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::net::IpAddr;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -253,10 +254,9 @@ fn write_all(path: Option<&PathBuf>, lines: &Receiver<String>) {
 }
 
 fn write(path: Option<&PathBuf>, bytes: &[u8]) -> io::Result<()> {
-    match path {
-        Some(path) => OpenOptions::new().append(true).create(true).open(path)?.write_all(bytes),
-        None => io::stderr().write_all(bytes),
-    }
+    let Some(path) = path else { return io::stderr().write_all(bytes) };
+    // The umask follows the data directory, whose group need not be meant to read this.
+    OpenOptions::new().append(true).create(true).mode(0o600).open(path)?.write_all(bytes)
 }
 
 #[cfg(test)]
