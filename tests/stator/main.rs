@@ -25,7 +25,6 @@ mod harness;
 mod joining;
 mod json_lines;
 mod layers;
-mod limits;
 mod locks;
 mod metrics;
 mod native;
