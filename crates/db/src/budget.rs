@@ -10,10 +10,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use futures_util::future::BoxFuture;
 use stator_core::protocol::request::RequestError;
 
-use crate::Error;
+use crate::{Error, MAX_REQUEST_BYTES};
 
-/// The most memory that one request may use at a time.
-pub const MAX_REQUEST_BYTES: usize = 256 << 20;
 /// A request pauses whenever it has taken this many steps.
 pub const STEPS_PER_PAUSE: usize = 256 << 10;
 /// The memory of a member beside its bytes, from its place in a document to that in a reply.
@@ -76,10 +74,7 @@ impl Budget {
             return Ok(());
         };
         if meter.used.load(Relaxed).saturating_add(bytes) > MAX_REQUEST_BYTES {
-            return Err(Error::invalid(format!(
-                "the request needs more than {} MiB of memory: send or read fewer members at a time, such as with HSCAN or SSCAN",
-                MAX_REQUEST_BYTES >> 20
-            )));
+            return Err(Error::OverBudget);
         }
         // Counted first, so that concurrent parts of the request ask for the sum.
         let waiting = self.scope();

@@ -105,9 +105,8 @@ impl<'a> Db<'a> {
         if bytes > limit.bytes { Err(Error::TooLarge { bytes, limit }) } else { Ok(()) }
     }
 
-    /// The same, with the limits of the client and the bucket. For a call that writes several rows.
+    /// The same for the limits of the client and the bucket.
     pub fn check_value(&self, bucket: &BucketName, bytes: usize) -> Result<(), Error> {
-        self.check_size(bytes)?;
         let checked = self.node.check_value(bucket, bytes);
         checked.map_err(|denied| RequestError::from(Box::new(denied)).into())
     }

@@ -3,6 +3,9 @@
 use stator_core::protocol::request::{Outcome, RequestError};
 use stator_core::types::TypeError;
 
+/// The most memory that one request may use at a time.
+pub const MAX_REQUEST_BYTES: usize = 256 << 20;
+
 /// Why a change that builds on a value is refused for a legacy object with several.
 pub const HAS_SIBLINGS: &str =
     "the key has siblings: read them, and replace them with a put or a delete";
@@ -32,6 +35,11 @@ pub enum Error {
     Request(#[from] RequestError),
     #[error("the value has {bytes} bytes: at most {} are allowed", limit.bytes)]
     TooLarge { bytes: usize, limit: SizeLimit },
+    #[error(
+        "the request needs more than {} MiB of memory: send or read fewer members at a time, such as with HSCAN or SSCAN",
+        MAX_REQUEST_BYTES >> 20
+    )]
+    OverBudget,
     #[error("others keep changing the key, so nothing was written: try again")]
     Contended,
     #[error("conditions require a strong key: use a bucket whose name begins with strong.")]

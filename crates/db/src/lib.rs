@@ -31,12 +31,10 @@ mod strong;
 mod typed;
 mod values;
 
-pub use budget::{
-    Budget, MAX_REQUEST_BYTES, MEMBER_BYTES, Resources, STEPS_PER_PAUSE, UNRESERVED_BYTES,
-};
+pub use budget::{Budget, MEMBER_BYTES, Resources, STEPS_PER_PAUSE, UNRESERVED_BYTES};
 pub use collections::{MAX_DOCUMENT_BYTES, MemberPage, as_string, has_members};
 pub use db::{Db, Expiry, response_bytes};
-pub use error::{Error, HAS_SIBLINGS, SizeLimit};
+pub use error::{Error, HAS_SIBLINGS, MAX_REQUEST_BYTES, SizeLimit};
 pub use node::{KeyLock, Node};
 pub use objects::{Guard, Idempotency, Mutation, Put, Written};
 pub use scan::{Scan, ThrottledScan};

@@ -26,6 +26,8 @@ pub enum Failure {
     NotAFloat,
     #[error("increment or decrement would overflow")]
     Overflow,
+    #[error("{}", stator_db::Error::OverBudget)]
+    OverBudget,
     #[error("Operation against a key holding the wrong kind of value")]
     WrongType,
     /// The command itself is wrong.
@@ -87,6 +89,7 @@ impl Failure {
             | Self::NotAnInteger
             | Self::NotAFloat
             | Self::Overflow
+            | Self::OverBudget
             | Self::Invalid(_) => "ERR",
         };
         Reply::Error(format!("{code} {self}"))
@@ -122,6 +125,7 @@ impl From<stator_db::Error> for Failure {
     fn from(error: stator_db::Error) -> Self {
         match error {
             stator_db::Error::Request(error) => error.into(),
+            stator_db::Error::OverBudget => Self::OverBudget,
             stator_db::Error::Contended => Self::refused(error),
             _ => Self::err(error),
         }

@@ -244,7 +244,7 @@ impl AtomicStep {
                     client.execute_on(&draft, queued.command, &queued.arguments).await
                 };
                 // All or nothing: a lack of memory is no error of this one command.
-                if let Err(failure @ Failure::Refused(_)) = answer {
+                if let Err(failure @ (Failure::Refused(_) | Failure::OverBudget)) = answer {
                     return Err(failure);
                 }
                 let reply = answer.unwrap_or_else(Failure::into_reply);

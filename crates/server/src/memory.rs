@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 pub(crate) use standing::{Progress, Standing};
 use throttle::Throttle;
-pub(crate) use workspace::Workspace;
+pub(crate) use workspace::{IsNext, Workspace};
 
 /// The memory that all requests may take together, in bytes.
 const BUDGET_BYTES: usize = 512 * 1024 * 1024;

@@ -241,6 +241,7 @@ async fn mset(call: Call<'_>) -> Answer {
     let mut values = BTreeMap::new();
     for [name, value] in pairs {
         let key = call.client.key(name)?;
+        call.db.check_size(value.len())?;
         call.db.check_value(key.bucket(), value.len())?;
         values.insert(key, value.clone());
     }

@@ -97,6 +97,9 @@ fn stored_bytes(operation: &Operation) -> Option<u64> {
 impl Guarded {
     /// The memory that the client's user may use.
     pub(crate) fn share_of(&self, memory: &Memory) -> Memory {
+        if !self.is_enforced() {
+            return memory.of_user(None);
+        }
         memory.of_user(self.caller().user().map(UserName::as_str))
     }
 

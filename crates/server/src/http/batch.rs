@@ -18,6 +18,8 @@ pub(super) mod operation;
 pub(super) mod outcome;
 
 use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -103,8 +105,13 @@ fn carried_out(
     part: Reservation,
 ) -> impl Stream<Item = Bytes> + Send + 'static {
     let ordered = in_order_of_objects(operations).into_iter().enumerate();
+    let sent = Arc::new(AtomicUsize::new(0));
+    let sent_before = Arc::clone(&sent);
     let lines = stream::iter(ordered).map(move |(index, (ordered, turn))| {
-        let line = front.execute(move |front| {
+        // Only the oldest operation may take a turn. The lines of later ones would hold the memory that it needs.
+        let sent = Arc::clone(&sent_before);
+        let is_next = Box::new(move || sent.load(Ordering::Relaxed) >= index);
+        let line = front.execute(Some(is_next), move |front| {
             Box::pin(async move {
                 let outcome = turn.after(ordered.carry_out(&front)).await;
                 outcome.line(index, front.budget(), clock::now()).await
@@ -119,6 +126,7 @@ fn carried_out(
     lines.buffered(SIDE_BY_SIDE).inspect(move |_| {
         // The operations' bytes, and the memory reserved for them, are held until the last outcome.
         let _held = &part;
+        sent.fetch_add(1, Ordering::Relaxed);
     })
 }
 

@@ -184,9 +184,9 @@ impl Changes {
     async fn line(&mut self, event: FeedEvent) -> Result<(Line, Option<Arc<Workspace>>), Problem> {
         Ok(match event {
             FeedEvent::Changed(key, reply) => {
-                let line = self
-                    .front
-                    .execute(|front| Box::pin(async move { read(&front, &key, &reply).await }));
+                let line = self.front.execute(None, |front| {
+                    Box::pin(async move { read(&front, &key, &reply).await })
+                });
                 let (line, workspace) = line.await;
                 (line?, Some(workspace))
             }
@@ -234,7 +234,7 @@ async fn read(front: &Shared, key: &ObjectKey, reply: &GetReply) -> Result<Line,
     };
     let shown = match whole.await {
         // A set or a map that is too large to be sent must not hold up the feed.
-        Err(Error::Request(RequestError::Type(_))) => {
+        Err(Error::OverBudget | Error::Request(RequestError::Type(_))) => {
             GetReply { state: outline(reply.state.clone(), false), ..reply.clone() }
         }
         shown => shown.map_err(Problem::of_read)?,

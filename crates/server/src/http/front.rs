@@ -24,7 +24,7 @@ use crate::http::problem::Problem;
 use crate::http::query::DbOptions;
 use crate::http::requests::Requests;
 use crate::local::LocalNode;
-use crate::memory::{Memory, Workspace};
+use crate::memory::{IsNext, Memory, Workspace};
 use crate::workers::Placement;
 
 pub(super) type Shared = Arc<Front>;
@@ -100,13 +100,14 @@ impl Front {
     /// another, such as an operation of a batch, is admitted with that one. The workspace holds the memory for the result.
     pub(super) fn execute<T: Send + 'static, F: FnOnce(Shared) -> BoxFuture<'static, T>>(
         &self,
+        is_next: Option<IsNext>,
         request: F,
     ) -> impl Future<Output = (T, Arc<Workspace>)> + Send + use<T, F> {
         let admission = match &self.node {
             LocalNode::Request(admission) => Arc::clone(admission),
             LocalNode::Own(_) => Arc::new(Admission::new(&self.client, &self.config.memory)),
         };
-        let workspace = Workspace::new(admission.memory.clone(), Placement::default(), None);
+        let workspace = Workspace::new(admission.memory.clone(), Placement::default(), is_next);
         let request = request(Arc::new(Self {
             backend: Arc::clone(&self.backend),
             client: Arc::clone(&self.client),

@@ -104,7 +104,7 @@ where
     F: Future<Output = Answer> + Send + 'static,
 {
     Arc::new(move |front, request| {
-        Box::pin(front.execute(move |front| Box::pin(answer(front, request))))
+        Box::pin(front.execute(None, move |front| Box::pin(answer(front, request))))
     })
 }
 

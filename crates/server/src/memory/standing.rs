@@ -52,7 +52,7 @@ impl Progress {
     }
 
     /// Excuses a time in which no progress was possible.
-    fn excuse(&mut self, time: Duration) {
+    pub(crate) fn excuse(&mut self, time: Duration) {
         self.at = (self.at + time).min(Instant::now());
     }
 }

@@ -162,6 +162,10 @@ impl Outflow {
     /// Records that a piece of an answer is handed over.
     pub(super) fn hands_over(&self, id: u64) {
         self.change(id, |answer| {
+            // The client could accept nothing while it waited for this piece.
+            if let Some(progress) = answer.holds.as_mut().filter(|_| answer.pieces == 0) {
+                progress.excuse(answer.since.elapsed());
+            }
             answer.pieces += 1;
             answer.is_made = false;
             answer.since = Instant::now();

@@ -73,6 +73,7 @@ impl Problem {
                     format!("the value has {bytes} bytes, but {} is {}", limit.bytes, limit.name);
                 return Self::new(kind::OBJECT_TOO_LARGE, detail);
             }
+            Error::OverBudget => kind::TYPED_INVALID,
             Error::Contended => kind::REFUSED,
             Error::NotStrong => kind::NOT_BUILT,
             Error::NotWhole => kind::QUERY_INVALID,
