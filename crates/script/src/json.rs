@@ -11,26 +11,32 @@ use std::rc::Rc;
 use mlua::{Error, IntoLuaMulti, Lua, MultiValue, Table, Value};
 
 use self::settings::Settings;
-use crate::Budget;
+use crate::budget::Budget;
 use crate::error::located;
 
 /// Both directions recurse, so no setting allows more.
 const MAX_DEPTH: usize = 1000;
+/// What the functions and the settings of one module take outside the interpreter.
+const MODULE_BYTES: usize = 1024;
 
 /// The table `cjson`, with settings of its own.
-pub(crate) fn module(lua: &Lua, budget: Budget) -> Result<Table, Error> {
+pub(crate) fn module(lua: &Lua, budget: &Rc<Budget>) -> Result<Table, Error> {
+    budget.charge(lua, MODULE_BYTES)?;
     let module = lua.create_table()?;
     let settings = Rc::new(RefCell::new(Settings::default()));
     for &name in ["encode", "decode"].iter().chain(settings::NAMES) {
-        let settings = Rc::clone(&settings);
+        let (settings, budget) = (Rc::clone(&settings), Rc::clone(budget));
         let function = lua.create_function(move |lua, arguments| {
             let call = Call { lua, name, arguments };
-            // Scripts have no finalizers, so no Lua runs during a call and none is nested.
-            call.execute(&mut settings.borrow_mut(), budget).map_err(|error| located(lua, error))
+            // Scripts have no finalizers, so none of their code runs during a call and none is nested.
+            let results = call.execute(&mut settings.borrow_mut(), &budget);
+            budget.adjust_interval(lua)?;
+            results.map_err(|error| located(lua, error))
         })?;
         module.raw_set(name, function)?;
     }
-    module.raw_set("new", lua.create_function(move |lua, ()| self::module(lua, budget))?)?;
+    let budget = Rc::clone(budget);
+    module.raw_set("new", lua.create_function(move |lua, ()| self::module(lua, &budget))?)?;
     module.raw_set("null", Value::NULL)?;
     module.raw_set("_NAME", "cjson")?;
     module.raw_set("_VERSION", "2.1.0")?;
@@ -45,12 +51,11 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
-    fn execute(&self, settings: &mut Settings, budget: Budget) -> Result<MultiValue, Error> {
+    fn execute(&self, settings: &mut Settings, budget: &Budget) -> Result<MultiValue, Error> {
         let lua = self.lua;
         match self.name {
             "encode" => {
-                let text = encode::encode(self.only_argument()?, settings, budget)?;
-                lua.create_string(text)?.into_lua_multi(lua)
+                encode::encode(lua, self.only_argument()?, settings, budget)?.into_lua_multi(lua)
             }
             "decode" => {
                 let argument = self.only_argument()?;

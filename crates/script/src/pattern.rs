@@ -4,26 +4,29 @@
 mod set;
 
 use std::ops::Range;
-use std::time::Instant;
+use std::rc::Rc;
 
 use memchr::memmem;
 use mlua::{Error, Function, Lua, LuaString, MultiValue, Value};
 
 use self::set::Set;
+use crate::budget::Budget;
 use crate::error::located;
-use crate::in_time;
 
-/// How many steps pass between two looks at the clock.
-const UNWATCHED: u32 = 10_000;
+/// How many steps pass between two checks of the time.
+const CHECK_INTERVAL: usize = 10_000;
+/// Nothing interrupts the parsing of a pattern. Text without special characters may be longer.
+const MAX_PATTERN_BYTES: usize = 256 * 1024;
 /// How many parts of a pattern may wait for those that follow.
 const DEPTH: u32 = 1000;
 const CAPTURES: usize = 32;
 
 /// `search(text, pattern, init, is_plain)`: the first and the last place of the first match, then its captures; nil if
 /// there is none.
-pub(crate) fn search(lua: &Lua, until: Instant) -> Result<Function, Error> {
+pub(crate) fn search(lua: &Lua, budget: Rc<Budget>) -> Result<Function, Error> {
     type Arguments = (LuaString, LuaString, i64, bool);
     let search = move |lua: &Lua, (text, pattern, init, is_plain): Arguments| {
+        budget.check_time()?;
         let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
         let length = i64::try_from(text.len()).unwrap_or(i64::MAX);
         let from = if init < 0 { init + length } else { init - 1 }.max(0);
@@ -34,8 +37,15 @@ pub(crate) fn search(lua: &Lua, until: Instant) -> Result<Function, Error> {
             let first = memmem::find(&text[from..], &pattern).map(|first| first + from);
             first.map(|first| (first..first + pattern.len(), Vec::new()))
         } else {
-            let pattern = Pattern::parse(&pattern).map_err(Error::runtime)?;
-            pattern.find(&text, from, until)?
+            if pattern.len() > MAX_PATTERN_BYTES {
+                return Err(Error::runtime(format!(
+                    "the pattern has more than {MAX_PATTERN_BYTES} bytes: shorten it, or use a plain find"
+                )));
+            }
+            let mut memory = budget.reservation(lua);
+            let parts = memory.vector(pattern.len())?;
+            let pattern = Pattern::parse(&pattern, parts).map_err(Error::runtime)?;
+            pattern.find(&text, from, &budget)?
         };
         let Some((place, captures)) = found else {
             return Ok(MultiValue::from_vec(vec![Value::Nil]));
@@ -104,10 +114,10 @@ enum Capture {
 }
 
 impl Pattern {
-    fn parse(pattern: &[u8]) -> Result<Self, &'static str> {
+    /// `parts` is empty, and has room for one part for each byte.
+    fn parse(pattern: &[u8], mut parts: Vec<Part>) -> Result<Self, &'static str> {
         let is_anchored = pattern.first() == Some(&b'^');
         let mut rest = &pattern[usize::from(is_anchored)..];
-        let mut parts = Vec::new();
         while let Some((&first, after)) = rest.split_first() {
             rest = after;
             parts.push(match first {
@@ -167,10 +177,10 @@ impl Pattern {
     }
 
     /// The first match from a place on, with its captures.
-    fn find(&self, text: &[u8], from: usize, until: Instant) -> Result<Option<Match>, Error> {
+    fn find(&self, text: &[u8], from: usize, budget: &Budget) -> Result<Option<Match>, Error> {
         let last = if self.is_anchored { from } else { text.len() };
         let mut run =
-            Run { text, parts: &self.parts, captures: Vec::new(), steps: 0, depth: 0, until };
+            Run { text, parts: &self.parts, captures: Vec::new(), steps: 0, depth: 0, budget };
         for start in from..=last {
             if let Some(end) = run.matches(0, start)? {
                 return Ok(Some((start..end, run.captures)));
@@ -185,9 +195,9 @@ struct Run<'a> {
     text: &'a [u8],
     parts: &'a [Part],
     captures: Vec<Capture>,
-    steps: u32,
+    steps: usize,
     depth: u32,
-    until: Instant,
+    budget: &'a Budget,
 }
 
 impl Run<'_> {
@@ -205,7 +215,7 @@ impl Run<'_> {
     fn try_parts(&mut self, mut part: usize, mut at: usize) -> Result<Option<usize>, Error> {
         let parts = self.parts;
         while let Some(next) = parts.get(part) {
-            self.count()?;
+            self.count(1)?;
             match next {
                 Part::Byte(set, Times::Once) => {
                     if !self.is_of(at, set) {
@@ -223,7 +233,7 @@ impl Run<'_> {
                 Part::Byte(set, Times::Most { least }) => {
                     let mut most = at;
                     while self.is_of(most, set) {
-                        self.count()?;
+                        self.count(1)?;
                         most += 1;
                     }
                     for after in (at + least..=most).rev() {
@@ -269,10 +279,11 @@ impl Run<'_> {
                 }
                 Part::Same(number) => {
                     let place = match self.captures.get(*number) {
-                        Some(Capture::Text(place)) => place,
+                        Some(Capture::Text(place)) => place.clone(),
                         Some(Capture::Place(_)) => return Ok(None),
                         _ => return Err(Error::runtime("invalid capture index")),
                     };
+                    self.count(place.len())?;
                     if !self.text[at..].starts_with(&self.text[place.clone()]) {
                         return Ok(None);
                     }
@@ -308,7 +319,7 @@ impl Run<'_> {
         }
         let mut depth = 1_usize;
         for end in at + 1..self.text.len() {
-            self.count()?;
+            self.count(1)?;
             let byte = self.text[end];
             if byte == close {
                 depth -= 1;
@@ -322,12 +333,12 @@ impl Run<'_> {
         Ok(None)
     }
 
-    fn count(&mut self) -> Result<(), Error> {
-        self.steps += 1;
-        if self.steps < UNWATCHED {
+    fn count(&mut self, steps: usize) -> Result<(), Error> {
+        self.steps += steps;
+        if self.steps < CHECK_INTERVAL {
             return Ok(());
         }
         self.steps = 0;
-        in_time(self.until)
+        self.budget.check_time()
     }
 }

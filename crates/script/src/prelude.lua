@@ -1,16 +1,47 @@
 -- Runs before each script: adds what Redis adds to Lua, and removes what could run for long or reach outside.
 -- The host brings the functions that need Rust.
-local host, keys, arguments = ...
+local host = ...
 
-local look, search, message = host.look, host.search, host.message
+local check_time, search, message = host.check_time, host.search, host.message
 local raw_pcall, raw_load, raw_error = pcall, loadstring, error
 local sub, byte, concat, type, select = string.sub, string.byte, table.concat, type, select
 local tonumber, tostring, rawget, min, max, modf = tonumber, tostring, rawget, math.min, math.max, math.modf
 
+-- The more memory a script has, the longer an instruction can take, and a dozen instructions can fill the memory. So
+-- each collection, which runs in one piece whenever the memory has doubled, finalizes a sentinel that tells the host.
+local newproxy, sentinel = newproxy, setmetatable({}, { __mode = "v" })
+local prototype = newproxy(true)
+
+local function create_sentinel()
+  sentinel[1] = newproxy(prototype)
+end
+
+local function adjust_interval()
+  -- These overwrite the copies of the sentinel on the stack, which would keep it alive.
+  local _, _, _, _, _, _, _, _
+  host.adjust_interval()
+end
+
+local function watch_memory()
+  create_sentinel()
+  adjust_interval()
+end
+
+getmetatable(prototype).__gc = watch_memory
+collectgarbage("setstepmul", 0)
+
+-- Follows everything that catches errors, among which may be that of the finalizer.
+local function resume()
+  check_time()
+  if not sentinel[1] then
+    watch_memory()
+  end
+end
+
 -- Once a script is out of time, no `pcall` of its own keeps it going. The host's errors arrive as userdata.
 local function caught(ok, ...)
-  look()
-  if not ok and type((...)) == "userdata" then
+  resume()
+  if not ok then
     return ok, message((...))
   end
   return ok, ...
@@ -40,12 +71,46 @@ function xpcall(f, handler)
   return handled(handler, caught(raw_pcall(f)))
 end
 
--- Bytecode could break the interpreter.
+-- For each error of the host, a traceback searches all tables among the interpreter's globals, which can take hours.
+-- So the interpreter gets an empty table, and scripts never see it.
+local globals, hidden_globals = _G, {}
+local raw_getfenv, raw_setfenv, rawequal = getfenv, setfenv, rawequal
+raw_setfenv(0, hidden_globals)
+
+-- Skips `pcall`, the function that calls it, and that function's native wrapper.
+local function from_caller(target)
+  local level = tonumber(target)
+  return level and level >= 1 and level + 3 or target
+end
+
+getfenv = host.native("getfenv", function(target)
+  local ok, found = raw_pcall(raw_getfenv, from_caller(target == nil and 1 or target))
+  return ok, rawequal(found, hidden_globals) and globals or found
+end)
+
+setfenv = host.native("setfenv", function(target, environment)
+  if tonumber(target) == 0 and type(environment) == "table" then
+    globals = environment
+    return true
+  end
+  local ok, result = raw_pcall(raw_setfenv, from_caller(target), environment)
+  return ok, result
+end)
+
 function loadstring(text, name)
+  local max_bytes = host.max_source_bytes
+  -- Bytecode could break the interpreter.
   if type(text) ~= "string" or byte(text) == 27 then
     return nil, "loadstring takes the text of a program"
+  elseif #text > max_bytes then
+    return nil, "the program has more than " .. max_bytes .. " bytes: split it, or pass data as JSON"
   end
-  return raw_load(text, name)
+  local program, problem = raw_load(text, type(name) == "string" and sub(name, 1, max_bytes) or name)
+  resume()
+  if not program then
+    return nil, message(problem)
+  end
+  return raw_setfenv(program, globals)
 end
 
 -- The patterns of the library can take hours on a short text, and nothing interrupts them.
@@ -261,7 +326,7 @@ function redis.log() end
 
 cjson = host.cjson
 
-KEYS, ARGV = keys, arguments
+KEYS, ARGV = host.keys, host.arguments
 
 for _, name in ipairs({ "collectgarbage", "coroutine", "dofile", "load", "loadfile", "newproxy", "print" }) do
   _G[name] = nil
@@ -279,5 +344,6 @@ setmetatable(_G, {
 })
 
 return function(script)
-  return raw_pcall(script)
+  watch_memory()
+  return raw_pcall(raw_setfenv(script, globals))
 end

@@ -1,28 +1,32 @@
 //! Replies of commands and of scripts, as Redis converts them to Lua and back.
 
 use bytes::Bytes;
-use mlua::{Error, IntoLua, Lua, MultiValue, Table, Value};
+use mlua::{Error, IntoLua, Lua, LuaString, MultiValue, Table, Value};
 use stator_redis::{Protocol, Reply};
 
-use crate::Budget;
+use crate::budget::{Budget, Reservation};
+use crate::error::line;
 
 /// Tables may be nested this deeply.
 const MAX_DEPTH: usize = 32;
-/// What an element of a table takes in Lua.
-const ELEMENT_BYTES: usize = 16;
 
 /// The reply of a command as a script sees it.
-pub(crate) fn to_lua(lua: &Lua, reply: Reply, protocol: Protocol) -> Result<Value, Error> {
-    let convert = |reply| to_lua(lua, reply, protocol);
+pub(crate) fn to_lua(
+    lua: &Lua,
+    reply: Reply,
+    protocol: Protocol,
+    budget: &Budget,
+) -> Result<Value, Error> {
+    // A reply can repeat a long string, which takes time but no memory.
+    budget.check_time()?;
+    let convert = |reply| to_lua(lua, reply, protocol, budget);
     match (reply, protocol) {
         (Reply::Simple(text), _) => tagged(lua, "ok", text),
         (Reply::Status(text), _) => tagged(lua, "ok", text),
         (Reply::Error(text), _) => tagged(lua, "err", text),
         // Lua 5.1 has no other numbers.
         (Reply::Integer(number), _) => Ok(Value::Number(number as f64)),
-        (Reply::Bulk(bytes), _) => {
-            lua.create_string(&bytes).map(Value::String)
-        }
+        (Reply::Bulk(bytes), _) => lua.create_string(&bytes).map(Value::String),
         (Reply::Score(score), Protocol::Resp2) => Reply::score_text(score).into_lua(lua),
         (Reply::Score(score), Protocol::Resp3) => tagged(lua, "double", score),
         (Reply::Array(replies), _) | (Reply::Set(replies), Protocol::Resp2) => {
@@ -55,6 +59,18 @@ pub(crate) fn to_lua(lua: &Lua, reply: Reply, protocol: Protocol) -> Result<Valu
     }
 }
 
+/// The memory of a reply's elements. Its strings are shared with the key's value.
+pub(crate) fn element_bytes(reply: &Reply) -> usize {
+    let nested = match reply {
+        Reply::Array(replies) | Reply::Set(replies) => replies.iter().map(element_bytes).sum(),
+        Reply::Map(pairs) | Reply::Pairs(pairs) => {
+            pairs.iter().map(|(key, value)| element_bytes(key) + element_bytes(value)).sum()
+        }
+        _ => 0,
+    };
+    size_of::<Reply>() + nested
+}
+
 /// A table with one field, whose name is the type of a reply.
 fn tagged(lua: &Lua, tag: &str, value: impl IntoLua) -> Result<Value, Error> {
     let table = lua.create_table()?;
@@ -75,109 +91,149 @@ pub(crate) fn sequence(
 }
 
 /// The result of a script as a reply.
-pub(crate) fn from_lua(value: &Value, protocol: Protocol, budget: Budget) -> Result<Reply, Error> {
-    Conversion { protocol, budget, bytes: 0 }.value(value, 0)
-}
-
-struct Conversion {
+pub(crate) fn from_lua(
+    lua: &Lua,
+    value: &Value,
     protocol: Protocol,
-    budget: Budget,
-    /// The size of the reply so far.
-    bytes: usize,
+    budget: &Budget,
+) -> Result<Reply, Error> {
+    Conversion { protocol, budget, memory: budget.reservation(lua) }.value(value, 0)
 }
 
-impl Conversion {
+struct Conversion<'a> {
+    protocol: Protocol,
+    budget: &'a Budget,
+    /// For the reply so far.
+    memory: Reservation<'a>,
+}
+
+impl Conversion<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> Result<Reply, Error> {
-        let reply = match value {
+        self.budget.check_time()?;
+        Ok(match value {
             Value::Boolean(truth) if *truth || self.protocol == Protocol::Resp3 => {
                 Reply::flag(*truth)
             }
             Value::Integer(number) => Reply::Integer(*number),
             Value::Number(number) => Reply::Integer(*number as i64),
-            Value::String(_) => Reply::bulk(text(value)),
-            Value::Table(table) => match scalar(table) {
+            Value::String(text) => Reply::Bulk(copy(&text.as_bytes(), &mut self.memory)?),
+            Value::Table(table) => match self.scalar(table)? {
                 Some(reply) => reply,
                 None => self.collection(table, depth + 1)?,
             },
             _ => Reply::Null,
-        };
-        self.bytes += ELEMENT_BYTES;
-        self.bytes += match &reply {
-            Reply::Bulk(bytes) => bytes.len(),
-            Reply::Status(text) | Reply::Error(text) => text.len(),
-            _ => 0,
-        };
-        self.budget.check(self.bytes).map(|()| reply)
+        })
     }
 
     fn collection(&mut self, table: &Table, depth: usize) -> Result<Reply, Error> {
         if depth > MAX_DEPTH {
-            return Ok(Reply::Error("ERR reached lua stack limit".into()));
+            return self.line("ERR reached lua stack limit".into()).map(Reply::Error);
         }
-        let mut convert = |value: Value| self.value(&value, depth);
         if let Value::Table(map) = table.raw_get("map")? {
-            let pairs = map.pairs::<Value, Value>().map(|pair| {
+            let mut pairs = self.vector(map.pairs::<Value, Value>())?;
+            for pair in map.pairs::<Value, Value>() {
                 let (key, value) = pair?;
-                Ok((convert(key)?, convert(value)?))
-            });
-            return pairs.collect::<Result<_, _>>().map(Reply::Map);
+                pairs.push((self.value(&key, depth)?, self.value(&value, depth)?));
+            }
+            return Ok(Reply::Map(pairs));
         }
         if let Value::Table(set) = table.raw_get("set")? {
-            let members = set.pairs::<Value, Value>().map(|pair| convert(pair?.0));
-            return members.collect::<Result<_, _>>().map(Reply::Set);
+            let mut members = self.vector(set.pairs::<Value, Value>())?;
+            for pair in set.pairs::<Value, Value>() {
+                members.push(self.value(&pair?.0, depth)?);
+            }
+            return Ok(Reply::Set(members));
         }
-        let values = table.sequence_values::<Value>().map(|value| convert(value?));
-        values.collect::<Result<_, _>>().map(Reply::Array)
+        let mut values = self.vector(table.sequence_values::<Value>())?;
+        for value in table.sequence_values::<Value>() {
+            values.push(self.value(&value?, depth)?);
+        }
+        Ok(Reply::Array(values))
     }
-}
 
-/// The reply that a table such as `{ok = …}` stands for.
-fn scalar(table: &Table) -> Option<Reply> {
-    if let Some(text) = error_text(table) {
-        return Some(Reply::Error(text));
+    /// An empty vector with room for just these elements.
+    fn vector<T, E>(
+        &mut self,
+        mut elements: impl Iterator<Item = Result<E, Error>>,
+    ) -> Result<Vec<T>, Error> {
+        let count = elements.try_fold(0, |count, element| {
+            element.and_then(|_| self.budget.check_time()).map(|()| count + 1)
+        })?;
+        self.memory.vector(count)
     }
-    if let Some(text) = string_field(table, "ok") {
-        return Some(Reply::Status(String::from_utf8_lossy(&text).into_owned()));
+
+    /// Counts the text of an error or a status. Each is short, but there can be many.
+    fn line(&mut self, text: String) -> Result<String, Error> {
+        self.memory.grow(text.capacity()).map(|()| text)
     }
-    match table.raw_get("double") {
-        Ok(Value::Integer(number)) => return Some(Reply::Score(number as f64)),
-        // A score is never NaN.
-        Ok(Value::Number(number)) if number.is_nan() => return Some(Reply::text("nan")),
-        Ok(Value::Number(number)) => return Some(Reply::Score(number)),
-        _ => {}
-    }
-    let verbatim = || match table.raw_get("verbatim_string") {
-        Ok(Value::Table(fields)) => {
-            string_field(&fields, "format").and_then(|_| string_field(&fields, "string"))
+
+    /// The reply that a table such as `{ok = …}` stands for.
+    fn scalar(&mut self, table: &Table) -> Result<Option<Reply>, Error> {
+        if let Some(text) = error_text(table) {
+            return Ok(Some(Reply::Error(self.line(text)?)));
         }
-        _ => None,
-    };
-    string_field(table, "big_number").or_else(verbatim).map(Reply::Bulk)
+        if let Some(text) = string_field(table, "ok") {
+            return Ok(Some(Reply::Status(self.line(line(&text.as_bytes()))?)));
+        }
+        match table.raw_get("double") {
+            Ok(Value::Integer(number)) => return Ok(Some(Reply::Score(number as f64))),
+            // A score is never NaN.
+            Ok(Value::Number(number)) if number.is_nan() => {
+                return Ok(Some(Reply::Bulk(Bytes::from_static(b"nan"))));
+            }
+            Ok(Value::Number(number)) => return Ok(Some(Reply::Score(number))),
+            _ => {}
+        }
+        let verbatim = || match table.raw_get("verbatim_string") {
+            Ok(Value::Table(fields)) => {
+                string_field(&fields, "format").and_then(|_| string_field(&fields, "string"))
+            }
+            _ => None,
+        };
+        let text = string_field(table, "big_number").or_else(verbatim);
+        text.map(|text| copy(&text.as_bytes(), &mut self.memory).map(Reply::Bulk)).transpose()
+    }
 }
 
 /// The text of `{err = …}`.
 pub(crate) fn error_text(table: &Table) -> Option<String> {
-    let text = string_field(table, "err")?;
-    Some(String::from_utf8_lossy(text.strip_prefix(b"-").unwrap_or(&text)).into_owned())
+    let text = string_field(table, "err")?.as_bytes();
+    Some(line(text.strip_prefix(b"-").unwrap_or(&text)))
 }
 
-fn string_field(table: &Table, name: &str) -> Option<Bytes> {
-    text(&table.raw_get(name).ok().filter(Value::is_string)?)
+fn string_field(table: &Table, name: &str) -> Option<LuaString> {
+    match table.raw_get(name) {
+        Ok(Value::String(text)) => Some(text),
+        _ => None,
+    }
 }
 
 /// The arguments of a command, if each can be one.
-pub(crate) fn arguments(values: &MultiValue, budget: Budget) -> Result<Option<Vec<Bytes>>, Error> {
-    let strings = values.iter().filter_map(Value::as_string);
-    budget.check(strings.map(|text| text.as_bytes().len()).sum())?;
-    Ok(values.iter().map(text).collect())
+pub(crate) fn arguments(
+    values: &MultiValue,
+    memory: &mut Reservation<'_>,
+) -> Result<Option<Vec<Bytes>>, Error> {
+    memory.grow(values.len() * size_of::<Value>())?;
+    let mut arguments = memory.vector(values.len())?;
+    for value in values {
+        arguments.push(match (value, numeral(value)) {
+            (Value::String(text), _) => copy(&text.as_bytes(), memory)?,
+            (_, Some(numeral)) => copy(numeral.as_bytes(), memory)?,
+            _ => return Ok(None),
+        });
+    }
+    Ok(Some(arguments))
 }
 
-/// A string or a number as text.
-pub(crate) fn text(value: &Value) -> Option<Bytes> {
+fn copy(text: &[u8], memory: &mut Reservation<'_>) -> Result<Bytes, Error> {
+    memory.grow(text.len()).map(|()| Bytes::copy_from_slice(text))
+}
+
+/// The text of a value that is a number.
+pub(crate) fn numeral(value: &Value) -> Option<String> {
     match value {
-        Value::String(text) => Some(Bytes::copy_from_slice(&text.as_bytes())),
-        Value::Integer(number) => Some(number.to_string().into()),
-        Value::Number(number) => Some(number_text(*number).into()),
+        Value::Integer(number) => Some(number.to_string()),
+        Value::Number(number) => Some(number_text(*number)),
         _ => None,
     }
 }

@@ -3,10 +3,31 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
 use super::*;
 
-pub(crate) const LIMITS: Limits = Limits { time: Duration::from_secs(30), memory: 16 << 20 };
+pub(crate) const LIMITS: Limits =
+    Limits { memory: 16 << 20, total_memory: 20 << 20, may_catch_out_of_memory: true };
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) fn script(body: &str, arguments: &[Bytes]) -> Script {
+    Script { body: body.to_owned().into(), keys: vec!["key".into()], arguments: arguments.to_vec() }
+}
+
+pub(crate) fn timed(limits: Limits, timeout: Duration) -> Rc<Budget> {
+    let deadline = Instant::now() + timeout;
+    Budget::new(limits, move || Instant::now() >= deadline)
+}
+
+/// A budget whose time is over once it has been checked so often.
+pub(crate) fn counted(limits: Limits, max_checks: usize) -> Rc<Budget> {
+    let checks = Cell::new(0);
+    Budget::new(limits, move || checks.replace(checks.get() + 1) >= max_checks)
+}
+
+pub(crate) fn run_within(limits: Limits, body: &str) -> Result<Reply, Stopped> {
+    run_with(&timed(limits, TIMEOUT), body)
+}
 
 /// Runs a script whose commands are answered with their last argument.
-pub(crate) fn run_within(limits: Limits, script: &str) -> Result<Reply, Stopped> {
+pub(crate) fn run_with(budget: &Rc<Budget>, body: &str) -> Result<Reply, Stopped> {
     let command = |arguments: Vec<Bytes>| match &arguments[0][..] {
         b"FAIL" => Reply::Error("WRONGTYPE of no use".into()),
         b"NOTHING" => Reply::Null,
@@ -19,7 +40,9 @@ pub(crate) fn run_within(limits: Limits, script: &str) -> Result<Reply, Stopped>
         b"MANY" => Reply::Array(vec![text("a"); 20_000]),
         _ => Reply::Bulk(arguments[arguments.len() - 1].clone()),
     };
-    run(script.as_bytes(), &["key".into()], &["1".into(), "two".into()], limits, command)
+    run(&script(body, &["1".into(), "two".into()]), budget, |arguments, _| {
+        (arguments[0] != "HUGE").then(|| command(arguments))
+    })
 }
 
 pub(crate) fn outcome(script: &str) -> Reply {
@@ -169,17 +192,27 @@ fn errors_say_what_is_wrong_and_where() {
     ] {
         assert_eq!(run_within(LIMITS, script), Err(Stopped::Raised(expected.into())), "{script}");
     }
-    let Err(Stopped::Raised(text)) = check(b"return (") else { panic!("that is not Lua") };
+    let Err(Stopped::Raised(text)) = check(b"return (", Duration::ZERO) else {
+        panic!("that is not Lua")
+    };
     assert!(
         text.starts_with("ERR Error compiling script (new function): user_script:1: "),
         "{text}"
     );
-    assert_eq!(check(b"return 1"), Ok(()));
+    assert_eq!(check(b"return 1", Duration::ZERO), Ok(()));
+}
+
+#[test]
+fn the_check_of_a_long_script_has_a_timeout() {
+    let long = "local a = 1 ".to_owned() + &"a = a + 1\n".repeat(1000);
+    assert_eq!(check(long.as_bytes(), TIMEOUT), Ok(()));
+    assert_eq!(check(long.as_bytes(), Duration::ZERO), Err(Stopped::OutOfTime));
+    let expected = syntax_error("user_script:1001: unexpected symbol near ')'");
+    assert_eq!(check((long + ")").as_bytes(), TIMEOUT), Err(expected));
 }
 
 #[test]
 fn a_script_ends_when_its_time_is_over() {
-    let limits = Limits { time: Duration::from_millis(50), ..LIMITS };
     for script in [
         "while true do end",
         "while true do pcall(function() while true do end end) end",
@@ -188,7 +221,8 @@ fn a_script_ends_when_its_time_is_over() {
         "while true do xpcall(error, function() while true do end end) end",
         "local all = {} for i = 1, 60 do all = {all, all} end cjson.encode(all)",
     ] {
-        assert_eq!(run_within(limits, script), Err(Stopped::OutOfTime), "{script}");
+        let budget = timed(LIMITS, Duration::from_millis(50));
+        assert_eq!(run_with(&budget, script), Err(Stopped::OutOfTime), "{script}");
     }
 }
 
@@ -262,9 +296,9 @@ fn patterns_match_as_in_lua() {
     let outcome = runner.run(&(TEXTS, pattern), |(text, pattern)| {
         let theirs: mlua::Result<String> =
             library.load(calls).call((text.clone(), pattern.clone()));
-        let script = format!("return (function(...) {calls} end)(ARGV[1], ARGV[2])");
+        let body = format!("return (function(...) {calls} end)(ARGV[1], ARGV[2])");
         let arguments = [text.into(), pattern.into()];
-        let ours = run(script.as_bytes(), &[], &arguments, LIMITS, |_| Reply::Null);
+        let ours = run(&script(&body, &arguments), &timed(LIMITS, TIMEOUT), |_, _| None);
         match theirs {
             Ok(theirs) => prop_assert_eq!(ours, Ok(Reply::Bulk(theirs.into()))),
             Err(_) => prop_assert!(matches!(ours, Err(Stopped::Raised(_))), "{:?}", ours),

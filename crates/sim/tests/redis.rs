@@ -1,5 +1,8 @@
 //! Redis commands on one real shard: they reply as a model of Redis does, and take no more operations than they need.
 
+#[path = "redis/scripts.rs"]
+mod scripts;
+
 use std::collections::VecDeque;
 use std::future::ready;
 use std::sync::{Arc, Mutex};
@@ -19,7 +22,6 @@ use stator_core::shard::{Shard, ShardConfig};
 use stator_core::time::{Deadline, Instant, Now, WallTime};
 use stator_db::{Db, KeyLock, Node};
 use stator_redis::{Answer, Client, Failure, Reply, Transaction};
-use stator_script::Limits;
 use stator_sim::disk::Disk;
 use stator_sim::draw::{Chance, Draw};
 use stator_sim::layout::Layout;
@@ -28,13 +30,7 @@ use stator_sim::redis::{Model, PlainHost, execute, is_same, transact, words};
 const STRONG: u8 = 16;
 const MAX_VALUE_BYTES: usize = 100;
 const HOST: PlainHost = PlainHost {
-    scripts: |script, commands| {
-        stator_script::execute(
-            script,
-            commands,
-            Limits { time: Duration::from_hours(1), memory: 1 << 24 },
-        )
-    },
+    scripts: |script, commands| stator_script::execute(&script, commands, Duration::from_hours(1)),
 };
 
 /// A cluster of one node, which answers at once.

@@ -2,13 +2,15 @@
 
 use std::future::ready;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use stator_core::access::{Denied, Right};
 use stator_core::object::ObjectKey;
-use stator_db::{Budget, Draft, MAX_REQUEST_BYTES, Resources};
+use stator_db::{Budget, Draft, Resources};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Arity::AtLeast;
@@ -30,6 +32,38 @@ const KEYS: Keys = Keys::Counted(2);
 /// The flags of a first line `#!lua flags=…` that have no effect here.
 const IGNORED_FLAGS: [&str; 4] =
     ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+/// A reply up to this size may wait for its reservation.
+const MAX_UNRESERVED_REPLY_BYTES: usize = 16 << 10;
+
+/// The memory of one run, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct ScriptMemory {
+    /// For the interpreter, and likewise for what it converts: the reply, arguments of commands and JSON.
+    pub interpreter: usize,
+    /// For both together, with the command in flight.
+    pub total: usize,
+    /// Whether the request has reserved it. If not, a lack of memory ends the run even within `pcall`.
+    pub is_reserved: bool,
+}
+
+impl ScriptMemory {
+    /// What a run allocates beyond its total, in parts that have fixed bounds: the thread's stack, and errors with their
+    /// tracebacks.
+    pub const MAX_OVERHEAD_BYTES: usize = 16 << 20;
+    /// Enough for most scripts. Few run at a time, so this is a fixed cost of the node.
+    const SMALL: Self = Self { interpreter: 4 << 20, total: 8 << 20, is_reserved: false };
+    /// It leaves room for the key's value within [`stator_db::MAX_REQUEST_BYTES`].
+    const FULL: Self = Self { interpreter: 64 << 20, total: 160 << 20, is_reserved: true };
+
+    /// The error of a run that needs more. No script can raise it.
+    pub fn exceeded(self) -> Failure {
+        Failure::err(format!(
+            "the script needs more than {} bytes of memory, or {} with its commands and its reply: \
+             nothing was written. Handle less data in one run",
+            self.interpreter, self.total
+        ))
+    }
+}
 
 /// One run of a script.
 #[derive(Clone, Debug)]
@@ -50,6 +84,7 @@ pub struct ScriptCommands {
     random: u64,
     may_write: bool,
     may_delete: Result<(), Denied>,
+    memory: ScriptMemory,
 }
 
 /// `EVAL script 1 key [argument …]`.
@@ -83,27 +118,62 @@ async fn run(call: Call<'_>, source: &Bytes) -> Answer {
     }
     let ((body, may_write), host) = (script_body(source)?, call.client.host);
     let key = keys.first().map(|name| call.client.key(name)).transpose()?;
-    let run = |draft: Draft| {
+    let start = |draft: &Draft, memory| {
         let script =
             Script { body: body.clone(), keys: keys.to_vec(), arguments: arguments.to_vec() };
         let commands = ScriptCommands {
-            draft,
+            draft: draft.clone(),
             database: call.client.database,
             declared: keys.first().cloned(),
             max_key_bytes: host.max_key_bytes(),
             random: host.random(),
             may_write,
             may_delete: key.as_ref().map_or(Ok(()), |key| host.check(Right::Delete, key)),
+            memory,
         };
-        async move {
-            let reply = host.run_script(script, commands).await?;
-            call.reserve(reply.bytes()).await.map(|()| reply)
-        }
+        host.run_script(script, commands)
     };
-    match &key {
-        Some(key) => call.db.modify(key, run).await,
-        None => run(Draft::without_key(call.db)).await,
+    let budget = call.db.budget();
+    let run = |draft| run_within(budget, draft, &start);
+    let (reply, held) = match &key {
+        Some(key) => call.db.modify(key, run).await?,
+        None => run(Draft::without_key(call.db)).await?,
+    };
+    // The request keeps what it was granted, so this doesn't wait.
+    drop(held);
+    budget.hold(reply.bytes()).await?;
+    Ok(reply)
+}
+
+/// Runs a script with little memory, and again with a reservation if that is too little. Returns the reply with its
+/// memory, which is held first so that nothing is written without a reply.
+async fn run_within<'a>(
+    budget: &Budget,
+    draft: Draft,
+    start: &(impl Fn(&Draft, ScriptMemory) -> BoxFuture<'a, Answer> + Sync),
+) -> Result<(Reply, Budget), Failure> {
+    let held = budget.scope();
+    let small = async {
+        let reply = start(&draft, ScriptMemory::SMALL).await?;
+        let bytes = reply.bytes();
+        if bytes <= MAX_UNRESERVED_REPLY_BYTES {
+            held.hold(bytes).await?;
+        } else if held.hold(bytes).now_or_never() != Some(Ok(())) {
+            // Any number of requests could be waiting, each with its reply.
+            return Err(ScriptMemory::SMALL.exceeded());
+        }
+        Ok(reply)
+    };
+    match draft.undo_on_error(small).await {
+        Err(failure) if failure == ScriptMemory::SMALL.exceeded() => {}
+        answer => return Ok((answer?, held)),
     }
+    let reservation = budget.scope();
+    reservation.hold(ScriptMemory::FULL.total + ScriptMemory::MAX_OVERHEAD_BYTES).await?;
+    let reply = start(&draft, ScriptMemory::FULL).await?;
+    drop(reservation);
+    held.hold(reply.bytes()).await?;
+    Ok((reply, held))
 }
 
 /// A script without its first line `#!lua [flags=…]`, and whether the flags allow writes. Line numbers stay the same.
@@ -131,13 +201,19 @@ pub fn script_body(source: &Bytes) -> Result<(Bytes, bool), Failure> {
 }
 
 impl ScriptCommands {
-    /// Executes one command. An error is a [`Reply::Error`].
-    pub fn call(&mut self, arguments: &[Bytes]) -> Reply {
-        self.random = xxh3_64(&self.random.to_le_bytes());
-        self.execute(arguments).unwrap_or_else(Failure::into_reply)
+    pub const fn memory(&self) -> ScriptMemory {
+        self.memory
     }
 
-    fn execute(&self, arguments: &[Bytes]) -> Answer {
+    /// Executes one command; none if it needs more than `max_bytes` of memory. An error is a [`Reply::Error`].
+    pub fn call(&mut self, arguments: &[Bytes], max_bytes: usize) -> Option<Reply> {
+        self.random = xxh3_64(&self.random.to_le_bytes());
+        let memory = Arc::new(FixedMemory { max_bytes, is_exceeded: AtomicBool::new(false) });
+        let answer = self.execute(arguments, &Budget::new(Arc::<FixedMemory>::clone(&memory)));
+        (!memory.is_exceeded.load(Relaxed)).then(|| answer.unwrap_or_else(Failure::into_reply))
+    }
+
+    fn execute(&self, arguments: &[Bytes], budget: &Budget) -> Answer {
         let command = Command::of(arguments)?;
         if !command.fits_draft() || COMMANDS.iter().any(|script| script.name == command.name) {
             return Err(Failure::err(format!("{} can't be used in a script", command.name)));
@@ -156,8 +232,7 @@ impl ScriptCommands {
         if matches!(command.rights, Rights::Keys(rights) if rights.contains(&Right::Delete)) {
             self.may_delete.clone()?;
         }
-        let budget = Budget::new(Arc::new(Fixed(MAX_REQUEST_BYTES)));
-        let db = self.draft.db().with_budget(&budget);
+        let db = self.draft.db().with_budget(budget);
         let client = Client { db: &db, host: self, database: self.database };
         let answer = client.execute_on(&self.draft, command, arguments).now_or_never();
         answer.unwrap_or_else(|| Err(stator_db::Error::Mismatched.into()))
@@ -165,15 +240,20 @@ impl ScriptCommands {
 }
 
 /// The memory for a command inside a script, which has a thread of its own and never waits.
-struct Fixed(usize);
+struct FixedMemory {
+    max_bytes: usize,
+    is_exceeded: AtomicBool,
+}
 
-impl Resources for Fixed {
+impl Resources for FixedMemory {
     fn try_grow(&self, total: usize) -> bool {
-        total <= self.0
+        total <= self.max_bytes
     }
 
     fn grow(&self, total: usize) -> BoxFuture<'_, bool> {
-        ready(self.try_grow(total)).boxed()
+        let fits = self.try_grow(total);
+        self.is_exceeded.fetch_or(!fits, Relaxed);
+        ready(fits).boxed()
     }
 
     fn pause(&self) -> BoxFuture<'_, ()> {
@@ -181,7 +261,7 @@ impl Resources for Fixed {
     }
 }
 
-/// The host of the commands inside a script. The script's own limit bounds their memory.
+/// The host of the commands inside a script.
 impl Host for ScriptCommands {
     fn max_key_bytes(&self) -> usize {
         self.max_key_bytes

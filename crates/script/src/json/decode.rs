@@ -4,13 +4,13 @@ use mlua::{Error, Lua, Table, Value};
 
 use super::MAX_DEPTH;
 use super::settings::{Settings, Switch};
-use crate::Budget;
+use crate::budget::Budget;
 
 pub(super) fn decode(
     lua: &Lua,
     text: &[u8],
     settings: &Settings,
-    budget: Budget,
+    budget: &Budget,
 ) -> Result<Value, Error> {
     if matches!(text, [0, _, ..] | [_, 0, ..]) {
         return Err(Error::runtime("JSON parser does not support UTF-16 or UTF-32"));
@@ -55,7 +55,7 @@ impl Token {
 struct Decoder<'a> {
     lua: &'a Lua,
     settings: &'a Settings,
-    budget: Budget,
+    budget: &'a Budget,
     text: &'a [u8],
     /// The next token that the grammar has to accept.
     token: Token,
@@ -138,8 +138,7 @@ impl Decoder<'_> {
 /// The tokens.
 impl Decoder<'_> {
     fn advance(&mut self) -> Result<(), Error> {
-        // The interpreter counts the memory of the result.
-        self.budget.check(0)?;
+        self.budget.check_time()?;
         self.at += span(&self.text[self.at..], |byte| b" \t\n\r".contains(byte));
         self.start = self.at;
         let rest = &self.text[self.at..];
@@ -147,15 +146,18 @@ impl Decoder<'_> {
         let (token, length) = match rest {
             [] | [0, ..] => (Token::End, 0),
             [mark @ (b'{' | b'}' | b'[' | b']' | b':' | b','), ..] => (Token::Mark(*mark), 1),
-            [b'"', ..] => match string(rest) {
-                Ok((text, length)) => {
-                    (Token::Scalar(Value::String(self.lua.create_string(text)?)), length)
+            [b'"', ..] => {
+                let mut memory = self.budget.reservation(self.lua);
+                match string(rest, memory.vector(escaped_length(rest))?) {
+                    Ok((text, length)) => {
+                        (Token::Scalar(Value::String(self.lua.create_string(text)?)), length)
+                    }
+                    Err((problem, offset)) => {
+                        self.start += offset;
+                        (Token::Invalid(problem), 0)
+                    }
                 }
-                Err((problem, offset)) => {
-                    self.start += offset;
-                    (Token::Invalid(problem), 0)
-                }
-            },
+            }
             _ if rest.starts_with(b"true") => (Token::Scalar(Value::Boolean(true)), 4),
             _ if rest.starts_with(b"false") => (Token::Scalar(Value::Boolean(false)), 5),
             _ if rest.starts_with(b"null") => (Token::Scalar(Value::NULL), 4),
@@ -228,9 +230,22 @@ fn numeral_length(text: &[u8], is_digit: fn(&u8) -> bool, exponent_mark: u8) -> 
     Some(length)
 }
 
+/// The length of the string that the text begins with, as it is written. Its value is no longer.
+fn escaped_length(text: &[u8]) -> usize {
+    let mut at = 1;
+    while let Some(offset) = text.get(at..).and_then(|rest| memchr::memchr2(b'"', b'\\', rest)) {
+        at += offset;
+        if text[at] == b'"' {
+            return at;
+        }
+        at += 2;
+    }
+    text.len()
+}
+
 /// The string that the text begins with and its length with the quotes, or what is wrong and where.
-fn string(text: &[u8]) -> Result<(Vec<u8>, usize), (&'static str, usize)> {
-    let (mut out, mut at) = (Vec::new(), 1);
+fn string(text: &[u8], mut out: Vec<u8>) -> Result<(Vec<u8>, usize), (&'static str, usize)> {
+    let mut at = 1;
     loop {
         let plain = span(&text[at..], |byte| !matches!(byte, 0 | b'"' | b'\\'));
         out.extend(&text[at..at + plain]);

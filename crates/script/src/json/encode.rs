@@ -1,30 +1,41 @@
 //! `cjson.encode`.
 
-use mlua::{Error, Table, Value};
+use mlua::{Error, Lua, LuaString, Table, Value};
 
 use super::settings::{Settings, Switch};
 use super::{MAX_DEPTH, type_name};
-use crate::Budget;
+use crate::budget::{Budget, Reservation};
 
 /// A table with a larger key is an object.
 const MAX_INDEX: i64 = i32::MAX as i64;
-/// How much of a string is escaped between two checks of the budget.
+/// How much of a string is escaped between two checks of the time.
 const CHUNK_BYTES: usize = 4096;
+const MIN_CAPACITY: usize = 256;
 
-pub(super) fn encode(value: &Value, settings: &Settings, budget: Budget) -> Result<Vec<u8>, Error> {
-    let mut encoder = Encoder { settings, budget, out: Vec::new() };
+pub(super) fn encode(
+    lua: &Lua,
+    value: &Value,
+    settings: &Settings,
+    budget: &Budget,
+) -> Result<LuaString, Error> {
+    let mut encoder =
+        Encoder { lua, settings, budget, out: Vec::new(), memory: budget.reservation(lua) };
     encoder.value(value, 0)?;
-    Ok(encoder.out)
+    lua.create_string(&encoder.out)
 }
 
 struct Encoder<'a> {
+    lua: &'a Lua,
     settings: &'a Settings,
-    budget: Budget,
+    budget: &'a Budget,
     out: Vec<u8>,
+    /// For the capacity of `out`.
+    memory: Reservation<'a>,
 }
 
 impl Encoder<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> Result<(), Error> {
+        self.budget.check_time()?;
         let Value::Table(table) = value else { return self.scalar(value) };
         match self.array_length(table, depth + 1)? {
             Some(length) => self.array(table, length, depth + 1),
@@ -41,6 +52,7 @@ impl Encoder<'_> {
         }
         let (mut length, mut count) = (0, 0_usize);
         for pair in table.pairs::<Value, Value>() {
+            self.budget.check_time()?;
             let Value::Integer(index @ 1..=MAX_INDEX) = pair?.0 else { return Ok(None) };
             length = length.max(index as usize);
             count += 1;
@@ -55,10 +67,10 @@ impl Encoder<'_> {
     }
 
     fn array(&mut self, table: &Table, length: usize, depth: usize) -> Result<(), Error> {
-        self.out.push(b'[');
+        self.write("[")?;
         for index in 1..=length {
             if index > 1 {
-                self.out.push(b',');
+                self.write(",")?;
             }
             self.value(&table.raw_get(index)?, depth)?;
         }
@@ -66,12 +78,12 @@ impl Encoder<'_> {
     }
 
     fn object(&mut self, table: &Table, depth: usize) -> Result<(), Error> {
-        self.out.push(b'{');
+        self.write("{")?;
         let start = self.out.len();
         for pair in table.pairs::<Value, Value>() {
             let (key, value) = pair?;
             if self.out.len() > start {
-                self.out.push(b',');
+                self.write(",")?;
             }
             self.key(&key)?;
             self.value(&value, depth)?;
@@ -83,9 +95,9 @@ impl Encoder<'_> {
         match key {
             Value::String(_) => self.scalar(key)?,
             Value::Integer(_) | Value::Number(_) => {
-                self.out.push(b'"');
+                self.write("\"")?;
                 self.scalar(key)?;
-                self.out.push(b'"');
+                self.write("\"")?;
             }
             _ => return Err(refusal(type_name(key), "table key must be a number or string")),
         }
@@ -105,41 +117,62 @@ impl Encoder<'_> {
 
     fn number(&mut self, number: f64) -> Result<(), Error> {
         if number.is_finite() {
-            return self.write(&rounded(number, self.settings.precision));
+            return self.write(rounded(number, self.settings.precision));
         }
         match self.settings.encode_invalid_numbers {
             Switch::Off => Err(refusal("number", "must not be NaN or Inf")),
-            Switch::On => self.write(&number.to_string().to_ascii_lowercase()),
+            Switch::On => self.write(number.to_string().to_ascii_lowercase()),
             Switch::Null => self.write("null"),
         }
     }
 
     fn string(&mut self, text: &[u8]) -> Result<(), Error> {
-        self.out.push(b'"');
+        self.write("\"")?;
         for chunk in text.chunks(CHUNK_BYTES) {
-            for &byte in chunk {
-                match byte {
-                    b'"' | b'\\' | b'/' => self.out.extend([b'\\', byte]),
-                    0x08 => self.out.extend(br"\b"),
-                    0x0c => self.out.extend(br"\f"),
-                    b'\n' => self.out.extend(br"\n"),
-                    b'\r' => self.out.extend(br"\r"),
-                    b'\t' => self.out.extend(br"\t"),
-                    _ if byte.is_ascii_control() => {
-                        self.out.extend(format!(r"\u{byte:04x}").bytes());
+            for piece in chunk.split_inclusive(|&byte| needs_escape(byte)) {
+                match piece {
+                    [plain @ .., last] if needs_escape(*last) => {
+                        self.write(plain)?;
+                        self.escape(*last)?;
                     }
-                    _ => self.out.push(byte),
+                    plain => self.write(plain)?,
                 }
             }
-            self.budget.check(self.out.len())?;
+            self.budget.check_time()?;
         }
         self.write("\"")
     }
 
-    fn write(&mut self, text: &str) -> Result<(), Error> {
-        self.out.extend(text.as_bytes());
-        self.budget.check(self.out.len())
+    fn escape(&mut self, byte: u8) -> Result<(), Error> {
+        match byte {
+            0x08 => self.write(r"\b"),
+            0x0c => self.write(r"\f"),
+            b'\n' => self.write(r"\n"),
+            b'\r' => self.write(r"\r"),
+            b'\t' => self.write(r"\t"),
+            _ if byte.is_ascii_control() => self.write(format!(r"\u{byte:04x}")),
+            _ => self.write([b'\\', byte]),
+        }
     }
+
+    fn write(&mut self, text: impl AsRef<[u8]>) -> Result<(), Error> {
+        let (text, capacity) = (text.as_ref(), self.out.capacity());
+        let length = self.out.len() + text.len();
+        if length > capacity {
+            let capacity = length.max(capacity + capacity / 2).max(MIN_CAPACITY);
+            // The old buffer and the new one exist together for a moment.
+            let mut memory = self.budget.reservation(self.lua);
+            memory.grow(capacity)?;
+            self.out.reserve_exact(capacity - self.out.len());
+            self.memory = memory;
+        }
+        self.out.extend_from_slice(text);
+        Ok(())
+    }
+}
+
+const fn needs_escape(byte: u8) -> bool {
+    matches!(byte, b'"' | b'\\' | b'/') || byte.is_ascii_control()
 }
 
 fn refusal(kind: &str, reason: &str) -> Error {

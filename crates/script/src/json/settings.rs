@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use mlua::{Error, IntoLuaMulti, MultiValue, Value};
 
 use super::{Call, MAX_DEPTH};
+use crate::error::line;
 
 pub(super) const NAMES: &[&str] = &[
     "encode_sparse_array",
@@ -109,7 +110,7 @@ impl Call<'_> {
             None | Some(Value::Nil) => *setting,
             Some(Value::Boolean(false)) => Switch::Off,
             Some(Value::Boolean(true)) => Switch::On,
-            Some(Value::String(word)) => match word.to_string_lossy().as_str() {
+            Some(Value::String(word)) => match line(&word.as_bytes()).as_str() {
                 "off" => Switch::Off,
                 "on" => Switch::On,
                 "null" if allows_null => Switch::Null,

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use stator_redis::Reply;
 
 use super::encode::rounded;
-use crate::tests::{LIMITS, outcome, run_within};
+use crate::tests::{self, LIMITS, TIMEOUT, outcome, run_within, timed};
 use crate::{Stopped, run};
 
 #[track_caller]
@@ -16,7 +16,7 @@ fn assert_raises(script: &str, message: &str) {
 }
 
 fn run_on(script: &str, argument: impl Into<Bytes>) -> Result<Reply, Stopped> {
-    run(script.as_bytes(), &[], &[argument.into()], LIMITS, |_| Reply::Null)
+    run(&tests::script(script, &[argument.into()]), &timed(LIMITS, TIMEOUT), |_, _| None)
 }
 
 #[test]

@@ -9,7 +9,9 @@ impl Set {
     const NONE: Self = Self([0; 4]);
 
     pub(super) fn of(byte: u8) -> Self {
-        Self::filled(|other| other == byte)
+        let mut set = Self::NONE;
+        set.0[usize::from(byte / 64)] = 1 << (byte % 64);
+        set
     }
 
     fn filled(has: impl Fn(u8) -> bool) -> Self {

@@ -1,90 +1,106 @@
 //! The scripts that clients have sent, and the threads that run them.
 
+mod threads;
+
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use stator_redis::{Answer, Failure, Script, ScriptCommands};
-use stator_script::Limits;
-use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
+use stator_script::MAX_SOURCE_BYTES;
 
+use self::threads::{Owner, Priority, Threads};
 use crate::access::Guarded;
 
-/// The longest script, so that compiling it holds up nobody.
-const LONGEST: usize = 64 * 1024;
 /// How many bytes of scripts are kept.
-const KEPT: usize = 16 * 1024 * 1024;
-/// How many scripts run at a time; others wait.
-const THREADS: usize = 4;
-/// The memory that a script may use.
-const MEMORY: usize = 64 << 20;
-/// The most that one running script allocates, inside and outside the interpreter.
-pub(super) const MAX_SCRIPT_BYTES: usize = 96 << 20;
+const MAX_CACHE_BYTES: usize = 16 << 20;
+/// What a script takes in the cache beside its text: its digest, its slot, and their allocations.
+const ENTRY_BYTES: usize = 256;
 
 pub(super) struct Scripts {
-    kept: Mutex<Kept>,
-    /// Shards never run a script, so that none holds them up.
-    threads: Semaphore,
+    cache: Mutex<Cache>,
+    threads: Threads,
 }
 
 #[derive(Default)]
-struct Kept {
+struct Cache {
     by_digest: HashMap<String, Bytes>,
     bytes: usize,
 }
 
 impl Scripts {
     pub(super) fn new() -> Self {
-        Self { kept: Mutex::default(), threads: Semaphore::new(THREADS) }
+        Self { cache: Mutex::default(), threads: Threads::new() }
     }
 
-    fn kept(&self) -> std::sync::MutexGuard<'_, Kept> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cache(&self) -> MutexGuard<'_, Cache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Keeps a script, and returns its name. If there is no room, all others are dropped: clients send them again.
     pub(super) fn keep(&self, script: &Bytes) -> Result<String, Failure> {
-        if script.len() > LONGEST {
-            let text =
-                format!("the script has {} bytes: at most {LONGEST} are allowed", script.len());
-            return Err(Failure::err(text));
+        if script.len() > MAX_SOURCE_BYTES {
+            return Err(Failure::err(format!(
+                "the script has {} bytes: at most {MAX_SOURCE_BYTES} are allowed",
+                script.len()
+            )));
         }
-        let digest = stator_script::digest(script);
-        let mut kept = self.kept();
-        if !kept.by_digest.contains_key(&digest) {
-            if kept.bytes + script.len() > KEPT {
-                *kept = Kept::default();
+        let (digest, bytes) = (stator_script::digest(script), script.len() + ENTRY_BYTES);
+        let mut cache = self.cache();
+        if !cache.by_digest.contains_key(&digest) {
+            if cache.bytes + bytes > MAX_CACHE_BYTES {
+                *cache = Cache::default();
             }
-            kept.bytes += script.len();
+            cache.bytes += bytes;
             // The request that brought it may be much larger.
-            kept.by_digest.insert(digest.clone(), Bytes::copy_from_slice(script));
+            cache.by_digest.insert(digest.clone(), Bytes::copy_from_slice(script));
         }
         Ok(digest)
     }
 
     pub(super) fn find(&self, digest: &[u8]) -> Option<Bytes> {
+        let digest: &[u8; 40] = digest.try_into().ok()?;
         let digest = std::str::from_utf8(digest).ok()?.to_ascii_lowercase();
-        self.kept().by_digest.get(&digest).cloned()
+        self.cache().by_digest.get(&digest).cloned()
     }
 
     /// Runs a script on a thread of its own.
     pub(super) async fn run(
         &self,
-        _client: &Guarded,
+        client: &Guarded,
         script: Script,
         commands: ScriptCommands,
-        time: Duration,
+        timeout: Duration,
     ) -> Answer {
-        // `acquire` fails only if the semaphore is closed, and this one never is.
-        let _thread = self.threads.acquire().await.ok();
-        let limits = Limits { time, memory: MEMORY };
-        let answer = spawn_blocking(move || stator_script::execute(script, commands, limits));
-        answer.await.map_err(|_| stator_db::Error::Mismatched)?
+        let owner = match client.caller().user() {
+            Some(name) if client.is_enforced() => Owner::User(name.as_str().to_owned()),
+            _ => Owner::Connection(std::ptr::from_ref(client).addr()),
+        };
+        let priority =
+            if commands.memory().is_reserved { Priority::High } else { Priority::Normal };
+        let execute = move || stator_script::execute(&script, commands, timeout);
+        self.threads.run(owner, priority, execute).await?
     }
 
     pub(super) fn forget_all(&self) {
-        *self.kept() = Kept::default();
+        *self.cache() = Cache::default();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_scripts_fill_the_cache_too() {
+        let scripts = Scripts::new();
+        let keep = |number: usize| scripts.keep(&number.to_string().into()).expect("it is short");
+        let first = keep(0);
+        assert!(scripts.find(first.as_bytes()).is_some());
+        for number in 1..=65_536 {
+            keep(number);
+        }
+        assert_eq!(scripts.find(first.as_bytes()), None);
     }
 }

@@ -1,11 +1,16 @@
 //! `SCRIPT`, which is about the scripts that this node keeps.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use stator_redis::{Answer, Failure, Reply, script_body};
 use stator_script::Stopped;
 
 use super::about::other_subcommand;
 use crate::resp::front::Front;
+
+/// Compiling can take quadratic time. A script that takes longer is kept unchecked, and its run reports any error.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// `SCRIPT LOAD script`, `SCRIPT EXISTS digest …` and `SCRIPT FLUSH`.
 pub(super) fn script(front: &Front, arguments: &[Bytes]) -> Answer {
@@ -14,7 +19,9 @@ pub(super) fn script(front: &Front, arguments: &[Bytes]) -> Answer {
     match (&name[..], rest) {
         (b"LOAD", [source]) => {
             let digest = front.scripts.keep(source)?;
-            if let Err(Stopped::Raised(text)) = stator_script::check(&script_body(source)?.0) {
+            if let Err(Stopped::Raised(text)) =
+                stator_script::check(&script_body(source)?.0, CHECK_TIMEOUT)
+            {
                 return Err(Failure::Raised(text));
             }
             Ok(Reply::text(digest))

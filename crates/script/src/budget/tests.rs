@@ -1,0 +1,198 @@
+use std::cell::Cell;
+use std::rc::Rc;
+
+use stator_redis::{Reply, ScriptMemory};
+
+use super::Budget;
+use crate::tests::{LIMITS, counted, run_with, run_within, script};
+use crate::{Limits, Stopped, run};
+
+const SMALL: Limits = Limits { memory: 4 << 20, total_memory: 5 << 20, ..LIMITS };
+/// For the interpreter's own structures, and the text of one error.
+const SLACK_BYTES: usize = 512 * 1024;
+/// `text` has 100 KB, and `many(value)` is a table that holds a value 5,000 times.
+const SETUP: &str = "
+    local text = string.rep('a', 100000)
+    local function many(value, count)
+      local all = {} for i = 1, count or 5000 do all[i] = value end return all
+    end";
+
+/// The outcome of a script, and the most bytes that it had allocated at one time.
+fn measure(body: &str) -> (Result<Reply, Stopped>, usize) {
+    let (body, mut outcome) = (format!("{SETUP} {body}"), Ok(Reply::Null));
+    let allocated = allocation_counter::measure(|| {
+        outcome = run_with(&counted(SMALL, usize::MAX), &body);
+    });
+    (outcome, allocated.bytes_max as usize)
+}
+
+#[test]
+fn what_a_script_builds_outside_the_interpreter_is_counted_first() {
+    for body in [
+        "return many(text, 200)",
+        "return many({big_number = text}, 200)",
+        "return many({verbatim_string = {format = 'txt', string = text}}, 200)",
+        "return many({ok = text}, 200)",
+        r"return many({err = string.rep('\255', 50000)}, 200)",
+        "return {map = many(text, 200)}",
+        "return many({set = {[text] = true}}, 200)",
+        "return many(many(1), 50)",
+        "return many(many({}), 50)",
+        "return many({map = many(1)}, 50)",
+        "return many({set = many(1)}, 50)",
+        "local all = {} all[1] = all all[2] = all return all",
+        "redis.call('SET', unpack(many(text, 200)))",
+        "redis.pcall('SET', unpack(many(text, 200)))",
+        "cjson.encode(many(text, 200))",
+        r"cjson.encode(string.rep('\1', 900000))",
+        "cjson.encode_sparse_array(false, 0) cjson.encode({[2000000] = 1})",
+        "string.find('a', string.rep('.', 200000))",
+        "local all = {} while true do all[#all + 1] = cjson.new() end",
+        // Each of these would fit into an empty interpreter.
+        "local all = {} for i = 1, 30 do all[i] = text .. i end return all",
+        "local all = {} for i = 1, 30 do all[i] = text .. i end redis.call('COUNT', unpack(all))",
+    ] {
+        let (outcome, bytes) = measure(body);
+        assert!(outcome == Err(Stopped::OutOfMemory), "{body}");
+        assert!(bytes <= SMALL.total_memory + SLACK_BYTES, "{body}: {bytes} bytes");
+    }
+}
+
+#[test]
+fn the_interpreter_and_the_conversions_share_the_total() {
+    let limits = Limits { total_memory: SMALL.memory, ..SMALL };
+    let fits = |body: &str, count: usize| {
+        let json = format!("\"{}\"", "a".repeat(count));
+        let outcome = run(&script(body, &[json.into()]), &counted(limits, usize::MAX), |_, _| None);
+        outcome != Err(Stopped::OutOfMemory)
+    };
+    // The argument, the buffer and the result exist together.
+    for body in ["cjson.decode(ARGV[1])", "cjson.encode(ARGV[1])"] {
+        assert!(fits(body, 1_000_000), "{body}");
+        assert!(!fits(body, 1_500_000), "{body}");
+    }
+}
+
+#[test]
+fn memory_is_given_back_after_each_call() {
+    let body = "for i = 1, 100 do
+          redis.call('SET', cjson.decode(cjson.encode(text)))
+          string.find('a', string.rep('.', 2000))
+        end
+        return 1";
+    assert_eq!(measure(body).0, Ok(Reply::Integer(1)));
+}
+
+#[test]
+fn a_command_is_told_how_much_memory_is_left() {
+    let body = "local text = string.rep('a', 1000000) return redis.call('SET', text, text)";
+    let budget = counted(SMALL, usize::MAX);
+    let left = run(&script(body, &[]), &budget, |_, max_bytes| Some(Reply::count(max_bytes)));
+    let Ok(Reply::Integer(left)) = left else { panic!("{left:?}") };
+    assert!((1..=SMALL.total_memory - 3_000_000).contains(&(left as usize)), "{left}");
+}
+
+#[test]
+fn a_lack_of_memory_can_be_caught_only_if_the_limits_allow_it() {
+    let strict = Limits { may_catch_out_of_memory: false, ..SMALL };
+    for attempt in [
+        "pcall(string.rep, text, 100)",
+        "pcall(pcall, string.rep, text, 100)",
+        "pcall(function() while true do text = text .. text end end)",
+        "xpcall(function() return table.concat(many(text, 200)) end, type)",
+        "pcall(table.sort, {1, 2}, function() return text:rep(100) end)",
+        "pcall(cjson.encode, many(text, 200))",
+        "pcall(redis.pcall, 'HUGE')",
+    ] {
+        let body = format!("{SETUP} {attempt} return 1");
+        assert_eq!(run_within(SMALL, &body), Ok(Reply::Integer(1)), "{attempt}");
+        assert_eq!(run_within(strict, &body), Err(Stopped::OutOfMemory), "{attempt}");
+    }
+    assert_eq!(run_within(strict, "pcall(error, 'other') return 1"), Ok(Reply::Integer(1)));
+}
+
+#[test]
+fn a_lack_of_memory_in_loadstring_ends_a_strict_run() {
+    let limits = Limits { memory: 512 << 10, ..SMALL };
+    let body = "return select(2, loadstring(string.rep('f=function()end ', 4000)))";
+    assert_eq!(run_within(limits, body), Ok(Reply::text("not enough memory")));
+    let strict = Limits { may_catch_out_of_memory: false, ..limits };
+    assert_eq!(run_within(strict, body), Err(Stopped::OutOfMemory));
+}
+
+#[test]
+fn long_errors_are_cut() {
+    for body in ["error(text, 0)", "error({err = text})", "cjson.encode_keep_buffer(text)"] {
+        let (Err(Stopped::Raised(text)), _) = measure(body) else { panic!("{body}") };
+        assert!(text.len() < 66_000 && text.contains("(cut after 65536 bytes)"), "{body}");
+    }
+}
+
+#[test]
+fn tracebacks_stay_within_the_overhead() {
+    // Each level of a traceback has the function's name, and each of its bytes becomes three.
+    let body = r#"
+        local name = string.rep('\255', 60000)
+        local call = loadstring('local all, depth = ... all["' .. name .. '"](all, depth - 1)')
+        local all = {[name] = function(...) end}
+        all[name] = function(all, depth)
+          if depth == 0 then cjson.decode('[') end
+          call(all, depth)
+        end
+        for i = 1, 20 do pcall(call, all, 30) end
+        return 1"#;
+    let (outcome, bytes) = measure(body);
+    assert_eq!(outcome, Ok(Reply::Integer(1)));
+    assert!(bytes <= SMALL.total_memory + ScriptMemory::MAX_OVERHEAD_BYTES, "{bytes} bytes");
+}
+
+#[test]
+fn inputs_that_nothing_interrupts_have_a_limit() {
+    for (body, expected) in [
+        ("assert(loadstring(string.rep(' ', 65537)))", "the program has more than 65536 bytes"),
+        ("string.match('a', string.rep('.', 262145))", "the pattern has more than 262144 bytes"),
+    ] {
+        let outcome = run_within(LIMITS, body);
+        assert!(
+            matches!(&outcome, Err(Stopped::Raised(text)) if text.contains(expected)),
+            "{outcome:?}"
+        );
+    }
+}
+
+#[test]
+fn the_time_is_checked_more_often_as_soon_as_the_memory_grows() {
+    let limits = Limits { memory: 64 << 20, total_memory: 80 << 20, ..SMALL };
+    let grow = format!("local text = string.rep('a', 1024) {}", "text = text .. text ".repeat(14));
+    // 80 instructions, each of which reads 16 MiB. With the growth, they fit between two ordinary checks.
+    let compare = "if text < text then end ".repeat(80);
+    let checks = |body: String| {
+        let count = Rc::new(Cell::new(0));
+        let shared = Rc::clone(&count);
+        let budget = Budget::new(limits, move || {
+            shared.set(shared.get() + 1);
+            false
+        });
+        assert_eq!(run_with(&budget, &body), Ok(Reply::Null));
+        count.get()
+    };
+    // Wherever the next ordinary check falls.
+    for padding in [0, 50, 100, 150] {
+        let start = format!("local a {} {grow}", "a = 1 ".repeat(padding));
+        let added = checks(format!("{start} {compare}")) - checks(start);
+        assert!(added >= 10, "{added} checks after {padding} instructions");
+    }
+}
+
+#[test]
+fn conversions_check_the_time() {
+    for body in [
+        "return redis.call('MANY')[1]",
+        "local all = {1} for i = 1, 12 do all = {all, all} end return all",
+    ] {
+        assert!(run_with(&counted(LIMITS, 1000), body) == Err(Stopped::OutOfTime), "{body}");
+    }
+    let arguments = vec!["a".into(); 2000];
+    let outcome = run(&script("return 1", &arguments), &counted(LIMITS, 1000), |_, _| None);
+    assert_eq!(outcome, Err(Stopped::OutOfTime));
+}

@@ -1,0 +1,196 @@
+//! The threads that run scripts, so that none holds up a shard. Nobody gets all of them.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use stator_redis::Failure;
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+const MAX_THREADS: usize = 4;
+const MAX_THREADS_PER_OWNER: usize = MAX_THREADS - 1;
+/// How long a script waits for a thread.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Whose scripts wait behind each other.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) enum Owner {
+    User(String),
+    /// In a cluster without users. The number differs between open connections.
+    Connection(usize),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Priority {
+    Normal,
+    /// Skips its owner's queue, since it holds memory that others may be waiting for.
+    High,
+}
+
+pub(super) struct Threads {
+    permits: Arc<Semaphore>,
+    shares: Arc<Shares>,
+}
+
+/// Has only the owners whose scripts run or wait.
+#[derive(Default)]
+struct Shares(Mutex<HashMap<Owner, Share>>);
+
+#[derive(Clone)]
+struct Share {
+    /// Lets one script of normal priority at a time wait for `permits`.
+    queue: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
+    in_flight: usize,
+}
+
+/// Keeps an owner's share while one of its scripts runs or waits.
+struct Lease {
+    shares: Arc<Shares>,
+    owner: Owner,
+}
+
+impl Threads {
+    pub(super) fn new() -> Self {
+        Self { permits: Arc::new(Semaphore::new(MAX_THREADS)), shares: Arc::default() }
+    }
+
+    /// Waits for a thread, and runs `work` on it.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        owner: Owner,
+        priority: Priority,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        let (share, lease) = self.shares.lease(owner);
+        // `acquire` fails only if a semaphore is closed, and these never are.
+        let acquire = async {
+            let _head = match priority {
+                Priority::Normal => share.queue.acquire().await.ok(),
+                Priority::High => None,
+            };
+            let own = Arc::clone(&share.permits).acquire_owned().await.ok();
+            (own, Arc::clone(&self.permits).acquire_owned().await.ok())
+        };
+        let permits = timeout(QUEUE_TIMEOUT, acquire).await.map_err(|_| {
+            Failure::refused(format!(
+                "the script waited {QUEUE_TIMEOUT:?} behind other scripts, so nothing was written: \
+                 try again, and send fewer or shorter scripts at a time"
+            ))
+        })?;
+        let thread = spawn_blocking(move || {
+            // The thread goes on if the request is cancelled.
+            let _held = (permits, lease);
+            work()
+        });
+        thread.await.map_err(|_| stator_db::Error::Mismatched.into())
+    }
+}
+
+impl Shares {
+    fn lock(&self) -> MutexGuard<'_, HashMap<Owner, Share>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn lease(self: &Arc<Self>, owner: Owner) -> (Share, Lease) {
+        let mut shares = self.lock();
+        let share = shares.entry(owner.clone()).or_insert_with(|| Share {
+            queue: Arc::new(Semaphore::new(1)),
+            permits: Arc::new(Semaphore::new(MAX_THREADS_PER_OWNER)),
+            in_flight: 0,
+        });
+        share.in_flight += 1;
+        (share.clone(), Lease { shares: Arc::clone(self), owner })
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let mut shares = self.shares.lock();
+        if let Some(share) = shares.get_mut(&self.owner) {
+            share.in_flight -= 1;
+            if share.in_flight == 0 {
+                shares.remove(&self.owner);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::{Sender, channel};
+
+    use futures_util::FutureExt;
+    use futures_util::future::BoxFuture;
+
+    use super::*;
+
+    /// A script that runs or waits. It ends once `finish` is dropped.
+    struct Blocked<'a> {
+        request: BoxFuture<'a, Result<(), Failure>>,
+        finish: Sender<()>,
+    }
+
+    fn start<'a>(threads: &'a Threads, user: &str, priority: Priority) -> Blocked<'a> {
+        let (finish, finished) = channel();
+        let work = move || finished.recv().unwrap_or_default();
+        let mut request = threads.run(Owner::User(user.into()), priority, work).boxed();
+        assert_eq!((&mut request).now_or_never(), None);
+        Blocked { request, finish }
+    }
+
+    fn start_many<'a>(threads: &'a Threads, user: &str, count: usize) -> Vec<Blocked<'a>> {
+        (0..count).map(|_| start(threads, user, Priority::Normal)).collect()
+    }
+
+    async fn finish(Blocked { request, finish }: Blocked<'_>) {
+        drop(finish);
+        assert_eq!(request.await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn a_user_leaves_a_thread_to_others() {
+        let threads = Threads::new();
+        let greedy = start_many(&threads, "ann", 8);
+        assert_eq!(threads.permits.available_permits(), 1);
+        finish(start(&threads, "bob", Priority::Normal)).await;
+        for script in greedy {
+            finish(script).await;
+        }
+        assert!(threads.shares.lock().is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_script_that_holds_memory_skips_the_queue() {
+        let threads = Threads::new();
+        let mut scripts = start_many(&threads, "ann", 8);
+        let large = start(&threads, "ann", Priority::High);
+        // The fourth is at the head of the queue already.
+        finish(scripts.remove(0)).await;
+        finish(scripts.remove(2)).await;
+        finish(large).await;
+    }
+
+    #[tokio::test]
+    async fn a_cancelled_request_keeps_its_thread() {
+        let threads = Threads::new();
+        let Blocked { request, finish: _running } = start(&threads, "ann", Priority::Normal);
+        drop(request);
+        assert_eq!(threads.permits.available_permits(), 3);
+        let _more = start_many(&threads, "ann", 3);
+        assert_eq!(threads.permits.available_permits(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_has_a_timeout() {
+        let threads = Threads::new();
+        let mut scripts = start_many(&threads, "ann", 4);
+        tokio::time::advance(Duration::from_secs(9)).await;
+        assert_eq!((&mut scripts[3].request).now_or_never(), None);
+        tokio::time::advance(Duration::from_secs(2)).await;
+        let answer = (&mut scripts[3].request).now_or_never();
+        assert!(matches!(answer, Some(Err(Failure::Refused(_)))), "{answer:?}");
+    }
+}
