@@ -87,7 +87,7 @@ pub(super) fn changes() -> Described {
 /// `GET /v1/node/stored`.
 pub(super) fn part() -> Described {
     let example = json!({
-        "name": "n1", "id": "0123456789abcdef", "others_empty": 86,
+        "name": "n1", "id": "0123456789abcdef", "others_empty": 86, "counts_names": true,
         "buckets": [{ "bucket": "carts", "stored": stored(400, 409_600), "partitions": 86 }],
     });
     let part = operation(
