@@ -78,9 +78,8 @@ fn a_bucket_and_its_prefixes_have_the_same_size_with_keys_and_members() {
     node.wait_ready();
     let mut redis = Redis::connect(&node.resp);
     for first in (0..1500).step_by(100) {
-        let members: String =
-            (first..first + 100).map(|number| format!(" {number:0300}")).collect();
-        assert_eq!(redis.say(&format!("SADD large/set{members}")), ":100");
+        let members: Vec<_> = (first..first + 100).map(|number| format!("{number:0300}")).collect();
+        assert_eq!(redis.say(&format!("SADD large/set {}", members.join(" "))), ":100");
     }
     for number in 0..600 {
         assert_eq!(redis.say(&format!("SADD small/{number:0200} a b")), ":2");

@@ -132,7 +132,7 @@ proptest! {
         for name in [name("ann"), UserName::operator()] {
             let Some(now) = all.sign_outs(&name) else { continue };
             prop_assert!(now.sessions().count() <= SignOuts::MAX_KEPT);
-            let unused = (earliest..).map(SessionId).find(|session| !now.has_ended(*session));
+            let unused = (earliest..u64::MAX).map(SessionId).find(|session| !now.has_ended(*session));
             prop_assert_eq!(Some(now.first_unused(SessionId(earliest))), unused);
             let made = |access: &Access| access.user(&name).map(|user| user.made);
             for node in [&a, &b, &c].into_iter().filter(|node| made(node) == made(&all)) {

@@ -119,7 +119,7 @@ fn the_size_of_a_bucket_includes_keys_and_names_of_members() {
     let head = object("b0", &[b'k'; 700]);
     bench.put(&head, "");
     bench.put(&head.of_member(Container::Set, &[b'm'; 5000]), "");
-    bench.delete(&object("b0", &[b'd'; 60_000]), Context::default());
+    bench.delete(&object("b0", &vec![b'd'; 60_000]), Context::default());
     let bytes = bench.replica.bytes(WHOLE) + 700 + (700 + 5000) + 60_000;
     let expected = Stored { objects: 1, conflicts: 0, deletions: 1, bytes };
     assert_eq!(bench.part().of(&bucket(0)).stored, expected);
