@@ -33,14 +33,38 @@ struct Encoder<'a> {
     memory: Reservation<'a>,
 }
 
+/// The recursion. Its frames are on the stack once for each level, so all other work is in functions of its own.
 impl Encoder<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> Result<(), Error> {
-        self.budget.check_time()?;
         let Value::Table(table) = value else { return self.scalar(value) };
-        match self.array_length(table, depth + 1)? {
+        match self.open(table, depth + 1)? {
             Some(length) => self.array(table, length, depth + 1),
             None => self.object(table, depth + 1),
         }
+    }
+
+    fn array(&mut self, table: &Table, length: usize, depth: usize) -> Result<(), Error> {
+        for index in 1..=length {
+            self.element(table, index).and_then(|value| self.value(&value, depth))?;
+        }
+        self.write("]")
+    }
+
+    fn object(&mut self, table: &Table, depth: usize) -> Result<(), Error> {
+        let (mut pairs, start) = (table.pairs(), self.out.len());
+        while let Some(value) = self.member(&mut pairs, start)? {
+            self.value(&value, depth)?;
+        }
+        self.write("}")
+    }
+}
+
+impl Encoder<'_> {
+    /// Begins a table, and returns its length if it is an array.
+    fn open(&mut self, table: &Table, depth: usize) -> Result<Option<usize>, Error> {
+        self.budget.check_time()?;
+        let length = self.array_length(table, depth)?;
+        self.write(if length.is_some() { "[" } else { "{" }).map(|()| length)
     }
 
     /// The largest key, if the table has keys and all are positive integers.
@@ -66,29 +90,25 @@ impl Encoder<'_> {
         Err(refusal("table", "excessively sparse array"))
     }
 
-    fn array(&mut self, table: &Table, length: usize, depth: usize) -> Result<(), Error> {
-        self.write("[")?;
-        for index in 1..=length {
-            if index > 1 {
-                self.write(",")?;
-            }
-            self.value(&table.raw_get(index)?, depth)?;
+    /// Writes what precedes an element of an array, and returns the element.
+    fn element(&mut self, table: &Table, index: usize) -> Result<Value, Error> {
+        if index > 1 {
+            self.write(",")?;
         }
-        self.write("]")
+        table.raw_get(index)
     }
 
-    fn object(&mut self, table: &Table, depth: usize) -> Result<(), Error> {
-        self.write("{")?;
-        let start = self.out.len();
-        for pair in table.pairs::<Value, Value>() {
-            let (key, value) = pair?;
-            if self.out.len() > start {
-                self.write(",")?;
-            }
-            self.key(&key)?;
-            self.value(&value, depth)?;
+    /// The same for the next value of an object whose members begin at `start`.
+    fn member(
+        &mut self,
+        pairs: &mut impl Iterator<Item = Result<(Value, Value), Error>>,
+        start: usize,
+    ) -> Result<Option<Value>, Error> {
+        let Some((key, value)) = pairs.next().transpose()? else { return Ok(None) };
+        if self.out.len() > start {
+            self.write(",")?;
         }
-        self.write("}")
+        self.key(&key).map(|()| Some(value))
     }
 
     fn key(&mut self, key: &Value) -> Result<(), Error> {
@@ -105,6 +125,7 @@ impl Encoder<'_> {
     }
 
     fn scalar(&mut self, value: &Value) -> Result<(), Error> {
+        self.budget.check_time()?;
         match value {
             Value::Nil | Value::LightUserData(_) => self.write("null"),
             Value::Boolean(truth) => self.write(if *truth { "true" } else { "false" }),
