@@ -78,7 +78,8 @@ fn write_names<'a>(out: &mut String, names: impl IntoIterator<Item = &'a Bytes>)
 fn write_fields<T>(out: &mut String, fields: &BTreeMap<Bytes, T>, write: impl Fn(&mut String, &T)) {
     write_list(out, ['{', '}'], fields, |out, (name, value)| {
         let is_marker = MARKERS.iter().any(|marker| marker == name);
-        out.push_str(&if is_marker { format!(r#""{}""#, encoded(name)) } else { quoted(name) });
+        let name = if is_marker { format!(r#""{}""#, encoded(name)) } else { quoted(name) };
+        out.push_str(&name);
         out.push(':');
         write(out, value);
     });

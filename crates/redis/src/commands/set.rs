@@ -69,7 +69,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 type Members = BTreeSet<Bytes>;
-/// Changes the result so far by the next set. Its work grows with that set, except for the first intersection.
+/// Changes the result so far by the next set.
 type Combine = fn(&mut Members, Members);
 
 const INTERSECTION: Combine = |result, next| result.retain(|member| next.contains(member));
@@ -173,11 +173,8 @@ async fn combined(call: Call<'_>, names: &[Bytes], combine: Combine) -> Result<M
             _ => Members::new(),
         };
         let new: Vec<Bytes> = next.iter().filter(|name| !result.contains(*name)).cloned().collect();
-        if index == 0 {
-            UNION(&mut result, next)
-        } else {
-            combine(&mut result, next)
-        }
+        let combine = if index == 0 { UNION } else { combine };
+        combine(&mut result, next);
         let added = new.iter().filter(|name| result.contains(*name));
         let (count, length) =
             added.fold((0, 0), |(count, sum), name| (count + 1, sum + name.len()));

@@ -12,10 +12,11 @@ use stator_db::response_bytes;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-/// A small operation costs one unit, and a large one another for each of these.
-const UNIT_BYTES: usize = 16 << 10;
-/// 16 MiB, or 1,024 small operations.
+/// A small operation costs one unit.
 const UNITS: u32 = 1024;
+/// The bytes that take all units: of a user, and of a cluster without users, where only memory is at stake.
+const USER_BYTES: usize = 8 << 20;
+const NODE_BYTES: usize = 64 << 20;
 /// The work for a row grows with the square of its edits. A thousand take all units.
 const SQUARED_EDITS_PER_UNIT: usize = 1024;
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,12 +28,14 @@ pub(crate) struct Throttle {
     read_units: AtomicU32,
     /// Clients without a user can't be told apart, so only their large operations are limited.
     base_units: u32,
+    unit_bytes: usize,
 }
 
 impl Throttle {
     pub(super) fn new(is_of_user: bool) -> Self {
         let units = Semaphore::new(UNITS as usize);
-        Self { units, read_units: AtomicU32::new(0), base_units: is_of_user.into() }
+        let unit_bytes = if is_of_user { USER_BYTES } else { NODE_BYTES } / UNITS as usize;
+        Self { units, read_units: AtomicU32::new(0), base_units: is_of_user.into(), unit_bytes }
     }
 
     pub(crate) fn cost(&self, operation: &Operation) -> u32 {
@@ -41,12 +44,12 @@ impl Throttle {
                 let edits =
                     if let NewValue::Typed(change) = &put.value { change.edits.len() } else { 0 };
                 units(
-                    put.value.bytes() / UNIT_BYTES
+                    put.value.bytes() / self.unit_bytes
                         + edits.saturating_mul(edits) / SQUARED_EDITS_PER_UNIT,
                 )
             }
             Operation::Strong(request) if let Work::Write(write) = &request.work => {
-                units(write.change.bytes() as usize / UNIT_BYTES)
+                units(write.change.bytes() as usize / self.unit_bytes)
             }
             Operation::Delete { .. } | Operation::Changes(_) => 0,
             _ => self.read_units.load(Ordering::Relaxed),
@@ -70,8 +73,10 @@ impl Throttle {
 
     /// Learns from a response. The prediction falls by an eighth with each smaller one.
     pub(crate) fn record(&self, done: &Done) {
-        let (old, new) =
-            (self.read_units.load(Ordering::Relaxed), units(response_bytes(done) / UNIT_BYTES));
+        let (old, new) = (
+            self.read_units.load(Ordering::Relaxed),
+            units(response_bytes(done) / self.unit_bytes),
+        );
         if old > 0 || new > 0 {
             self.read_units.store(new.max(old - old.div_ceil(8)), Ordering::Relaxed);
         }
@@ -80,4 +85,38 @@ impl Throttle {
 
 fn units(count: usize) -> u32 {
     u32::try_from(count).unwrap_or(UNITS).min(UNITS)
+}
+
+#[cfg(test)]
+mod tests {
+    use stator_core::object::{BucketName, Key, Metadata, ObjectKey, Value};
+    use stator_core::protocol::request::{Precedence, PutRequest};
+    use stator_core::quorum::QuorumOptions;
+
+    use super::*;
+
+    fn put(bytes: usize) -> Operation {
+        let bucket = BucketName::new("carts".into()).expect("a name");
+        Operation::Put(PutRequest {
+            key: ObjectKey::new(bucket, Key::new("7".into()).expect("a key")),
+            context: None,
+            value: NewValue::Value(Value {
+                bytes: vec![0; bytes].into(),
+                metadata: Metadata::default(),
+            }),
+            quorum: QuorumOptions::default(),
+            precedence: Precedence::Newest,
+        })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_user_waits_for_its_own_large_operations() {
+        let throttle = Throttle::new(true);
+        let (half, small) = (throttle.cost(&put(USER_BYTES / 2)), throttle.cost(&put(10)));
+        let in_flight = [throttle.enter(half).await, throttle.enter(half).await];
+        assert!(in_flight.iter().all(Result::is_ok));
+        assert_eq!(throttle.enter(small).await.err(), Some(RequestError::Overloaded));
+        drop(in_flight);
+        assert!(throttle.enter(small).await.is_ok());
+    }
 }

@@ -27,6 +27,9 @@ use crate::local::LocalNode;
 use crate::memory::Workspace;
 use crate::workers::Placement;
 
+/// A reply may be a slice of a stored value, such as that of `GETRANGE`, and then keeps all of it in memory.
+const SLICED_BYTES: usize = 8 << 20;
+
 pub(super) struct Executor {
     front: Shared,
     client: Arc<Guarded>,
@@ -98,11 +101,12 @@ impl Executor {
 }
 
 fn response(answer: Answer, workspace: Arc<Workspace>) -> Response {
-    // A reply may be a slice of any value that the command has read.
-    let is_plain =
-        matches!(answer, Err(_) | Ok(Reply::Simple(_) | Reply::Integer(_) | Reply::Null));
-    workspace.finish(usize::MAX);
-    Response { answer, memory: (!is_plain && workspace.holds_memory()).then_some(workspace) }
+    let bytes = match &answer {
+        Err(_) | Ok(Reply::Simple(_) | Reply::Integer(_) | Reply::Null) => return answer.into(),
+        Ok(reply) => reply.bytes(),
+    };
+    workspace.finish(bytes.saturating_add(SLICED_BYTES));
+    Response { answer, memory: workspace.holds_memory().then_some(workspace) }
 }
 
 /// How an operation waits for room.
