@@ -25,6 +25,7 @@ mod harness;
 mod joining;
 mod json_lines;
 mod layers;
+mod limits;
 mod locks;
 mod metrics;
 mod native;

@@ -3,6 +3,7 @@
 
 mod crowds;
 mod floods;
+mod routes;
 mod shapes;
 mod slow_readers;
 mod slow_writers;

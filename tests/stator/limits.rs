@@ -1,0 +1,79 @@
+//! Limits count what clients see: a listing is one request, and a batch is admitted or refused as a whole.
+
+use crate::harness::{Node, Redis, Request, succeeds, until};
+
+fn pairs(count: usize, value: &str) -> String {
+    (0..count).map(|number| format!("k{number} {value}")).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn a_request_with_many_operations_counts_once() {
+    let (_dir, node) = Node::alone(&[]);
+    let mut client = Redis::connect(&node.resp);
+    assert_eq!(client.say(&format!("MSET {}", pairs(5, "v"))), "+OK");
+    succeeds(&node.cli(&["bucket", "set", "redis.0", "requests_per_second=1"]));
+    let mut admitted = |line: &str| {
+        until("the command is admitted", || {
+            Some(client.say(line)).filter(|reply| !reply.starts_with("-TRYAGAIN"))
+        })
+    };
+    assert_eq!(admitted("DBSIZE"), ":5");
+    assert_eq!(admitted(&format!("HSET h {}", pairs(300, "v"))), ":300");
+    let listing = until("the listing is admitted", || {
+        Some(node.send(&Request::new("GET", "/v1/kv/redis.0")))
+            .filter(|answer| answer.status != 429)
+    });
+    assert_eq!(
+        (listing.status, String::from_utf8_lossy(&listing.body).matches(r#""cursor""#).count()),
+        (200, 6)
+    );
+    assert_eq!(admitted("FLUSHDB"), "+OK");
+}
+
+#[test]
+fn a_batch_counts_each_key_and_is_never_cut_in_half() {
+    let (_dir, node) = Node::alone(&[]);
+    let mut client = Redis::connect(&node.resp);
+    succeeds(&node.cli(&["bucket", "set", "redis.0", "max_object_bytes=10"]));
+    until("the limit applies", || {
+        client.say("SET large 12345678901").starts_with("-ERR").then_some(())
+    });
+    for line in ["MSET a v z 12345678901", "HSET a a v z 12345678901"] {
+        assert!(
+            client.say(line).starts_with("-ERR the bucket redis.0 is limited to values"),
+            "{line}"
+        );
+        assert_eq!(client.say("EXISTS a"), ":0");
+    }
+
+    succeeds(&node.cli(&["bucket", "set", "redis.0", "requests_per_second=1"]));
+    // One batch uses up the next quarter of an hour.
+    until("the limit applies", || {
+        let reply = client.say(&format!("MSET {}", pairs(900, "v")));
+        assert!(reply == "+OK" || reply.starts_with("-TRYAGAIN"), "{reply}");
+        let seconds = reply.rsplit(' ').nth(1).and_then(|seconds| seconds.parse::<u32>().ok());
+        seconds.filter(|seconds| *seconds > 100)
+    });
+    assert_eq!([client.say("MULTI"), client.say("SET a v")], ["+OK", "+QUEUED"]);
+    assert!(client.say("EXEC").starts_with("-TRYAGAIN"));
+    let puts = r#"[{"op":"put","key":"a","text":"v"},{"op":"put","bucket":"redis.0","key":"a","text":"v"}]"#;
+    let refused = node.send(&Request::new("POST", "/v1/batch").body(puts));
+    assert_eq!((refused.status, refused.problem().0.as_str()), (429, "too-fast"));
+    assert_eq!(node.send(&Request::new("GET", "/v1/kv/default/a")).status, 404);
+
+    succeeds(&node.cli(&["bucket", "set", "redis.0", "requests_per_second=none"]));
+    assert_eq!(client.say("EXISTS a k0 k899"), ":2");
+}
+
+#[test]
+fn keys_with_empty_values_fill_a_bucket() {
+    let (_dir, node) = Node::alone(&[]);
+    succeeds(&node.cli(&["bucket", "set", "names", "max_bytes=4KiB"]));
+    let mut count = 0;
+    let full = until("the bucket is full", || {
+        count += 1;
+        Some(node.send(&Request::put(format!("/v1/kv/names/{count:01000}"), "")))
+            .filter(|answer| answer.status >= 300)
+    });
+    assert_eq!((full.status, full.problem().0.as_str()), (429, "bucket-full"));
+}
