@@ -11,7 +11,6 @@
 mod change;
 mod denied;
 mod grant;
-mod position;
 mod sign_outs;
 
 use std::collections::{BTreeMap, BTreeSet};

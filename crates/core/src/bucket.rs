@@ -4,16 +4,12 @@
 //! the earlier creation decides what can't be changed later (`n` and `conflicts`). Everything else is in
 //! [`Part`]s, and the latest change of each part wins.
 
-mod limit;
-
 use std::time::Duration;
 
 use crate::identity::NodeId;
 use crate::object::{BucketName, ConflictRule};
 use crate::quorum::{ImpossibleQuorum, QuorumOptions, ReadQuorum, ReplicaCount, WriteQuorum};
 use crate::time::Stamp;
-
-pub use limit::BucketLimit;
 
 /// What is fixed when a bucket is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,6 +8,7 @@ pub mod effect;
 pub mod mark;
 pub mod message;
 pub mod observe;
+mod position;
 pub mod probe;
 pub mod query;
 pub mod request;

@@ -7,6 +7,7 @@
 //! ([`crate::membership::register`], rule 15, majorities).
 
 mod assign;
+mod bucket_limit;
 mod changes;
 mod flow;
 mod grounds;
@@ -23,6 +24,7 @@ mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use bucket_limit::BucketLimit;
 pub use plan::{Change, Move, Plan, PlanError, plan};
 pub use staged::{StageSlot, StagedChange};
 pub use tolerance::{Copies, Tolerance, tolerance};

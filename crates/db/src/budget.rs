@@ -16,6 +16,8 @@ use crate::{Error, MAX_REQUEST_BYTES};
 pub const STEPS_PER_PAUSE: usize = 256 << 10;
 /// The memory of a member beside its bytes, from its place in a document to that in a reply.
 pub const MEMBER_BYTES: usize = 224;
+/// The memory of a set or a map within a map, beside that of its members.
+pub(crate) const NESTED_BYTES: usize = 4096;
 /// This much needs no reservation, so that small requests go on while large ones hold all memory.
 pub const UNRESERVED_BYTES: usize = 4096;
 

@@ -8,13 +8,12 @@ use stator_core::strong::{Change, Condition};
 use stator_core::time::WallTime;
 use stator_core::types::{Document, Kind, TypeError, Update};
 
+use crate::budget::NESTED_BYTES;
 use crate::typed::{self, TypedObject};
 use crate::{Db, Draft, Error, Expiry, MEMBER_BYTES, Updated, json, outline};
 
 /// The most bytes of a set or a map that is read as a whole.
 pub const MAX_DOCUMENT_BYTES: usize = 64 << 20;
-/// The memory of a set or a map within a map, beside that of its members.
-pub(crate) const NESTED_BYTES: usize = 4096;
 /// The low bits of a member's token that a cursor leaves out, so that it fits into a double.
 const CURSOR_SHIFT: u32 = 11;
 

@@ -20,7 +20,7 @@ use stator_core::types::{Document, Head, Kind, TypeError, member_value};
 
 pub use self::update::Updated;
 pub(crate) use self::update::{expire, update};
-use crate::collections::NESTED_BYTES;
+use crate::budget::NESTED_BYTES;
 use crate::{Db, Error, MEMBER_BYTES, json};
 
 /// How many rows are read or written at a time.

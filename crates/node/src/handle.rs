@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use stator_core::access::Denied;
-use stator_core::bucket::BucketLimit;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminError, AdminReply, AdminRequest};
 use stator_core::object::context::{ContextError, SealedContext};
@@ -15,6 +14,7 @@ use stator_core::object::{BucketName, ObjectKey};
 use stator_core::protocol::query::{Answer, Answers, Query};
 use stator_core::protocol::request::{ClientReply, Done, Operation, RequestError};
 use stator_core::protocol::store::Store;
+use stator_core::ring::BucketLimit;
 use stator_core::ring::Ring;
 use stator_core::ring::view::View;
 use stator_core::strong::Work;

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use mlua::{Error, HookTriggers, Lua, VmState};
 
 use crate::Limits;
-use crate::error::out_of_memory;
+use crate::message::out_of_memory;
 
 /// The most instructions between two checks of the time.
 const MAX_INTERVAL: usize = 200;

@@ -6,31 +6,14 @@ use std::rc::Rc;
 use mlua::{Error, Function, Lua, Value};
 
 use crate::budget::Budget;
-use crate::sandbox::PRELUDE_NAME;
+use crate::message::{OUT_OF_MEMORY, line};
 use crate::{Stopped, reply};
 
-/// What Lua raises when an allocation fails.
-const OUT_OF_MEMORY: &str = "not enough memory";
+pub(crate) const PRELUDE_NAME: &str = "=prelude";
 /// How many functions of the prelude can be between a script and Rust.
 const MAX_PRELUDE_FRAMES: usize = 8;
-/// An error or a status is cut after this many bytes.
-const MAX_LINE_BYTES: usize = 64 * 1024;
 /// How many bytes caught errors may hold outside the interpreter until it collects them.
 const MAX_UNCOLLECTED_BYTES: usize = 1 << 20;
-
-pub(crate) fn out_of_memory() -> Error {
-    Error::MemoryError(OUT_OF_MEMORY.into())
-}
-
-/// A script's string as the text of an error or a status.
-pub(crate) fn line(text: &[u8]) -> String {
-    let mut line = String::from_utf8_lossy(&text[..text.len().min(MAX_LINE_BYTES)]).into_owned();
-    if text.len() > MAX_LINE_BYTES {
-        line = format!("{line}... (cut after {MAX_LINE_BYTES} bytes)");
-    }
-    line.shrink_to_fit();
-    line
-}
 
 /// The level on the stack of the nearest function that is not the prelude's.
 fn caller_level(lua: &Lua) -> Option<usize> {

@@ -6,6 +6,7 @@
 mod budget;
 mod error;
 mod json;
+mod message;
 mod pattern;
 mod reply;
 mod sandbox;
@@ -22,7 +23,8 @@ use sha1::{Digest, Sha1};
 use stator_redis::{Answer, Failure, Protocol, Reply, Script, ScriptCommands};
 
 use self::budget::Budget;
-use self::error::{out_of_memory, stopped};
+use self::error::stopped;
+use self::message::out_of_memory;
 
 /// The longest script, also for `loadstring`. Compiling can take quadratic time, and nothing interrupts it in a run.
 pub const MAX_SOURCE_BYTES: usize = 64 * 1024;

@@ -5,7 +5,7 @@ use mlua::{Error, IntoLua, Lua, LuaString, MultiValue, Table, Value};
 use stator_redis::{Protocol, Reply};
 
 use crate::budget::{Budget, Reservation};
-use crate::error::line;
+use crate::message::line;
 
 /// Tables may be nested this deeply.
 const MAX_DEPTH: usize = 32;

@@ -7,10 +7,10 @@ use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaString, MultiValue, Table, Value};
 
 use crate::budget::Budget;
+use crate::error::PRELUDE_NAME;
 use crate::{MAX_SOURCE_BYTES, digest, error, json, pattern};
 
 /// The name of both chunks, by which errors tell them from the script.
-pub(crate) const PRELUDE_NAME: &str = "=prelude";
 
 /// What Redis adds to Lua, and what it leaves out.
 static PRELUDE: Chunk = Chunk::new(include_str!("prelude.lua"));

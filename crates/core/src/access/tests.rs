@@ -1,9 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::protocol::request::ListPosition;
 use crate::time::WallTime;
-use crate::token::Token;
 
 fn at(millis: u64) -> Moment {
     (Stamp::at(WallTime::from_millis(millis)), NodeId::new(millis % 3))
@@ -143,16 +141,6 @@ proptest! {
     }
 
     #[test]
-    fn a_concealed_position_skips_nothing_and_repeats_nothing(one: u128, other: u128) {
-        prop_assume!(one != other);
-        let row = |token: u128| ListPosition([&token.to_be_bytes()[..], b"name"].concat().into());
-        let (passed, end) = (row(one.min(other)), row(one.max(other)));
-        let concealed = end.concealed(&passed);
-        prop_assert!(passed < concealed && concealed < end);
-        prop_assert_eq!(end.concealed(&end), end);
-    }
-
-    #[test]
     fn what_was_taken_stays_taken([a, b, c] in apart()) {
         let all = merged([&a, &b, &c]);
         for node in [&a, &b, &c] {
@@ -285,12 +273,4 @@ fn names_can_be_written_in_urls_and_headers() {
     for bad in ["", "-ann", "a:b", "a b", "é", &"x".repeat(65)] {
         assert_eq!(bad.parse::<UserName>(), Err(InvalidName), "{bad:?}");
     }
-}
-
-#[test]
-fn a_concealed_position_has_neither_the_name_nor_the_token_of_its_row() {
-    let token: u128 = 0x4a7f_1234_5678_9abc_def0_1234_5678_9abc;
-    let row = ListPosition([&token.to_be_bytes()[..], b"theirs/customer"].concat().into());
-    let passed = ListPosition::before(Token::new(0x41 << 120));
-    assert_eq!(row.concealed(&passed), ListPosition::before(Token::new(0x48 << 120)));
 }

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use mlua::{Error, IntoLuaMulti, MultiValue, Value};
 
 use super::{Call, MAX_DEPTH};
-use crate::error::line;
+use crate::message::line;
 
 pub(super) const NAMES: &[&str] = &[
     "encode_sparse_array",

@@ -29,3 +29,30 @@ impl ListPosition {
         self.0.first_chunk().map_or(0, |token| u128::from_be_bytes(*token))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn a_concealed_position_has_neither_the_name_nor_the_token_of_its_row() {
+        let token: u128 = 0x4a7f_1234_5678_9abc_def0_1234_5678_9abc;
+        let row = ListPosition([&token.to_be_bytes()[..], b"theirs/customer"].concat().into());
+        let passed = ListPosition::before(Token::new(0x41 << 120));
+        assert_eq!(row.concealed(&passed), ListPosition::before(Token::new(0x48 << 120)));
+    }
+
+    proptest! {
+        #[test]
+        fn a_concealed_position_skips_nothing_and_repeats_nothing(one: u128, other: u128) {
+            prop_assume!(one != other);
+            let row = |token: u128| ListPosition([&token.to_be_bytes()[..], b"name"].concat().into());
+            let (passed, end) = (row(one.min(other)), row(one.max(other)));
+            let concealed = end.concealed(&passed);
+            prop_assert!(passed < concealed && concealed < end);
+            prop_assert_eq!(end.concealed(&end), end);
+        }
+    }
+}
