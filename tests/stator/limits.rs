@@ -77,3 +77,27 @@ fn keys_with_empty_values_fill_a_bucket() {
     });
     assert_eq!((full.status, full.problem().0.as_str()), (429, "bucket-full"));
 }
+
+#[test]
+fn a_strong_set_in_a_full_bucket_can_shrink() {
+    let (_dir, node) = Node::alone(&[]);
+    let mut client = Redis::connect(&node.resp);
+    assert_eq!(
+        [client.say("SELECT 16"), client.say(&format!("SADD s {}", pairs(300, "v")))],
+        ["+OK", ":301"]
+    );
+    succeeds(&node.cli(&["bucket", "set", "strong.redis.0", "max_bytes=1KiB"]));
+    until("the bucket is full", || client.say("SET other v").starts_with("-OOM").then_some(()));
+    assert!(client.say("SADD s more").starts_with("-OOM"));
+    assert_eq!(client.say("SREM s v"), ":1");
+}
+
+#[test]
+fn the_command_that_lists_keys_waits_for_a_limit() {
+    let (_dir, node) = Node::alone(&[]);
+    assert_eq!(Redis::connect(&node.resp).say(&format!("MSET {}", pairs(3500, "v"))), "+OK");
+    succeeds(&node.cli(&["bucket", "set", "redis.0", "requests_per_second=1"]));
+    let listed = node.cli(&["keys", "redis.0"]);
+    succeeds(&listed);
+    assert_eq!(String::from_utf8_lossy(&listed.stdout).lines().count(), 3500);
+}

@@ -2,13 +2,16 @@
 //! operations it takes at the node.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use stator_core::access::{Denied, Limits, UserName};
 use stator_core::object::BucketName;
-use stator_core::protocol::request::{ClientReply, NewValue, Operation, StrongRequest};
-use stator_core::strong::{Change, Work};
+use stator_core::protocol::request::{
+    ClientReply, Done, NewValue, Operation, StrongDone, StrongReply, StrongRequest,
+};
+use stator_core::strong::{Change, Condition, Work};
 
 use super::Guarded;
 use super::guarded::{bucket, sees};
@@ -27,12 +30,20 @@ pub(crate) struct Admission {
     rate: OnceLock<Result<(), Denied>>,
     /// For each bucket with `max_bytes`, decided at the first write.
     room: Mutex<BTreeMap<BucketName, Result<(), Denied>>>,
+    /// The size of the strong key that the request has read last.
+    read_bytes: AtomicU64,
 }
 
 impl Admission {
     pub(crate) fn new(client: &Arc<Guarded>, memory: &Memory) -> Self {
         let (client, memory) = (Arc::clone(client), client.share_of(memory));
-        Self { client, memory, rate: OnceLock::new(), room: Mutex::default() }
+        Self {
+            client,
+            memory,
+            rate: OnceLock::new(),
+            room: Mutex::default(),
+            read_bytes: AtomicU64::new(0),
+        }
     }
 
     /// The same for a request that was counted with its batch.
@@ -57,7 +68,21 @@ impl Admission {
         }
         let throttle = self.memory.throttle();
         let _permit = throttle.enter(throttle.cost(&operation)).await?;
-        self.client.execute(operation, timeout).await.inspect(|done| throttle.record(done))
+        self.client.execute(operation, timeout).await.inspect(|done| {
+            throttle.record(done);
+            if let Done::Strong(StrongDone { reply: StrongReply::State(state), .. }) = done {
+                let bytes = state.value().map_or(0, |value| value.bytes.len() as u64);
+                self.read_bytes.store(bytes, Ordering::Relaxed);
+            }
+        })
+    }
+
+    /// Whether a write makes the strong key smaller that the request has read, as `SREM` does. A full bucket allows that.
+    fn shrinks(&self, operation: &Operation) -> bool {
+        matches!(operation, Operation::Strong(StrongRequest { work: Work::Write(write), .. })
+            if matches!(write.condition, Condition::Unchanged(_))
+                && matches!(&write.change, Change::Put(value)
+                    if (value.bytes.len() as u64) < self.read_bytes.load(Ordering::Relaxed)))
     }
 
     async fn check(&self, operation: &Operation) -> Result<(), Denied> {
@@ -65,7 +90,8 @@ impl Admission {
         self.client.check_value(bucket, stored.unwrap_or(0))?;
         self.admit(|| [(bucket.clone(), 1)].into())?;
         let limits = self.client.node.view().access.limits.get(bucket).map(|(limits, _)| *limits);
-        let Some(most) = stored.and(limits).and_then(|limits| limits.stored_bytes) else {
+        let added = stored.filter(|_| !self.shrinks(operation));
+        let Some(most) = added.and(limits).and_then(|limits| limits.stored_bytes) else {
             return Ok(());
         };
         let size = self.client.control.0.sizes.of(&*self.client.node, bucket).await;

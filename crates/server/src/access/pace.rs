@@ -47,7 +47,8 @@ impl Pace {
         for Demand { whose, limit: most, count } in demands {
             let (limit, count) = (f64::from(most), f64::from(count));
             let full = Room { left: limit, limit, at: now };
-            let room = rooms.get(&whose).map_or(full, |room| Room { limit, ..*room }.at(now));
+            let room =
+                rooms.get(&whose).map_or(full, |room| Room { limit, ..room.at(now) }.at(now));
             let missing = count.min(limit).max(1.0) - room.left;
             if missing > 0.0 {
                 let seconds = (missing / limit.max(1.0)).ceil() as u32;
@@ -88,6 +89,13 @@ mod tests {
         );
         assert!(pace.allows("carts", 1, at(0)), "a refused request counts for nobody");
         assert!(!pace.allows("ann", 200, at(2400)) && pace.allows("ann", 200, at(2600)));
+    }
+
+    #[test]
+    fn a_lower_limit_does_not_bring_back_a_wait_that_has_passed() {
+        let (pace, begin) = (Pace::default(), Instant::now());
+        assert_eq!(pace.admit(vec![demand("ann", 50, 400)], begin), Ok(()));
+        assert!(pace.allows("ann", 5, begin + Duration::from_secs(8)));
     }
 
     #[test]

@@ -46,6 +46,9 @@ fn add(counts: &mut Counts, number: u8, command: &Command, arguments: &[Bytes]) 
         _ => Some(database::bucket(number)),
     };
     if let Some(bucket) = bucket {
-        *counts.entry(bucket).or_default() += command.keys.among(arguments).count().max(1) as u32;
+        // A script has one key, however often it names it.
+        let max = if command.name.starts_with("EVAL") { 1 } else { usize::MAX };
+        *counts.entry(bucket).or_default() +=
+            command.keys.among(arguments).count().clamp(1, max) as u32;
     }
 }

@@ -324,14 +324,20 @@ async fn a_batch_above_its_limits_is_refused_whole() {
 /// What a batch reads is a part of the API's memory like what single gets read.
 #[tokio::test]
 async fn values_that_there_is_no_room_for_are_refused_one_by_one() {
-    let fake = Fake::having(state([value(&vec![7; 1024 * 1024])]));
+    let fake = Fake::answering(|operation| {
+        let is_large =
+            matches!(operation, Operation::Get { key, .. } if key.key().as_bytes() == "1");
+        let bytes = if is_large { 2048 * 1024 } else { 64 * 1024 };
+        Ok(stator_core::protocol::request::Done::Got(crate::fake::found(state([value(
+            &vec![7; bytes],
+        )]))))
+    });
     let config =
         HttpConfig { memory: stator_server::Memory::of(6 * 1024 * 1024), ..HttpConfig::default() };
     let api = Api::with(fake, config, ConnectionLimits::default()).await;
-    let gets: Vec<_> = (0..10).map(|key| json!({ "op": "get", "key": key.to_string() })).collect();
+    let gets: Vec<_> = (0..3).map(|key| json!({ "op": "get", "key": key.to_string() })).collect();
     let results = batch(&api, &json!(gets)).await;
-    let statuses = statuses(&results);
-    assert!(statuses.contains(&503), "{statuses:?}");
+    assert_eq!(statuses(&results), [200, 503, 200]);
     for result in results.iter().filter(|result| result["status"] == 503) {
         assert_eq!(result["problem"]["type"], "https://stator.invalid/problems/overloaded");
         assert_eq!(result["problem"]["outcome"], Value::Null);
