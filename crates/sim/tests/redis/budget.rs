@@ -112,7 +112,7 @@ fn fill(node: &Single, database: u8, key: &str) {
 /// Large counts, repeated arguments and long patterns, in the places where commands take them.
 fn requests(command: &Command, key: &str) -> Vec<String> {
     let (keys, pattern) = ([key; 3].join(" "), format!("*{}b", "a".repeat(1000)));
-    let arguments = [
+    let mut arguments = vec![
         key.to_owned(),
         keys.clone(),
         format!("3 {keys}"),
@@ -127,10 +127,14 @@ fn requests(command: &Command, key: &str) -> Vec<String> {
         format!("{key} 0 -1 WITHSCORES"),
         format!("{key} -inf +inf"),
         format!("{key} 4000000 x"),
-        format!("{key} {}", numbered(|_| "large".to_owned())),
-        format!("{key} {}", numbered(|n| format!("{}", n + MEMBERS))),
         format!("{key} BY * GET # GET # GET hash ALPHA"),
     ];
+    // These take an operation for each argument, so each command gets them once.
+    if key == "hash" {
+        arguments.push(format!("{key} {}", numbered(|_| "large".to_owned())));
+    } else if key == "string" {
+        arguments.push(format!("new-{} {}", command.name, numbered(|n| n.to_string())));
+    }
     let limit = if let Arity::Exactly(count) = command.arity { count } else { usize::MAX };
     let cut = |rest: &String| {
         [command.name].into_iter().chain(rest.split(' ')).take(limit).collect::<Vec<_>>().join(" ")
