@@ -9,6 +9,7 @@ use crate::budget::Budget;
 use crate::message::{OUT_OF_MEMORY, line};
 use crate::{Stopped, reply};
 
+/// The name of both chunks, by which errors tell them from the script.
 pub(crate) const PRELUDE_NAME: &str = "=prelude";
 /// How many functions of the prelude can be between a script and Rust.
 const MAX_PRELUDE_FRAMES: usize = 8;

@@ -10,8 +10,6 @@ use crate::budget::Budget;
 use crate::error::PRELUDE_NAME;
 use crate::{MAX_SOURCE_BYTES, digest, error, json, pattern};
 
-/// The name of both chunks, by which errors tell them from the script.
-
 /// What Redis adds to Lua, and what it leaves out.
 static PRELUDE: Chunk = Chunk::new(include_str!("prelude.lua"));
 static LIBRARY: Chunk = Chunk::new(include_str!("library.lua"));
