@@ -67,7 +67,7 @@ pub struct NodeConfig {
     pub engine: Engine,
     /// The most requests that a shard works on at a time, at least 1.
     pub max_requests: usize,
-    /// Once the cluster has so many buckets, this node's clients can't create more.
+    /// The number of buckets in the cluster at which this node's clients can't create more.
     pub max_buckets: usize,
     /// The most hints that a shard stores for other nodes.
     pub hint_limits: HintLimits,

@@ -110,7 +110,7 @@ pub fn execute(script: &Script, mut commands: ScriptCommands, timeout: Duration)
     })
 }
 
-/// Runs a script. `command` executes what it calls, or returns none if so many bytes of memory are too few.
+/// Runs a script. `command` executes its calls, and returns none if a call exceeds the given memory limit.
 fn run(
     script: &Script,
     budget: &Rc<Budget>,

@@ -68,7 +68,7 @@ fn carry_out(access: &mut Access, who: &str, deed: &Deed, at: Moment) {
     }
 }
 
-/// Ends so many sessions that two such calls exceed what is kept.
+/// Ends 20 sessions, so that two calls exceed the limit of stored sign-outs.
 fn sign_out(access: &mut Access, name: &UserName, first: u8) {
     for session in (u64::from(first)..).step_by(3).take(20) {
         if let Some(news) = access.signed_out(name, SessionId(session)) {

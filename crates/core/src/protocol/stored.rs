@@ -22,7 +22,7 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// One object with so many different values, and of this size.
+    /// One object with `values` different values and a size of `bytes`.
     pub fn object(values: u32, bytes: u64) -> Self {
         Self {
             objects: u64::from(values > 0),

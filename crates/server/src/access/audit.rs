@@ -159,7 +159,7 @@ impl Audit {
                     rest = later;
                 }
             }
-            // Somebody who wants to revoke a token may have typed it as the name.
+            // The name may be a token, typed there by mistake to revoke it.
             Some(AdminError::User(ChangeError::Unknown(_))) => {
                 let more = json!({ "what": "change or remove a user", "why": "no such user" });
                 self.note("change-failed", (caller.name(), from), more);

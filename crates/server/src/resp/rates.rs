@@ -39,7 +39,7 @@ pub(super) fn count(
 
 fn add(counts: &mut Counts, number: u8, command: &Command, arguments: &[Bytes]) {
     let bucket = match (command.session(), command.keys) {
-        // `WATCH` is among them: its `EXEC` counts.
+        // Session commands don't count. A `WATCH` is counted by its `EXEC`.
         (Some(_), _) => None,
         _ if command.access == Access::None => None,
         (_, Keys::OfBucket) => arguments.get(1).and_then(|name| BucketName::new(name.clone()).ok()),

@@ -198,7 +198,7 @@ fn members_within(value: &Document, max_bytes: usize) -> (Markup, usize) {
     }
 }
 
-/// Renders members until they have `max_bytes`. `render` is told how many bytes are left.
+/// Renders members until they have `max_bytes`. `render` gets the remaining bytes.
 fn list_within<T>(
     members: impl IntoIterator<Item = T>,
     max_bytes: usize,
