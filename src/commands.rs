@@ -30,7 +30,7 @@ use std::path::PathBuf;
 use crate::cli::{BackupCommand, Cli, ClusterCommand, Command};
 use crate::config::misspelt_variables;
 use crate::failure::{Ended, Failure};
-use crate::{bench, demo, output, private_files};
+use crate::{bench, demo, output, panics, private_files};
 
 pub(crate) fn run(cli: Cli) -> Ended {
     // `serve` reports them in the node's log.
@@ -70,7 +70,11 @@ pub(crate) fn run(cli: Cli) -> Ended {
         .enable_all()
         .build()
         .map_err(|error| Failure::new(format!("can't start threads: {error}")))?;
-    let ended = runtime.block_on(carry_out(cli.command));
+    let ended = match cli.command {
+        // A node outlives the panic of a connection, and its status says how it stopped.
+        command @ Command::Serve(_) => runtime.block_on(execute(command)),
+        command => panics::fail_on_panic(|| runtime.block_on(execute(command))),
+    };
     // A write to a disk that hangs must not keep the process.
     runtime.shutdown_background();
     ended
@@ -90,7 +94,7 @@ fn private_target(command: &Command) -> Option<PathBuf> {
     }
 }
 
-async fn carry_out(command: Command) -> Ended {
+async fn execute(command: Command) -> Ended {
     match command {
         Command::Backup(args) => backup::run(args).await,
         Command::Restore(args) => restore::run(args).await,

@@ -8,7 +8,6 @@ mod layers;
 mod memory;
 mod secret;
 mod settings;
-mod text;
 mod tls;
 
 pub(crate) use layers::{Layers, OTLP_VARIABLE, Source, misspelt_variables};

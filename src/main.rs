@@ -11,6 +11,7 @@ mod key_format;
 mod logs;
 mod open_files;
 mod output;
+mod panics;
 mod private_files;
 mod prompt;
 mod signals;

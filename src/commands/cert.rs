@@ -10,7 +10,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
 };
-use stator_client::Tls;
+use stator_client::{Tls, credential_file};
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::cli::CertArgs;
@@ -94,7 +94,7 @@ fn authority(dir: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
         return new_authority(&path, &key_path);
     }
     let read = |path: &Path| {
-        fs::read_to_string(path).map_err(|error| {
+        credential_file::read_pem(path).map_err(|error| {
             Failure::new(format!("can't read the authority's {}: {error}", path.display()))
                 .try_next("restore the file, or choose another folder with --dir")
         })

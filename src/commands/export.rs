@@ -43,6 +43,7 @@ pub(super) async fn run(args: ExportArgs) -> Ended {
         progress: Box::new(Bar::new(None)),
         totals: Totals::default(),
         failures: Vec::new(),
+        notes: Vec::new(),
         is_interrupted: false,
     };
     let mut left_out = Vec::new();
@@ -65,6 +66,9 @@ pub(super) async fn run(args: ExportArgs) -> Ended {
     export.totals.seconds = started.elapsed().as_secs_f64();
     if let Some(bucket) = args.bucket.filter(|_| export.totals.is_empty()) {
         note_empty(&bucket);
+    }
+    for note in &export.notes {
+        anstream::eprintln!("note: {note}");
     }
     let ended = report(&export.totals, &export.failures, args.connection.json);
     if !left_out.is_empty() {
@@ -111,12 +115,19 @@ fn report(totals: &Totals, failures: &[(String, String)], json: bool) -> Ended {
             counted(totals.deleted, "object")
         );
     }
-    if totals.unknown_expiry > 0 {
+    if totals.overwritten > 0 {
         anstream::eprintln!(
-            "note: {} exported without an expiry, since none of the nodes that know it could be \
-             asked: imported again, they never expire",
-            counted(totals.unknown_expiry, "object")
+            "warning: this export has overwritten {} of another bucket with the same keys: export that \
+             bucket again, into its own folder",
+            counted(totals.overwritten, "file")
         );
+    }
+    if totals.unknown_expiry > 0 {
+        let objects = counted(totals.unknown_expiry, "object");
+        return Err(Failure::new(format!(
+            "the expiry of {objects} could not be read: imported from this folder, they would never expire"
+        ))
+        .try_next("export again: files already written are skipped"));
     }
     if failures.is_empty() {
         return Ok(Exit::Done);

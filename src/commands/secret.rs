@@ -2,6 +2,7 @@
 
 use std::io::IsTerminal;
 
+use stator_client::credential_file;
 use stator_wire::secret::{ClientKey, Secret};
 
 use crate::cli::SecretArgs;
@@ -53,7 +54,6 @@ fn passphrase() -> Result<String, Failure> {
     if std::io::stdin().is_terminal() {
         return prompt::hidden("Passphrase: ").map_err(unreadable);
     }
-    let mut line = String::new();
-    std::io::stdin().read_line(&mut line).map_err(unreadable)?;
-    Ok(line)
+    let text = credential_file::read_from(std::io::stdin()).map_err(unreadable)?;
+    Ok(credential_file::first_line(&text).unwrap_or_default().to_owned())
 }

@@ -3,7 +3,9 @@
 use std::io::{self, IsTerminal};
 use std::path::Path;
 
-use stator_client::{Client, ClientError, SecretDocument, UserChanges, UserDocument};
+use stator_client::{
+    Client, ClientError, SecretDocument, UserChanges, UserDocument, credential_file,
+};
 
 use crate::cli::{UserCommand, UserSettings};
 use crate::failure::{Ended, Exit, Failure};
@@ -112,19 +114,14 @@ fn changes(settings: UserSettings) -> Result<UserChanges, Failure> {
 /// The first line of a file, or of stdin.
 fn password(path: &Path) -> Result<String, Failure> {
     let text = if path == Path::new("-") {
-        io::read_to_string(io::stdin())
+        credential_file::read_from(io::stdin())
     } else {
-        std::fs::read_to_string(path)
+        credential_file::read(path)
     };
-    let text = text.map_err(|error| {
+    text.and_then(|text| credential_file::first_line(&text).map(str::to_owned)).map_err(|error| {
         Failure::usage(format!("can't read the password file {}: {error}", path.display()))
-    })?;
-    let line = text.lines().next().unwrap_or_default();
-    if line.is_empty() {
-        return Err(Failure::usage(format!("the first line of {} is empty", path.display()))
-            .try_next("write the password there"));
-    }
-    Ok(line.to_owned())
+            .try_next("name a file that has the password on its first line")
+    })
 }
 
 /// Asks for the password of a new user, twice, without showing it.

@@ -6,10 +6,10 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
-use stator_client::human;
+use stator_client::{credential_file, human};
 
 use crate::cli::ServeArgs;
-use crate::config::{KNOWN, SECRET_FILE, flag, text, variable};
+use crate::config::{KNOWN, SECRET_FILE, flag, variable};
 use crate::failure::Failure;
 
 /// Variables that are not settings but are read elsewhere.
@@ -174,7 +174,7 @@ fn of_flags(flags: &ServeArgs) -> Texts {
 }
 
 fn of_file(path: &Path) -> Result<Texts, Failure> {
-    let text = std::fs::read(path).and_then(text::decode).map_err(|error| {
+    let text = credential_file::read(path).map_err(|error| {
         Failure::usage(format!("can't read the settings file {}: {error}", path.display()))
             .try_next("choose another file with --config")
     })?;

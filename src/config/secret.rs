@@ -9,11 +9,12 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rand::TryRngCore;
 use rand::rngs::OsRng;
+use stator_client::credential_file;
 use stator_wire::secret::{ClientKey, Secret};
 use zxcvbn::{Score, zxcvbn};
 
 use crate::cli::ServeArgs;
-use crate::config::{Layers, SECRET_FILE, Source, text};
+use crate::config::{Layers, SECRET_FILE, Source};
 use crate::failure::Failure;
 
 /// Separates secrets derived from passphrases from every other use of the same words.
@@ -99,7 +100,7 @@ fn private_text(path: &Path, what: &str) -> Result<String, Failure> {
             metadata.len()
         )));
     }
-    std::fs::read(path).and_then(text::decode).map_err(unreadable)
+    credential_file::read(path).map_err(unreadable)
 }
 
 /// What to do about a file that can't be read. The command that creates one would overwrite a file that

@@ -360,3 +360,31 @@ fn what_has_changed_is_copied_whatever_its_metadata_says() {
     assert_eq!(totals(&node, &import, 0)["objects"].as_u64(), Some(1));
     assert_eq!(succeeds(&node.cli(&["get", "b", "a"])), "old");
 }
+
+#[test]
+fn two_buckets_can_be_exported_into_one_folder() {
+    let (dir, node) = Node::alone(&[]);
+    succeeds(&node.cli(&["bucket", "set", "pages", "conflicts=lww"]));
+    for (bucket, key) in
+        [("pages", "index"), ("pages", "both"), ("images", "logo"), ("images", "both")]
+    {
+        succeeds(&node.cli(&["put", bucket, key, bucket]));
+    }
+    let site = dir.path().join("site");
+    let export = |bucket| {
+        let output = node.cli(&["export", bucket, site.to_str().expect("plain"), "--json"]);
+        let totals = json(&output);
+        (["objects", "deleted", "overwritten"].map(|name| totals[name].clone()), stderr(&output))
+    };
+    export("pages");
+    let (totals, notes) = export("images");
+    assert_eq!(totals, [2, 0, 1]);
+    assert!(notes.contains("also has the export of the bucket pages"), "{notes}");
+    assert!(notes.contains("overwritten 1 file of another bucket"), "{notes}");
+    assert_eq!(export("images").0, [0, 0, 0]);
+    assert_eq!(export("pages").0, [1, 0, 1]);
+    let files = [("both", "pages"), ("index", "pages"), ("logo", "images")];
+    assert_eq!(objects(&site), files.map(|(name, bucket)| (name.into(), bucket.into())).into());
+    let properties = std::fs::read_to_string(site.join(".stator-bucket.json")).expect("readable");
+    assert!(properties.contains("lww"), "{properties}");
+}

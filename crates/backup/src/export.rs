@@ -12,12 +12,14 @@ pub mod lines;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use stator_client::{
-    BucketDocument, Client, Fetched, KeyStream, KeysQuery, Object, ObjectName, RequestOptions,
+    BucketDocument, Client, ClientError, Expiry, Fetched, Head, KeyStream, KeysQuery, Object,
+    ObjectName, RequestOptions, human,
 };
 use stator_tool::failure::Failure;
 use stator_tool::keys::show;
@@ -45,6 +47,8 @@ pub struct Totals {
     pub deleted: u64,
     /// Exported objects that may expire, though the manifest doesn't say so.
     pub unknown_expiry: u64,
+    /// Files of another bucket in the same folder that now have other contents.
+    pub overwritten: u64,
     pub seconds: f64,
 }
 
@@ -92,6 +96,8 @@ pub struct Export {
     pub progress: Box<dyn Progress>,
     pub totals: Totals,
     pub failures: Vec<(String, String)>,
+    /// Remarks for the user.
+    pub notes: Vec<String>,
     pub is_interrupted: bool,
 }
 
@@ -110,11 +116,13 @@ impl Export {
         dir: &Path,
         before: &str,
     ) -> Result<(), Failure> {
-        properties::check_bucket(dir, properties)?;
+        let other_bucket = properties::other_bucket(dir, properties)?;
+        let own_bucket = other_bucket.is_some().then(|| show(bucket));
         // Files of earlier exports may remain, and what is known of their objects with them.
         let last = Manifest::read(dir)?;
         let mut manifest = last.clone();
-        let mut unseen: BTreeSet<Vec<u8>> = last.keys().map(<[u8]>::to_vec).collect();
+        let mut unseen: BTreeSet<Vec<u8>> =
+            last.keys(own_bucket.as_deref()).map(<[u8]>::to_vec).collect();
         let Self {
             client,
             owners,
@@ -124,6 +132,7 @@ impl Export {
             progress,
             totals,
             failures,
+            notes,
             is_interrupted,
         } = self;
         let source = Arc::new(Source {
@@ -133,8 +142,16 @@ impl Export {
             folder: Folder::open(dir)?,
             last,
         });
-        let properties = properties::text(properties, defaults);
-        source.folder.note(manifest::PROPERTIES, properties).await?;
+        if let Some(other) = other_bucket {
+            notes.push(format!(
+                "{} also has the export of the bucket {other}: an import stores all its files in one \
+                 bucket, with the properties of {other}. To keep buckets apart, give each its own folder",
+                dir.display()
+            ));
+        } else {
+            let properties = properties::text(properties, defaults);
+            source.folder.note(manifest::PROPERTIES, properties).await?;
+        }
         let keys = listed(client.keys(bucket, KeysQuery::default()));
         let mut written = std::pin::pin!(
             keys.map(|key| {
@@ -174,7 +191,10 @@ impl Export {
                     totals.skipped += u64::from(bytes.is_none());
                     totals.bytes += bytes.unwrap_or_default();
                     totals.unknown_expiry += u64::from(!knows_expiry);
-                    manifest.set(&key, entry);
+                    let is_overwritten =
+                        |last: &Entry| last.bucket != own_bucket && last.blake3 != entry.blake3;
+                    totals.overwritten += u64::from(manifest.get(&key).is_some_and(is_overwritten));
+                    manifest.set(&key, Entry { bucket: own_bucket.clone(), ..entry });
                 }
                 Ok(Written::Gone) => totals.gone += 1,
                 Err(NotWritten::Siblings(count)) => {
@@ -245,7 +265,7 @@ impl Source {
             let bytes = object.value.len() as u64;
             (object, Some(bytes))
         };
-        let expiry = self.owners.expiry(name, &object.head).await;
+        let expiry = self.expiry(name, &object.head).await;
         let knows_expiry = expiry.is_ok();
         let named = files::content_type(&path, &object.value);
         let entry = Entry {
@@ -253,6 +273,25 @@ impl Source {
             ..Entry::of(&object.head, named.as_deref(), expiry.unwrap_or_default())
         };
         Ok(Written::Object { bytes, entry, knows_expiry })
+    }
+
+    /// When an object expires, in RFC 3339. Replicas say that without sending the value again, but this machine may
+    /// reach none of them.
+    async fn expiry(
+        &self,
+        name: ObjectName<'_>,
+        head: &Head,
+    ) -> Result<Option<String>, ClientError> {
+        if let Ok(expiry) = self.owners.expiry(name, head).await {
+            return Ok(expiry);
+        }
+        let object = files::retried(|| self.client.get_stored(name)).await?;
+        Ok(match object.values.first().map(|value| value.expiry) {
+            Some(Expiry::At(at)) => Some(human::rfc3339(at)),
+            Some(_) => None,
+            // It has expired or was deleted since its value was read.
+            None => Some(human::rfc3339(SystemTime::now())),
+        })
     }
 
     /// The object, if neither it nor its file has changed since the last export. Asks the cluster only if

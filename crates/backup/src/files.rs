@@ -99,9 +99,7 @@ impl Tries {
 }
 
 /// Retries requests that were refused for the moment, but never those with an unknown outcome.
-pub(crate) async fn retried<T, Attempt>(
-    mut attempt: impl FnMut() -> Attempt,
-) -> Result<T, ClientError>
+pub async fn retried<T, Attempt>(mut attempt: impl FnMut() -> Attempt) -> Result<T, ClientError>
 where
     Attempt: Future<Output = Result<T, ClientError>>,
 {

@@ -45,6 +45,7 @@ mod settings;
 mod target;
 mod verify;
 
+pub use files::retried;
 pub use format::{Backup, Contents, Time};
 pub use outage::Outage;
 pub use progress::Progress;

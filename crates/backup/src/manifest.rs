@@ -52,6 +52,9 @@ pub(crate) struct Entry {
     /// The BLAKE3 digest of its file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) blake3: Option<String>,
+    /// The object's bucket, unless it is the first one that was exported into the folder.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) bucket: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -73,7 +76,7 @@ impl Entry {
             content_type: (!is_named).then(|| stored.to_owned()),
             meta: meta.collect(),
             etag: head.etag.clone(),
-            blake3: None,
+            ..Self::default()
         }
     }
 
@@ -109,8 +112,10 @@ impl Manifest {
         Ok(Self(lines.collect::<Result<_, _>>()?))
     }
 
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.0.keys().map(Vec::as_slice)
+    /// The keys whose entries have this [`Entry::bucket`].
+    pub(crate) fn keys(&self, bucket: Option<&str>) -> impl Iterator<Item = &[u8]> {
+        let entries = self.0.iter().filter(move |(_, entry)| entry.bucket.as_deref() == bucket);
+        entries.map(|(key, _)| key.as_slice())
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Entry> {

@@ -81,15 +81,14 @@ pub(crate) fn drop_inapplicable(bucket: &[u8], chosen: &mut BucketSettings) {
     }
 }
 
-/// Refuses a folder that has the export of another bucket, whose files would be lost among those of this one.
-pub(crate) fn check_bucket(folder: &Path, bucket: &BucketDocument) -> Result<(), Failure> {
+/// The name of another bucket that was exported into this folder first. The folder keeps that bucket's properties.
+pub(crate) fn other_bucket(
+    folder: &Path,
+    bucket: &BucketDocument,
+) -> Result<Option<String>, Failure> {
     let found = read(folder)?.unwrap_or_default();
-    let Some(Value::String(other)) = found.get(NAME).filter(|name| bucket.get(NAME) != Some(name))
-    else {
-        return Ok(());
-    };
-    let what = format!("{} has the export of the bucket {other}", folder.display());
-    Err(Failure::usage(what).try_next("export into another folder"))
+    let other = found.get(NAME).filter(|name| bucket.get(NAME) != Some(name));
+    Ok(other.and_then(Value::as_str).map(str::to_owned))
 }
 
 /// Creates a bucket with the properties in a folder, if there are any. A bucket that exists keeps its own.

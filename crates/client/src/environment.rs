@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use crate::credential_file;
 use crate::credentials::Credentials;
 use crate::endpoint::{Endpoint, InvalidEndpoint};
 use crate::ring::RingOptions;
@@ -77,7 +78,7 @@ impl Credentials {
             let password = password_of_environment()?.unwrap_or_default();
             return Ok(Some(Self::Password { user, password }));
         }
-        Ok(secret("STATOR_TOKEN")?.map(Self::Token))
+        Ok(secret("STATOR_TOKEN")?.map(|token| Self::Token(token.trim().to_owned())))
     }
 }
 
@@ -90,7 +91,7 @@ pub fn password_of_environment() -> Result<Option<String>, EnvironmentError> {
 fn secret(name: &str) -> Result<Option<String>, EnvironmentError> {
     match (variable(name), variable(&format!("{name}_FILE"))) {
         (Some(text), _) => Ok(Some(text)),
-        (None, Some(path)) => Ok(Some(read(&path)?.lines().next().unwrap_or_default().to_owned())),
+        (None, Some(path)) => read(&path).map(Some),
         (None, None) => Ok(None),
     }
 }
@@ -99,8 +100,10 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|text| !text.is_empty())
 }
 
+/// The first line of a file.
 fn read(path: &str) -> Result<String, EnvironmentError> {
-    std::fs::read_to_string(path)
+    credential_file::read(path)
+        .and_then(|text| credential_file::first_line(&text).map(str::to_owned))
         .map_err(|error| EnvironmentError::File { path: path.to_owned(), cause: error.to_string() })
 }
 

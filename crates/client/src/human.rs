@@ -1,7 +1,10 @@
 //! Times, sizes and names as people write them. The command line, settings and servers all parse them
 //! with these functions.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// The last second that RFC 3339 and HTTP dates can express: the end of the year 9999.
+const MAX_SINCE_EPOCH: Duration = Duration::from_secs(253_402_300_799);
 
 /// Parses a duration: `250ms`, `1.5s`, `1h`, `2 days`. `plain` converts a number without a unit, as
 /// [`Duration::from_secs`] does.
@@ -19,6 +22,17 @@ fn fraction(text: &str) -> Option<Duration> {
     let (number, unit) = text.split_at(end);
     let one = humantime::parse_duration(&format!("1{}", unit.trim())).ok()?;
     Duration::try_from_secs_f64(number.parse::<f64>().ok()? * one.as_secs_f64()).ok()
+}
+
+/// The nearest time that can be written as text: from 1970 to the end of 9999. Formatting any other panics,
+/// and Redis allows expiries far beyond that.
+pub fn clamp_time(at: SystemTime) -> SystemTime {
+    at.clamp(UNIX_EPOCH, UNIX_EPOCH + MAX_SINCE_EPOCH)
+}
+
+/// Formats a time in RFC 3339, in UTC and with milliseconds, after [`clamp_time`].
+pub fn rfc3339(at: SystemTime) -> String {
+    humantime::format_rfc3339_millis(clamp_time(at)).to_string()
 }
 
 /// Parses a size in bytes: `64MB` (64,000,000), `64MiB`, `1.5 GiB`, or plain digits.
@@ -56,6 +70,14 @@ pub fn counted(number: u64, noun: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn times_beyond_rfc_3339_become_the_nearest_one() {
+        let offset = Duration::from_secs(999_999_999_999);
+        assert_eq!(rfc3339(UNIX_EPOCH + offset), "9999-12-31T23:59:59.000Z");
+        assert_eq!(rfc3339(UNIX_EPOCH - offset), "1970-01-01T00:00:00.000Z");
+        assert_eq!(rfc3339(UNIX_EPOCH + Duration::from_millis(1_500)), "1970-01-01T00:00:01.500Z");
+    }
 
     #[test]
     fn times_have_a_unit_or_the_plain_one() {

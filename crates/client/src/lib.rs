@@ -23,6 +23,7 @@ mod backup;
 mod bucket;
 mod changes;
 mod cluster;
+pub mod credential_file;
 mod credentials;
 mod endpoint;
 mod environment;
@@ -41,6 +42,7 @@ mod outcome;
 mod path;
 mod problem;
 mod replica;
+mod rescue;
 mod ring;
 mod route;
 mod session;
@@ -82,6 +84,7 @@ pub use outcome::Outcome;
 pub use path::object_path;
 pub use problem::Problem;
 pub use replica::{EntryDocument, HintDocument, ReplicaDocument, StateDocument, VersionDocument};
+pub use rescue::{RescueRequest, RescueResponse};
 pub use ring::{RingClient, RingOptions};
 pub use session::Session;
 pub use staleness::{
@@ -91,7 +94,7 @@ pub use staleness::{
 pub use stator_wire::secret::{ClientKey, InvalidClientKey};
 pub use stored::{
     BucketPartDocument, StoredBucketDocument, StoredBucketsDocument, StoredDocument,
-    StoredLevelDocument, StoredPartDocument, StoredPrefixDocument,
+    StoredLevelDocument, StoredPartDocument, StoredPartReport, StoredPrefixDocument,
 };
 pub use strong::{Conditions, Decided, Lease, Lock, StrongBucket, Versioned};
 pub use tls::{InvalidPem, Tls};

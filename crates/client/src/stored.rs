@@ -53,7 +53,7 @@ pub struct StoredBucketDocument {
 
 /// What a node has counted for the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = StoredPart))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct StoredPartDocument {
     /// The node's label.
     pub name: String,
@@ -63,9 +63,27 @@ pub struct StoredPartDocument {
     pub buckets: Vec<BucketPartDocument>,
     /// In how many partitions all other buckets are known to be empty.
     pub others_empty: u64,
+}
+
+/// What a node has counted for the cluster, and how.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = StoredPart))]
+#[non_exhaustive]
+pub struct StoredPartReport {
+    /// The counts.
+    #[serde(flatten)]
+    #[cfg_attr(feature = "schema", schema(inline))]
+    pub part: StoredPartDocument,
     /// Whether the sizes include keys and the names of members. Earlier releases leave them out.
     #[serde(default)]
     pub counts_names: bool,
+}
+
+impl From<StoredPartDocument> for StoredPartReport {
+    /// The report of a node of this release.
+    fn from(part: StoredPartDocument) -> Self {
+        Self { part, counts_names: true }
+    }
 }
 
 /// A node's part of a bucket.
@@ -143,6 +161,14 @@ impl Client {
 
     /// What this node has counted, if the nodes with these ids don't count.
     pub async fn stored_part(&self, without: &[String]) -> Result<StoredPartDocument, ClientError> {
+        self.stored_part_report(without).await.map(|report| report.part)
+    }
+
+    /// The same, and how the node has counted.
+    pub async fn stored_part_report(
+        &self,
+        without: &[String],
+    ) -> Result<StoredPartReport, ClientError> {
         let without = (!without.is_empty()).then(|| without.join(","));
         let path = Query::default().with("without", without).after("/v1/node/stored");
         self.document(Call::get(path)).await

@@ -3,11 +3,13 @@
 use std::error::Error;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
-use std::{fmt, fs, io};
+use std::{fmt, io};
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
+
+use crate::credential_file;
 
 /// How a client recognises nodes over TLS, and itself. Clones share it.
 #[derive(Clone)]
@@ -33,7 +35,7 @@ impl Tls {
     /// Accepts only certificates of these authorities, which are in PEM format.
     pub fn of_authorities(pem: &[u8]) -> Result<Self, InvalidPem> {
         let mut roots = RootCertStore::empty();
-        for authority in certificates(pem)? {
+        for authority in certificates(credential_file::decode_pem(pem).as_bytes())? {
             roots.add(authority).map_err(invalid)?;
         }
         Ok(Self::accepting(roots))
@@ -41,11 +43,15 @@ impl Tls {
 
     /// Shows this certificate to nodes that require one. `pem` also has the private key.
     pub fn with_certificate(self, pem: &[u8]) -> Result<Self, InvalidPem> {
+        let pem = credential_file::decode_pem(pem);
+        let pem = pem.as_bytes();
         let key =
             PrivateKeyDer::from_pem_slice(pem).map_err(|_| InvalidPem(no_key(pem).to_owned()))?;
         let key = self.0.crypto_provider().key_provider.load_private_key(key).map_err(|_| {
             InvalidPem(
-                "its private key can't be used: RSA keys need at least 2,048 bits".to_owned(),
+                "its private key can't be used: use ECDSA with P-256, P-384 or P-521, Ed25519, or RSA \
+                 (not RSA-PSS) with at least 2,048 bits"
+                    .to_owned(),
             )
         })?;
         let shown = rustls::sign::CertifiedKey::new(certificates(pem)?, key);
@@ -74,7 +80,7 @@ impl Tls {
         let read = |path: &Path| {
             let unreadable =
                 |error| InvalidPem(format!("{} can't be read: {error}", path.display()));
-            fs::read(path).map_err(unreadable)
+            credential_file::read_pem(path).map(String::into_bytes).map_err(unreadable)
         };
         let named = |path: &Path, InvalidPem(why)| InvalidPem(format!("{}: {why}", path.display()));
         let tls = match authorities {
@@ -84,7 +90,6 @@ impl Tls {
         let Some(path) = certificate else { return Ok(tls) };
         let mut pem = read(path)?;
         if let Some(key) = key {
-            pem.push(b'\n');
             pem.extend(read(key)?);
         }
         tls.with_certificate(&pem).map_err(|error| named(path, error))

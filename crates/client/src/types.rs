@@ -33,6 +33,7 @@ pub use stator_core::types::{Document, Kind, Tally, TypeError, Update};
 use uuid::Uuid;
 
 use crate::error::ClientError;
+use crate::human;
 use crate::outcome::Effect;
 use crate::path::{Query, direct_path, encode};
 use crate::ring::RingClient;
@@ -128,8 +129,7 @@ impl TypedObject {
 
     /// Sets when the object expires; none stands for never. Returns whether there is such an object.
     pub async fn expire(&self, at: Option<SystemTime>) -> Result<bool, ClientError> {
-        let at =
-            at.map_or("never".to_owned(), |at| humantime::format_rfc3339_millis(at).to_string());
+        let at = at.map_or("never".to_owned(), human::rfc3339);
         let path = Query::default().with("renew", Some(at)).after(&self.path);
         let call = Call::write(Method::POST, path, Bytes::new());
         let error = match self.route.send(call, Repeat::Always, self.patience).await {

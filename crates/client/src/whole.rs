@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::error::ClientError;
+use crate::human;
 use crate::object::{Context, NewObject, ObjectName, RequestOptions, Written};
 use crate::outcome::Effect;
 use crate::path::encode;
@@ -56,7 +57,7 @@ pub enum Expiry {
     Never,
     /// So long after it was stored, in whole seconds.
     After(Duration),
-    /// At this time.
+    /// At this time, or at the end of the year 9999 if that is earlier.
     At(SystemTime),
 }
 
@@ -91,7 +92,7 @@ impl StoredValue {
             Expiry::OfBucket => (None, None),
             Expiry::Never => (None, Some("never".to_owned())),
             Expiry::After(ttl) => (Some(ttl), None),
-            Expiry::At(at) => (None, Some(humantime::format_rfc3339_millis(at).to_string())),
+            Expiry::At(at) => (None, Some(human::rfc3339(at))),
         };
         let object = NewObject { value, content_type, meta: meta.into_iter().collect(), ttl };
         let expires = expires.and_then(|text| HeaderValue::try_from(text).ok());

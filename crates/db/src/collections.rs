@@ -225,9 +225,9 @@ impl Db<'_> {
         let replaces = matches!(update, Update::Set(_));
         let old = state.value().filter(|_| !replaces);
         let whole = self.strong_document(old, update.kind()).await?;
-        let before = whole.as_ref().and_then(|whole| update.named_in(whole));
+        let before = whole.as_ref().and_then(|whole| update.copy_named(whole));
         let whole = update.apply(whole)?;
-        let after = whole.as_ref().and_then(|whole| update.named_in(whole));
+        let after = whole.as_ref().and_then(|whole| update.copy_named(whole));
         // As in Redis, a watcher notices a field that is set to its old value.
         let sets_field =
             matches!(update, Update::Fields(fields) if fields.values().any(Option::is_some));

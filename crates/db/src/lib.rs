@@ -12,6 +12,7 @@
 //! strong       read-modify-write of a strong key, on a draft
 //! typed        the rows of a typed object in a bucket that is not strong
 //! session      reads that include what a client has seen
+//! rescue       merges typed rows that only a removed node has
 //! scan         a bucket's keys, page by page
 //! context      contexts as text
 //! json         the JSON form of typed values, which strong keys also store
@@ -25,6 +26,7 @@ mod error;
 pub mod json;
 mod node;
 mod objects;
+mod rescue;
 mod scan;
 mod session;
 mod strong;
@@ -37,6 +39,7 @@ pub use db::{Db, Expiry, response_bytes};
 pub use error::{Error, HAS_SIBLINGS, MAX_REQUEST_BYTES, SizeLimit};
 pub use node::{KeyLock, Node};
 pub use objects::{Guard, Idempotency, Mutation, Put, Written};
+pub use rescue::{IfDoubtful, Rescued};
 pub use scan::{Scan, ThrottledScan};
 pub use strong::{Draft, Watch};
 pub use typed::{Updated, outline};

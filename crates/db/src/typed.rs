@@ -19,7 +19,7 @@ use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::types::{Document, Head, Kind, TypeError, member_value};
 
 pub use self::update::Updated;
-pub(crate) use self::update::{expire, update};
+pub(crate) use self::update::{expire, put, retry, update};
 use crate::budget::NESTED_BYTES;
 use crate::{Db, Error, MEMBER_BYTES, json};
 

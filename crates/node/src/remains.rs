@@ -12,6 +12,7 @@ use stator_core::protocol::message::EncodedState;
 use stator_core::protocol::store::{KeyRange, Keyspace, ScanItem, Store, StoreError};
 use stator_core::replica::{Rounds, StoreKey, decode_record};
 use stator_core::token::PartitionCount;
+use stator_core::types::Head;
 use stator_store::{DiskEngine, DiskSettings, Gap, Opened, open_on_disk};
 
 use crate::error::StartError;
@@ -31,11 +32,19 @@ pub struct Remains {
     store: Arc<dyn Store>,
     rounds: Rounds,
     partitions: PartitionCount,
-    place: Option<(Keyspace, KeyRange)>,
+    /// The scans that are left, the current one last.
+    scans: Vec<Scan>,
     _data: DataDir,
 }
 
-/// An object of a stopped node.
+/// One pass over objects or hints. Members have passes of their own, since their heads must come first.
+struct Scan {
+    keyspace: Keyspace,
+    range: KeyRange,
+    of_members: bool,
+}
+
+/// An object of a stopped node, or a member of a set or a map.
 #[derive(Debug)]
 pub struct Remnant {
     pub key: ObjectKey,
@@ -44,6 +53,8 @@ pub struct Remnant {
     /// The collection round that the object's partition had reached. If the cluster has no record of the
     /// object and is at a later round, the object may have been deleted.
     pub round: u64,
+    /// For a member, the head of its object, unless the node has none that can be read.
+    pub head: Option<Head>,
 }
 
 impl Remains {
@@ -63,7 +74,10 @@ impl Remains {
         let failed = |source| StartError::Store { path: data.store(), source };
         rounds.load(|_| true, &*store).map_err(failed)?;
         let name = identity.usual_name(false);
-        let place = Some((Keyspace::Objects, everything(Bytes::new())));
+        let scans = [true, false].into_iter().flat_map(|of_members| {
+            let scan = |keyspace| Scan { keyspace, range: everything(Bytes::new()), of_members };
+            [Keyspace::Hints, Keyspace::Objects].map(scan)
+        });
         Ok(Self {
             name,
             unreadable: 0,
@@ -72,7 +86,7 @@ impl Remains {
             store,
             rounds,
             partitions: ring.partitions,
-            place,
+            scans: scans.collect(),
             _data: data,
         })
     }
@@ -82,21 +96,25 @@ impl Remains {
         self.node.to_string()
     }
 
-    /// The next objects; none once all have been read. Those without a readable name are only counted.
+    /// The next objects; none once all have been read. Members follow in later batches than their heads. Rows
+    /// without a readable name are only counted.
     pub fn next_batch(&mut self) -> Result<Vec<Remnant>, StoreError> {
-        while let Some((keyspace, range)) = self.place.take() {
+        while let Some(Scan { keyspace, range, of_members }) = self.scans.pop() {
             let rows = self.store.scan(keyspace, &range, AT_ONCE)?;
-            let Some(last) = rows.last() else {
-                if keyspace == Keyspace::Objects {
-                    self.place = Some((Keyspace::Hints, everything(Bytes::new())));
+            let Some(last) = rows.last() else { continue };
+            let range = everything([&last.key[..], &[0]].concat().into());
+            self.scans.push(Scan { keyspace, range, of_members });
+            let mut found = Vec::new();
+            for row in rows {
+                match self.remnant(keyspace, row) {
+                    Some((remnant, _)) if remnant.key.is_member() != of_members => {}
+                    Some((remnant, owner)) => {
+                        let head = of_members.then(|| self.head(&remnant.key, owner)).flatten();
+                        found.push(Remnant { head, ..remnant });
+                    }
+                    None => self.unreadable += u64::from(!of_members),
                 }
-                continue;
-            };
-            self.place = Some((keyspace, everything([&last.key[..], &[0]].concat().into())));
-            let all = rows.len();
-            let found: Vec<Remnant> =
-                rows.into_iter().filter_map(|row| self.remnant(keyspace, row)).collect();
-            self.unreadable += (all - found.len()) as u64;
+            }
             if !found.is_empty() {
                 return Ok(found);
             }
@@ -104,12 +122,25 @@ impl Remains {
         Ok(Vec::new())
     }
 
-    /// Decodes one row; none if not even the object's name can be read.
-    fn remnant(&self, keyspace: Keyspace, row: ScanItem) -> Option<Remnant> {
+    /// The head of a member's object: among the hints for this owner, or else among the node's own objects.
+    fn head(&self, member: &ObjectKey, owner: Option<NodeId>) -> Option<Head> {
+        let (keyspace, key) = match owner {
+            Some(owner) => (Keyspace::Hints, HintKey::of(owner, &member.head()).as_bytes().clone()),
+            None => (Keyspace::Objects, StoreKey::of(&member.head()).as_bytes().clone()),
+        };
+        let value = Ok(self.store.get(keyspace, &key).ok()??);
+        let (head, _) = self.remnant(keyspace, ScanItem { key, value })?;
+        Some(Head::of(&head.state.ok()?))
+    }
+
+    /// Decodes one row, with its owner if it is a hint; none if not even the object's name can be read.
+    fn remnant(&self, keyspace: Keyspace, row: ScanItem) -> Option<(Remnant, Option<NodeId>)> {
+        let mut owner = None;
         let read = row.value.map_err(|error| error.to_string());
         let (key, state) = match (keyspace, read) {
             (Keyspace::Hints, Ok(value)) => {
                 let hint = Hint::decode(&HintKey::from_bytes(row.key), &value).ok()?;
+                owner = Some(hint.owner);
                 (hint.key, decoded(&hint.state))
             }
             (_, Ok(value)) => {
@@ -124,7 +155,7 @@ impl Remains {
             }
         };
         let round = self.rounds.of(self.partitions.partition_of(key.token())).0;
-        Some(Remnant { key, state, round })
+        Some((Remnant { key, state, round, head: None }, owner))
     }
 }
 

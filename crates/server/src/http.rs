@@ -13,7 +13,7 @@
 //! changes     the change feed
 //! openapi     the description of all routes
 //! stored      how much there is, in each bucket and below each prefix
-//! bucket, users, backup, locate, replica, cluster, staleness, node, history, top, metrics, health   the other routes
+//! bucket, users, backup, rescue, locate, replica, cluster, staleness, node, history, top, metrics, health   the other routes
 //! console     pages for people
 //! peer        what one node asks another
 //! requests    the id of each request, its answer's status, and its line in the log
@@ -48,6 +48,7 @@ mod problem;
 mod query;
 mod replica;
 mod requests;
+mod rescue;
 mod router;
 mod sign_in;
 mod staleness;

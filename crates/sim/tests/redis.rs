@@ -2,6 +2,8 @@
 
 #[path = "redis/budget.rs"]
 mod budget;
+#[path = "redis/rescue.rs"]
+mod rescue;
 #[path = "redis/scripts.rs"]
 mod scripts;
 
@@ -82,10 +84,15 @@ impl State {
 
 impl Single {
     fn new() -> Self {
+        Self::seeded(0)
+    }
+
+    /// Nodes with different seeds mint under different actors.
+    fn seeded(seed: u64) -> Self {
         let layout = Layout::plain(1);
         let view = Arc::new(View { ring: Some(layout.ring), ..View::alone(layout.nodes[0]) });
         let config = ShardConfig::usual(layout.nodes[0], layout.sealer);
-        let shard = Shard::new(config, Draw::of_seed(0).into_random(), Arc::clone(&view));
+        let shard = Shard::new(config, Draw::of_seed(seed).into_random(), Arc::clone(&view));
         let mut state = State {
             shard,
             disk: Disk::default(),

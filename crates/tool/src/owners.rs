@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use stator_client::{
-    Client, ClientError, Detail, Head, MemberDocument, ObjectName, ReplicaDocument, VersionDocument,
+    Client, ClientError, Detail, Head, MemberDocument, ObjectName, ReplicaDocument,
+    VersionDocument, human,
 };
 
 use crate::survey;
@@ -66,7 +67,7 @@ impl Owners {
         if let Some(state) = own.state.filter(|state| state.digest == tag) {
             return Ok(state.siblings.into_iter().find_map(|version| version.expires_at));
         }
-        let now = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+        let now = human::rfc3339(SystemTime::now());
         let lives = |version: &VersionDocument| {
             !version.deleted && version.expires_at.as_ref().is_none_or(|at| *at > now)
         };

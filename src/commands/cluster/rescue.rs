@@ -4,6 +4,7 @@
 //! they have seen, and forget that only in numbered collection rounds. A version that none of them has
 //! seen is put again if its partition has had no round since the node was removed. After a round the
 //! version may be a deleted one, and is left alone unless the operator asks for such versions too.
+//! Typed objects are not put again but merged, row by row, and a node applies the same rule to each row.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -11,10 +12,12 @@ use std::time::{Duration, SystemTime};
 use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use stator_client::{
-    Client, ClientError, Fetched, NewObject, ObjectName, ReplicaDocument, RequestOptions,
+    Client, ClientError, Expiry, Fetched, ObjectName, ReplicaDocument, RequestOptions,
+    RescueRequest, RescueResponse, StoredValue,
 };
-use stator_core::object::{ConflictRule, Sibling, Value};
+use stator_core::object::{ConflictRule, ObjectState, Sibling, Value};
 use stator_core::time::WallTime;
+use stator_core::types::{Head, Seen, member_value};
 use stator_node::{Remains, Remnant};
 use stator_tool::owners::Owners;
 
@@ -30,9 +33,9 @@ const NAMED: usize = 20;
 
 #[derive(Default, Serialize)]
 struct Totals {
-    /// Objects and hints that were checked.
+    /// Objects, members and hints that were checked.
     looked_at: u64,
-    /// Versions that were copied back.
+    /// Versions and rows of typed objects that were copied back.
     put_back: u64,
     /// Objects whose versions the cluster has all seen.
     known: u64,
@@ -60,7 +63,7 @@ struct Rescue {
 
 /// Copies data that only exists in this data directory back to the cluster.
 pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection) -> Ended {
-    let client = connection.client()?;
+    let client = connection.administrator()?;
     client.ready().await?;
     let mut remains = Remains::open(data).map_err(|error| {
         Failure::new(error.to_string())
@@ -122,15 +125,16 @@ struct Found {
 impl Rescue {
     async fn bring_back(&self, object: Remnant) -> (String, Result<Found, String>) {
         let (bucket, key) = (object.key.bucket().as_bytes(), object.key.key().as_bytes());
-        let shown = format!("{}/{}", show(bucket), show(key));
+        let member = object.key.member().map(|(_, name)| format!(", member {}", show(&name)));
+        let shown = format!("{}/{}{}", show(bucket), show(key), member.unwrap_or_default());
         let found = self.put_unseen(ObjectName { bucket, key }, &object).await;
         (shown, found)
     }
 
     async fn put_unseen(&self, name: ObjectName<'_>, object: &Remnant) -> Result<Found, String> {
         let state = object.state.as_ref().map_err(Clone::clone)?;
-        if state.entries().iter().any(|entry| entry.cell.is_value()) {
-            return Err("a typed value can't be put back: compare it with the cluster's".to_owned());
+        if has_typed_value(object, state, self.now) {
+            return self.merge(object, state).await;
         }
         let mut found = Found::default();
         let live: Vec<(&Sibling, &Value)> = (state.siblings().iter())
@@ -153,6 +157,26 @@ impl Rescue {
         Ok(found)
     }
 
+    async fn merge(&self, object: &Remnant, state: &ObjectState) -> Result<Found, String> {
+        let row = Seen { round: object.round, state: state.clone() };
+        let mut request = RescueRequest::new(&object.key, &row);
+        request.with_doubtful = self.with_doubtful;
+        match stator_backup::retried(|| self.client.rescue(&request)).await {
+            Ok(RescueResponse::Known) => Ok(Found::default()),
+            Ok(RescueResponse::Merged) => Ok(Found { put_back: 1, doubtful: 0 }),
+            Ok(RescueResponse::MayBeCounted) if self.with_doubtful => {
+                Err("the cluster's counter may already include its increments: check it by hand"
+                    .to_owned())
+            }
+            Ok(_) => Ok(Found { put_back: 0, doubtful: 1 }),
+            Err(ClientError::Problem(problem)) if problem.status == 404 => {
+                Err("this node can't rescue typed objects: upgrade it, or name another one"
+                    .to_owned())
+            }
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
     /// Puts a value beside the existing ones, unless the same value is there already, for instance from
     /// an earlier run.
     async fn put(&self, name: ObjectName<'_>, value: &Value) -> Result<bool, ClientError> {
@@ -169,17 +193,31 @@ impl Rescue {
         }
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let metadata = &value.metadata;
-        let left =
-            metadata.expires_at.map(|at| at.as_millis().saturating_sub(self.now.as_millis()));
-        let object = NewObject {
+        let expires_at = metadata.expires_at.map(|at| Duration::from_millis(at.as_millis()));
+        let value = StoredValue {
             value: value.bytes.clone(),
             content_type: Some(text(&metadata.content_type)).filter(|kind| !kind.is_empty()),
             meta: metadata.user.iter().map(|(name, value)| (text(name), text(value))).collect(),
-            ttl: left.map(|millis| Duration::from_secs(millis.div_ceil(1000).max(1))),
+            written_at: None,
+            expiry: expires_at.map_or(Expiry::Never, |at| Expiry::At(SystemTime::UNIX_EPOCH + at)),
         };
-        self.client.put(name, object, None, &options).await?;
-        Ok(true)
+        let expiry = value.expiry;
+        match stator_backup::retried(|| self.client.store(name, value.clone(), None)).await {
+            // It has expired during the rescue.
+            Err(_) if matches!(expiry, Expiry::At(at) if at <= SystemTime::now()) => Ok(false),
+            stored => stored.map(|_| true),
+        }
     }
+}
+
+/// Whether readers of the removed node would see a typed value or a member in this row.
+fn has_typed_value(object: &Remnant, state: &ObjectState, now: WallTime) -> bool {
+    let Some((container, _)) = object.key.member() else {
+        return Head::of(state).live(now).is_some();
+    };
+    let head = object.head.as_ref();
+    head.is_none_or(|head| head.container(now) == Some(container))
+        && member_value(state, head.map(|head| head.floor).unwrap_or_default()).is_some()
 }
 
 /// Decides about a version whose partition was at this collection round, given the replicas' reports.

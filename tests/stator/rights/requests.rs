@@ -112,7 +112,7 @@ pub(super) fn http() -> Vec<Asked> {
     ] {
         all.push(route("GET", path, plain));
     }
-    for path in ["stage", "commit", "discard", "recover"] {
+    for path in ["stage", "commit", "discard", "recover", "rescue"] {
         let target = format!("/v1/cluster/{path}");
         all.push(asked(&format!("POST {target}"), move |world, token, _| {
             over_http(world, token, Request::new("POST", format!("{target}?no=1")).body("{}"))

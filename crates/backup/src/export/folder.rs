@@ -72,7 +72,7 @@ impl Folder {
             if is_complete {
                 remove(&path.join(PARTIAL))?;
             }
-            rustix::fs::syncfs(File::open(path)?).map_err(Error::from)
+            sync_file_system(&File::open(path)?)
         });
         let synced = synced.await.map_err(|error| failed(error.to_string()))?;
         synced.map_err(|error| failed(error.to_string()))
@@ -94,6 +94,18 @@ impl Folder {
         }
         Ok(())
     }
+}
+
+#[cfg(target_os = "linux")]
+fn sync_file_system(folder: &File) -> std::io::Result<()> {
+    Ok(rustix::fs::syncfs(folder)?)
+}
+
+/// Other systems can only sync all file systems, and don't flush the disk's cache for that.
+#[cfg(not(target_os = "linux"))]
+fn sync_file_system(folder: &File) -> std::io::Result<()> {
+    rustix::fs::sync();
+    folder.sync_all()
 }
 
 /// Why a file or a folder can't be written.

@@ -119,7 +119,7 @@ impl Target {
 
     fn write(&mut self, line: &[u8]) -> Result<(), Failure> {
         let written = match self {
-            Self::Stdout(out) => out.write_all(line),
+            Self::Stdout(out) => return out.write_all(line).map_err(|error| not_printed(&error)),
             Self::Pipe(out) => out.write_all(line),
             Self::File(out) => out.write_all(line),
         };
@@ -129,7 +129,7 @@ impl Target {
     /// Puts a file in its place once it is on disk.
     pub fn close(self, path: &Path) -> Result<(), Failure> {
         let flushed = match self {
-            Self::Stdout(mut out) => out.flush(),
+            Self::Stdout(mut out) => return out.flush().map_err(|error| not_printed(&error)),
             Self::Pipe(mut out) => out.flush(),
             Self::File(out) => {
                 let file = out.into_inner().map_err(|error| not_written(error.error()))?;
@@ -149,8 +149,11 @@ fn unwritable(path: &Path, error: &io::Error) -> Failure {
 }
 
 fn not_written(error: &io::Error) -> Failure {
-    match error.kind() {
-        ErrorKind::BrokenPipe => Failure::reader_gone(),
-        _ => Failure::new(format!("the export can't be written: {error}")),
-    }
+    Failure::new(format!("the export can't be written: {error}"))
+}
+
+/// The reader of stdout may stop early, as `head` does, and the shell reports its status. Nobody reports that of the
+/// reader of a named pipe.
+fn not_printed(error: &io::Error) -> Failure {
+    if error.kind() == ErrorKind::BrokenPipe { Failure::reader_gone() } else { not_written(error) }
 }

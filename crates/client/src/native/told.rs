@@ -17,6 +17,7 @@ use stator_wire::client::{Got, GotSibling};
 
 use super::failure::refused;
 use crate::error::ClientError;
+use crate::human;
 use crate::object::{
     Context, Fetched, Head, NewObject, Object, ObjectName, ReplicaCounts, RequestOptions, Sibling,
     Siblings, Versions, Written, header_value,
@@ -29,9 +30,6 @@ const LENIENT: GeneralPurpose = GeneralPurpose::new(
 );
 /// The content type of values whose writer gave none.
 const UNKNOWN_TYPE: &str = "application/octet-stream";
-/// The last second that HTTP dates and RFC 3339 can express.
-const LAST_SECOND: u64 = 253_402_300_799;
-
 /// An object's name, if it is within the limits of all nodes.
 pub(crate) fn key(name: ObjectName<'_>) -> Result<ObjectKey, ClientError> {
     let bucket = BucketName::new(Bytes::copy_from_slice(name.bucket)).map_err(no_name)?;
@@ -152,12 +150,11 @@ fn sibling(got: &stator_core::object::Sibling) -> Sibling {
         Content::Value(value) => Some(value),
         Content::Tombstone => None,
     };
-    let written_at = humantime::format_rfc3339_millis(system_time(got.stamp.wall()));
     Sibling {
         value: value.map(|value| value.bytes.clone()).unwrap_or_default(),
         content_type: value.map(content_type),
         etag: Some(format!("\"{}-{:x}\"", got.dot.actor, got.dot.counter)),
-        written_at: Some(written_at.to_string()),
+        written_at: Some(human::rfc3339(system_time(got.stamp.wall()))),
         deleted: value.is_none(),
         meta: value.map(|value| meta(value).collect()).unwrap_or_default(),
     }
@@ -176,7 +173,7 @@ fn meta(value: &Value) -> impl Iterator<Item = (String, String)> {
 }
 
 fn system_time(at: WallTime) -> SystemTime {
-    UNIX_EPOCH + Duration::from_millis(at.as_millis().min(LAST_SECOND * 1000))
+    human::clamp_time(UNIX_EPOCH + Duration::from_millis(at.as_millis()))
 }
 
 /// The result of a put or a delete, and the number of remaining versions if there are several.

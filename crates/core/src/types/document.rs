@@ -280,7 +280,12 @@ impl Update {
     }
 
     /// A value without the members that this update does not name; none if nothing is left.
-    pub fn named_in(&self, value: &Document) -> Option<Document> {
+    pub fn named_in(&self, value: Document) -> Option<Document> {
+        self.copy_named(&value)
+    }
+
+    /// As [`Self::named_in`], but copies the named members instead of taking the whole value.
+    pub fn copy_named(&self, value: &Document) -> Option<Document> {
         fn pick<T: Clone>(
             named: &BTreeMap<Bytes, Option<Update>>,
             all: &BTreeMap<Bytes, T>,

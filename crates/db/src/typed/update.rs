@@ -252,7 +252,7 @@ fn only_adds(update: &Update) -> bool {
     }
 }
 
-fn put(
+pub(crate) fn put(
     db: &Db<'_>,
     key: ObjectKey,
     change: Change,
@@ -261,7 +261,7 @@ fn put(
 }
 
 /// Repeats a request that has written nothing because a collection round has passed since its read.
-async fn retry<T, F: Future<Output = Result<T, Error>>>(
+pub(crate) async fn retry<T, F: Future<Output = Result<T, Error>>>(
     request: impl Fn() -> F,
 ) -> Result<T, Error> {
     let mut retries = 1..MAX_ATTEMPTS;

@@ -21,7 +21,7 @@ use crate::http::problem::{Answer, Intent, Problem, kind};
 use crate::http::sign_in::Peer;
 use crate::http::{
     backup, batch, body, bucket, changes, cluster, console, health, kv, locate, metrics, node,
-    openapi, replica, sign_in, staleness, stored, top, users,
+    openapi, replica, rescue, sign_in, staleness, stored, top, users,
 };
 use crate::memory::{Charged, Workspace};
 use crate::workers;
@@ -60,6 +60,7 @@ fn routes() -> Vec<(&'static [&'static str], Rule, Handler)> {
         (&["/v1/cluster/commit"], CLUSTER, offloaded(cluster::commit)),
         (&["/v1/cluster/discard"], CLUSTER, offloaded(cluster::discard)),
         (&["/v1/cluster/recover"], CLUSTER, offloaded(cluster::recover)),
+        (&["/v1/cluster/rescue"], CLUSTER, offloaded(rescue::answer)),
         (&["/v1/cluster/top"], CLUSTER, offloaded(top::answer)),
         (&["/v1/cluster/staleness"], MONITOR, offloaded(staleness::answer)),
         (&["/v1/node"], MONITOR, offloaded(node::answer)),

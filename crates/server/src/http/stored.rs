@@ -18,7 +18,7 @@ use axum::extract::Request;
 use http::StatusCode;
 use stator_client::{
     BucketPartDocument, StoredBucketDocument, StoredBucketsDocument, StoredDocument,
-    StoredLevelDocument, StoredPartDocument, StoredPrefixDocument,
+    StoredLevelDocument, StoredPartDocument, StoredPartReport, StoredPrefixDocument,
 };
 use stator_core::identity::NodeId;
 use stator_core::object::BucketName;
@@ -128,7 +128,6 @@ pub(super) async fn part(front: Shared, request: Request) -> Answer {
         id: front.backend.me().to_string(),
         buckets: part.buckets.iter().map(bucket).collect(),
         others_empty: part.others_empty,
-        counts_names: true,
     };
-    Ok(json::response(StatusCode::OK, &document))
+    Ok(json::response(StatusCode::OK, &StoredPartReport::from(document)))
 }

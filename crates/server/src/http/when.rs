@@ -2,14 +2,11 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use stator_client::human;
 use stator_core::time::WallTime;
 
-/// The last second that HTTP dates and RFC 3339 can express: the end of the year 9999. A stamp may
-/// contain a later time, since it is only 48 bits that somebody sent.
-const LAST_SECOND: u64 = 253_402_300_799;
-
 fn system_time(at: WallTime) -> SystemTime {
-    UNIX_EPOCH + Duration::from_millis(at.as_millis().min(LAST_SECOND * 1000))
+    human::clamp_time(UNIX_EPOCH + Duration::from_millis(at.as_millis()))
 }
 
 /// The format of `Last-Modified`.
@@ -19,7 +16,7 @@ pub(super) fn http_date(at: WallTime) -> String {
 
 /// The format in JSON: RFC 3339, in UTC, with milliseconds.
 pub(super) fn rfc3339(at: WallTime) -> String {
-    humantime::format_rfc3339_millis(system_time(at)).to_string()
+    human::rfc3339(system_time(at))
 }
 
 /// The time that a text in RFC 3339 names.

@@ -217,6 +217,7 @@ async fn a_real_node_answers_as_described() {
         ask("POST /v1/cluster/commit", "/v1/cluster/commit", r#"{"version":2}"#, 202),
         ask("POST /v1/cluster/discard", "/v1/cluster/discard", "", 204),
         ask("POST /v1/cluster/recover", "/v1/cluster/recover", "{}", 400),
+        ask("POST /v1/cluster/rescue", "/v1/cluster/rescue", "{}", 400),
         ask("GET /v1/cluster/top", "/v1/cluster/top", "", 200),
         ask("GET /v1/cluster/staleness", "/v1/cluster/staleness", "", 200),
         ask("GET /v1/cluster/staleness?n=3&r=1&w=2", "/v1/cluster/staleness", "", 200),

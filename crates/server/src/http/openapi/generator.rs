@@ -18,8 +18,8 @@ mod users;
 use serde::Serialize;
 use serde_json::ser::{PrettyFormatter, Serializer};
 use stator_client::{
-    HistoryDocument, LocateDocument, ReplicaDocument, StoredBucketsDocument, StoredLevelDocument,
-    StoredPartDocument, UserChanges, UserDocument, UsersDocument,
+    HistoryDocument, LocateDocument, ReplicaDocument, RescueResponse, StoredBucketsDocument,
+    StoredLevelDocument, StoredPartReport, UserChanges, UserDocument, UsersDocument,
 };
 use utoipa::ToSchema;
 use utoipa::openapi::path::Paths;
@@ -43,6 +43,7 @@ pub(in crate::http) fn described() -> Described {
         users::user(),
         backup::settings(),
         backup::replica(),
+        backup::rescue(),
         cluster::status(),
         cluster::change(),
         cluster::plan(),
@@ -114,13 +115,14 @@ fn components() -> ComponentsBuilder {
     parts.add::<listing::line::Line>();
     parts.add::<problem::Document>();
     parts.add::<top::Document>();
+    parts.add::<RescueResponse>();
     parts.add::<UserChanges>();
     parts.add_complete::<HistoryDocument>();
     parts.add_complete::<LocateDocument>();
     parts.add_complete::<ReplicaDocument>();
     parts.add_complete::<StoredBucketsDocument>();
     parts.add_complete::<StoredLevelDocument>();
-    parts.add_complete::<StoredPartDocument>();
+    parts.add_complete::<StoredPartReport>();
     parts.add_complete::<UserDocument>();
     parts.add_complete::<UsersDocument>();
     parts.add_complete::<cluster::status::Document>();
@@ -153,7 +155,9 @@ impl Parts {
 fn complete(schema: &mut RefOr<Schema>) {
     if let RefOr::T(Schema::AllOf(parts)) = schema {
         let mut whole = ObjectBuilder::new().description(parts.description.take()).build();
-        for part in parts.items.drain(..) {
+        for mut part in parts.items.drain(..) {
+            // A flattened field with a description has parts of its own.
+            complete(&mut part);
             if let RefOr::T(Schema::Object(part)) = part {
                 whole.properties.extend(part.properties);
             }

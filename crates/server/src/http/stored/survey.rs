@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream;
-use stator_client::{BucketPartDocument, StoredPartDocument};
+use stator_client::{BucketPartDocument, StoredPartReport};
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{MemberState, MemberStatus};
 use stator_core::protocol::query::Query;
@@ -75,8 +75,8 @@ async fn ask(front: &Front, members: &[MemberStatus], without: &BTreeSet<NodeId>
             return Sum { part, ..Sum::default() };
         }
         let said = peer::ask(front, &member, Shown::Stored, async |client| {
-            let said = client.stored_part(&ids).await?;
-            Ok((said.id.clone(), said))
+            let said = client.stored_part_report(&ids).await?;
+            Ok((said.part.id.clone(), said))
         });
         let silent = || Sum { silent: [member.id].into(), ..Sum::default() };
         said.await.ok().and_then(read).unwrap_or_else(silent)
@@ -92,7 +92,7 @@ async fn ask(front: &Front, members: &[MemberStatus], without: &BTreeSet<NodeId>
 }
 
 /// What another node has counted; none if its answer has no sense.
-fn read(said: StoredPartDocument) -> Option<Sum> {
+fn read(said: StoredPartReport) -> Option<Sum> {
     let bucket = |part: BucketPartDocument| {
         let stored = Stored {
             objects: part.stored.objects,
@@ -103,7 +103,7 @@ fn read(said: StoredPartDocument) -> Option<Sum> {
         let name = path::bucket(part.bucket.as_bytes()).ok()?;
         Some((name, BucketPart { stored, partitions: part.partitions }))
     };
-    let buckets = said.buckets.into_iter().map(bucket).collect::<Option<_>>()?;
-    let part = StoredPart { buckets, others_empty: said.others_empty };
+    let buckets = said.part.buckets.into_iter().map(bucket).collect::<Option<_>>()?;
+    let part = StoredPart { buckets, others_empty: said.part.others_empty };
     Some(Sum { part, lacks_names: !said.counts_names, silent: BTreeSet::new() })
 }

@@ -1,4 +1,4 @@
-//! `/v1/backup`.
+//! `/v1/backup` and `/v1/cluster/rescue`.
 
 use serde_json::json;
 use utoipa::openapi::ResponseBuilder;
@@ -6,8 +6,8 @@ use utoipa::openapi::path::{HttpMethod, PathItem};
 
 use super::Described;
 use super::parts::{
-    self, ADMINISTRATION, BODY, NAME, PARAMS, bytes, document, in_path, operation, with_problems,
-    with_words,
+    self, ADMINISTRATION, BODY, NAME, PARAMS, READ, WRITE, bytes, document, in_path, operation,
+    with_problems, with_words,
 };
 use crate::http::backup;
 use crate::http::problem::{Intent, Kind, kind};
@@ -55,4 +55,22 @@ pub(super) fn replica() -> Described {
         .parameter(in_path("partition", "The number of the partition, from 0.", "0"))
         .response("200", answer);
     parts::reads("/v1/backup/{partition}", "getBackup", read, &[NAME, PARAMS, BUSY])
+}
+
+/// `/v1/cluster/rescue`.
+pub(super) fn rescue() -> Described {
+    let example = json!({ "name": ["bGlrZXM=", "cG9zdA=="], "state": "…", "round": 4 });
+    let response = document("The outcome.", "RescueResponse", json!({ "outcome": "merged" }));
+    let write = operation(
+        "backup",
+        "Merges a row of a typed object that only a removed node has.",
+        "For `stator cluster rescue`. The name and the state are in the format of the store.",
+    )
+    .operation_id(Some("rescue"))
+    .request_body(Some(parts::body("The row.", example)))
+    .response("200", response);
+    let more: &[Kind] = &[kind::BATCH_TOO_LARGE];
+    let write =
+        with_problems(write, Intent::Write, &[more, PARAMS, BODY, READ, WRITE, ADMINISTRATION]);
+    vec![("/v1/cluster/rescue", PathItem::new(HttpMethod::Post, write))]
 }

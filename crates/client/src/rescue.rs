@@ -1,0 +1,64 @@
+//! The request by which `stator cluster rescue` returns typed objects to a cluster.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use stator_core::object::ObjectKey;
+use stator_core::types::Seen;
+
+use crate::error::ClientError;
+use crate::transport::Client;
+
+/// One row of a typed object, as a removed node has stored it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RescueRequest {
+    /// The two parts of the row's stored name, in base64.
+    pub name: [String; 2],
+    /// The encoded state, in base64.
+    pub state: String,
+    /// The collection round that the row's partition had reached on that node.
+    pub round: u64,
+    /// Whether to merge the row even if the cluster may have deleted it since.
+    #[serde(default)]
+    pub with_doubtful: bool,
+}
+
+/// What became of a rescued row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(tag = "outcome", rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum RescueResponse {
+    /// The cluster has every update in it, or has replaced or deleted them.
+    Known,
+    /// Skipped: the cluster may have deleted it.
+    Doubtful,
+    /// Skipped: a counter may already include its increments.
+    MayBeCounted,
+    /// It was merged into the cluster's row.
+    Merged,
+}
+
+impl RescueRequest {
+    /// The request for a row, which is skipped if it is doubtful.
+    pub fn new(key: &ObjectKey, row: &Seen) -> Self {
+        Self {
+            name: <[_; 2]>::from(key.spelling()).map(|part| STANDARD.encode(part)),
+            state: STANDARD.encode(row.state.encode()),
+            round: row.round,
+            with_doubtful: false,
+        }
+    }
+}
+
+impl Client {
+    /// Merges a row of a typed object into the cluster. Repeating this changes nothing.
+    pub async fn rescue(&self, request: &RescueRequest) -> Result<RescueResponse, ClientError> {
+        let path = "/v1/cluster/rescue".to_owned();
+        self.document(self.administration(Method::POST, path, &json!(request))?).await
+    }
+}

@@ -1,0 +1,129 @@
+//! Rows of a removed node merge into a cluster exactly once, and bring nothing back that it has deleted.
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use stator_core::object::{Amount, Cell, Container, ObjectKey, Step, Writer};
+use stator_core::protocol::collect::CollectRound;
+use stator_core::protocol::effect::Input;
+use stator_core::protocol::query::{Query, QueryId};
+use stator_core::protocol::request::{NewValue, Precedence};
+use stator_core::types::{Change, Edit};
+use stator_db::{Db, IfDoubtful, Rescued};
+use stator_redis::Reply;
+
+use super::{MAX_VALUE_BYTES, Single};
+
+struct Pair {
+    removed: Single,
+    cluster: Single,
+}
+
+fn db(node: &Single) -> Db<'_> {
+    Db::new(node, Duration::from_secs(2), MAX_VALUE_BYTES)
+}
+
+fn finished<T>(call: impl Future<Output = Result<T, stator_db::Error>>) -> T {
+    call.now_or_never().expect("nothing waits").expect("it succeeds")
+}
+
+fn head() -> ObjectKey {
+    ObjectKey::named("redis.0", "k").expect("a name")
+}
+
+fn member(container: Container, name: &str) -> ObjectKey {
+    head().of_member(container, name.as_bytes())
+}
+
+/// Sends commands, each a millisecond after the last.
+fn send(node: &Single, lines: &[&str]) {
+    for line in lines {
+        node.state().millis += 1;
+        let reply = node.ask(0, line);
+        assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
+    }
+}
+
+impl Pair {
+    fn new() -> Self {
+        Self { removed: Single::seeded(1), cluster: Single::seeded(2) }
+    }
+
+    fn rescue(&self, key: &ObjectKey, if_doubtful: IfDoubtful) -> Rescued {
+        let row = finished(db(&self.removed).get_row(key.clone())).seen();
+        finished(db(&self.cluster).rescue(key, &row, if_doubtful))
+    }
+
+    fn rescue_members(&self, container: Container, names: &[&str]) -> Vec<Rescued> {
+        self.rescue(&head(), IfDoubtful::Skip);
+        names.iter().map(|name| self.rescue(&member(container, name), IfDoubtful::Skip)).collect()
+    }
+
+    fn pass_collection_round(&self) {
+        let query = Query::RaiseRounds(CollectRound(5));
+        self.cluster.state().step(Input::Query { id: QueryId(1), query });
+    }
+}
+
+#[test]
+fn each_increment_counts_once_however_often_it_is_rescued() {
+    let pair = Pair::new();
+    send(&pair.removed, &["INCRBY k 5"]);
+    send(&pair.cluster, &["INCRBY k 100"]);
+    assert_eq!(pair.rescue(&head(), IfDoubtful::Skip), Rescued::Merged);
+    assert_eq!(pair.rescue(&head(), IfDoubtful::Skip), Rescued::Known);
+    // The cluster now has the beginning of this run.
+    send(&pair.removed, &["INCRBY k 2"]);
+    assert_eq!(pair.rescue(&head(), IfDoubtful::Skip), Rescued::Merged);
+    assert_eq!(pair.cluster.ask(0, "GET k"), Reply::text("107"));
+}
+
+#[test]
+fn a_hash_keeps_its_expiry_and_the_newer_of_two_fields() {
+    let pair = Pair::new();
+    send(&pair.removed, &["HSET k a old b old", "HINCRBY k n 2", "EXPIRE k 1000"]);
+    pair.cluster.state().millis += 100;
+    send(&pair.cluster, &["HSET k a new", "HINCRBY k n 3"]);
+    pair.rescue_members(Container::Map, &["a", "b", "n"]);
+    let fields = ["new", "old", "5"].map(Reply::text).into();
+    assert_eq!(pair.cluster.ask(0, "HMGET k a b n"), Reply::Array(fields));
+    assert_eq!(pair.cluster.ask(0, "TTL k"), Reply::Integer(1000));
+}
+
+#[test]
+fn members_that_the_cluster_has_deleted_stay_deleted() {
+    let pair = Pair::new();
+    send(&pair.removed, &["SADD k a b c"]);
+    assert_eq!(pair.rescue_members(Container::Set, &["a", "b"]), [Rescued::Merged; 2]);
+    send(&pair.cluster, &["SREM k a"]);
+    assert_eq!(pair.rescue_members(Container::Set, &["a", "b"]), [Rescued::Known; 2]);
+    assert_eq!(pair.cluster.ask(0, "SCARD k"), Reply::Integer(1));
+    // The cluster has never had `c`, but its delete has seen the insertion in the head.
+    send(&pair.cluster, &["DEL k", "SADD k d"]);
+    assert_eq!(pair.rescue_members(Container::Set, &["a", "b", "c"]), [Rescued::Known; 3]);
+    assert_eq!(pair.cluster.ask(0, "SCARD k"), Reply::Integer(1));
+}
+
+#[test]
+fn a_row_from_before_a_collection_round_is_merged_only_on_request() {
+    let pair = Pair::new();
+    send(&pair.removed, &["INCRBY k 5"]);
+    pair.pass_collection_round();
+    assert_eq!(pair.rescue(&head(), IfDoubtful::Skip), Rescued::Doubtful);
+    assert_eq!(pair.cluster.ask(0, "EXISTS k"), Reply::Integer(0));
+    assert_eq!(pair.rescue(&head(), IfDoubtful::Merge), Rescued::Merged);
+    assert_eq!(pair.cluster.ask(0, "GET k"), Reply::text("5"));
+}
+
+#[test]
+fn increments_that_may_be_in_a_folded_sum_are_never_added() {
+    let pair = Pair::new();
+    send(&pair.removed, &["INCRBY k 5"]);
+    let total = Amount::parse(b"5").expect("a number");
+    let sum = Cell::Count(Step { writer: Writer::Folded, run: 1, sequence: 1, total });
+    let change = Box::new(Change { edits: vec![Edit::Write(None, sum)], ..Change::default() });
+    finished(db(&pair.cluster).put_row(head(), None, NewValue::Typed(change), Precedence::Newest));
+    pair.pass_collection_round();
+    assert_eq!(pair.rescue(&head(), IfDoubtful::Merge), Rescued::MayBeCounted);
+    assert_eq!(pair.cluster.ask(0, "GET k"), Reply::text("5"));
+}

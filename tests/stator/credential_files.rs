@@ -1,0 +1,49 @@
+//! A credential means the same however an editor has saved its file.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use crate::harness::{Node, run, stator, stderr, stdout, succeeds};
+use crate::tls::{Certificate, plain};
+
+/// Saves a text as Notepad does: with CRLF and a byte-order mark, in UTF-8 and in UTF-16.
+fn save(dir: &Path, name: &str, text: &str) -> [String; 2] {
+    let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    [("8", text.into_bytes()), ("16", utf16)].map(|(encoding, bytes)| {
+        let path = dir.join(format!("{name}-{encoding}"));
+        fs::write(&path, bytes).expect("writable");
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("our file");
+        path.to_str().expect("plain").to_owned()
+    })
+}
+
+#[test]
+fn passwords_tokens_and_certificates_are_read_as_windows_saves_them() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let dir = dir.path();
+    let flags = Certificate::new(dir, &["127.0.0.1"]).flags();
+    let (_data, node) = Node::alone(&plain(&flags));
+    let passwords = save(dir, "password", "grün horse battery\n");
+    let add = ["user", "add", "ann", "--grant", "all:*", "--grant", "cluster"];
+    succeeds(&node.cli(&[&add[..], &["--password-file", &passwords[0]]].concat()));
+    let mut add = node.client(&["user", "add", "app", "--grant", "all:*", "--token"]);
+    add.env("STATOR_USER", "ann").env("STATOR_PASSWORD", "grün horse battery");
+    let token = succeeds(&run(add));
+    let tokens = save(dir, "token", &token);
+    let cas = save(dir, "ca", &fs::read_to_string(dir.join("ca.pem")).expect("readable"));
+    let put = |variables: &[(&str, &str)]| {
+        let mut command = stator(&["put", "b", "k", "v"]);
+        command.env("STATOR_ENDPOINT", format!("https://{}", node.http));
+        command.env("STATOR_CACERT", &cas[0]).envs(variables.iter().copied());
+        run(command)
+    };
+    succeeds(&put(&[("STATOR_USER", "ann"), ("STATOR_PASSWORD", "grün horse battery")]));
+    for ((password, token), ca) in passwords.iter().zip(&tokens).zip(&cas) {
+        succeeds(&put(&[("STATOR_USER", "ann"), ("STATOR_PASSWORD_FILE", password)]));
+        succeeds(&put(&[("STATOR_TOKEN_FILE", token), ("STATOR_CACERT", ca)]));
+    }
+    let refused = put(&[("STATOR_TOKEN_FILE", &save(dir, "empty", "\n")[0])]);
+    assert!(stderr(&refused).contains("it is empty"), "{}", stdout(&refused) + &stderr(&refused));
+}
