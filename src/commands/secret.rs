@@ -54,6 +54,8 @@ fn passphrase() -> Result<String, Failure> {
     if std::io::stdin().is_terminal() {
         return prompt::hidden("Passphrase: ").map_err(unreadable);
     }
-    let text = credential_file::read_from(std::io::stdin()).map_err(unreadable)?;
-    Ok(credential_file::first_line(&text).unwrap_or_default().to_owned())
+    // The writer may keep the pipe open.
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line).map_err(unreadable)?;
+    credential_file::decode(line.as_bytes()).map_err(unreadable)
 }
