@@ -7,6 +7,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use stator_client::human::clamp_duration;
 use stator_client::{ClientError, Lock, Outcome, StrongBucket};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
@@ -74,7 +75,7 @@ async fn take(
 ) -> Result<Lock, Failure> {
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let me = format!("process {} on {host}", std::process::id());
-    let until = Instant::now() + args.wait.unwrap_or_default();
+    let until = Instant::now() + clamp_duration(args.wait.unwrap_or_default());
     loop {
         match bucket.lease(key, me.clone(), args.ttl).await {
             Ok(Some(lock)) => return Ok(lock),

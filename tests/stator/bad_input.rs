@@ -1,7 +1,6 @@
-//! What only a real cluster can judge: forged contexts, and quorums that it can't have. Each is refused, and
-//! nothing is written.
+//! Bad input that needs real nodes: forged contexts, impossible quorums, and numbers that overflow.
 
-use crate::harness::{Cluster, Request, stdout};
+use crate::harness::{Cluster, Node, Request, stderr, stdout, succeeds};
 
 const SEEDED: &str = "/v1/kv/bucket/seeded";
 
@@ -37,5 +36,21 @@ fn forged_contexts_and_impossible_quorums_are_refused_and_write_nothing() {
         let keys = node.cli(&["keys", "bucket", "--include", "live,tombstone,conflict"]);
         assert_eq!(stdout(&keys), "seeded\n");
         assert_eq!(stdout(&node.cli(&["keys", "other"])), "");
+    }
+}
+
+#[test]
+fn the_largest_times_and_sizes_cause_no_panic() {
+    const MAX: &str = "18446744073709551615";
+    let (_data, node) = Node::alone(&[]);
+    succeeds(&node.cli(&["lock", "--ttl", MAX, "--wait", MAX, "strong.locks", "k", "--", "true"]));
+    succeeds(&node.cli(&["add", "likes", "k", "--timeout", MAX]));
+    for (command, error) in [
+        (&["get", "likes", "k", "--timeout", MAX][..], "timeout"),
+        (&["bench", "--value-size", MAX], "at most 4 GiB"),
+    ] {
+        let output = node.cli(command);
+        assert_eq!(output.status.code(), Some(2), "{command:?}: {}", stderr(&output));
+        assert!(stderr(&output).contains(error), "{command:?}: {}", stderr(&output));
     }
 }

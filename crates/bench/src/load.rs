@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, try_join_all};
-use stator_client::human::counted;
+use stator_client::human::{clamp_duration, counted};
 use stator_tool::failure::Failure;
 
 use crate::client::{ClientThread, Running, Share};
@@ -152,8 +152,8 @@ fn pace(plan: &LoadPlan) -> Pace {
         let window = Window { from: start, to: start + NO_END };
         return Pace::Once { window, left: AtomicU64::new(plan.keys.get().into()) };
     }
-    let from = start + plan.warm_up;
-    let window = Window { from, to: from + plan.duration };
+    let from = start + clamp_duration(plan.warm_up);
+    let window = Window { from, to: from + clamp_duration(plan.duration) };
     match plan.rate {
         Some(rate) => Pace::Open(window, Arrivals::new(start, rate)),
         None => Pace::Closed(window),

@@ -109,15 +109,19 @@ impl ValueSize {
     }
 }
 
+/// The load generator keeps one value of the largest size in memory.
+const MAX_VALUE_BYTES: u64 = 4 << 30;
+
 impl FromStr for ValueSize {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let size = |size: &str| {
-            let bytes = human::bytes(size).and_then(|bytes| usize::try_from(bytes).ok());
-            bytes.ok_or_else(|| {
+            let bytes = human::bytes(size).ok_or_else(|| {
                 format!("{text:?} is not a size: use bytes, 4KiB, or a range such as 100-4000")
-            })
+            })?;
+            let allowed = usize::try_from(bytes).ok().filter(|_| bytes <= MAX_VALUE_BYTES);
+            allowed.ok_or_else(|| format!("{text:?} is too large: a value has at most 4 GiB"))
         };
         let Some((min, max)) = text.split_once('-') else { return size(text).map(Self::of) };
         let (min, max) = (size(min)?, size(max)?);

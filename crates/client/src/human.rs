@@ -30,6 +30,12 @@ pub fn clamp_time(at: SystemTime) -> SystemTime {
     at.clamp(UNIX_EPOCH, UNIX_EPOCH + MAX_SINCE_EPOCH)
 }
 
+/// Cuts a duration to 8,000 years, so that adding it to the current time can't overflow. People write
+/// [`Duration::MAX`] or a huge number for "no timeout".
+pub fn clamp_duration(duration: Duration) -> Duration {
+    duration.min(MAX_SINCE_EPOCH)
+}
+
 /// Formats a time in RFC 3339, in UTC and with milliseconds, after [`clamp_time`].
 pub fn rfc3339(at: SystemTime) -> String {
     humantime::format_rfc3339_millis(clamp_time(at)).to_string()

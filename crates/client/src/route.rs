@@ -8,6 +8,7 @@ use http::{Response, StatusCode};
 
 use crate::endpoint::Endpoint;
 use crate::error::ClientError;
+use crate::human::clamp_duration;
 use crate::outcome::{Effect, Outcome};
 use crate::transport::{Call, Client, SERVER_TIMEOUT, problem, upload_time};
 
@@ -60,7 +61,7 @@ impl Route {
         repeat: Repeat,
         timeout: Duration,
     ) -> Result<Response<Bytes>, ClientError> {
-        let (until, mut doubt) = (Instant::now() + timeout, None);
+        let (until, mut doubt) = (Instant::now() + clamp_duration(timeout), None);
         loop {
             let left = until.saturating_duration_since(Instant::now());
             let (endpoint, has_others) = self.next();

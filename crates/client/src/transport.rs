@@ -22,6 +22,7 @@ use serde::de::DeserializeOwned;
 use crate::credentials::Credentials;
 use crate::endpoint::Endpoint;
 use crate::error::ClientError;
+use crate::human::clamp_duration;
 use crate::outcome::{Effect, Outcome};
 use crate::problem::Problem;
 use crate::tls::{self, Tls};
@@ -72,7 +73,7 @@ impl Call {
 
     /// The same call with another time limit for the server.
     pub(crate) fn within(self, server_timeout: Duration) -> Self {
-        Self { server_timeout, ..self }
+        Self { server_timeout: clamp_duration(server_timeout), ..self }
     }
 
     /// How long to wait for the head of the answer. The server's time limit begins once it has the

@@ -13,6 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::ClientError;
+use crate::human::clamp_duration;
 use crate::object::{Context, Fetched, NewObject, ObjectName, RequestOptions, Written};
 use crate::path::object_path;
 use crate::ring::RingClient;
@@ -182,7 +183,7 @@ impl<T: Serialize + DeserializeOwned> Bucket<T> {
         T: Merge + Default,
     {
         let key = key.as_ref();
-        let until = Instant::now() + self.options.timeout.unwrap_or(SERVER_TIMEOUT);
+        let until = Instant::now() + clamp_duration(self.options.timeout.unwrap_or(SERVER_TIMEOUT));
         let mut begun = 0;
         loop {
             match self.update_once(key, &mut change, until).await {

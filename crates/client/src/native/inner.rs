@@ -17,6 +17,7 @@ use super::run::{Done, Failed, Request};
 use super::told;
 use super::topology::Topology;
 use crate::error::ClientError;
+use crate::human::clamp_duration;
 use crate::object::{RequestOptions, Versions, Written};
 use crate::outcome::Effect;
 use crate::transport::Client;
@@ -88,7 +89,7 @@ impl Inner {
         Box::pin(async move {
             let failed = |error| Failed { error, nobody: false };
             let timeout: Duration = told::timeout(options).map_err(failed)?;
-            let until = Instant::now() + timeout;
+            let until = Instant::now() + clamp_duration(timeout);
             if self.learning.is_due() {
                 self.refresh(None);
             }

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Conditions, Decided, StrongBucket};
 use crate::error::ClientError;
+use crate::human::clamp_duration;
 use crate::object::NewObject;
 
 /// A value that is renewed as long as this exists, and expires soon after.
@@ -46,7 +47,7 @@ impl StrongBucket {
         ttl: Duration,
     ) -> Result<Option<Lease>, ClientError> {
         let key = Bytes::copy_from_slice(key.as_ref());
-        let ttl = Duration::from_secs(ttl.as_secs().max(1));
+        let ttl = Duration::from_secs(clamp_duration(ttl).as_secs().max(1));
         let object = NewObject { value: value.into(), ttl: Some(ttl), ..NewObject::default() };
         loop {
             let asked = Instant::now();
