@@ -60,7 +60,7 @@ pub(crate) enum BackupCommand {
     },
     /// Delete old backups, and what only they needed
     ///
-    /// Files that no backup needs are deleted when they are a day old, since a backup may be under way.
+    /// It may run beside backups and other prunes. Files that no backup needs are deleted when they are a day old.
     Prune {
         /// The folder, or s3://BUCKET/FOLDER
         target: String,

@@ -3,10 +3,10 @@
 use std::time::Instant;
 
 use serde::Serialize;
-use stator_backup::{Backup, Outage, Saving, Target, Time, damage, prune, save};
+use stator_backup::{Access, Backup, Damage, Outage, Saving, Target, Time, Verdict, prune, save};
 use stator_client::human::counted;
 
-use crate::cli::{BackupArgs, BackupCommand, KeyArgs};
+use crate::cli::{BackupArgs, BackupCommand, Connection, KeyArgs};
 use crate::commands::files;
 use crate::failure::{Ended, Exit, Failure};
 use crate::output;
@@ -39,14 +39,28 @@ impl Listed {
     }
 }
 
+/// How a command reaches its target.
+pub(super) fn access<'a>(key: &'a KeyArgs, connection: &'a Connection) -> Access<'a> {
+    Access {
+        key_file: key.key_file.as_deref(),
+        ca_file: connection.certificates.cacert.as_deref(),
+        notify: Box::new(|note| anstream::eprintln!("note: {note}")),
+    }
+}
+
 pub(super) async fn run(args: BackupArgs) -> Ended {
-    match args.command {
-        Some(BackupCommand::List { target, key, json }) => list(&target, &key, json).await,
-        Some(BackupCommand::Verify { target, time, key }) => verify(&target, time, &key).await,
+    let open = |place, key| Target::open(place, access(key, &args.connection));
+    match &args.command {
+        Some(BackupCommand::List { target, key, json }) => {
+            list(&open(target, key).await?, *json).await
+        }
+        Some(BackupCommand::Verify { target, time, key }) => {
+            verify(&open(target, key).await?, *time).await
+        }
         Some(BackupCommand::Prune { target, keep, keep_within, key, json }) => {
-            let target = Target::open(&target, key.key_file.as_deref()).await?;
-            let pruned = prune(&target, keep.get(), keep_within).await?;
-            if json {
+            let target = open(target, key).await?;
+            let pruned = prune(&target, keep.get(), *keep_within).await?;
+            if *json {
                 output::json(&pruned)?;
                 return Ok(Exit::Done);
             }
@@ -59,27 +73,30 @@ pub(super) async fn run(args: BackupArgs) -> Ended {
             }
             Ok(Exit::Done)
         }
-        None => make(args).await,
+        None => make(&args).await,
     }
 }
 
-async fn make(args: BackupArgs) -> Ended {
+async fn make(args: &BackupArgs) -> Ended {
     let started = Instant::now();
-    let place = args.target.unwrap_or_default();
+    let place = args.target.clone().unwrap_or_default();
     if COMMAND_LIKE.contains(&&*place) && !std::path::Path::new(&place).exists() {
         return Err(Failure::usage(format!("`stator backup {place}` is no command")).try_next(format!(
             "see `stator backup --help` and `stator restore --help`; for a new folder of that name, write ./{place}"
         )));
     }
     let client = args.connection.administrator()?;
-    let target = Target::create(&place, args.key.key_file.as_deref()).await?;
+    let target = Target::create(&place, access(&args.key, &args.connection)).await?;
     let stop = StopSignals::listen()?.first();
     let bar = files::progress_bar(Some(1));
-    let (shown, patience) = (bar.clone(), humantime::format_duration(args.wait));
+    let (shown, wait) = (bar.clone(), humantime::format_duration(args.wait));
     let report = move |outage: Outage<'_>| {
         shown.suspend(|| match outage {
-            Outage::Cause(cause) => anstream::eprintln!("note: waiting up to {patience}: {cause}"),
+            Outage::Cause(cause) => anstream::eprintln!("note: waiting up to {wait}: {cause}"),
             Outage::Over => anstream::eprintln!("note: the backup continues"),
+            Outage::Conflict(cause) => anstream::eprintln!(
+                "note: the backup begins again, with what it has copied: {cause}"
+            ),
         });
     };
     let saving = Saving::new(client, target, args.wait, report);
@@ -96,8 +113,7 @@ async fn make(args: BackupArgs) -> Ended {
     let (backup, contents) = match saved {
         Ok(saved) => saved,
         Err(failure) => {
-            // It only saves work for the next one.
-            let _ = saving.suspend().await;
+            saving.stop().await;
             return Err(failure);
         }
     };
@@ -114,28 +130,27 @@ async fn make(args: BackupArgs) -> Ended {
             started.elapsed().as_secs_f64(),
         ))?;
     }
-    note_gaps(&backup);
-    if let Some(time) = saving.of_another_cluster().await {
-        anstream::eprintln!(
-            "warning: the backup of {time} in {place} is of another cluster. To restore that one, add \
-             --at {time}; `stator backup prune` deletes it like any other"
-        );
+    for warning in backup.gaps.iter().chain(&saving.warnings().await) {
+        anstream::eprintln!("warning: {warning}");
     }
     Ok(Exit::Done)
 }
 
-fn note_gaps(backup: &Backup) {
-    for gap in &backup.gaps {
-        anstream::eprintln!("warning: {gap}");
-    }
-}
-
-async fn list(place: &str, key: &KeyArgs, json: bool) -> Ended {
-    let target = Target::open(place, key.key_file.as_deref()).await?;
+async fn list(target: &Target, json: bool) -> Ended {
     let mut table = output::table(["time", "objects", "size", "written", ""]);
-    let times = target.backups().await?;
+    let (times, mut unreadable) = (target.backups().await?, None);
     for &time in &times {
-        let told = Listed::of(&target.backup(time).await?);
+        let told = match target.find(time).await {
+            Ok(Some(backup)) => Listed::of(&backup),
+            // A prune has deleted it meanwhile.
+            Ok(None) => continue,
+            Err(failure) => {
+                if let Some(earlier) = unreadable.replace(failure) {
+                    anstream::eprintln!("warning: {earlier}");
+                }
+                continue;
+            }
+        };
         if json {
             output::json(&told)?;
             continue;
@@ -154,45 +169,52 @@ async fn list(place: &str, key: &KeyArgs, json: bool) -> Ended {
             "note: the backup of {time} is under way or was interrupted; `stator backup` continues it"
         );
     }
-    Ok(Exit::Done)
+    unreadable.map_or(Ok(Exit::Done), Err)
 }
 
 /// Reads all objects of some backups, and compares them with the sums that the nodes had.
-async fn verify(place: &str, only: Option<Time>, key: &KeyArgs) -> Ended {
-    let target = Target::open(place, key.key_file.as_deref()).await?;
-    let times = match only {
-        Some(time) => vec![time],
-        None => target.backups().await?,
-    };
-    if times.is_empty() {
-        return Err(Failure::usage(format!("there is no complete backup in {place}"))
-            .try_next("make one with `stator backup`, which continues one that was interrupted"));
+async fn verify(target: &Target, only: Option<Time>) -> Ended {
+    let mut times = target.backups().await?;
+    if let Some(time) = only {
+        if !times.contains(&time) {
+            return Err(target.no_backup(only).exit_with(Exit::Failed));
+        }
+        times = vec![time];
     }
-    let mut broken = 0;
+    let (mut intact, mut broken, mut found) = (0, 0, Damage::default());
     for time in times {
-        let (damage, gaps) = match target.backup(time).await {
-            Ok(backup) => (damage(&target, &backup).await, backup.gaps),
-            Err(failure) => (vec![failure.to_string()], Vec::new()),
-        };
-        if damage.is_empty() && gaps.is_empty() {
-            output::line(&format!("{time}: complete"))?;
-            continue;
-        }
-        if damage.is_empty() {
-            output::line(&format!("{time}: not damaged, but {}", gaps.join("; ")))?;
-            continue;
-        }
-        broken += 1;
-        for why in damage {
-            anstream::eprintln!("{time}: {why}");
+        match stator_backup::verify(target, time).await? {
+            Verdict::Pruned => {
+                anstream::eprintln!("note: a prune has deleted the backup of {time}")
+            }
+            Verdict::Intact(gaps) => {
+                intact += 1;
+                output::line(&match gaps[..] {
+                    [] => format!("{time}: complete"),
+                    _ => format!("{time}: not damaged, but {}", gaps.join("; ")),
+                })?;
+            }
+            Verdict::Broken(Damage { damaged, unreadable }) => {
+                broken += 1;
+                for why in damaged.iter().chain(&unreadable) {
+                    anstream::eprintln!("{time}: {why}");
+                }
+                found.damaged.extend(damaged);
+                found.unreadable.extend(unreadable);
+            }
         }
     }
     if broken == 0 {
-        return Ok(Exit::Done);
+        return if intact == 0 { Err(target.no_backup(only)) } else { Ok(Exit::Done) };
     }
-    Err(Failure::new(format!("{} can't be restored as a whole", counted(broken, "backup")))
-        .try_next(
-            "move the damaged files out of packs/ and make a new backup, which copies their objects again; \
-             use another folder if the disk fails",
-        ))
+    let advice = match found.unreadable.iter().find_map(Failure::advice) {
+        Some(advice) => advice,
+        None if found.damaged.is_empty() => "correct what is named above, and verify again",
+        None => {
+            "move the damaged files away and make a new backup, which copies their objects again; \
+             use another folder if the disk fails"
+        }
+    };
+    let broken = counted(broken, "backup");
+    Err(Failure::new(format!("{broken} can't be restored as a whole")).try_next(advice))
 }

@@ -9,6 +9,7 @@ use stator_client::BackupSettings;
 use stator_client::human::counted;
 
 use crate::cli::RestoreArgs;
+use crate::commands::backup::access;
 use crate::commands::files::{self, Bar};
 use crate::failure::{Ended, Exit, Failure};
 use crate::output;
@@ -18,15 +19,9 @@ const AGAIN: &str = "run it again: what was restored is kept";
 
 pub(super) async fn run(args: RestoreArgs) -> Ended {
     let started = Instant::now();
-    let target = Target::open(&args.target, args.key.key_file.as_deref()).await?;
-    let time = match args.at {
-        Some(time) => time,
-        None => *target.backups().await?.last().ok_or_else(|| {
-            Failure::usage(format!("there is no complete backup in {}", args.target))
-                .try_next("make one with `stator backup`")
-        })?,
-    };
-    let backup = target.backup(time).await?;
+    let target = Target::open(&args.target, access(&args.key, &args.connection)).await?;
+    let backup = target.backup(args.at).await?;
+    let time = backup.began();
     let parts: Vec<Part> = args.only.iter().map(|text| Part::of(text)).collect();
     check_buckets(&backup, &parts)?;
     let client = args.connection.administrator()?;
@@ -103,12 +98,19 @@ fn report(totals: &Totals, failures: &[(String, String)], time: &str, args: &Res
         return Ok(Exit::Done);
     }
     let count = counted(totals.failed + totals.damaged, "object");
-    if totals.damaged == 0 {
+    if failures.len() as u64 == totals.failed {
         return Err(Failure::new(format!("{count} could not be restored"))
             .try_next(format!("correct what is named above, and {AGAIN}")));
     }
     // Only a file's contents say which buckets it has.
     let at_most = if args.only.is_empty() { "" } else { "up to " };
+    if let Some(failure) = &totals.unreadable {
+        let advice = failure.advice().unwrap_or("correct what is named above");
+        return Err(Failure::new(format!(
+            "{at_most}{count} could not be restored: packs can't be read"
+        ))
+        .try_next(format!("{advice}; then {AGAIN}")));
+    }
     Err(Failure::new(format!("{at_most}{count} could not be restored: the backup is damaged"))
         .try_next("find a whole one with `stator backup verify`, and restore the rest with --at"))
 }

@@ -328,3 +328,68 @@ fn encrypted_backups_need_their_key_and_damage_is_found() {
     assert_eq!(damaged.status.code(), Some(1));
     assert!(stderr(&damaged).contains("its contents have changed"), "{}", stderr(&damaged));
 }
+
+/// Version 0.1 wrote this mark, with the byte-order mark and the CR as parts of the key.
+#[test]
+fn a_target_that_was_encrypted_under_the_old_reading_of_a_key_file_opens() {
+    const MARK: &str = r#"{"format":1,"salt":"EMkP3Q0rhrvikoMhfRrP+w==",
+        "check":"QjYDYcKcdB6/W5e3mtVRm26THn4eXLdLJDr3+a3W4dL4rsSn29Slz96koX71yUNuPJqpMsqPyg=="}"#;
+    let (dir, node) = Node::alone(&[]);
+    let file = |name: &str, text: &str| {
+        let path = dir.path().join(name);
+        std::fs::write(&path, text).expect("writable");
+        path.display().to_string()
+    };
+    let target = dir.path().join("target").display().to_string();
+    std::fs::create_dir(&target).expect("writable");
+    file("target/stator-backup.json", MARK);
+    let marked = file("marked.key", "\u{feff}correct horse\r\nbattery staple\r\n");
+    let plain = file("plain.key", "correct horse\nbattery staple\n");
+    put(&node, path(1), "apple");
+    succeeds(&node.cli(&["backup", &target, "--key-file", &marked]));
+    delete(&node, path(1));
+    succeeds(&node.cli(&["restore", &target, "--key-file", &plain]));
+    assert_eq!(node.send(&Request::get(path(1))).body, b"apple");
+}
+
+#[test]
+fn first_encrypted_backups_that_begin_together_are_all_listed() {
+    let (dir, node) = Node::alone(&[]);
+    let [target, key] = ["target", "key"].map(|name| dir.path().join(name).display().to_string());
+    std::fs::write(&key, "correct horse\n").expect("writable");
+    put(&node, path(1), "apple");
+    let begin = |()| {
+        let mut backup = node.client(&["backup", &target, "--key-file", &key]);
+        backup.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary was built")
+    };
+    for backup in [(); 3].map(begin) {
+        succeeds(&backup.wait_with_output().expect("it ends"));
+    }
+    let verified = node.cli(&["backup", "verify", &target, "--key-file", &key]);
+    assert_eq!(succeeds(&verified).matches("complete").count(), 3);
+}
+
+#[test]
+fn a_damaged_or_far_off_backup_is_named_and_costs_no_other() {
+    let (dir, node) = Node::alone(&[]);
+    let target = dir.path().join("target").display().to_string();
+    let manifest = |time: &str| Path::new(&target).join("backups").join(time);
+    put(&node, path(1), "apple");
+    succeeds(&node.cli(&["backup", &target]));
+    std::fs::write(manifest("2999-01-01T00:00:00Z"), "garbage").expect("writable");
+    let next = node.cli(&["backup", &target, "--json"]);
+    assert_eq!(json(&next)["time"], "2999-01-01T00:00:01Z");
+    assert!(["is damaged", "check the clocks"].iter().all(|words| stderr(&next).contains(words)));
+    for (command, lines) in [("list", 3), ("verify", 2)] {
+        let found = node.cli(&["backup", command, &target]);
+        assert_eq!((found.status.code(), stdout(&found).lines().count()), (Some(1), lines));
+    }
+    assert_eq!(node.cli(&["backup", "prune", &target, "--keep", "2"]).status.code(), Some(1));
+
+    std::fs::rename(manifest("2999-01-01T00:00:01Z"), manifest("9999-12-31T23:59:59Z"))
+        .expect("writable");
+    let last = node.cli(&["backup", &target]);
+    assert_eq!(last.status.code(), Some(1));
+    assert!(stderr(&last).contains("the year 9999"), "{}", stderr(&last));
+    succeeds(&node.cli(&["restore", &target]));
+}

@@ -40,6 +40,7 @@ mod redis_import;
 mod rescue;
 mod restore;
 mod rights;
+mod s3;
 mod snapshots;
 mod stored;
 mod strong;

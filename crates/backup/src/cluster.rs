@@ -56,6 +56,12 @@ impl Cluster {
         first.backup_settings().await.err().filter(is_denied).map_or(Ok(()), Err)
     }
 
+    /// Forgets what the nodes have reported: a backup may only rely on looks since its start.
+    pub(crate) async fn forget(&self) {
+        let mut last = self.look.lock().await;
+        (last.at, last.survey) = Default::default();
+    }
+
     /// The last look at the cluster, unless it is old.
     pub(crate) async fn last_look(&self) -> Option<Look> {
         let last = self.look.lock().await;

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use prost::Message;
+use stator_client::human::clamp_time;
 use stator_core::merkle::{LEAVES, LeafIndex, TreeSum};
 use stator_core::object::{NameError, ObjectKey};
 use stator_core::token::{Partition, PartitionCount, Token};
@@ -16,17 +17,33 @@ use stator_core::token::{Partition, PartitionCount, Token};
 pub struct Time(u64);
 
 impl Time {
+    /// Times beyond the year 9999, as in a damaged file, become the last one that has a name.
+    pub(crate) fn new(seconds: u64) -> Self {
+        // The addition would overflow for far larger numbers.
+        Self::of(UNIX_EPOCH + Duration::from_secs(seconds.min(1 << 40)))
+    }
+
+    fn of(time: SystemTime) -> Self {
+        Self(clamp_time(time).duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs()))
+    }
+
     pub(crate) fn now() -> Self {
-        Self(SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs()))
+        Self::of(SystemTime::now())
     }
 
-    /// The time of a backup that begins now, after the last one.
-    pub(crate) fn after(last: Option<Self>) -> Self {
-        last.map_or_else(Self::now, |last| Self::now().max(Self(last.0 + 1)))
+    /// The time that names a file, if the name is spelled as a backup does.
+    pub(crate) fn of_file(name: &str) -> Option<Self> {
+        name.parse().ok().filter(|time: &Self| time.to_string() == name)
     }
 
-    pub(crate) fn age(self) -> Duration {
-        Duration::from_secs(Self::now().0.saturating_sub(self.0))
+    /// The name of a backup that begins at this time, after the last one. None if there is no later time.
+    pub(crate) fn after(self, last: Option<Self>) -> Option<Self> {
+        let Some(last) = last else { return Some(self) };
+        Some(self.max(Self::new(last.0 + 1))).filter(|next| *next > last)
+    }
+
+    pub(crate) fn seconds_since(self, earlier: Self) -> u64 {
+        self.0.saturating_sub(earlier.0)
     }
 }
 
@@ -43,7 +60,7 @@ impl FromStr for Time {
         let time = humantime::parse_rfc3339_weak(text).map_err(
             |_| "write a time that `stator backup list` shows, such as 2026-12-23T08:05:49Z",
         )?;
-        Ok(Self(time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())))
+        Ok(Self::of(time))
     }
 }
 
@@ -52,21 +69,26 @@ impl FromStr for Time {
 pub(crate) struct Pack {
     #[prost(message, repeated, tag = "1")]
     pub(crate) objects: Vec<Stored>,
+    /// Gives the same objects another hash, and so another name.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) salt: Bytes,
 }
 
 impl Pack {
     /// The encoding, in pieces of about so many bytes. Encoded packs add up to one with all their objects.
     pub(crate) fn into_pieces(self, bytes: usize) -> impl Iterator<Item = Vec<u8>> {
         let mut objects = self.objects.into_iter();
-        std::iter::from_fn(move || {
+        let pieces = std::iter::from_fn(move || {
             let mut piece = Vec::new();
             while piece.len() < bytes
                 && let Some(object) = objects.next()
             {
-                Self { objects: vec![object] }.encode_raw(&mut piece);
+                Self { objects: vec![object], salt: Bytes::new() }.encode_raw(&mut piece);
             }
             (!piece.is_empty()).then_some(piece)
-        })
+        });
+        let salt = Self { objects: Vec::new(), salt: self.salt }.encode_to_vec();
+        pieces.chain((!salt.is_empty()).then_some(salt))
     }
 }
 
@@ -185,7 +207,7 @@ impl Contents {
     }
 
     pub fn bytes(&self) -> u64 {
-        self.leaves().map(|(_, _, leaf)| leaf.bytes).sum()
+        self.leaves().fold(0, |sum, (_, _, leaf)| sum.saturating_add(leaf.bytes))
     }
 
     /// The highest version or fencing token that a strong key has ever had.
@@ -200,7 +222,16 @@ impl Backup {
     }
 
     pub fn began(&self) -> Time {
-        Time(self.began)
+        Time::new(self.began)
+    }
+
+    /// The backup with the time of its file, which may have been renamed.
+    pub(crate) fn named(self, time: Time) -> Self {
+        Self { began: time.0, ..self }
+    }
+
+    pub(crate) fn pack_names(&self) -> BTreeSet<String> {
+        self.packs.iter().map(|pack| pack.name.clone()).collect()
     }
 
     pub(crate) fn is_of_another_cluster(&self, other: &Self) -> bool {
@@ -293,9 +324,22 @@ mod tests {
             key: size.to_string().into(),
             state: vec![7; size].into(),
         };
-        let pack = Pack { objects: [0, 60, 60, 500, 1].map(object).into() };
-        let pieces: Vec<Vec<u8>> = pack.clone().into_pieces(100).collect();
-        assert_eq!((pieces.len(), pieces.concat()), (3, pack.encode_to_vec()));
+        for (salt, count) in [("", 3), ("salt", 4)] {
+            let pack = Pack { objects: [0, 60, 60, 500, 1].map(object).into(), salt: salt.into() };
+            let pieces: Vec<Vec<u8>> = pack.clone().into_pieces(100).collect();
+            assert_eq!((pieces.len(), pieces.concat()), (count, pack.encode_to_vec()));
+        }
+    }
+
+    #[test]
+    fn no_time_is_beyond_the_year_9999() {
+        let last = Backup { began: u64::MAX, ..Backup::default() }.began();
+        assert_eq!(last.to_string(), "9999-12-31T23:59:59Z");
+        assert_eq!(Time::of_file("9999-12-31T23:59:59Z"), Some(last));
+        assert_eq!(Time::now().after(Some(last)), None);
+        for name in ["10000-01-01T00:00:00Z", "1969-12-31T23:59:59Z", "2026-01-01 00:00:00"] {
+            assert_eq!(Time::of_file(name), None, "{name}");
+        }
     }
 
     #[test]

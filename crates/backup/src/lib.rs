@@ -3,7 +3,9 @@
 //!
 //! ```text
 //! save, prune, verify, restore   make, delete, check and restore backups
-//! format, target, seal, s3       their files, and where and how they are kept
+//! publish                        lists a backup, safely beside other backups and prunes
+//! format, target, seal           their files, and how they are kept
+//! store, folder, s3              where they are kept
 //! export, import                 folders and JSON Lines; import also reads Redis
 //! line, manifest, properties     the formats of exports
 //! rdb                            reads the files of Redis
@@ -16,16 +18,18 @@
 //! backups/TIME                one backup: its settings, and where the objects of each leaf are
 //! packs/HASH                  about 16 MiB of objects, which several backups may share
 //! unfinished                  what an interrupted backup has copied, for the next one
+//! claims, deleting, revoked   what backups and prunes tell each other
 //! ```
 //!
 //! A backup has a Merkle tree, as each replica has. So the next one reads only the leaves that have changed
-//! ([`stator_core::backup`]), and refers to the packs of earlier ones for the rest. All files but the first are compressed,
+//! ([`stator_core::backup`]), and refers to the packs of earlier ones for the rest. Backups and packs are compressed,
 //! and encrypted if there is a key. Their names are the hashes of their contents, or are checked with the contents.
 
 mod background;
 mod cluster;
 pub mod export;
 mod files;
+mod folder;
 mod format;
 pub mod import;
 pub mod line;
@@ -35,6 +39,7 @@ mod paced;
 mod progress;
 pub mod properties;
 mod prune;
+mod publish;
 mod rdb;
 pub mod restore;
 mod s3;
@@ -42,6 +47,7 @@ mod same;
 mod save;
 mod seal;
 mod settings;
+mod store;
 mod target;
 mod verify;
 
@@ -52,5 +58,5 @@ pub use progress::Progress;
 pub use prune::{Pruned, prune};
 pub use rdb::is_rdb;
 pub use save::{Saving, save};
-pub use target::{MARK, Target};
-pub use verify::damage;
+pub use target::{Access, MARK, Target};
+pub use verify::{Damage, Verdict, verify};

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// News of an outage.
+/// News of a delay.
 pub enum Outage<'a> {
     /// The backup waits, for this reason.
     Cause(&'a str),
     Over,
+    /// The backup begins again because of another backup or a prune, for this reason.
+    Conflict(&'a str),
 }
 
 /// One wait for all partitions, since the same nodes are missing in many. It begins when nodes are missed, not with the
@@ -34,6 +36,10 @@ impl OutageTimer {
     pub(crate) fn new(timeout: Duration, report: impl Fn(Outage<'_>) + Send + 'static) -> Self {
         let (causes, waiting) = Default::default();
         Self { timeout, since: None, causes, waiting, report: Box::new(report) }
+    }
+
+    pub(crate) fn report(&self, outage: Outage<'_>) {
+        (self.report)(outage);
     }
 
     /// A reader has failed. Returns whether it should try again.

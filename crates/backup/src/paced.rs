@@ -3,14 +3,13 @@
 //! A disk with a limit of bytes per second, such as a cloud's volume, stops all its users after a burst.
 
 use std::fs::File;
-use std::io::{self, Write};
-use std::path::Path;
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use rand::TryRngCore;
-use rand::rngs::OsRng;
-
 use crate::background::PIECE;
+use crate::seal::random;
+use crate::store::Created;
 
 /// The most pieces that are written between two syncs.
 const MAX_PER_SYNC: usize = 64;
@@ -37,23 +36,56 @@ impl Pace {
     }
 }
 
-/// Writes a file durably, whole or not at all. Until it is whole, it is among the packs, where `stator backup prune`
-/// deletes what a killed process has left.
-pub(crate) fn write_file(packs: &Path, file: &Path, bytes: &[u8], pace: Pace) -> io::Result<()> {
-    if !packs.exists() {
-        std::fs::create_dir_all(packs)?;
-        File::open(packs.join(".."))?.sync_all()?;
-    }
-    let number = OsRng.try_next_u64().map_err(io::Error::other)?;
-    let unfinished = packs.join(format!("{number:016x}.part"));
-    let written = File::create(&unfinished).and_then(|file| write_synced(file, bytes, pace));
-    written.and_then(|()| std::fs::rename(&unfinished, file)).inspect_err(|_| {
-        let _ = std::fs::remove_file(&unfinished);
+/// Writes a file of the target at `root` durably, whole or not at all.
+pub(crate) fn write_file(root: &Path, file: &Path, bytes: &[u8], pace: Pace) -> io::Result<()> {
+    let folder = file.parent().unwrap_or(root);
+    let partial = write_partial(root, bytes, pace)?;
+    create_folder(folder).and_then(|()| std::fs::rename(&partial, file)).inspect_err(|_| {
+        let _ = std::fs::remove_file(&partial);
     })?;
-    File::open(file.parent().unwrap_or(packs))?.sync_all()
+    File::open(folder)?.sync_all()
 }
 
-/// Whether [`write_file`] gives this name to a file that is not whole yet.
+/// The same, unless the file exists.
+pub(crate) fn create_file(root: &Path, file: &Path, bytes: &[u8]) -> io::Result<Created> {
+    let folder = file.parent().unwrap_or(root);
+    create_folder(folder)?;
+    let partial = write_partial(root, bytes, Pace::default())?;
+    let linked = std::fs::hard_link(&partial, file);
+    let _ = std::fs::remove_file(&partial);
+    match linked {
+        Ok(()) => File::open(folder)?.sync_all().map(|()| Created::Written),
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(Created::Exists),
+        // File systems without hard links report that in many ways. A plain write reports any other cause.
+        Err(_) => Ok(Created::Unsupported),
+    }
+}
+
+/// Until a file is whole, it is among the packs, where `stator backup prune` deletes what a killed process has left.
+fn write_partial(root: &Path, bytes: &[u8], pace: Pace) -> io::Result<PathBuf> {
+    let packs = root.join("packs");
+    create_folder(&packs)?;
+    let partial = packs.join(partial_name()?);
+    File::create(&partial).and_then(|file| write_synced(file, bytes, pace)).inspect_err(|_| {
+        let _ = std::fs::remove_file(&partial);
+    })?;
+    Ok(partial)
+}
+
+fn create_folder(folder: &Path) -> io::Result<()> {
+    if folder.exists() {
+        return Ok(());
+    }
+    std::fs::create_dir_all(folder)?;
+    File::open(folder.join(".."))?.sync_all()
+}
+
+/// A new name for a file that is not whole yet.
+pub(crate) fn partial_name() -> io::Result<String> {
+    Ok(format!("{:016x}.part", u64::from_be_bytes(random()?)))
+}
+
+/// Whether this name is one of [`partial_name`].
 pub(crate) fn is_partial(name: &str) -> bool {
     let number = name.strip_suffix(".part");
     number.is_some_and(|number| number.len() == 16 && u64::from_str_radix(number, 16).is_ok())
@@ -92,10 +124,10 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let folder = dir.path().join("packs");
         let bytes: Vec<u8> = (0..5 * PIECE + 7).map(|at| (at % 251) as u8).collect();
-        write_file(&folder, &folder.join("a"), &bytes, Pace::default()).expect("writable");
+        write_file(dir.path(), &folder.join("a"), &bytes, Pace::default()).expect("writable");
         assert_eq!(std::fs::read(folder.join("a")).expect("it is there"), bytes);
         std::fs::create_dir(folder.join("b")).expect("writable");
-        write_file(&folder, &folder.join("b"), &bytes, Pace::default())
+        write_file(dir.path(), &folder.join("b"), &bytes, Pace::default())
             .expect_err("a folder is in the way");
         assert_eq!(std::fs::read_dir(&folder).expect("it is there").count(), 2);
     }

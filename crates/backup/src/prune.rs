@@ -1,4 +1,4 @@
-//! Deletes old backups, and the packs that only they needed.
+//! Deletes old backups, and the packs that only they needed. Backups and other prunes may run meanwhile (decision 28).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,10 +7,11 @@ use serde::Serialize;
 use stator_tool::failure::Failure;
 
 use crate::format::Time;
-use crate::target::Target;
+use crate::store::Entry;
+use crate::target::{ReadError, Target};
 
-/// Younger packs may belong to a backup that is being made.
-const SETTLED: Duration = Duration::from_hours(24);
+/// Younger packs may belong to a running backup, which would have to copy them again.
+const MIN_PACK_AGE: Duration = Duration::from_hours(24);
 
 #[derive(Debug, Default, Serialize)]
 pub struct Pruned {
@@ -21,39 +22,85 @@ pub struct Pruned {
     pub later_bytes: u64,
 }
 
+/// Which backups are kept.
+#[derive(Clone, Copy)]
+struct Retention {
+    last: usize,
+    younger: Option<Duration>,
+    now: Time,
+}
+
+impl Retention {
+    /// Whether a backup of this time is deleted, or would be if it were complete.
+    fn has_expired(self, time: Time, listed: &[Time]) -> bool {
+        let newer = listed.iter().filter(|other| **other > time).count();
+        let age = Duration::from_secs(self.now.seconds_since(time));
+        newer >= self.last.max(1) && self.younger.is_none_or(|younger| age > younger)
+    }
+}
+
 /// Keeps the last backups, and those that are younger than this.
 pub async fn prune(
     target: &Target,
     last: usize,
     younger: Option<Duration>,
 ) -> Result<Pruned, Failure> {
-    let all = target.backups().await?;
-    let is_old = |time: &Time| younger.is_none_or(|age| time.age() > age);
-    let old: Vec<Time> =
-        all.iter().rev().skip(last.max(1)).filter(|time| is_old(time)).copied().collect();
+    let retention = Retention { last, younger, now: Time::now() };
+    let listed = target.backups().await?;
+    let has_expired = |time: &Time| retention.has_expired(*time, &listed);
+    let kept: Vec<Time> = listed.iter().copied().filter(|time| !has_expired(time)).collect();
     // What remains is read before anything is deleted.
-    let mut needed = BTreeSet::new();
-    for time in all.iter().filter(|time| !old.contains(time)) {
-        needed.extend(target.backup(*time).await?.packs.into_iter().map(|pack| pack.name));
-    }
-    // An overtaken backup may still be under way.
-    let unfinished = target.unfinished(None).await;
-    needed.extend(unfinished.into_iter().flat_map(|backup| backup.packs).map(|pack| pack.name));
-    let mut pruned = Pruned { kept: (all.len() - old.len()) as u64, ..Pruned::default() };
-    for time in old {
-        target.delete(&format!("backups/{time}")).await?;
-        pruned.backups += 1;
-    }
-    for (name, bytes, age) in target.packs().await? {
-        if needed.contains(&name) {
-            continue;
-        }
-        if age > SETTLED {
-            target.delete(&format!("packs/{name}")).await?;
-            pruned.freed_bytes += bytes;
-        } else {
-            pruned.later_bytes += bytes;
+    let mut needed = packs_of(target, &kept).await?;
+    // An overtaken backup may still be running.
+    needed.extend(target.unfinished(None).await.iter().flat_map(|backup| backup.pack_names()));
+    for claim in target.claims().await? {
+        if has_expired(&claim.time) {
+            target.revoke(claim).await?;
         }
     }
-    Ok(pruned)
+    for time in target.manifests().await?.into_iter().filter(has_expired) {
+        target.delete_backup(time).await?;
+    }
+    let unused = target.packs().await?.into_iter().filter(|pack| !needed.contains(&pack.name));
+    let (old, young): (Vec<Entry>, _) = unused.partition(|pack| pack.age > MIN_PACK_AGE);
+    Ok(Pruned {
+        backups: (listed.len() - kept.len()) as u64,
+        kept: kept.len() as u64,
+        freed_bytes: delete_unless_needed(target, old).await?,
+        later_bytes: young.iter().fold(0, |sum, pack| sum.saturating_add(pack.bytes)),
+    })
+}
+
+/// Deletes those of the packs that no backup has begun to use. Returns their size.
+async fn delete_unless_needed(target: &Target, packs: Vec<Entry>) -> Result<u64, Failure> {
+    if packs.is_empty() {
+        return Ok(0);
+    }
+    let intent = target.condemn(&packs.iter().map(|pack| pack.name.clone()).collect()).await?;
+    // In this order: a backup withdraws its claim after it has written its manifest.
+    let mut needed = target.claimed().await?;
+    needed.extend(packs_of(target, &target.backups().await?).await?);
+    let mut freed = 0_u64;
+    for pack in packs.iter().filter(|pack| !needed.contains(&pack.name)) {
+        // After an error the intent stays, since the delete may still arrive.
+        target.delete_pack(&pack.name).await?;
+        freed = freed.saturating_add(pack.bytes);
+    }
+    target.withdraw(intent).await?;
+    Ok(freed)
+}
+
+/// The packs of these backups, except those that another prune has deleted.
+async fn packs_of(target: &Target, times: &[Time]) -> Result<BTreeSet<String>, Failure> {
+    let mut packs = BTreeSet::new();
+    for &time in times {
+        let backup = target.read_backup(time).await.map_err(|error| match error {
+            ReadError::Damaged(failure) => failure.try_next(format!(
+                "its packs are unknown, so none is deleted: move backups/{time} away, and prune again"
+            )),
+            ReadError::Unreadable(failure) => failure,
+        })?;
+        packs.extend(backup.iter().flat_map(|backup| backup.pack_names()));
+    }
+    Ok(packs)
 }

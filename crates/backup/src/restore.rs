@@ -6,7 +6,7 @@
 mod object;
 mod store;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fmt;
 use std::os::unix::ffi::OsStrExt;
@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
 use serde::Serialize;
 use serde_json::Value;
 use stator_client::human::counted;
@@ -22,11 +21,13 @@ use stator_client::{BackupSettings, BucketSettings, Client, ClientError, Detail}
 use stator_tool::failure::Failure;
 use stator_tool::keys::{from_percent, show};
 use stator_tool::survey::ask_all;
+use tokio::task::JoinSet;
 
 use self::store::{NotRestored, Restored};
-use crate::format::{Backup, Stored, place_of};
+use crate::format::{Backup, Stored};
 use crate::progress::Progress;
-use crate::target::Target;
+use crate::target::{ReadError, Target};
+use crate::verify::PackIndex;
 use crate::{files, properties};
 
 pub use self::store::Restore;
@@ -48,6 +49,9 @@ pub struct Totals {
     pub failed: u64,
     /// Objects in files that can't be read, whether or not they were to be restored.
     pub damaged: u64,
+    /// Why a file was not delivered, if it may be intact.
+    #[serde(skip)]
+    pub unreadable: Option<Failure>,
     pub seconds: f64,
 }
 
@@ -173,38 +177,31 @@ pub async fn objects<P: Progress>(
     failures: &mut Vec<(String, String)>,
     progress: impl FnOnce(u64) -> P,
 ) -> Result<(), Failure> {
-    let damaged = || Failure::new("the index of the backup is damaged: restore an earlier one");
-    let contents = backup.contents().ok_or_else(damaged)?;
-    let partitions = backup.partitions().ok_or_else(damaged)?;
-    let mut leaves: BTreeMap<u32, BTreeSet<(u32, u16)>> = BTreeMap::new();
-    for (partition, leaf, kept) in contents.leaves() {
-        leaves.entry(kept.pack).or_default().insert((partition, leaf));
-    }
-    let progress = progress(contents.objects());
-    for (pack, leaves) in leaves {
-        let name = &backup.packs[pack as usize].name;
-        let pack = match target.read_pack(name).await {
-            Ok(pack) => pack,
-            Err(failure) => {
-                let lost = |(partition, leaf): &(u32, u16)| {
-                    u64::from(contents.partitions[partition].leaves[leaf].objects)
-                };
-                let lost: u64 = leaves.iter().map(lost).sum();
-                totals.damaged += lost;
-                progress.advance(lost);
-                failures.push((format!("packs/{name}"), failure.to_string()));
+    let packs = PackIndex::all(backup)?;
+    let progress = progress(packs.iter().map(PackIndex::objects).sum());
+    for pack in packs {
+        let rows = match pack.read(target).await {
+            Ok((rows, None)) => rows,
+            // Its other objects are intact.
+            Ok((rows, Some(mismatch))) => {
+                totals.damaged += mismatch.objects;
+                failures.push((format!("packs/{}", pack.name), mismatch.failure.to_string()));
+                rows
+            }
+            Err(error) => {
+                totals.damaged += pack.objects();
+                progress.advance(pack.objects());
+                let (ReadError::Damaged(failure) | ReadError::Unreadable(failure)) = &error;
+                failures.push((format!("packs/{}", pack.name), failure.to_string()));
+                if let ReadError::Unreadable(failure) = error {
+                    totals.unreadable = Some(failure);
+                }
                 continue;
             }
         };
-        let is_wanted = |stored: &Stored| {
-            let (partition, leaf) = place_of(partitions, stored);
-            // The rest of the pack belongs to earlier backups.
-            leaves.contains(&(partition.get(), leaf.get()))
-                && (parts.is_empty() || parts.iter().any(|part| part.has(stored)))
-        };
         // A head and its members are in one leaf, and so in one pack.
         let (mut members, mut heads) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
-        for stored in pack.objects {
+        for stored in rows {
             match stored.name() {
                 Ok(name) if name.is_member() => {
                     let head = (name.bucket().as_bytes().clone(), name.key().as_bytes().clone());
@@ -213,20 +210,24 @@ pub async fn objects<P: Progress>(
                 _ => heads.push(stored),
             }
         }
-        let mut stored = stream::iter(heads.into_iter().filter(is_wanted))
-            .map(|stored| {
-                let members = members
-                    .remove(&(stored.bucket.clone(), stored.key.clone()))
-                    .unwrap_or_default();
-                let restore = Arc::clone(restore);
-                async move {
-                    let name = format!("{}/{}", show(&stored.bucket), show(&stored.key));
-                    let task = tokio::spawn(async move { restore.store(stored, members).await });
-                    (name, task.await.unwrap_or_else(|error| Err(error.to_string().into())))
-                }
-            })
-            .buffer_unordered(jobs);
-        while let Some((name, restored)) = stored.next().await {
+        heads.retain(|stored| parts.is_empty() || parts.iter().any(|part| part.has(stored)));
+        let (mut heads, mut stop) = (heads.into_iter(), None);
+        // Each object stays here until its task has ended, so none goes uncounted.
+        let (mut tasks, mut in_flight) = (JoinSet::new(), BTreeMap::new());
+        loop {
+            while stop.is_none()
+                && tasks.len() < jobs
+                && let Some(stored) = heads.next()
+            {
+                let key = (stored.bucket.clone(), stored.key.clone());
+                let (restore, members) = (Arc::clone(restore), members.remove(&key));
+                let store = async move { restore.store(stored, members.unwrap_or_default()).await };
+                in_flight.insert(tasks.spawn(store).id(), key);
+            }
+            let Some(joined) = tasks.join_next_with_id().await else { break };
+            let (task, restored) =
+                joined.unwrap_or_else(|error| (error.id(), Err(error.to_string().into())));
+            let (bucket, key) = in_flight.remove(&task).unwrap_or_default();
             progress.advance(1);
             match restored {
                 Ok(Restored::Stored { bytes, newest_only }) => {
@@ -237,12 +238,15 @@ pub async fn objects<P: Progress>(
                 Ok(Restored::Kept) => totals.kept += 1,
                 Ok(Restored::Expired) => totals.expired += 1,
                 Ok(Restored::Deleted) => {}
-                Err(NotRestored::Stopped(error)) => return Err(stopped(totals, &error)),
+                Err(NotRestored::Stopped(error)) => stop = stop.or(Some(error)),
                 Err(NotRestored::Failed(why)) => {
                     totals.failed += 1;
-                    failures.push((name, why));
+                    failures.push((format!("{}/{}", show(&bucket), show(&key)), why));
                 }
             }
+        }
+        if let Some(error) = stop {
+            return Err(stopped(totals, &error));
         }
     }
     Ok(())

@@ -1,74 +1,167 @@
-//! An S3-compatible store, over the HTTP client that the rest of the program uses.
+//! A target in an S3-compatible store.
+//!
+//! ```text
+//! environment, profile   variables, and the files in ~/.aws
+//! config, source         the store's address and options, and where credentials come from
+//! credentials            fetches and renews them
+//! client                 the library's HTTP client, with redirects and the store's own errors
+//! error, retry           what an error means, and how long to try again
+//! ```
 
-use std::error::Error;
+mod client;
+mod config;
+mod credentials;
+mod environment;
+mod error;
+mod profile;
+mod retry;
+mod source;
+
+use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
-use http_body_util::BodyExt;
-use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector as TcpConnector;
-use hyper_util::rt::TokioExecutor;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
-    HttpResponse, HttpResponseBody, HttpService,
-};
-use object_store::{ClientOptions, ObjectStore};
-use stator_client::Tls;
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+use object_store::aws::{AmazonS3, AwsCredentialProvider};
+use object_store::path::Path as Key;
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
 use stator_tool::failure::Failure;
 
-/// The store with this bucket. Everything else is in the variables that other clients of S3 use.
-pub(crate) fn open(bucket: &str) -> Result<Arc<dyn ObjectStore>, Failure> {
-    let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
-    let is_set = |key| builder.get_config_value(&key).is_some_and(|value| !value.is_empty());
-    // Otherwise the library would ask for credentials at an address that only machines of one cloud have.
-    let finds_credentials = is_set(AmazonS3ConfigKey::AccessKeyId)
-        || is_set(AmazonS3ConfigKey::MetadataEndpoint)
-        || is_set(AmazonS3ConfigKey::WebIdentityTokenFile)
-        || is_set(AmazonS3ConfigKey::ContainerCredentialsRelativeUri);
-    if !finds_credentials {
-        return Err(Failure::usage(format!("there are no credentials for s3://{bucket}")).try_next(
-            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL if the store is not Amazon's",
-        ));
-    }
-    let endpoint = builder.get_config_value(&AmazonS3ConfigKey::Endpoint).unwrap_or_default();
-    let builder = builder.with_allow_http(endpoint.starts_with("http://"));
-    let store = builder.with_http_connector(Connector).build();
-    let store = store.map_err(|error| Failure::usage(format!("s3://{bucket}: {error}")))?;
-    Ok(Arc::new(store))
+use self::client::{Connector, Signer};
+use self::config::{Config, Location};
+use self::credentials::Credentials;
+use self::environment::Environment;
+use self::error::RequestError;
+use self::retry::Retries;
+use crate::store::{Created, Entry, Store};
+
+pub(crate) struct S3 {
+    client: AmazonS3,
+    location: Location,
+    /// For advice: whether requests may go through a proxy.
+    has_proxy: bool,
+    retries: Retries,
 }
 
-#[derive(Debug)]
-struct Connector;
+impl S3 {
+    /// Sends no request yet. Everything but the location is in the variables and files that other S3 clients use.
+    pub(crate) fn open(
+        location: Location,
+        ca_file: Option<&Path>,
+        notify: Box<dyn Fn(&str) + Send + Sync>,
+    ) -> Result<Self, Failure> {
+        let config = Config::new(&Environment::of_process()?, &location, ca_file)?;
+        let credentials: AwsCredentialProvider =
+            Arc::new(Credentials::new(config.source, &config.options)?);
+        let signer = Signer { credentials: Arc::clone(&credentials), region: config.region };
+        // Without credentials of ours, the library would ask the instance metadata service.
+        let builder = config.builder.with_credentials(credentials);
+        let builder = builder.with_client_options(config.options);
+        let builder = builder.with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
+        let client = builder.with_http_connector(Connector(Some(signer))).build();
+        let client = client.map_err(|error| config::invalid_option(&error))?;
+        let retries = Retries::new(config.timeout, notify);
+        Ok(Self { client, location, has_proxy: config.has_proxy, retries })
+    }
 
-#[derive(Debug)]
-struct Service(Client<HttpsConnector<TcpConnector>, HttpRequestBody>);
+    fn key(&self, name: &str) -> Key {
+        self.location.folder.parts().chain(name.split('/').map(Into::into)).collect()
+    }
 
-impl HttpConnector for Connector {
-    fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let connector = hyper_rustls::HttpsConnectorBuilder::new()
-            .with_tls_config((*Tls::system().to_rustls()).clone())
-            .https_or_http()
-            .enable_http1()
-            .build();
-        Ok(HttpClient::new(Service(Client::builder(TokioExecutor::new()).build(connector))))
+    fn failed(&self, verb: &str, name: &str, error: &RequestError) -> Failure {
+        let failure = Failure::new(format!("can't {verb} {name} in {}: {error}", self.location));
+        match error.advice(self.has_proxy) {
+            Some(advice) => failure.try_next(advice),
+            None => failure,
+        }
+    }
+
+    async fn get(&self, key: &Key, timeout: Duration) -> Result<Bytes, RequestError> {
+        let found = within(timeout, self.client.get(key)).await??;
+        Ok(collect(found.into_stream(), timeout).await?.concat().into())
+    }
+
+    async fn put(&self, name: &str, bytes: Bytes, mode: PutMode) -> Result<(), RequestError> {
+        let key = self.key(name);
+        let attempt = |timeout| {
+            let put = self.client.put_opts(&key, bytes.clone().into(), mode.clone().into());
+            async move { Ok(within(timeout, put).await?.map(drop)?) }
+        };
+        self.retries.run(bytes.len(), attempt).await
     }
 }
 
 #[async_trait]
-impl HttpService for Service {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let answer = self.0.request(request).await.map_err(|error| {
-            let kind = if error.is_connect() {
-                HttpErrorKind::Connect
-            } else {
-                HttpErrorKind::Interrupted
-            };
-            let cause = error.source().map(ToString::to_string);
-            HttpError::new(kind, std::io::Error::other(cause.unwrap_or_else(|| error.to_string())))
-        })?;
-        let broken = |error| HttpError::new(HttpErrorKind::Interrupted, error);
-        Ok(answer.map(|body| HttpResponseBody::new(body.map_err(broken))))
+impl Store for S3 {
+    async fn read(&self, name: &str) -> Result<Option<Bytes>, Failure> {
+        let key = self.key(name);
+        match self.retries.run(0, |timeout| self.get(&key, timeout)).await {
+            Ok(bytes) => Ok(Some(bytes)),
+            Err(error) if error.is_missing_key() => Ok(None),
+            Err(error) => Err(self.failed("read", name, &error)),
+        }
     }
+
+    async fn write(&self, name: &str, bytes: Bytes) -> Result<(), Failure> {
+        let put = self.put(name, bytes, PutMode::Overwrite).await;
+        put.map_err(|error| self.failed("write", name, &error))
+    }
+
+    async fn create(&self, name: &str, bytes: Bytes) -> Result<Created, Failure> {
+        match self.put(name, bytes, PutMode::Create).await {
+            Ok(()) => Ok(Created::Written),
+            Err(error) if error.is_failed_condition() => Ok(Created::Exists),
+            Err(error) if error.is_unsupported() => Ok(Created::Unsupported),
+            Err(error) => Err(self.failed("write", name, &error)),
+        }
+    }
+
+    async fn list(&self, folder: &str) -> Result<Vec<Entry>, Failure> {
+        let prefix = self.key(folder);
+        let attempt = |timeout| collect(self.client.list(Some(&prefix)), timeout);
+        let found = self.retries.run(0, attempt).await;
+        let entry = |found: object_store::ObjectMeta| {
+            let name = found.location.filename().filter(|name| {
+                found.location.as_ref().strip_suffix(name) == Some(&format!("{prefix}/"))
+            })?;
+            let age = SystemTime::from(found.last_modified).elapsed().unwrap_or_default();
+            Some(Entry { name: name.to_owned(), bytes: found.size, age })
+        };
+        let found = found.map_err(|error| self.failed("list", folder, &error))?;
+        Ok(found.into_iter().filter_map(entry).collect())
+    }
+
+    async fn delete(&self, name: &str) -> Result<(), Failure> {
+        let key = &self.key(name);
+        let delete = |timeout| async move { Ok(within(timeout, self.client.delete(key)).await??) };
+        let Err(error) = self.retries.run(0, delete).await else { return Ok(()) };
+        // Stores differ in how they report a missing file here: Garage 2.2 has an error of its own.
+        let head = |timeout| async move { Ok(within(timeout, self.client.head(key)).await??) };
+        match self.retries.run(0, head).await {
+            Err(error) if error.is_missing_key() => Ok(()),
+            _ => Err(self.failed("delete", name, &error)),
+        }
+    }
+
+    fn canonical_name(&self) -> String {
+        self.location.to_string()
+    }
+}
+
+async fn within<T>(timeout: Duration, work: impl Future<Output = T>) -> Result<T, RequestError> {
+    tokio::time::timeout(timeout, work).await.map_err(|_| RequestError::Timeout(timeout))
+}
+
+/// All items of a response. The timeout is for each, so a slow link is no error.
+async fn collect<T>(
+    mut items: impl Stream<Item = object_store::Result<T>> + Unpin,
+    timeout: Duration,
+) -> Result<Vec<T>, RequestError> {
+    let mut all = Vec::new();
+    while let Some(item) = within(timeout, items.next()).await? {
+        all.push(item?);
+    }
+    Ok(all)
 }

@@ -16,12 +16,14 @@ use stator_tool::failure::Failure;
 use stator_tool::text::ranges;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::{Cluster, Look, is_denied};
 use crate::format::{Backup, Contents, Leaf, Pack, PackEntry, Stored, Time};
 use crate::outage::{Outage, OutageTimer, Reader};
 use crate::paced::Pace;
+use crate::publish::{Draft, Source, begin, publish};
+use crate::seal::random;
 use crate::settings;
 use crate::target::Target;
 
@@ -33,8 +35,6 @@ const AT_ONCE: (usize, usize) = (8, 128);
 const PACK_BYTES: u64 = 16 << 20;
 /// How many packs may be on their way to the target.
 const PACKS_AT_ONCE: usize = 3;
-/// A pack of which less than one such part is still needed is not kept: its objects are copied again.
-const LEAST_PART: u64 = 4;
 /// How many copies of a write may be missing: it is on W nodes, 2 by default.
 const SPARE: usize = 1;
 /// How long to wait for hints on their way before the first partition is read.
@@ -44,6 +44,10 @@ const BUSY: Duration = Duration::from_millis(20);
 const AGAIN: Duration = Duration::from_secs(1);
 /// How often what was copied is noted, in case this process is killed.
 const NOTED_EVERY: Duration = Duration::from_mins(1);
+/// How often a backup begins again because of other backups and prunes.
+const MAX_CONFLICTS: u32 = 30;
+/// How long a backup that has failed or was stopped waits for its last packs, and then for its note.
+const STOP_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A backup that is being made.
 pub struct Saving {
@@ -54,17 +58,17 @@ pub struct Saving {
 }
 
 struct State {
-    backup: Backup,
-    contents: Contents,
+    draft: Draft,
     /// Objects for the next pack, and the leaves that they make up.
     open: Open,
-    writing: JoinSet<Result<(Open, String, u64), Failure>>,
+    writing: JoinSet<Result<WrittenPack, Failure>>,
     /// Follows the speed at which the last full pack was filled.
     pace: Pace,
     noted: Instant,
     copied: u64,
-    /// The last backup of the target, if it has no member in common with this one.
-    of_another_cluster: Option<Time>,
+    /// Objects that were read from the nodes, and are not on the target yet.
+    in_flight: usize,
+    warnings: BTreeSet<String>,
 }
 
 #[derive(Default)]
@@ -76,13 +80,48 @@ struct Open {
     since: Option<Instant>,
 }
 
+struct WrittenPack {
+    entry: PackEntry,
+    leaves: BTreeMap<(u32, u16), Leaf>,
+    objects: usize,
+    file_bytes: u64,
+}
+
 /// Backs up a cluster. Calls `progress` with the number of partitions that are done, and that of all.
 pub async fn save(
     saving: &Saving,
     progress: impl Fn(u32, u32),
 ) -> Result<(Backup, Contents), Failure> {
+    saving.cluster.check_rights().await?;
+    let (mut attempt, mut conflicts) = (None, 0);
+    loop {
+        let (backup, contents) = copy_cluster(saving, attempt, &progress).await?;
+        let Err(conflict) = publish(&saving.target, &backup).await? else {
+            return Ok((backup, contents));
+        };
+        if conflicts == MAX_CONFLICTS {
+            return Err(Failure::new(format!(
+                "the backup has begun {conflicts} times: {conflict}"
+            ))
+            .try_next("run fewer backups and prunes at a time, and check the target"));
+        }
+        saving.outage.lock().await.report(Outage::Conflict(&conflict.to_string()));
+        // Many backups that began together must not collide again.
+        let [seconds] = random().map_err(Failure::new)?;
+        sleep(Duration::from_secs((u32::from(seconds) % (conflicts + 1)).into())).await;
+        // Its new name is a later time, so it must have the writes until then.
+        saving.cluster.forget().await;
+        (attempt, conflicts) = (Some(backup), conflicts + 1);
+    }
+}
+
+/// Copies what has changed, and returns the manifest.
+async fn copy_cluster(
+    saving: &Saving,
+    attempt: Option<Backup>,
+    progress: &impl Fn(u32, u32),
+) -> Result<(Backup, Contents), Failure> {
     let Saving { cluster, state, .. } = saving;
-    cluster.check_rights().await?;
     let look = cluster.settle(SETTLING).await?;
     let count = look.nodes.values().map(|node| node.document.ring_partitions).max();
     let count = count.and_then(|count| PartitionCount::new(u32::try_from(count).ok()?).ok());
@@ -90,7 +129,14 @@ pub async fn save(
         return Err(Failure::new("the node is not a member of a cluster yet")
             .try_next("see `stator cluster status`"));
     };
-    saving.begin_with_the_last(partitions, &look).await?;
+    let members = look.names.keys().map(|node| node.get()).collect();
+    let source = Source { now: Time::now(), partitions, members };
+    let (draft, warnings) = begin(&saving.target, source, attempt).await?;
+    {
+        let mut state = state.lock().await;
+        state.draft = draft;
+        state.warnings.extend(warnings);
+    }
     let mut missing: BTreeMap<u32, BTreeSet<NodeId>> = BTreeMap::new();
     let mut gaps = BTreeSet::new();
     let copies = partitions.all().map(|partition| async move {
@@ -111,13 +157,17 @@ pub async fn save(
     state.lock().await.write_all(&saving.target).await?;
     let look = saving.look(Reader::Settings).await?;
     if !missing.is_empty() {
-        saving.suspend().await?;
+        state.lock().await.suspend(&saving.target).await?;
         return Err(incomplete(&missing, &look));
     }
     saving.outage.lock().await.renew(Reader::Settings);
     let settings = settings::read(&look.first).await?;
     let mut state = state.lock().await;
-    let State { backup, contents, copied, .. } = &mut *state;
+    let State { draft: Draft { backup, contents, .. }, copied, in_flight, .. } = &mut *state;
+    if *in_flight > 0 {
+        return Err(Failure::new(format!("{in_flight} objects were read but not stored"))
+            .try_next("run the backup again"));
+    }
     backup.gaps = settings.gaps;
     if !gaps.is_empty() && !settings.weak.is_empty() {
         backup.gaps.push(format!(
@@ -130,7 +180,6 @@ pub async fn save(
     backup.added_bytes = *copied;
     backup.without_unused_packs(contents);
     backup.set_contents(contents);
-    saving.target.finish(backup).await?;
     Ok((backup.clone(), contents.clone()))
 }
 
@@ -156,14 +205,14 @@ impl Saving {
         report: impl Fn(Outage<'_>) + Send + 'static,
     ) -> Self {
         let state = State {
-            backup: Backup::new(Time::now(), 1),
-            contents: Contents::default(),
+            draft: Draft::default(),
             open: Open::default(),
             writing: JoinSet::new(),
             pace: Pace::default(),
             noted: Instant::now(),
             copied: 0,
-            of_another_cluster: None,
+            in_flight: 0,
+            warnings: BTreeSet::new(),
         };
         Self {
             target: Arc::new(target),
@@ -171,43 +220,6 @@ impl Saving {
             state: Mutex::new(state),
             outage: Mutex::new(OutageTimer::new(timeout, report)),
         }
-    }
-
-    /// Begins with what the last backup has, or the one that was interrupted.
-    async fn begin_with_the_last(
-        &self,
-        partitions: PartitionCount,
-        look: &Look,
-    ) -> Result<(), Failure> {
-        let time = self.target.backups().await?.last().copied();
-        let last = match time {
-            Some(time) => Some(self.target.backup(time).await?),
-            None => None,
-        };
-        let unfinished = self.target.unfinished(time).await;
-        let mut state = self.state.lock().await;
-        state.backup = Backup::new(Time::after(time), partitions.get());
-        state.backup.members = look.names.keys().map(|node| node.get()).collect();
-        let is_foreign = |last: &&Backup| last.is_of_another_cluster(&state.backup);
-        state.of_another_cluster = last.as_ref().filter(is_foreign).map(Backup::began);
-        let base = unfinished.or(last).filter(|base| base.partitions() == Some(partitions));
-        let Some(base) = base else { return Ok(()) };
-        let Some(mut contents) = base.contents() else { return Ok(()) };
-        let present: BTreeSet<String> =
-            self.target.packs().await?.into_iter().map(|(name, ..)| name).collect();
-        let mut used = vec![0_u64; base.packs.len()];
-        contents.leaves().for_each(|(_, _, leaf)| used[leaf.pack as usize] += leaf.bytes);
-        let is_worn = |pack: u32| {
-            let entry = &base.packs[pack as usize];
-            used[pack as usize].saturating_mul(LEAST_PART) < entry.bytes
-                || !present.contains(&entry.name)
-        };
-        for kept in contents.partitions.values_mut() {
-            kept.leaves.retain(|_, leaf| !is_worn(leaf.pack));
-        }
-        state.backup.packs = base.packs;
-        state.contents = contents;
-        Ok(())
     }
 
     /// Copies what has changed in a partition. Returns the nodes that were missing; they are an error if that are too
@@ -227,6 +239,7 @@ impl Saving {
             let own = {
                 let state = self.state.lock().await;
                 state
+                    .draft
                     .contents
                     .partitions
                     .get(&partition)
@@ -330,31 +343,31 @@ impl Saving {
         Ok(())
     }
 
-    /// The backup before this one, if it is of another cluster.
-    pub async fn of_another_cluster(&self) -> Option<Time> {
-        self.state.lock().await.of_another_cluster
+    /// What the user should know about the target.
+    pub async fn warnings(&self) -> BTreeSet<String> {
+        self.state.lock().await.warnings.clone()
     }
 
-    /// Notes what was copied, for the next backup. If that is nothing, the next one begins where this one did.
-    pub async fn suspend(&self) -> Result<(), Failure> {
+    /// Ends a backup that has failed or was stopped. Notes what was copied, unless the target hangs.
+    pub async fn stop(&self) {
         let mut state = self.state.lock().await;
-        state.write_all(&self.target).await?;
-        if state.copied == 0 {
-            return Ok(());
-        }
-        self.target.suspend(state.unfinished(), Pace::default()).await
+        // Both steps only save work for the next backup.
+        let _ = timeout(STOP_TIMEOUT, state.write_all(&self.target)).await;
+        state.writing.shutdown().await;
+        let _ = timeout(STOP_TIMEOUT, state.suspend(&self.target)).await;
     }
 }
 
 impl State {
     fn keep(&mut self, partition: u32, round: u64, copied: CopiedLeaf) {
-        let kept = self.contents.partitions.entry(partition).or_default();
+        let kept = self.draft.contents.partitions.entry(partition).or_default();
         kept.highest = kept.highest.max(round);
         let leaf = copied.leaf.get();
         if copied.objects.is_empty() {
             kept.leaves.remove(&leaf);
             return;
         }
+        self.in_flight += copied.objects.len();
         let mut entry = Leaf { sum: copied.sum, pack: 0, objects: 0, bytes: 0 };
         for (key, state) in copied.objects {
             entry.bytes += state.as_bytes().len() as u64;
@@ -380,15 +393,16 @@ impl State {
         while self.writing.len() >= PACKS_AT_ONCE {
             self.written().await?;
         }
-        let mut open = std::mem::take(&mut self.open);
-        if open.objects.is_empty() {
+        let Open { objects, leaves, bytes, .. } = std::mem::take(&mut self.open);
+        if objects.is_empty() {
             return Ok(());
         }
         let (target, pace) = (Arc::clone(target), self.pace);
+        let pack = Pack { objects, salt: self.draft.salt.clone() };
         self.writing.spawn(async move {
-            let objects = std::mem::take(&mut open.objects);
-            let (name, size) = target.write_pack(Pack { objects }, pace).await?;
-            Ok((open, name, size))
+            let objects = pack.objects.len();
+            let (name, file_bytes) = target.write_pack(pack, pace).await?;
+            Ok(WrittenPack { entry: PackEntry { name, bytes }, leaves, objects, file_bytes })
         });
         Ok(())
     }
@@ -404,20 +418,30 @@ impl State {
     /// Waits for a pack to be on the target. Only then are its leaves part of the backup.
     async fn written(&mut self) -> Result<(), Failure> {
         let Some(written) = self.writing.join_next().await else { return Ok(()) };
-        let (open, name, size) = written.map_err(|error| Failure::new(error.to_string()))??;
-        let pack = self.backup.packs.len() as u32;
-        self.backup.packs.push(PackEntry { name, bytes: open.bytes });
-        self.copied += size;
-        for ((partition, leaf), entry) in open.leaves {
-            let kept = self.contents.partitions.entry(partition).or_default();
+        let written =
+            written.map_err(|error| Failure::new(format!("can't write a pack: {error}")))??;
+        let pack = self.draft.backup.packs.len() as u32;
+        self.draft.backup.packs.push(written.entry);
+        self.copied += written.file_bytes;
+        self.in_flight -= written.objects;
+        for ((partition, leaf), entry) in written.leaves {
+            let kept = self.draft.contents.partitions.entry(partition).or_default();
             kept.leaves.insert(leaf, Leaf { pack, ..entry });
         }
         Ok(())
     }
 
+    /// Notes what is on the target, for the next backup. If that is nothing, the next one begins where this one did.
+    async fn suspend(&self, target: &Target) -> Result<(), Failure> {
+        if self.copied == 0 {
+            return Ok(());
+        }
+        target.suspend(self.unfinished(), Pace::default()).await
+    }
+
     fn unfinished(&self) -> Backup {
-        let mut backup = self.backup.clone();
-        backup.set_contents(&self.contents);
+        let mut backup = self.draft.backup.clone();
+        backup.set_contents(&self.draft.contents);
         backup
     }
 }

@@ -4,14 +4,23 @@ use std::io::{self, Write};
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
+use rand::TryRngCore;
+use rand::rngs::OsRng;
 
-/// The cost of a guess at the key: memory in KiB, and the number of passes over it.
-const GUESS: (u32, u32) = (64 << 10, 3);
+/// The cost of a guess at the key: memory in KiB, and the number of passes over it. Unit tests derive thousands of keys.
+const GUESS: (u32, u32) = if cfg!(test) { (8, 1) } else { (64 << 10, 3) };
 /// The level of compression: more takes much longer, and saves little.
 const LEVEL: i32 = 1;
 
 /// The length of a salt.
 pub(crate) const SALT: usize = 16;
+
+/// Bytes from the system's random source.
+pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    OsRng.try_fill_bytes(&mut bytes).map_err(io::Error::other)?;
+    Ok(bytes)
+}
 
 /// How the files of a target are written.
 pub(crate) struct Seal(Option<RandomizedNonceKey>);
@@ -19,6 +28,10 @@ pub(crate) struct Seal(Option<RandomizedNonceKey>);
 impl Seal {
     pub(crate) const fn plain() -> Self {
         Self(None)
+    }
+
+    pub(crate) const fn encrypts(&self) -> bool {
+        self.0.is_some()
     }
 
     /// Encrypts with a key that is derived from this text.
@@ -47,6 +60,8 @@ impl Seal {
     ) -> io::Result<Vec<u8>> {
         let room = Vec::with_capacity(zstd::zstd_safe::compress_bound(length));
         let mut compressed = zstd::Encoder::new(room, LEVEL)?;
+        // Nothing else shows that a manifest without encryption has changed.
+        compressed.include_checksum(true)?;
         pieces.into_iter().try_for_each(|piece| compressed.write_all(piece.as_ref()))?;
         let mut bytes = compressed.finish()?;
         let Some(key) = &self.0 else { return Ok(bytes) };

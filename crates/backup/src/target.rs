@@ -1,187 +1,161 @@
 //! Where backups are: a folder, or a bucket of an S3-compatible store.
 
-use std::error::Error;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+mod intent;
+mod mark;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use futures_util::TryStreamExt;
-use object_store::local::LocalFileSystem;
-use object_store::path::Path as Name;
-use object_store::{ObjectStore, ObjectStoreExt};
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
 use prost::Message;
-use rand::TryRngCore;
-use rand::rngs::OsRng;
-use serde::{Deserialize, Serialize};
 use stator_tool::failure::Failure;
 
+use self::intent::REVOKED;
+use self::mark::{Key, Mark};
 use crate::background::{Background, PIECE};
+use crate::folder::Folder;
 use crate::format::{Backup, Pack, Time};
 use crate::paced::{Pace, is_partial, write_file};
-use crate::s3;
-use crate::seal::{SALT, Seal};
+use crate::s3::S3;
+use crate::seal::Seal;
+use crate::store::{Entry, Store, create_once};
 
-pub const MARK: &str = "stator-backup.json";
+pub use self::mark::MARK;
+
 const UNFINISHED: &str = "unfinished";
-const S3: &str = "s3://";
-const FORMAT: u32 = 1;
 
-/// The file that says what the others are.
-#[derive(Serialize, Deserialize)]
-struct Mark {
-    format: u32,
-    /// For the key, in base64. None if nothing is encrypted.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    salt: Option<String>,
-    /// Something that only the key opens, in base64.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    check: Option<String>,
+/// What is needed to reach and read a target.
+pub struct Access<'a> {
+    /// The file with the key, if the backups are encrypted.
+    pub key_file: Option<&'a Path>,
+    /// A file with more CAs to trust for an S3 store.
+    pub ca_file: Option<&'a Path>,
+    /// Receives notes for the user, such as why a request is retried.
+    pub notify: Box<dyn Fn(&str) + Send + Sync>,
 }
 
 pub struct Target {
-    store: Arc<dyn ObjectStore>,
-    prefix: Name,
+    store: Box<dyn Store>,
     /// As it was typed.
     place: String,
     seal: Arc<Seal>,
     background: Background,
 }
 
-impl Target {
-    fn at(place: &str, creates: bool) -> Result<Self, Failure> {
-        let ((store, prefix), seal) = (store(place, creates)?, Arc::new(Seal::plain()));
-        Ok(Self { store, prefix, place: place.to_owned(), seal, background: Background::default() })
-    }
+/// Why a pack or a backup can't be used.
+#[derive(Debug)]
+pub(crate) enum ReadError {
+    /// The file is missing or has changed.
+    Damaged(Failure),
+    /// The store has failed or refused, and the file may be intact.
+    Unreadable(Failure),
+}
 
+impl From<ReadError> for Failure {
+    fn from((ReadError::Damaged(failure) | ReadError::Unreadable(failure)): ReadError) -> Self {
+        failure
+    }
+}
+
+impl Target {
     /// Opens a target that has backups.
-    pub async fn open(place: &str, key: Option<&Path>) -> Result<Self, Failure> {
-        let target = Self::at(place, false)?;
-        let Some(mark) = target.mark().await? else {
-            return Err(Failure::usage(format!("there are no backups in {place}"))
-                .try_next("make one with `stator backup`, or name the folder that has them"));
-        };
-        target.with_key(&mark, key)
+    pub async fn open(place: &str, access: Access<'_>) -> Result<Self, Failure> {
+        let key = access.key_file.map(Key::read).transpose()?;
+        Self::open_in(store(place, access)?, place, key.as_ref()).await
     }
 
     /// Opens a target, or prepares a new one. Its backups will be encrypted if there is a key.
-    pub async fn create(place: &str, key: Option<&Path>) -> Result<Self, Failure> {
-        let target = Self::at(place, true)?;
-        if let Some(mark) = target.mark().await? {
-            return target.with_key(&mark, key);
+    pub async fn create(place: &str, access: Access<'_>) -> Result<Self, Failure> {
+        let key = access.key_file.map(Key::read).transpose()?;
+        if !place.contains("://") {
+            std::fs::create_dir_all(place).map_err(|error| match error.kind() {
+                std::io::ErrorKind::AlreadyExists => invalid(place, "it is a file, not a folder"),
+                _ => invalid(place, error),
+            })?;
         }
-        let mut salt = [0; SALT];
-        OsRng.try_fill_bytes(&mut salt).map_err(|error| Failure::new(error.to_string()))?;
-        let salt = key.map(|_| STANDARD.encode(salt));
-        let mut mark = Mark { format: FORMAT, salt, check: None };
-        let target = target.with_key(&mark, key)?;
-        if key.is_some() {
-            let check = target.seal.close(MARK, MARK.as_bytes());
-            let check = check.map_err(|error| Failure::new(error.to_string()))?;
-            mark.check = Some(STANDARD.encode(check));
-        }
-        let text = serde_json::to_vec(&mark).expect("a document has texts for names");
-        target.put(MARK, text).await?;
-        Ok(target)
+        Self::create_in(store(place, access)?, place, key.as_ref()).await
     }
 
-    async fn mark(&self) -> Result<Option<Mark>, Failure> {
-        let Some(text) = self.read(MARK).await? else { return Ok(None) };
-        let mark: Mark = serde_json::from_slice(&text).map_err(|error| {
-            Failure::new(format!("{}/{MARK} can't be read: {error}", self.place))
+    async fn open_in(
+        store: Box<dyn Store>,
+        place: &str,
+        key: Option<&Key>,
+    ) -> Result<Self, Failure> {
+        let Some(mark) = Mark::read(&*store, place).await? else {
+            return Err(Failure::usage(format!("there are no backups in {place}"))
+                .try_next("make one with `stator backup`, or name the folder that has them"));
+        };
+        Ok(Self::new(store, place, mark.unlock(key, place)?))
+    }
+
+    async fn create_in(
+        store: Box<dyn Store>,
+        place: &str,
+        key: Option<&Key>,
+    ) -> Result<Self, Failure> {
+        let seal = match Mark::read(&*store, place).await? {
+            Some(mark) => Some(mark.unlock(key, place)?),
+            None => Mark::create(&*store, key).await?,
+        };
+        match seal {
+            Some(seal) => Ok(Self::new(store, place, seal)),
+            None => Self::open_in(store, place, key).await,
+        }
+    }
+
+    fn new(store: Box<dyn Store>, place: &str, seal: Seal) -> Self {
+        let (place, seal) = (place.to_owned(), Arc::new(seal));
+        Self { store, place, seal, background: Background::default() }
+    }
+
+    pub(crate) fn place(&self) -> &str {
+        &self.place
+    }
+
+    /// Fails if the mark was replaced since the target was opened, as by a first backup with another key.
+    pub(crate) async fn check_mark(&self) -> Result<(), Failure> {
+        let mark = Mark::read(&*self.store, &self.place).await?;
+        if mark.is_some_and(|mark| mark.accepts(&self.seal)) {
+            return Ok(());
+        }
+        Err(Failure::new(format!(
+            "{}/{MARK} was replaced or deleted during the backup",
+            self.place
+        ))
+        .try_next("run it again, and use the same key for all backups in this place"))
+    }
+
+    fn damaged(&self, name: &str, why: impl std::fmt::Display) -> ReadError {
+        ReadError::Damaged(
+            Failure::new(format!("{name} in {} is damaged: {why}", self.place))
+                .try_next("`stator backup verify` finds all damaged files; use an earlier backup"),
+        )
+    }
+
+    /// Seals and writes a large file in the background. `seal` returns its name and its bytes; this, its name and size.
+    async fn write_paced(
+        &self,
+        what: &str,
+        (length, pace): (usize, Pace),
+        seal: impl FnOnce(&dyn Fn()) -> std::io::Result<(String, Vec<u8>)> + Send + 'static,
+    ) -> Result<(String, u64), Failure> {
+        let root = self.store.folder().map(Path::to_owned);
+        let sealed = self.background.run(length, move |give_way| {
+            let (name, bytes) = seal(give_way)?;
+            if let Some(root) = root {
+                write_file(&root, &root.join(&name), &bytes, pace)?;
+            }
+            Ok((name, bytes))
+        });
+        let (name, bytes) = sealed.await.map_err(|error| {
+            Failure::new(format!("can't write {what} in {}: {error}", self.place))
         })?;
-        if mark.format != FORMAT {
-            let format = mark.format;
-            return Err(Failure::new(format!("{} has backups of format {format}", self.place))
-                .try_next("use a newer version of stator"));
+        let size = bytes.len() as u64;
+        if self.store.folder().is_none() {
+            self.store.write(&name, bytes.into()).await?;
         }
-        Ok(Some(mark))
-    }
-
-    fn with_key(self, mark: &Mark, key: Option<&Path>) -> Result<Self, Failure> {
-        let place = &self.place;
-        let salt = mark.salt.as_ref().map(|salt| STANDARD.decode(salt).unwrap_or_default());
-        let seal = match (salt, key) {
-            (None, None) => return Ok(self),
-            (None, Some(_)) => {
-                return Err(Failure::usage(format!("the backups in {place} are not encrypted"))
-                    .try_next("leave out --key-file, or begin with another folder"));
-            }
-            (Some(_), None) => {
-                return Err(Failure::usage(format!("the backups in {place} are encrypted"))
-                    .try_next("name the file with their key: --key-file FILE"));
-            }
-            (Some(salt), Some(file)) => {
-                let failed = |error: std::io::Error| {
-                    Failure::usage(format!("can't use the key file {}: {error}", file.display()))
-                };
-                let text = std::fs::read(file).map_err(failed)?;
-                let text = text.trim_ascii();
-                if text.is_empty() {
-                    return Err(failed(std::io::Error::other("it is empty")));
-                }
-                let salt = salt[..].try_into().unwrap_or([0; SALT]);
-                let seal = Seal::with_key(text, &salt).map_err(failed)?;
-                let check = mark.check.as_ref().and_then(|check| STANDARD.decode(check).ok());
-                if check.is_some_and(|check| seal.open(MARK, check).is_err()) {
-                    let file = file.display();
-                    let what = format!("{file} does not have the key of the backups in {place}");
-                    return Err(Failure::usage(what)
-                        .try_next("name the file that was used for the first backup there"));
-                }
-                seal
-            }
-        };
-        Ok(Self { seal: Arc::new(seal), ..self })
-    }
-
-    fn name(&self, name: &str) -> Name {
-        let parts = name.split('/').map(Into::into);
-        self.prefix.parts().chain(parts).collect()
-    }
-
-    fn failed(&self, what: &str, error: &object_store::Error) -> Failure {
-        let place = &self.place;
-        if let object_store::Error::PermissionDenied { .. }
-        | object_store::Error::Unauthenticated { .. } = error
-        {
-            return Failure::new(format!("can't {what} in {place}: the credentials are refused"))
-                .try_next(
-                    "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and what this key may do",
-                );
-        }
-        let causes = std::iter::successors(Some(error as &dyn Error), |&error| error.source());
-        let of_the_disk = causes.filter(|cause| cause.is::<std::io::Error>()).last();
-        // The rest may be a whole document.
-        let text = of_the_disk.filter(|_| !place.starts_with(S3)).unwrap_or(error).to_string();
-        let line = text.lines().next().unwrap_or_default();
-        Failure::new(format!("can't {what} in {place}: {line}"))
-    }
-
-    async fn read(&self, name: &str) -> Result<Option<Vec<u8>>, Failure> {
-        let found = match self.store.get(&self.name(name)).await {
-            Ok(found) => found.bytes().await,
-            Err(object_store::Error::NotFound { .. }) => return Ok(None),
-            Err(error) => Err(error),
-        };
-        let found = found.map_err(|error| self.failed(&format!("read {name}"), &error))?;
-        Ok(Some(found.into()))
-    }
-
-    async fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), Failure> {
-        let put = self.store.put(&self.name(name), bytes.into()).await;
-        put.map(drop).map_err(|error| self.failed(&format!("write {name}"), &error))
-    }
-
-    fn damaged(&self, name: &str, why: impl std::fmt::Display) -> Failure {
-        Failure::new(format!("{name} in {} is damaged: {why}", self.place))
-            .try_next("`stator backup verify` finds all damaged files; use an earlier backup")
-    }
-
-    /// The path of a file, if the target is a folder.
-    fn path(&self, name: &str) -> Option<PathBuf> {
-        (!self.place.starts_with(S3)).then(|| Path::new(&self.place).join(name))
+        Ok((name, size))
     }
 
     /// Writes a pack. Returns its name and its size.
@@ -190,10 +164,8 @@ impl Target {
         pack: Pack,
         pace: Pace,
     ) -> Result<(String, u64), Failure> {
-        let (seal, folder) = (Arc::clone(&self.seal), self.path("packs"));
-        let is_folder = folder.is_some();
-        let length = pack.encoded_len();
-        let closed = self.background.run(length, move |give_way| {
+        let (seal, length) = (Arc::clone(&self.seal), pack.encoded_len());
+        let written = self.write_paced("a pack", (length, pace), move |give_way| {
             let pieces = pack.into_pieces(PIECE).inspect(|_| give_way());
             let bytes = seal.close_pieces("pack", length, pieces)?;
             let mut hash = blake3::Hasher::new();
@@ -201,160 +173,167 @@ impl Target {
                 give_way();
                 hash.update(piece);
             }
-            let name = hash.finalize().to_hex().to_string();
-            if let Some(folder) = folder {
-                write_file(&folder, &folder.join(&name), &bytes, pace)?;
-            }
-            Ok((name, bytes))
+            Ok((format!("packs/{}", hash.finalize()), bytes))
         });
-        let (name, bytes) = closed.await.map_err(|error| {
-            Failure::new(format!("can't write a pack in {}: {error}", self.place))
-        })?;
-        let size = bytes.len() as u64;
-        if !is_folder {
-            self.put(&format!("packs/{name}"), bytes).await?;
-        }
-        Ok((name, size))
+        let (file, size) = written.await?;
+        Ok((file.trim_start_matches("packs/").to_owned(), size))
     }
 
     /// Reads a pack, and checks that nothing in it has changed.
-    pub(crate) async fn read_pack(&self, name: &str) -> Result<Pack, Failure> {
+    pub(crate) async fn read_pack(&self, name: &str) -> Result<Pack, ReadError> {
         let file = format!("packs/{name}");
-        let Some(bytes) = self.read(&file).await? else {
+        let Ok(hash) = blake3::Hash::from_hex(name) else {
+            return Err(self.damaged("a backup", "it has an invalid name of a pack"));
+        };
+        let Some(bytes) = self.store.read(&file).await.map_err(ReadError::Unreadable)? else {
             return Err(self.damaged(&file, "it is missing"));
         };
-        let (seal, name) = (Arc::clone(&self.seal), name.to_owned());
+        let seal = Arc::clone(&self.seal);
         let opened = tokio::task::spawn_blocking(move || {
-            if blake3::hash(&bytes).to_hex().as_str() != name {
+            if blake3::hash(&bytes) != hash {
                 return Err("its contents have changed".to_owned());
             }
-            let plain = seal.open("pack", bytes).map_err(|error| error.to_string())?;
-            Pack::decode(bytes::Bytes::from(plain)).map_err(|error| error.to_string())
+            let plain = seal.open("pack", bytes.into()).map_err(|error| error.to_string())?;
+            Pack::decode(Bytes::from(plain)).map_err(|error| error.to_string())
         });
-        let opened = opened.await.map_err(|error| Failure::new(error.to_string()))?;
+        let opened = opened.await.map_err(|error| ReadError::Unreadable(Failure::new(error)))?;
         opened.map_err(|why| self.damaged(&file, why))
     }
 
-    async fn read_backup(&self, name: &str) -> Result<Option<Backup>, Failure> {
-        let Some(bytes) = self.read(name).await? else { return Ok(None) };
-        let plain = self.seal.open(name, bytes).map_err(|error| self.damaged(name, error))?;
-        Backup::decode(&plain[..]).map(Some).map_err(|error| self.damaged(name, error))
+    async fn read_manifest(&self, name: &str) -> Result<Option<Backup>, ReadError> {
+        let bytes = self.store.read(name).await.map_err(ReadError::Unreadable)?;
+        let Some(bytes) = bytes else { return Ok(None) };
+        let plain =
+            self.seal.open(name, bytes.into()).map_err(|error| self.damaged(name, error))?;
+        let backup = Backup::decode(&plain[..]).map_err(|error| self.damaged(name, error))?;
+        if backup.partitions().is_none() || backup.contents().is_none() {
+            return Err(self.damaged(name, "its index is invalid"));
+        }
+        Ok(Some(backup))
     }
 
-    /// Writes a complete backup.
-    pub(crate) async fn finish(&self, backup: &Backup) -> Result<(), Failure> {
+    /// Writes the manifest of a complete backup. Returns false if another backup has its name.
+    pub(crate) async fn create_backup(&self, backup: &Backup) -> Result<bool, Failure> {
         let name = format!("backups/{}", backup.began());
-        let bytes = self.seal.close(&name, &backup.encode_to_vec());
-        self.put(&name, bytes.map_err(|error| Failure::new(error.to_string()))?).await?;
-        self.delete(UNFINISHED).await
+        let bytes = self.seal.close(&name, &backup.encode_to_vec()).map_err(Failure::new)?;
+        create_once(&*self.store, &name, bytes.into()).await
     }
 
     /// Writes what a backup has copied so far, for the next one.
     pub(crate) async fn suspend(&self, backup: Backup, pace: Pace) -> Result<(), Failure> {
-        let (seal, paths) = (Arc::clone(&self.seal), self.path("packs").zip(self.path(UNFINISHED)));
-        let (length, is_folder) = (backup.encoded_len(), paths.is_some());
-        let closed = self.background.run(length, move |give_way| {
+        let (seal, length) = (Arc::clone(&self.seal), backup.encoded_len());
+        let written = self.write_paced(UNFINISHED, (length, pace), move |give_way| {
             let plain = backup.encode_to_vec();
             let pieces = plain.chunks(PIECE).inspect(|_| give_way());
-            let bytes = seal.close_pieces(UNFINISHED, length, pieces)?;
-            if let Some((packs, file)) = paths {
-                write_file(&packs, &file, &bytes, pace)?;
-            }
-            Ok(bytes)
+            Ok((UNFINISHED.to_owned(), seal.close_pieces(UNFINISHED, length, pieces)?))
         });
-        let bytes = closed.await.map_err(|error| {
-            Failure::new(format!("can't write {UNFINISHED} in {}: {error}", self.place))
-        })?;
-        if is_folder { Ok(()) } else { self.put(UNFINISHED, bytes).await }
+        written.await.map(drop)
     }
 
-    /// The backup that is under way or was interrupted, unless the last complete one has overtaken it.
+    /// The backup that is running or was interrupted, unless the last complete one has overtaken it.
     pub async fn unfinished(&self, last: Option<Time>) -> Option<Backup> {
         // It only saves work. If it is damaged, the next backup copies more.
-        let found = self.read_backup(UNFINISHED).await.ok().flatten();
+        let found = self.read_manifest(UNFINISHED).await.ok().flatten();
         found.filter(|backup| last < Some(backup.began()))
+    }
+
+    pub(crate) async fn delete_unfinished(&self) -> Result<(), Failure> {
+        self.store.delete(UNFINISHED).await
+    }
+
+    async fn times(&self, folder: &str) -> Result<BTreeSet<Time>, Failure> {
+        let files = self.store.list(folder).await?;
+        Ok(files.iter().filter_map(|file| Time::of_file(&file.name)).collect())
+    }
+
+    /// The times of all manifests, also of revoked backups.
+    pub(crate) async fn manifests(&self) -> Result<BTreeSet<Time>, Failure> {
+        self.times("backups").await
     }
 
     /// When the backups began, the oldest first.
     pub async fn backups(&self) -> Result<Vec<Time>, Failure> {
-        let prefix = self.name("backups");
-        let all: Vec<_> = self
-            .store
-            .list(Some(&prefix))
-            .try_collect()
-            .await
-            .map_err(|error| self.failed("list the backups", &error))?;
-        let time = |name: &Name| name.filename()?.parse().ok();
-        let mut times: Vec<Time> = all.iter().filter_map(|found| time(&found.location)).collect();
-        times.sort_unstable();
-        Ok(times)
+        // In this order: a manifest may be written after its revocation.
+        let manifests = self.manifests().await?;
+        Ok(manifests.difference(&self.times(REVOKED).await?).copied().collect())
     }
 
-    /// A complete backup.
-    pub async fn backup(&self, time: Time) -> Result<Backup, Failure> {
-        let found = self.read_backup(&format!("backups/{time}")).await?;
-        found.ok_or_else(|| {
-            Failure::usage(format!("there is no backup of {time} in {}", self.place))
-                .try_next(format!("see all with `stator backup list {}`", self.place))
-        })
+    pub(crate) async fn read_backup(&self, time: Time) -> Result<Option<Backup>, ReadError> {
+        let found = self.read_manifest(&format!("backups/{time}")).await?;
+        Ok(found.map(|backup| backup.named(time)))
     }
 
-    /// Deletes a file, if it is there.
-    pub(crate) async fn delete(&self, name: &str) -> Result<(), Failure> {
-        let Err(error) = self.store.delete(&self.name(name)).await else { return Ok(()) };
-        // Stores differ in how they report a missing file here: Garage 2.2 has an error of its own.
-        match self.store.head(&self.name(name)).await {
-            Err(object_store::Error::NotFound { .. }) => Ok(()),
-            _ => Err(self.failed(&format!("delete {name}"), &error)),
+    /// A complete backup; none if there is none of this time, or a prune has deleted it.
+    pub async fn find(&self, time: Time) -> Result<Option<Backup>, Failure> {
+        Ok(self.read_backup(time).await?)
+    }
+
+    /// The backup that a user has named, or else the latest.
+    pub async fn backup(&self, time: Option<Time>) -> Result<Backup, Failure> {
+        let times = self.backups().await?;
+        let found = match time.or(times.last().copied()).filter(|time| times.contains(time)) {
+            Some(time) => self.find(time).await?,
+            None => None,
+        };
+        found.ok_or_else(|| self.no_backup(time))
+    }
+
+    /// The error for a target without a backup of this time, or without any.
+    pub fn no_backup(&self, time: Option<Time>) -> Failure {
+        let place = &self.place;
+        match time {
+            Some(time) => Failure::usage(format!("there is no backup of {time} in {place}"))
+                .try_next(format!("see all with `stator backup list {place}`")),
+            None => Failure::usage(format!("there is no complete backup in {place}")).try_next(
+                "make one with `stator backup`, which continues one that was interrupted",
+            ),
         }
     }
 
-    /// The packs and the remains of killed processes, with their sizes and ages. The folder may have other people's files too.
-    pub(crate) async fn packs(&self) -> Result<Vec<(String, u64, Duration)>, Failure> {
-        let prefix = self.name("packs");
-        let all: Vec<_> = self
-            .store
-            .list(Some(&prefix))
-            .try_collect()
-            .await
-            .map_err(|error| self.failed("list the packs", &error))?;
-        let pack = |found: object_store::ObjectMeta| {
-            let written = SystemTime::from(found.last_modified);
-            let age = SystemTime::now().duration_since(written).unwrap_or_default();
-            let name = found.location.filename()?;
-            let is_pack = blake3::Hash::from_hex(name).is_ok() || is_partial(name);
-            is_pack.then(|| (name.to_owned(), found.size, age))
-        };
-        Ok(all.into_iter().filter_map(pack).collect())
+    pub(crate) async fn delete_backup(&self, time: Time) -> Result<(), Failure> {
+        self.store.delete(&format!("backups/{time}")).await
+    }
+
+    pub(crate) async fn delete_pack(&self, name: &str) -> Result<(), Failure> {
+        self.store.delete(&format!("packs/{name}")).await
+    }
+
+    /// The packs and the remains of killed processes. The folder may have other people's files too.
+    pub(crate) async fn packs(&self) -> Result<Vec<Entry>, Failure> {
+        let mut files = self.store.list("packs").await?;
+        files.retain(|file| blake3::Hash::from_hex(&file.name).is_ok() || is_partial(&file.name));
+        Ok(files)
     }
 }
 
-/// The store behind a target's name, and the folder within it.
-fn store(place: &str, creates: bool) -> Result<(Arc<dyn ObjectStore>, Name), Failure> {
-    let wrong = |why: String| {
-        Failure::usage(format!("{place}: {why}"))
-            .try_next("name a folder, or an S3-compatible store as s3://BUCKET/FOLDER")
-    };
-    if let Some(rest) = place.strip_prefix(S3) {
-        let (bucket, folder) = rest.split_once('/').unwrap_or((rest, ""));
-        if bucket.is_empty() {
-            return Err(wrong("the name of the bucket is missing".to_owned()));
+#[cfg(test)]
+impl Target {
+    pub(crate) fn in_memory(store: crate::store::memory::Memory) -> Self {
+        store.files().entry(MARK.to_owned()).or_insert(r#"{"format":1}"#.into());
+        Self::new(Box::new(store), "memory", Seal::plain())
+    }
+}
+
+fn invalid(place: &str, why: impl std::fmt::Display) -> Failure {
+    Failure::usage(format!("{place}: {why}"))
+        .try_next("name a folder, or an S3-compatible store as s3://BUCKET/FOLDER")
+}
+
+/// The store behind a target's name.
+fn store(place: &str, access: Access<'_>) -> Result<Box<dyn Store>, Failure> {
+    match place.split_once("://") {
+        Some(("s3", rest)) => {
+            let location = rest.parse().map_err(|why| invalid(place, why))?;
+            Ok(Box::new(S3::open(location, access.ca_file, access.notify)?))
         }
-        let folder = Name::parse(folder).map_err(|error| wrong(error.to_string()))?;
-        return Ok((s3::open(bucket)?, folder));
+        Some((scheme, _)) => Err(invalid(place, format!("{scheme} is not supported"))),
+        None => match std::fs::metadata(place) {
+            Ok(metadata) if metadata.is_dir() => Ok(Box::new(Folder::new(place))),
+            Ok(_) => Err(invalid(place, "it is a file, not a folder")),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                Err(invalid(place, "there is no such folder"))
+            }
+            Err(error) => Err(invalid(place, error)),
+        },
     }
-    if let Some((scheme, _)) = place.split_once("://") {
-        return Err(wrong(format!("{scheme} is not supported")));
-    }
-    if creates {
-        std::fs::create_dir_all(place).map_err(|error| match error.kind() {
-            std::io::ErrorKind::AlreadyExists => wrong("it is a file, not a folder".to_owned()),
-            _ => wrong(error.to_string()),
-        })?;
-    }
-    let folder = LocalFileSystem::new_with_prefix(place).map_err(|error| match error {
-        _ if !Path::new(place).exists() => wrong("there is no such folder".to_owned()),
-        error => wrong(error.to_string()),
-    })?;
-    Ok((Arc::new(folder.with_fsync(true)), Name::default()))
 }

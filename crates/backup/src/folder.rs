@@ -1,0 +1,116 @@
+//! A target on a file system.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use stator_tool::failure::Failure;
+
+use crate::paced::{Pace, create_file, write_file};
+use crate::store::{Created, Entry, Store};
+
+pub(crate) struct Folder {
+    root: PathBuf,
+}
+
+impl Folder {
+    pub(crate) fn new(root: impl Into<PathBuf>) -> Self {
+        Self { root: root.into() }
+    }
+
+    /// Runs an operation on a blocking thread. It gets the root and the path of the file.
+    async fn execute<T: Send + 'static>(
+        &self,
+        verb: &str,
+        name: &str,
+        operation: impl FnOnce(&Path, &Path) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let (root, path) = (self.root.clone(), self.root.join(name));
+        let result = tokio::task::spawn_blocking(move || operation(&root, &path)).await;
+        result.map_err(io::Error::other).flatten().map_err(|error| {
+            Failure::new(format!("can't {verb} {name} in {}: {error}", self.root.display()))
+        })
+    }
+}
+
+#[async_trait]
+impl Store for Folder {
+    async fn read(&self, name: &str) -> Result<Option<Bytes>, Failure> {
+        self.execute("read", name, |_, path| {
+            // Reading a pipe or a device might never end.
+            if !if_found(fs::metadata(path))?.is_some_and(|metadata| metadata.is_file()) {
+                return Ok(None);
+            }
+            Ok(if_found(fs::read(path))?.map(Bytes::from))
+        })
+        .await
+    }
+
+    async fn write(&self, name: &str, bytes: Bytes) -> Result<(), Failure> {
+        let write = move |root: &Path, path: &Path| write_file(root, path, &bytes, Pace::default());
+        self.execute("write", name, write).await
+    }
+
+    async fn create(&self, name: &str, bytes: Bytes) -> Result<Created, Failure> {
+        self.execute("write", name, move |root, path| create_file(root, path, &bytes)).await
+    }
+
+    async fn list(&self, folder: &str) -> Result<Vec<Entry>, Failure> {
+        self.execute("list", folder, |_, path| {
+            let mut entries = Vec::new();
+            for found in if_found(fs::read_dir(path))?.into_iter().flatten() {
+                let found = found?;
+                let Ok(name) = found.file_name().into_string() else { continue };
+                let metadata = if_found(fs::metadata(found.path()))?;
+                let Some(metadata) = metadata.filter(fs::Metadata::is_file) else { continue };
+                let age = metadata.modified()?.elapsed().unwrap_or_default();
+                entries.push(Entry { name, bytes: metadata.len(), age });
+            }
+            Ok(entries)
+        })
+        .await
+    }
+
+    async fn delete(&self, name: &str) -> Result<(), Failure> {
+        self.execute("delete", name, |root, path| {
+            if_found(fs::remove_file(path))?;
+            // After a power failure, a backup must not come back without its packs.
+            let folder = if_found(File::open(path.parent().unwrap_or(root)))?;
+            folder.map_or(Ok(()), |folder| folder.sync_all())
+        })
+        .await
+    }
+
+    fn canonical_name(&self) -> String {
+        self.root.canonicalize().as_ref().unwrap_or(&self.root).display().to_string()
+    }
+
+    fn folder(&self) -> Option<&Path> {
+        Some(&self.root)
+    }
+}
+
+fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_conditional_write_leaves_an_existing_file_alone() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let folder = Folder::new(dir.path());
+        for (text, expected) in [("first", Created::Written), ("second", Created::Exists)] {
+            assert_eq!(folder.create("a/b", text.into()).await.expect("writable"), expected);
+        }
+        assert_eq!(folder.read("a/b").await.expect("readable"), Some("first".into()));
+        assert_eq!(folder.list("packs").await.expect("readable").len(), 0, "no partial file");
+    }
+}
