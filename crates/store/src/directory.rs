@@ -10,6 +10,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 pub use self::open_error::OpenError;
+use crate::file_system;
 
 /// Both engines lock this file.
 pub(crate) const LOCK: &str = "lock";
@@ -37,7 +38,10 @@ pub fn once_free<T, E>(
 pub(crate) fn lock(dir: &Path) -> Result<File, OpenError> {
     let opened = OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(LOCK));
     let file = opened.map_err(|error| OpenError::from_io(dir, error))?;
-    match once_free(|| file.try_lock(), |error| matches!(error, TryLockError::WouldBlock)) {
+    match once_free(
+        || file_system::try_lock(&file),
+        |error| matches!(error, TryLockError::WouldBlock),
+    ) {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(OpenError::InUse { dir: dir.to_path_buf() }),
         Err(TryLockError::Error(error)) => Err(OpenError::from_io(dir, error)),

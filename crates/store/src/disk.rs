@@ -56,6 +56,9 @@ pub(crate) trait WriteFile: Send + Sync {
         Ok(false)
     }
 
+    /// Shortens the file.
+    fn truncate(&self, length: u64) -> io::Result<()>;
+
     /// Makes the file's contents and length durable. After an error, what was written since the last sync
     /// may be lost, even if it can still be read and later syncs succeed.
     fn sync(&self) -> io::Result<()>;

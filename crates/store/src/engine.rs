@@ -34,7 +34,7 @@ use crate::index::{Entries, Entry, Levels, Memtable, Merge, index_key, op_key};
 use crate::log::{Gap, Log, LogWriter, Place};
 use crate::poison::Poison;
 use crate::salvage::just_after;
-use crate::{limits, range, record};
+use crate::{file_system, limits, range, record};
 
 /// How many memtables may be full: half a gigabyte of log with values of 1 KiB.
 const MOST_SEALED: usize = 8;
@@ -57,6 +57,11 @@ impl Sizes {
     fn is_full(&self, memtable: &Memtable) -> bool {
         memtable.bytes() >= self.memtable || memtable.logged() >= self.logged
     }
+
+    /// How much of the log's prepared space is left to later starts, each of which commits a small record.
+    const fn headroom(&self) -> u64 {
+        self.segment / 256
+    }
 }
 
 pub(crate) struct Engine {
@@ -68,6 +73,8 @@ pub(crate) struct Engine {
     upkeep: Mutex<Upkeep>,
     /// Whether deletions are kept for good, since they hide what an older store has.
     keeps_deletions: AtomicBool,
+    /// False until the first commit, which may use the log's headroom.
+    has_committed: AtomicBool,
     poison: Poison,
     /// Called between pieces of background work.
     rest: OnceLock<Box<dyn Fn() + Send + Sync>>,
@@ -127,23 +134,53 @@ impl View {
 }
 
 impl Engine {
-    /// Makes changes durable and visible, together or not at all. Returns whether there was room for them.
+    /// Makes changes durable and visible, together or not at all. Returns whether there was room for them. If
+    /// not, they may still take effect once there is, before any later change.
     pub(crate) fn commit(&self, batches: &[Batch]) -> Result<bool, StoreError> {
         limits::check_batches(batches)?;
-        self.write(&mut *self.writer()?, batches)
+        let mut writer = self.writer()?;
+        let is_retry = writer.pending() == Some(batches);
+        let is_finished = self.finish_pending(&mut writer)?;
+        if is_retry || !is_finished {
+            return Ok(is_finished);
+        }
+        let is_first = !self.has_committed.load(Ordering::Relaxed);
+        let headroom = if is_first { 0 } else { self.sizes.headroom() };
+        let is_written = self.write(&mut writer, batches, headroom)?;
+        self.has_committed.fetch_or(is_written, Ordering::Relaxed);
+        Ok(is_written)
     }
 
-    fn write(&self, writer: &mut LogWriter, batches: &[Batch]) -> Result<bool, StoreError> {
+    /// Completes the frame that has run out of room, if there is one. Returns whether new ones can follow.
+    fn finish_pending(&self, writer: &mut LogWriter) -> Result<bool, StoreError> {
+        self.poison.check()?;
+        let Some(batches) = writer.pending().map(<[Batch]>::to_vec) else { return Ok(true) };
+        self.append(writer, &batches)
+    }
+
+    fn write(
+        &self,
+        writer: &mut LogWriter,
+        batches: &[Batch],
+        headroom: u64,
+    ) -> Result<bool, StoreError> {
         self.poison.check()?;
         if batches.iter().all(Batch::is_empty) {
             return Ok(true);
         }
-        match writer.reserve(batches) {
+        match writer.reserve(batches, headroom) {
             Err(error) if is_full(&error) => return Ok(false),
             reserved => reserved.map_err(|error| self.fail("the log", &error))?,
         }
-        let places = writer.write(batches);
-        let places = places.map_err(|error| self.poison.set("a write to the log", error))?;
+        self.append(writer, batches)
+    }
+
+    /// Writes a frame whose place is reserved. A copy-on-write file system may have no room for it all the same.
+    fn append(&self, writer: &mut LogWriter, batches: &[Batch]) -> Result<bool, StoreError> {
+        let places = match writer.write(batches) {
+            Err(error) if is_full(&error) => return Ok(false),
+            written => written.map_err(|error| self.poison.set("a write to the log", error))?,
+        };
         // The background work may have met an error that concerns what was just written.
         self.poison.check()?;
         let view = self.view();
@@ -181,9 +218,12 @@ impl Engine {
             unknown.extend(known.is_none().then_some(op));
         }
         let mut writer = self.writer()?;
+        if !self.finish_pending(&mut writer)? {
+            return Ok(false);
+        }
         let view = self.view();
         let unknown = unknown.into_iter().filter(|op| view.in_memory(&op_key(op)).is_none());
-        self.write(&mut writer, &[unknown.cloned().collect()])
+        self.write(&mut writer, &[unknown.cloned().collect()], self.sizes.headroom())
     }
 
     pub(crate) fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
@@ -422,8 +462,8 @@ impl Engine {
 
 /// Whether the disk, or the number of files that may be open, left no room. There may be some later.
 fn is_full(error: &io::Error) -> bool {
-    let is_disk = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-    is_disk || matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+    file_system::is_full(error)
+        || matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 fn read_failed(keyspace: Keyspace, key: &[u8], error: &io::Error) -> StoreError {

@@ -13,11 +13,12 @@
 //!
 //! The contract: synced data survives a crash, a batch is stored whole or not at all, and a value whose
 //! bytes changed on disk is an error that names its key, never data. An engine that failed to write or
-//! sync accepts no more writes.
+//! sync accepts no more writes, unless it only lacked room.
 
 mod directory;
 mod disk;
 mod engine;
+pub mod file_system;
 mod index;
 mod limits;
 mod log;
@@ -37,5 +38,5 @@ pub use log::Gap;
 pub use log_store::LogStore;
 pub use lsm::{FjallSettings, FjallStore, TornTail};
 pub use memory::{MemoryDisk, MemorySnapshot, MemoryStore};
-pub use on_disk::{DiskEngine, DiskSettings, Opened, acquit, open_on_disk};
+pub use on_disk::{DiskEngine, DiskSettings, Opened, acquit, open_on_disk, release_spare};
 pub use salvage::{copy_range, copy_readable, damage_in, is_readable};

@@ -90,7 +90,7 @@ pub(crate) struct Log {
     segments: Segments,
 }
 
-/// Writes frames, for one thread. After an error of [`Self::write`] it must not be used again.
+/// Writes frames, for one thread. After an error of [`Self::write`], the next write must repeat [`Self::pending`].
 pub(crate) struct LogWriter {
     log: Arc<Log>,
     segment: Segment,
@@ -101,6 +101,8 @@ pub(crate) struct LogWriter {
     /// The number of the first frame that this writer has put into the segment.
     first: u64,
     buffer: Vec<u8>,
+    /// The changes of a frame whose write has failed.
+    pending: Option<Vec<Batch>>,
     end_mark: EndMark,
 }
 
@@ -119,12 +121,8 @@ impl Log {
         let segments = Segments::open(Arc::clone(disk), segment_bytes, from.segment)?;
         let log = Arc::new(Self { id, segment_bytes, segments });
         let segments = &log.segments;
-        let mut replay = Replay::new(id, from, apply);
-        for segment in segments.numbers(from.segment..) {
-            replay.segment(segment, segments)?;
-        }
-        replay.finish(Mark::read(&**disk, id)?, segments)?;
-        let Replay { last, torn, gap, .. } = replay;
+        let mark = Mark::read(&**disk, id)?;
+        let Replay { last, torn, gap, .. } = Replay::run(id, from, mark, segments, apply)?;
         if let Some(gap) = gap {
             return Ok(OpenedLog { log, writer: Err(gap), torn: None });
         }
@@ -132,7 +130,9 @@ impl Log {
         let (mut used, mut number, mut place) = (from.segment, 1, None);
         if let Some(last) = last {
             // After a failed sync, the system may show a frame that is not on the disk.
-            segments.write_over(last.segment, &last.bytes, last.at)?;
+            if last.end() > mark.end {
+                segments.write_over(last.segment, &last.bytes, last.at)?;
+            }
             end_mark.advance(last.end())?;
             (used, number) = (last.segment + 1, last.number + 1);
             let end = last.end().at;
@@ -158,9 +158,35 @@ impl Log {
             number,
             first: number,
             buffer: Vec::new(),
+            pending: None,
             end_mark,
         };
         Ok(OpenedLog { log, writer: Ok(writer), torn })
+    }
+
+    /// Gives back about `bytes` of the segments behind a closed log's last frame, unless they are `in_use`. Returns how much
+    /// that was. Writes no data.
+    pub(crate) fn release_spare(
+        disk: &Arc<dyn Disk>,
+        id: u64,
+        from: Position,
+        in_use: impl Fn(u64) -> bool,
+        bytes: u64,
+    ) -> io::Result<u64> {
+        let segments = Segments::open(Arc::clone(disk), 0, from.segment)?;
+        let (mark, mut skip) = (Mark::read(&**disk, id)?, |_, _| ());
+        let Replay { last, gap: None, .. } = Replay::run(id, from, mark, &segments, &mut skip)?
+        else {
+            return Ok(0);
+        };
+        let spares = segments.numbers(last.map_or(from.segment, |last| last.segment) + 1..);
+        let mut released = 0;
+        for segment in spares.into_iter().filter(|segment| !in_use(*segment)) {
+            if released < bytes {
+                released += segments::shrink(&**disk, segment, bytes - released)?;
+            }
+        }
+        Ok(released)
     }
 
     /// The change at a place; none if it is damaged, or was freed.
@@ -234,8 +260,9 @@ impl Log {
 }
 
 impl LogWriter {
-    /// Makes sure that there is room for the changes. If there is none on the disk, this can be tried again.
-    pub(crate) fn reserve(&mut self, batches: &[Batch]) -> io::Result<()> {
+    /// Makes sure that there is room for the changes, and for `headroom` bytes after them. If there is none on the disk,
+    /// this can be tried again.
+    pub(crate) fn reserve(&mut self, batches: &[Batch], headroom: u64) -> io::Result<()> {
         let length = format::frame_len(batches.iter().flat_map(Batch::ops)) as u64;
         if self.at > 0 && self.at + length > self.segment.bytes {
             self.log.segments.filled(self.number - self.first, self.at);
@@ -244,11 +271,26 @@ impl LogWriter {
         if length > self.segment.bytes {
             self.log.segments.extend(&mut self.segment, length)?;
         }
+        if self.at + length + headroom > self.segment.bytes {
+            self.log.segments.prepare_next()?;
+        }
         Ok(())
+    }
+
+    /// The changes of a failed write. Any part of their frame may be on the disk, and the end mark may cover it. So no
+    /// other frame may take its place, but the same bytes can be written again.
+    pub(crate) fn pending(&self) -> Option<&[Batch]> {
+        self.pending.as_deref()
     }
 
     /// Makes all changes durable, together or not at all. Returns their places, in the same order.
     pub(crate) fn write(&mut self, batches: &[Batch]) -> io::Result<Vec<Place>> {
+        let written = self.write_frame(batches);
+        self.pending = written.is_err().then(|| batches.to_vec());
+        written
+    }
+
+    fn write_frame(&mut self, batches: &[Batch]) -> io::Result<Vec<Place>> {
         let ops = batches.iter().flat_map(Batch::ops);
         let home = self.log.home(self.segment.number);
         self.buffer.clear();

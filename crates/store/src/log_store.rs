@@ -20,8 +20,8 @@ use std::fs::{self, File};
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,10 +31,10 @@ use stator_core::protocol::store::{
 
 use self::threads::Threads;
 use crate::directory::{OpenError, lock, suspect, write_durably};
-use crate::disk::{self, Folder};
+use crate::disk::{self, Disk, Folder};
 use crate::engine::{Engine, Sizes};
 use crate::salvage::just_after;
-use crate::{TornTail, limits, record};
+use crate::{TornTail, file_system, limits, record};
 
 const MIB: u64 = 1 << 20;
 const SIZES: Sizes = Sizes {
@@ -66,6 +66,8 @@ pub struct LogStore {
     /// How many microseconds of the last write were syncs.
     synced_for: AtomicU64,
     torn_tail: Option<TornTail>,
+    /// The batches that the last write had committed when it ran out of room.
+    committed: Mutex<Vec<Batch>>,
     _lock: File,
 }
 
@@ -87,7 +89,7 @@ impl LogStore {
 
     fn open_with(dir: &Path, sizes: Sizes, keeps_deletions: bool) -> Result<Self, OpenError> {
         let io = |error| OpenError::from_io(dir, error);
-        fs::create_dir_all(dir).map_err(io)?;
+        file_system::create_dir_all(dir).map_err(io)?;
         let lock = lock(dir)?;
         mark(dir)?;
         let folder = Folder::open(dir.join("data"), OPEN_FILES).map_err(io)?;
@@ -105,7 +107,16 @@ impl LogStore {
         let threads = Threads::start(&engine, dir).map_err(io)?;
         let torn_tail = flaws.torn.map(|bytes| TornTail { bytes });
         let (dir, syncs, synced_for) = (dir.to_owned(), AtomicU64::new(0), AtomicU64::new(0));
-        Ok(Self { dir, threads, engine, syncs, synced_for, torn_tail, _lock: lock })
+        let committed = Mutex::default();
+        Ok(Self { dir, threads, engine, syncs, synced_for, torn_tail, committed, _lock: lock })
+    }
+
+    /// See [`crate::release_spare`].
+    pub(crate) fn release_spare(dir: &Path, bytes: u64) -> Result<u64, OpenError> {
+        let io = |error| OpenError::from_io(dir, error);
+        let _lock = lock(dir)?;
+        let disk: Arc<dyn Disk> = Arc::new(Folder::open(dir.join("data"), OPEN_FILES).map_err(io)?);
+        Engine::release_spare(&disk, bytes).map_err(io)
     }
 
     /// What was left out of the log's end at opening.
@@ -118,10 +129,24 @@ impl LogStore {
         &self,
         commit: impl Fn(&Engine) -> Result<bool, StoreError>,
     ) -> Result<(), StoreError> {
-        self.threads.wait_until(&self.engine, || Ok(!self.engine.is_behind()))?;
-        self.threads.wait_until(&self.engine, || commit(&self.engine))?;
+        self.threads.catch_up(&self.engine)?;
+        self.threads.wait_for_room(&self.engine, || commit(&self.engine))?;
         self.syncs.fetch_add(1, Ordering::Relaxed);
         self.threads.wake(&self.engine);
+        Ok(())
+    }
+
+    /// Commits batches in groups. A retry continues behind the committed ones: a crash after the first group was written
+    /// again would leave it on top of the second.
+    fn write_groups(&self, batches: &[Batch]) -> Result<(), StoreError> {
+        let committed = || self.committed.lock().unwrap_or_else(PoisonError::into_inner);
+        let earlier = std::mem::take(&mut *committed());
+        let mut count = if batches.starts_with(&earlier) { earlier.len() } else { 0 };
+        for group in limits::groups(&batches[count..], MOST_AT_ONCE) {
+            self.write_by(|engine| engine.commit(group))
+                .inspect_err(|_| *committed() = batches[..count].to_vec())?;
+            count += group.len();
+        }
         Ok(())
     }
 
@@ -141,7 +166,7 @@ fn mark(dir: &Path) -> Result<(), OpenError> {
             Err(OpenError::Format { dir: dir.to_owned(), found })
         }
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io(error)),
-        _ if dir.join("data").exists() => {
+        _ if file_system::exists(&dir.join("data")) => {
             let detail = format!("its file {MARKER:?} is missing or empty, but it has data");
             Err(OpenError::damaged(dir, detail))
         }
@@ -169,8 +194,7 @@ impl Store for LogStore {
     fn write(&self, batches: &[Batch]) -> Result<(), StoreError> {
         limits::check_batches(batches)?;
         let before = disk::synced_for();
-        let mut groups = limits::groups(batches, MOST_AT_ONCE);
-        let written = groups.try_for_each(|group| self.write_by(|engine| engine.commit(group)));
+        let written = self.write_groups(batches);
         let took = disk::synced_for().saturating_sub(before);
         self.synced_for.store(took.as_micros() as u64, Ordering::Relaxed);
         written

@@ -92,8 +92,8 @@ impl FjallStore {
 
     fn is_short_of_room(&self) -> bool {
         let objects = self.keyspaces.get(Keyspace::Objects);
-        rustix::fs::statvfs(&self.dir)
-            .is_ok_and(|disk| disk.f_bavail * disk.f_frsize < upkeep::bytes(objects))
+        crate::file_system::space(&self.dir)
+            .is_ok_and(|disk| disk.free_bytes < upkeep::bytes(objects))
     }
 
     /// Stops all writes and marks the store as suspect for its next opening.

@@ -81,6 +81,12 @@ pub fn open_on_disk(dir: &Path, settings: &DiskSettings) -> Result<Opened, OpenE
     Ok(Opened { store, torn_tail, suspicion, gap, lacks_room })
 }
 
+/// Gives about `bytes` of the space that the closed store in `dir` has prepared for future writes back to the file system.
+/// Returns how much that was. This lets a node start on a full copy-on-write file system, where every write needs room.
+pub fn release_spare(dir: &Path, bytes: u64) -> Result<u64, OpenError> {
+    if LogStore::is_in(dir) { LogStore::release_spare(dir, bytes) } else { Ok(0) }
+}
+
 /// Clears the suspicion of the store in `dir`, which was checked.
 pub fn acquit(dir: &Path) -> io::Result<()> {
     suspect::clear(dir)

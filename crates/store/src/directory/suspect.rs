@@ -13,6 +13,7 @@ use std::path::Path;
 use stator_core::protocol::store::StoreError;
 
 use super::write_durably;
+use crate::file_system;
 
 pub(crate) const MARK: &str = "suspect";
 
@@ -40,7 +41,7 @@ pub(crate) fn get(dir: &Path) -> io::Result<Option<String>> {
 
 /// Removes the mark durably.
 pub(crate) fn clear(dir: &Path) -> io::Result<()> {
-    match fs::remove_file(dir.join(MARK)) {
+    match file_system::remove_file(&dir.join(MARK)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => File::open(dir)?.sync_all(),
     }

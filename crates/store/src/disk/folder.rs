@@ -3,7 +3,7 @@
 mod readers;
 
 use std::cell::Cell;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use self::readers::Readers;
 use super::{Disk, ReadFile, WriteFile};
+use crate::file_system;
 
 thread_local! {
     static SYNCED_FOR: Cell<Duration> = const { Cell::new(Duration::ZERO) };
@@ -33,8 +34,8 @@ impl Folder {
     /// Opens the folder, which is created if it is missing. At most `most_open` of its files are open to be
     /// read.
     pub(crate) fn open(path: PathBuf, most_open: usize) -> io::Result<Self> {
-        if !path.exists() {
-            fs::create_dir_all(&path)?;
+        if !file_system::exists(&path) {
+            file_system::create_dir_all(&path)?;
             path.parent().map_or(Ok(()), |parent| File::open(parent)?.sync_all())?;
         }
         Ok(Self { path, readers: Readers::new(most_open) })
@@ -60,17 +61,17 @@ impl Disk for Folder {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.path.join(name))
+        file_system::remove_file(&self.path.join(name))
     }
 
     fn rename(&self, name: &str, new: &str) -> io::Result<()> {
-        fs::rename(self.path.join(name), self.path.join(new))
+        file_system::rename(&self.path.join(name), &self.path.join(new))
     }
 
     fn names(&self) -> io::Result<Vec<String>> {
-        let entries = fs::read_dir(&self.path)?;
-        let names = entries.map(|entry| Ok(entry?.file_name().into_string().unwrap_or_default()));
-        names.collect()
+        let paths = file_system::entries(&self.path)?;
+        let names = paths.iter().filter_map(|path| path.file_name()?.to_str());
+        Ok(names.map(str::to_owned).collect())
     }
 
     fn sync_names(&self) -> io::Result<()> {
@@ -85,10 +86,11 @@ impl WriteFile for File {
 
     #[cfg(target_os = "linux")]
     fn allocate(&self, length: u64) -> io::Result<bool> {
-        match rustix::fs::fallocate(self, rustix::fs::FallocateFlags::empty(), 0, length) {
-            Err(rustix::io::Errno::OPNOTSUPP) => Ok(false),
-            done => Ok(done.map(|()| true)?),
-        }
+        allocate_by(|| rustix::fs::fallocate(self, rustix::fs::FallocateFlags::empty(), 0, length))
+    }
+
+    fn truncate(&self, length: u64) -> io::Result<()> {
+        self.set_len(length)
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -96,6 +98,18 @@ impl WriteFile for File {
         let synced = self.sync_data();
         SYNCED_FOR.set(SYNCED_FOR.get() + began.elapsed());
         synced
+    }
+}
+
+/// Calls `fallocate`. Returns false if the file system or a sandbox does not support it.
+#[cfg(target_os = "linux")]
+fn allocate_by(fallocate: impl FnMut() -> rustix::io::Result<()>) -> io::Result<bool> {
+    use rustix::io::Errno;
+
+    let Err(error) = file_system::retry(fallocate) else { return Ok(true) };
+    match Errno::from_io_error(&error) {
+        Some(Errno::OPNOTSUPP | Errno::INVAL | Errno::NOSYS) => Ok(false),
+        _ => Err(error),
     }
 }
 

@@ -26,6 +26,8 @@ pub(crate) enum Fault {
     Full,
     /// The same, but what has its space can still be written, as on most real disks.
     FullToNewData,
+    /// Every write needs space, as on btrfs and ZFS. There is only as much as was freed since.
+    FullCopyOnWrite,
     /// The power fails: this call and all later ones fail, until [`SimulatedDisk::restart`].
     PowerFailure,
 }
@@ -46,6 +48,8 @@ struct State {
     /// How many calls have changed the disk.
     calls: u64,
     fault: Option<(u64, Fault)>,
+    /// The bytes that were freed and not written again since the fault was set.
+    freed: usize,
     largest_sync: usize,
 }
 
@@ -84,7 +88,8 @@ impl SimulatedDisk {
 
     /// Makes the call with this number fail.
     pub(crate) fn fail_at(&self, call: u64, fault: Fault) {
-        self.state().fault = Some((call, fault));
+        let mut state = self.state();
+        (state.fault, state.freed) = (Some((call, fault)), 0);
     }
 
     /// Switches the machine off and on again: of what was not synced, `random` sectors and changes to names
@@ -138,12 +143,13 @@ impl SimulatedDisk {
 
     /// Counts a call that changes the disk. Fails if it is due to fail.
     fn changing(&self) -> Result<MutexGuard<'_, State>, (MutexGuard<'_, State>, io::Error)> {
-        self.changing_with(|_| false)
+        self.changing_with(0, |_| false)
     }
 
-    /// The same for a call that may need space.
+    /// The same for a call that writes `bytes` and may need space.
     fn changing_with(
         &self,
+        bytes: usize,
         needs_space: impl FnOnce(&State) -> bool,
     ) -> Result<MutexGuard<'_, State>, (MutexGuard<'_, State>, io::Error)> {
         let mut state = self.state();
@@ -154,6 +160,13 @@ impl SimulatedDisk {
             Some((at, Fault::FullOnce)) if call == at => io::ErrorKind::StorageFull.into(),
             Some((at, Fault::Full)) if call >= at => io::ErrorKind::StorageFull.into(),
             Some((at, Fault::FullToNewData)) if call >= at && needs_space(&state) => {
+                io::ErrorKind::StorageFull.into()
+            }
+            Some((at, Fault::FullCopyOnWrite)) if call >= at => {
+                if let Some(left) = state.freed.checked_sub(bytes) {
+                    state.freed = left;
+                    return Ok(state);
+                }
                 io::ErrorKind::StorageFull.into()
             }
             Some((at, Fault::PowerFailure)) if call >= at => io::Error::other("no power"),
@@ -167,7 +180,7 @@ impl SimulatedDisk {
         is_new: bool,
         changes: impl FnOnce(&mut State) -> io::Result<Vec<NameChange>>,
     ) -> io::Result<()> {
-        let mut state = self.changing_with(|_| is_new).map_err(|(_, error)| error)?;
+        let mut state = self.changing_with(0, |_| is_new).map_err(|(_, error)| error)?;
         let changes = changes(&mut state)?;
         changes.iter().cloned().for_each(|changed| change(&mut state.seen, changed));
         state.unsynced.push(changes);
@@ -210,7 +223,7 @@ impl Disk for SimulatedDisk {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         self.change_names(false, |state| {
-            state.find(name)?;
+            state.freed += state.files[state.find(name)?].durable.len();
             Ok(vec![(name.to_owned(), None)])
         })
     }
@@ -268,7 +281,7 @@ impl WriteFile for Open {
     fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
         // A failed write may have written a part.
         let grows = |state: &State| state.files[self.id].seen.len() < at as usize + bytes.len();
-        let (mut state, outcome, written) = match self.disk.changing_with(grows) {
+        let (mut state, outcome, written) = match self.disk.changing_with(bytes.len(), grows) {
             Ok(state) => (state, Ok(()), bytes),
             Err((state, error)) => (state, Err(error), &bytes[..bytes.len() / 2]),
         };
@@ -278,6 +291,16 @@ impl WriteFile for Open {
         file.unreadable.retain(|sector| !sectors.contains(sector));
         file.unsynced.push((at as usize, written.to_vec()));
         outcome
+    }
+
+    fn truncate(&self, length: u64) -> io::Result<()> {
+        let mut state = self.disk.changing().map_err(|(_, error)| error)?;
+        let file = &mut state.files[self.id];
+        let freed = file.durable.len().saturating_sub(length as usize);
+        file.seen.truncate(length as usize);
+        file.durable.truncate(length as usize);
+        state.freed += freed;
+        Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {

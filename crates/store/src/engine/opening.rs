@@ -12,7 +12,7 @@ use super::upkeep::Upkeep;
 use super::{Engine, Sizes, View};
 use crate::disk::Disk;
 use crate::index::{Levels, Memtable, Table, table_number};
-use crate::log::{DamagedValue, Log, OpenedLog, Place, Position, segment_name};
+use crate::log::{DamagedValue, Log, OpenedLog, Place, segment_name};
 use crate::poison::Poison;
 
 /// What the log had that can't be used.
@@ -52,8 +52,7 @@ impl Engine {
                 }
             }
         };
-        let flushed = state.segments.get(&state.replay_from).map_or(0, |usage| usage.end);
-        let from = Position { segment: state.replay_from, at: flushed };
+        let from = state.replay_position();
         let in_use = |segment| state.segments.contains_key(&segment);
         let log_of = (state.log, sizes.segment);
         let OpenedLog { log, writer, torn } = Log::open(&disk, log_of, from, in_use, &mut enter)?;
@@ -70,6 +69,7 @@ impl Engine {
             view: RwLock::new(Arc::new(view)),
             upkeep: Mutex::new(upkeep),
             keeps_deletions: AtomicBool::new(false),
+            has_committed: AtomicBool::new(false),
             poison: Poison::default(),
             rest: OnceLock::new(),
         };
@@ -78,6 +78,13 @@ impl Engine {
             engine.stop(&gap.to_string());
         }
         Ok((engine, Flaws { torn, damaged, missing }))
+    }
+
+    /// Gives back about `bytes` of a closed store's prepared segments. Returns how much that was.
+    pub(crate) fn release_spare(disk: &Arc<dyn Disk>, bytes: u64) -> io::Result<u64> {
+        let Some((_, state)) = State::read_newest(&**disk)? else { return Ok(0) };
+        let in_use = |segment| state.segments.contains_key(&segment);
+        Log::release_spare(disk, state.log, state.replay_position(), in_use, bytes)
     }
 }
 

@@ -9,6 +9,7 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::Disk;
+use crate::log::Position;
 
 const EXTENSION: &str = ".state";
 
@@ -40,19 +41,30 @@ impl Usage {
 }
 
 impl State {
-    /// Reads the newest state and its number; none if the store is new.
+    /// Reads the newest state and its number, and makes it durable; none if the store is new.
     pub(super) fn newest(disk: &dyn Disk) -> io::Result<Option<(u64, Self)>> {
+        let Some((number, state)) = Self::read_newest(disk)? else { return Ok(None) };
+        // After a failed sync, the system may show a state that is not on the disk.
+        let file = disk.open(&name(number))?;
+        file.write_at(&read(disk, number)?, 0)?;
+        file.sync()?;
+        disk.sync_names()?;
+        Ok(Some((number, state)))
+    }
+
+    /// Where the replay of the log begins.
+    pub(super) fn replay_position(&self) -> Position {
+        let flushed = self.segments.get(&self.replay_from).map_or(0, |usage| usage.end);
+        Position { segment: self.replay_from, at: flushed }
+    }
+
+    /// Reads the newest state and its number, and writes nothing.
+    pub(super) fn read_newest(disk: &dyn Disk) -> io::Result<Option<(u64, Self)>> {
         let names = disk.names()?;
         let mut numbers: Vec<u64> = names.iter().filter_map(|name| number(name)).collect();
         numbers.sort_unstable();
         for number in numbers.iter().rev() {
-            let bytes = read(disk, *number)?;
-            if let Some(state) = Self::decode(&bytes)? {
-                // After a failed sync, the system may show a state that is not on the disk.
-                let file = disk.open(&name(*number))?;
-                file.write_at(&bytes, 0)?;
-                file.sync()?;
-                disk.sync_names()?;
+            if let Some(state) = Self::decode(&read(disk, *number)?)? {
                 return Ok(Some((*number, state)));
             }
         }

@@ -1,6 +1,7 @@
 //! The whole engine on a simulated disk: crashes, failed calls and full disks between any two steps.
 
 mod faults;
+mod full_disk;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -347,7 +347,11 @@ impl Engine {
 
     /// Writes values again at the end of the log, unless they were replaced meanwhile.
     fn move_values(&self, mut values: Vec<(Place, WriteOp)>) -> Result<(), StoreError> {
+        let full = || self.fail("cleaning the log", &io::ErrorKind::StorageFull.into());
         let mut writer = self.writer()?;
+        if !self.finish_pending(&mut writer)? {
+            return Err(full());
+        }
         let view = self.view();
         // Whoever calls this is the only one to change tables, so a newer entry can only be in memory.
         values.retain(|(place, op)| {
@@ -359,9 +363,7 @@ impl Engine {
                 batch.put(keyspace, key, value);
             }
         }
-        let is_written = self.write(&mut writer, &[batch])?;
-        is_written
-            .then_some(())
-            .ok_or_else(|| self.fail("cleaning the log", &io::ErrorKind::StorageFull.into()))
+        let is_written = self.write(&mut writer, &[batch], self.sizes.headroom())?;
+        is_written.then_some(()).ok_or_else(full)
     }
 }

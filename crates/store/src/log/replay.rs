@@ -76,8 +76,15 @@ impl Found {
 }
 
 impl<'a> Replay<'a> {
-    pub(super) fn new(log: u64, from: Position, apply: Apply<'a>) -> Self {
-        Self {
+    /// Replays all segments from `from` on.
+    pub(super) fn run(
+        log: u64,
+        from: Position,
+        mark: Mark,
+        segments: &Segments,
+        apply: Apply<'a>,
+    ) -> io::Result<Self> {
+        let mut replay = Self {
             log,
             from,
             apply,
@@ -86,11 +93,16 @@ impl<'a> Replay<'a> {
             torn: None,
             ends_unreadable: false,
             gap: None,
+        };
+        for segment in segments.numbers(from.segment..) {
+            replay.segment(segment, segments)?;
         }
+        replay.finish(mark, segments)?;
+        Ok(replay)
     }
 
     /// Reads the next segment.
-    pub(super) fn segment(&mut self, segment: u64, segments: &Segments) -> io::Result<()> {
+    fn segment(&mut self, segment: u64, segments: &Segments) -> io::Result<()> {
         let Some(file) = segments.get(segment) else { return Ok(()) };
         let (bytes, unreadable) = read_all(&*file)?;
         let (bytes, home) = (Bytes::from(bytes), Home { log: self.log, segment });
@@ -150,7 +162,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Ends the replay, with or without the last frame.
-    pub(super) fn finish(&mut self, mark: Mark, segments: &Segments) -> io::Result<()> {
+    fn finish(&mut self, mark: Mark, segments: &Segments) -> io::Result<()> {
         let synced = mark.end.max(self.from);
         if self.next.as_ref().is_some_and(|next| next.is_whole() || next.end() <= synced) {
             self.take();

@@ -159,6 +159,11 @@ impl Segments {
         }
     }
 
+    /// Makes sure that a segment is ready.
+    pub(super) fn prepare_next(&self) -> io::Result<()> {
+        if self.spares().ready.is_empty() { self.prepare_one(1) } else { Ok(()) }
+    }
+
     /// Prepares segments until enough are ready. What fails for want of room can be tried again.
     pub(super) fn prepare(&self) -> io::Result<()> {
         while self.spares().ready.len() < AHEAD {
@@ -213,6 +218,20 @@ impl Segments {
     fn spares(&self) -> MutexGuard<'_, Spares> {
         self.spares.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Shortens a segment without frames by `bytes`, or removes it if it has no more. Returns how much was freed.
+pub(super) fn shrink(disk: &dyn Disk, number: u64, bytes: u64) -> io::Result<u64> {
+    let length = disk.reader(&name(number)).length()?;
+    if length <= bytes {
+        disk.remove(&name(number))?;
+        disk.sync_names()?;
+        return Ok(length);
+    }
+    let file = disk.open(&name(number))?;
+    file.truncate(length - bytes)?;
+    file.sync()?;
+    Ok(bytes)
 }
 
 /// Fills a part of a file with zeros, and syncs it.

@@ -51,7 +51,7 @@ fn put(key: u32, value: Vec<u8>) -> Batch {
 
 impl LogWriter {
     fn commit(&mut self, batches: &[Batch]) -> io::Result<Vec<Place>> {
-        self.reserve(batches)?;
+        self.reserve(batches, 0)?;
         self.write(batches)
     }
 }

@@ -105,7 +105,7 @@ fn a_writer_that_finds_no_room_is_told_so_and_can_go_on_later() {
     let write = |number: u16| {
         let mut batch = Batch::new();
         batch.put(Keyspace::Objects, number.to_be_bytes().to_vec().into(), vec![1; 9_000].into());
-        threads.wait_until(&engine, || engine.commit(std::slice::from_ref(&batch)))
+        threads.wait_for_room(&engine, || engine.commit(std::slice::from_ref(&batch)))
     };
     write(0).expect("written");
     disk.fail_at(disk.calls() + 50, Fault::FullToNewData);
@@ -147,4 +147,30 @@ fn the_space_of_deleted_objects_comes_back() {
         store.reclaim();
         thread::sleep(Duration::from_millis(5));
     }
+}
+
+#[test]
+fn a_retry_does_not_write_old_values_over_newer_ones() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = LogStore::open(dir.path()).expect("opens");
+    // Each is a group of its own.
+    let batches = [1, 2, 3].map(|byte| {
+        let mut batch = Batch::new();
+        batch.put(Keyspace::Objects, vec![1].into(), vec![byte; MOST_AT_ONCE / 2 + 1].into());
+        batch
+    });
+    // As after a write that found no room for its third group.
+    store.write(&batches[..2]).expect("written");
+    *store.committed.lock().expect("not poisoned") = batches[..2].to_vec();
+    store.write(&batches).expect("written");
+    assert_eq!(store.stats().syncs, 3);
+    store.write(&batches).expect("written");
+    assert_eq!(store.stats().syncs, 6, "only a retry skips batches");
+}
+
+#[test]
+fn a_commit_without_room_ends_although_the_threads_need_none() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = LogStore::open(dir.path()).expect("opens");
+    assert!(matches!(store.write_by(|_| Ok(false)), Err(StoreError::Full(_))));
 }

@@ -116,11 +116,26 @@ impl Threads {
         Ok(())
     }
 
-    /// Waits until `is_done`. It is an error if the threads find no room for what they do, and with it none for
-    /// the writer.
-    pub(super) fn wait_until(
+    /// Waits while the background work is far behind. It is an error if the threads find no room for it.
+    pub(super) fn catch_up(&self, engine: &Engine) -> Result<(), StoreError> {
+        self.wait_until(engine, None, || Ok(!engine.is_behind()))
+    }
+
+    /// Repeats `commit` for a moment while it finds no room, since the threads may free some.
+    pub(super) fn wait_for_room(
         &self,
         engine: &Engine,
+        commit: impl Fn() -> Result<bool, StoreError>,
+    ) -> Result<(), StoreError> {
+        // On a copy-on-write file system, a commit can lack room while the threads need none.
+        self.wait_until(engine, Some("there is no room for a write to the log"), commit)
+    }
+
+    /// Waits until `is_done`. Gives up if the threads or the caller have an obstacle.
+    fn wait_until(
+        &self,
+        engine: &Engine,
+        own_obstacle: Option<&str>,
         is_done: impl Fn() -> Result<bool, StoreError>,
     ) -> Result<(), StoreError> {
         let began = Instant::now();
@@ -131,6 +146,7 @@ impl Threads {
             }
             engine.health()?;
             let obstacle = self.shared.lock().obstacle.clone();
+            let obstacle = obstacle.or_else(|| own_obstacle.map(str::to_owned));
             if let Some(why) = obstacle.filter(|_| began.elapsed() > PATIENCE) {
                 return Err(StoreError::Full(why));
             }

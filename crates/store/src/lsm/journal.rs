@@ -81,8 +81,7 @@ pub(super) fn repair(dir: &Path) -> Result<Option<TornTail>, JournalError> {
 /// The journals in `dir`, oldest first.
 pub(super) fn list(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut journals = Vec::new();
-    for entry in std::fs::read_dir(dir)? {
-        let path = entry?.path();
+    for path in crate::file_system::entries(dir)? {
         if let Some(number) = number(&path) {
             journals.push((number, path));
         }
@@ -152,7 +151,7 @@ fn read_without_trailing_zeros(reader: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut rest = Vec::new();
     let mut zeros = 0;
     loop {
-        let length = reader.read(&mut chunk)?;
+        let length = crate::file_system::retry(|| reader.read(&mut chunk))?;
         if length == 0 {
             rest.truncate(rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
             return Ok(rest);
@@ -249,7 +248,7 @@ impl<R: Read> Input<'_, R> {
 /// Disk space of the journals in `dir`, in bytes. Unreadable ones count as zero.
 pub(super) fn disk_bytes(dir: &Path) -> u64 {
     let journals = list(dir).unwrap_or_default();
-    let files = journals.iter().filter_map(|(_, path)| std::fs::metadata(path).ok());
+    let files = journals.iter().filter_map(|(_, path)| crate::file_system::metadata(path).ok());
     files.map(|file| allocated(&file)).sum()
 }
 

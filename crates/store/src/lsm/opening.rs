@@ -15,6 +15,7 @@ use super::newest_journal::NewestJournal;
 use super::upkeep::Reclaim;
 use super::{FjallSettings, FjallStore};
 use crate::directory::{OpenError, lock, once_free};
+use crate::file_system;
 use crate::poison::Poison;
 use crate::spaces::PerKeyspace;
 
@@ -30,7 +31,7 @@ const MARKER_CONTENT: &[u8] = b"FJL\x03";
 /// Whether a directory has a store of this engine.
 pub(super) fn is_in(dir: &Path) -> bool {
     fs::read(dir.join(MARKER)).is_ok_and(|marker| marker.starts_with(&MARKER_CONTENT[..3]))
-        || dir.join(TABLES).exists()
+        || file_system::exists(&dir.join(TABLES))
 }
 
 pub(super) fn is_known(dir: &Path) -> bool {
@@ -38,7 +39,7 @@ pub(super) fn is_known(dir: &Path) -> bool {
 }
 
 pub(super) fn open(dir: &Path, settings: &FjallSettings) -> Result<FjallStore, OpenError> {
-    fs::create_dir_all(dir).map_err(|error| OpenError::from_io(dir, error))?;
+    file_system::create_dir_all(dir).map_err(|error| OpenError::from_io(dir, error))?;
     let torn_tail = recover(dir)?;
     let open = || {
         Database::builder(dir)
@@ -95,13 +96,13 @@ fn recover(dir: &Path) -> Result<Option<TornTail>, OpenError> {
 /// is written last, so without it there is at most an empty journal. Anything more is data that has lost
 /// its marker, and is left alone.
 fn remove_unfinished(dir: &Path) -> Result<(), OpenError> {
-    let has_tables = fs::read_dir(dir.join(TABLES)).is_ok_and(|mut tables| tables.next().is_some());
+    let has_tables = file_system::entries(&dir.join(TABLES)).is_ok_and(|tables| !tables.is_empty());
     if has_tables {
         let detail = format!("its file {MARKER:?} is missing or empty, but it has data");
         return Err(OpenError::damaged(dir, detail));
     }
     for name in [FIRST_JOURNAL, MARKER] {
-        match fs::remove_file(dir.join(name)) {
+        match file_system::remove_file(&dir.join(name)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(OpenError::from_io(dir, error));
             }

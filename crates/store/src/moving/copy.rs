@@ -15,6 +15,7 @@ use super::{Stores, directory};
 use crate::FjallStore;
 use crate::directory::{suspect, write_durably};
 use crate::engine::Found;
+use crate::file_system;
 use crate::salvage::just_after;
 use crate::spaces;
 
@@ -86,7 +87,7 @@ fn step(stores: &Stores) -> Result<bool, StoreError> {
         stores.new.engine.keep_deletions(false);
     }
     remove(&directory::old(&stores.dir)).map_err(failed)?;
-    match fs::remove_file(stores.dir.join(PROGRESS)) {
+    match file_system::remove_file(&stores.dir.join(PROGRESS)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error)),
         _ => Ok(true),
     }
@@ -157,28 +158,28 @@ fn progress(dir: &Path) -> (usize, Bytes) {
 /// Whether the disk has room for more than the new store needs for its own work.
 fn has_room(stores: &Stores) -> bool {
     let needed = stores.spare_bytes.max(2 * stores.new.stats().upkeep_bytes);
-    rustix::fs::statvfs(&stores.dir).is_ok_and(|disk| disk.f_bavail * disk.f_frsize > needed)
+    file_system::space(&stores.dir).is_ok_and(|disk| disk.free_bytes > needed)
 }
 
 fn remove(dir: &Path) -> io::Result<()> {
-    let entries = match fs::read_dir(dir) {
+    let entries = match file_system::entries(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
-    for entry in entries {
-        let path = entry?.path();
-        if path.is_dir() {
+    for path in entries {
+        let metadata = file_system::metadata(&path)?;
+        if metadata.is_dir() {
             remove(&path)?;
             continue;
         }
         let file = OpenOptions::new().write(true).open(&path)?;
-        let mut length = file.metadata()?.len();
+        let mut length = metadata.len();
         while length > SHORTENED_BY {
             length -= SHORTENED_BY;
             file.set_len(length)?;
             thread::sleep(PAUSE);
         }
-        fs::remove_file(&path)?;
+        file_system::remove_file(&path)?;
     }
-    fs::remove_dir(dir)
+    file_system::retry(|| fs::remove_dir(dir))
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use super::copy::PROGRESS;
 use crate::directory::{LOCK, OpenError, lock, suspect, write_durably};
 use crate::log_store::{FORMAT, MARKER};
-use crate::{DiskEngine, DiskSettings, FjallStore, LogStore};
+use crate::{DiskEngine, DiskSettings, FjallStore, LogStore, file_system};
 
 /// The new marker, until it is whole.
 const NEW_MARKER: &str = "version.new";
@@ -33,15 +33,16 @@ pub(crate) enum Layers {
 impl Layers {
     pub(crate) fn of(dir: &Path, settings: &DiskSettings) -> io::Result<Self> {
         if LogStore::is_in(dir) {
-            let is_moving = old(dir).try_exists()? || dir.join(PROGRESS).try_exists()?;
+            let is_moving = file_system::try_exists(&old(dir))?
+                || file_system::try_exists(&dir.join(PROGRESS))?;
             return Ok(if is_moving { Self::Both } else { Self::New });
         }
         match (FjallStore::is_in(dir), settings.engine) {
             (false, DiskEngine::Log) => Ok(Self::New),
             (true, DiskEngine::Log) if FjallStore::is_known(dir) => {
-                let disk = rustix::fs::statvfs(dir)?;
+                let disk = file_system::space(dir)?;
                 let needed = bytes_in(dir)? + settings.spare_bytes;
-                Ok(match needed.saturating_sub(disk.f_bavail * disk.f_frsize) {
+                Ok(match needed.saturating_sub(disk.free_bytes) {
                     0 => Self::Both,
                     lacking => Self::Old { lacks_room: Some(lacking) },
                 })
@@ -53,10 +54,9 @@ impl Layers {
 
 /// How much of the disk the files of a directory take.
 fn bytes_in(dir: &Path) -> io::Result<u64> {
-    let bytes = fs::read_dir(dir)?.map(|entry| {
-        let entry = entry?;
-        let found = entry.metadata()?;
-        if found.is_dir() { bytes_in(&entry.path()) } else { Ok(found.blocks() * 512) }
+    let bytes = file_system::entries(dir)?.into_iter().map(|path| {
+        let found = file_system::retry(|| fs::symlink_metadata(&path))?;
+        if found.is_dir() { bytes_in(&path) } else { Ok(found.blocks() * 512) }
     });
     bytes.sum()
 }
@@ -68,20 +68,20 @@ pub(super) fn set_fjall_aside(dir: &Path) -> Result<(), OpenError> {
     let move_files = || {
         let old = old(dir);
         if !LogStore::is_in(dir) {
-            fs::create_dir_all(&old)?;
+            file_system::create_dir_all(&old)?;
             write_durably(&old, MARKER, &fs::read(dir.join(MARKER))?)?;
             // If somebody removes the old store, the next start notices.
             write_durably(dir, PROGRESS, &[])?;
             write_durably(dir, NEW_MARKER, FORMAT)?;
-            fs::rename(dir.join(NEW_MARKER), dir.join(MARKER))?;
+            file_system::rename(&dir.join(NEW_MARKER), &dir.join(MARKER))?;
             File::open(dir)?.sync_all()?;
-        } else if !old.try_exists()? {
+        } else if !file_system::try_exists(&old)? {
             return Ok(());
         }
-        for entry in fs::read_dir(dir)? {
-            let entry = entry?;
-            if !is_ours(&entry.file_name().to_string_lossy()) {
-                fs::rename(entry.path(), old.join(entry.file_name()))?;
+        for path in file_system::entries(dir)? {
+            let name = path.file_name().unwrap_or_default();
+            if !is_ours(&name.to_string_lossy()) {
+                file_system::rename(&path, &old.join(name))?;
             }
         }
         File::open(&old)?.sync_all()?;

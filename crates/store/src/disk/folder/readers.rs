@@ -2,7 +2,7 @@
 //! open. So the one that was not read for the longest time is closed, and opened again when it is needed.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Display, Path, PathBuf};
@@ -12,6 +12,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 use rustix::io::Errno;
 
 use crate::disk::ReadFile;
+use crate::file_system;
 
 /// The lock is never held while a file is opened, read or closed.
 pub(super) struct Readers {
@@ -103,7 +104,7 @@ impl Reader {
 
 impl ReadFile for Reader {
     fn length(&self) -> io::Result<u64> {
-        Ok(fs::metadata(&self.path).map_err(|error| self.missing(error))?.len())
+        Ok(file_system::metadata(&self.path).map_err(|error| self.missing(error))?.len())
     }
 
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<()> {

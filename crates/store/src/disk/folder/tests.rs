@@ -39,3 +39,19 @@ fn any_number_of_files_is_read_and_few_are_open() {
     drop(files);
     assert_eq!(folder.open_to_read(), 0);
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn fallocate_is_retried_if_interrupted_and_skipped_if_unsupported() {
+    use rustix::io::Errno;
+
+    for (result, expected) in [
+        (Ok(()), Some(true)),
+        (Err(Errno::INVAL), Some(false)),
+        (Err(Errno::OPNOTSUPP), Some(false)),
+        (Err(Errno::NOSPC), None),
+    ] {
+        let mut results = [Err(Errno::INTR), result].into_iter();
+        assert_eq!(allocate_by(|| results.next().expect("two calls")).ok(), expected, "{result:?}");
+    }
+}

@@ -69,7 +69,7 @@ impl Run {
         assert!(contents(&self.engine) == self.acknowledged, "{fault:?} at call {call}: {error}");
         if self.engine.health().is_err() {
             // What the log may have lost can't be written again.
-            assert!(fault == Fault::Error || error.contains("a write to the log"), "{error}");
+            assert_eq!(fault, Fault::Error, "{error}");
             let refused = self.engine.commit(&[batch(0)]).expect_err("nothing more is written");
             assert!(matches!(refused, StoreError::Poisoned(_)), "{refused}");
             self.stops += 1;

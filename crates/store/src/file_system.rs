@@ -1,0 +1,109 @@
+//! File system calls that are retried when a signal interrupts them, as it can on FUSE and network file systems.
+//!
+//! The standard library retries only calls that open, sync or truncate a file, or read or write a whole buffer.
+
+use std::fs::{self, File, Metadata, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Repeats a call until it is not interrupted.
+pub fn retry<T, E: Into<io::Error>>(mut call: impl FnMut() -> Result<T, E>) -> io::Result<T> {
+    loop {
+        match call().map_err(Into::into) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            result => return result,
+        }
+    }
+}
+
+/// Whether an error says that the disk or a quota is full.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+pub fn metadata(path: &Path) -> io::Result<Metadata> {
+    retry(|| fs::metadata(path))
+}
+
+pub fn exists(path: &Path) -> bool {
+    metadata(path).is_ok()
+}
+
+pub fn try_exists(path: &Path) -> io::Result<bool> {
+    retry(|| path.try_exists())
+}
+
+/// The paths of a directory's entries.
+pub fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    retry(|| fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>())
+}
+
+pub fn create_dir_all(path: &Path) -> io::Result<()> {
+    // The library takes an interrupted look at an existing directory for a file of that name.
+    let is_dir = || metadata(path).is_ok_and(|found| found.is_dir());
+    retry(|| fs::create_dir_all(path)).or_else(|error| if is_dir() { Ok(()) } else { Err(error) })
+}
+
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    retry(|| fs::rename(from, to))
+}
+
+/// Swaps two files atomically. Returns false if one is missing, or if the file system can't do that.
+pub fn exchange(first: &Path, second: &Path) -> io::Result<bool> {
+    use rustix::fs::{CWD, RenameFlags, renameat_with};
+    use rustix::io::Errno;
+
+    let swap = || renameat_with(CWD, first, CWD, second, RenameFlags::EXCHANGE);
+    let Err(error) = retry(swap) else { return Ok(true) };
+    match Errno::from_io_error(&error) {
+        Some(Errno::NOENT | Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => Ok(false),
+        _ => Err(error),
+    }
+}
+
+pub fn remove_file(path: &Path) -> io::Result<()> {
+    retry(|| fs::remove_file(path))
+}
+
+pub fn remove_dir_all(path: &Path) -> io::Result<()> {
+    retry(|| fs::remove_dir_all(path))
+}
+
+pub fn try_lock(file: &File) -> Result<(), TryLockError> {
+    retry(|| file.try_lock()).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => TryLockError::WouldBlock,
+        _ => TryLockError::Error(error),
+    })
+}
+
+/// The size of a file system.
+#[derive(Clone, Copy, Debug)]
+pub struct Space {
+    /// Without the blocks that are reserved for root.
+    pub free_bytes: u64,
+    pub total_bytes: u64,
+}
+
+/// Measures the file system of `path`.
+pub fn space(path: &Path) -> io::Result<Space> {
+    let disk = retry(|| rustix::fs::statvfs(path))?;
+    Ok(Space {
+        free_bytes: disk.f_bavail * disk.f_frsize,
+        total_bytes: disk.f_blocks * disk.f_frsize,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::io::Errno;
+
+    use super::*;
+
+    #[test]
+    fn only_interrupted_calls_are_retried() {
+        let mut results = [Err(Errno::INTR), Err(Errno::INTR), Ok(7), Err(Errno::IO)].into_iter();
+        let mut call = || results.next().expect("no call after a result");
+        assert_eq!(retry(&mut call).expect("the third call succeeds"), 7);
+        assert_eq!(Errno::from_io_error(&retry(call).expect_err("it fails")), Some(Errno::IO));
+    }
+}
