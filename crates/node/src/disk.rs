@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use stator_core::protocol::effect::DiskRoom;
 use stator_core::protocol::store::Store;
+use stator_store::file_system::{self, Space};
 
 use crate::config::DiskReserve;
 
@@ -25,7 +26,7 @@ fn bytes_of(reserve: DiskReserve, total: u64) -> u64 {
 
 /// How much free space lets a node go on taking writes, with room to spare.
 pub(crate) fn comfortable_bytes(path: &Path, reserve: DiskReserve) -> u64 {
-    rustix::fs::statvfs(path).map_or(0, |disk| 2 * bytes_of(reserve, disk.f_blocks * disk.f_frsize))
+    file_system::space(path).map_or(0, |disk| 2 * bytes_of(reserve, disk.total_bytes))
 }
 
 #[derive(Debug)]
@@ -57,11 +58,9 @@ impl DiskGauge {
     /// store free what it can.
     pub(crate) fn look(&mut self, store: &dyn Store) -> Option<DiskRoom> {
         self.written = 0;
-        let changed = match rustix::fs::statvfs(&self.path) {
-            Ok(found) => {
-                let (free, total) =
-                    (found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize);
-                self.judge(free, total, store.stats().upkeep_bytes)
+        let changed = match file_system::space(&self.path) {
+            Ok(Space { free_bytes, total_bytes }) => {
+                self.judge(free_bytes, total_bytes, store.stats().upkeep_bytes)
             }
             Err(error) => {
                 tracing::warn!(path = %self.path.display(), %error, "free disk space unknown");

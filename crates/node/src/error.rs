@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use stator_core::identity::{BootNumber, ClusterId, NodeId};
 use stator_core::protocol::store::StoreError;
-use stator_store::OpenError;
+use stator_store::{OpenError, file_system};
 
 /// Why a node does not start. At most its count of starts was changed.
 #[derive(Debug, thiserror::Error)]
@@ -81,6 +81,16 @@ impl StartError {
     /// A path that can't be written.
     pub(crate) fn unwritable(path: &Path, source: io::Error) -> Self {
         Self::Unwritable { path: path.to_owned(), source }
+    }
+
+    /// Whether the disk had no room for the few bytes that every start writes.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        match self {
+            Self::Unwritable { source, .. } => file_system::is_full(source),
+            Self::OpenStore(OpenError::DiskFull { .. })
+            | Self::Store { source: StoreError::Full(_), .. } => true,
+            _ => false,
+        }
     }
 }
 

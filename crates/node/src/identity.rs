@@ -6,6 +6,7 @@
 //! DATA/identity/cluster   the cluster's id and all facts, the ring among them
 //! DATA/identity/votes     votes given in registers
 //! DATA/identity/join      the addresses of a cluster that the node was to join, but may not have joined
+//! DATA/identity/*.spare   room for the next version of a file, in case the disk is full
 //! DATA/store/             the engine's files; beside it, a store that was set aside or is being salvaged
 //! ```
 //!
@@ -16,7 +17,7 @@
 mod file;
 mod saver;
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -26,7 +27,7 @@ use stator_core::membership::effect::Save;
 use stator_core::membership::facts::Facts;
 use stator_core::membership::register::Votes;
 use stator_core::ring::{Member, Ring};
-use stator_store::once_free;
+use stator_store::{file_system, once_free};
 use stator_wire::proto;
 
 pub(crate) use saver::{Saver, spawn as spawn_saver};
@@ -53,7 +54,8 @@ impl DataDir {
     /// Creates the directory if needed and locks it.
     pub(crate) fn hold(root: &Path) -> Result<Self, StartError> {
         let identity = root.join(IDENTITY);
-        fs::create_dir_all(&identity).map_err(|error| StartError::unwritable(&identity, error))?;
+        file_system::create_dir_all(&identity)
+            .map_err(|error| StartError::unwritable(&identity, error))?;
         let path = root.join(LOCK);
         let lock = File::options()
             .create(true)
@@ -61,7 +63,10 @@ impl DataDir {
             .write(true)
             .open(&path)
             .map_err(|error| StartError::unwritable(&path, error))?;
-        match once_free(|| lock.try_lock(), |error| matches!(error, TryLockError::WouldBlock)) {
+        match once_free(
+            || file_system::try_lock(&lock),
+            |error| matches!(error, TryLockError::WouldBlock),
+        ) {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
                 return Err(StartError::InUse { path: root.to_owned() });
@@ -74,7 +79,7 @@ impl DataDir {
 
     /// Locks the directory of a node that has been started before.
     pub(crate) fn hold_existing(root: &Path) -> Result<Self, StartError> {
-        if !root.join(IDENTITY).join(FileKind::Node.name()).exists() {
+        if !file_system::exists(&root.join(IDENTITY).join(FileKind::Node.name())) {
             let text = format!("{} is not the data directory of a node", root.display());
             return Err(StartError::Config(text));
         }
@@ -95,10 +100,14 @@ impl DataDir {
         self.root.join(STORE)
     }
 
+    pub(crate) fn has_store(&self) -> bool {
+        file_system::exists(&self.store())
+    }
+
     /// Refuses a start without the store that is on disk. It would have missed a start, and the next one on it
     /// would set it aside as an old copy.
     pub(crate) fn must_have_no_store(&self) -> Result<(), StartError> {
-        if self.store().exists() || self.root.join(SALVAGED).exists() {
+        if self.has_store() || file_system::exists(&self.root.join(SALVAGED)) {
             return Err(StartError::StoreOnDisk { path: self.root.clone() });
         }
         Ok(())
@@ -113,7 +122,7 @@ impl DataDir {
 
     fn free_aside(&self, boot: BootNumber) -> PathBuf {
         let free = (0..).map(|number| self.root.join(format!("{STORE}.aside-{}-{number}", boot.0)));
-        free.into_iter().find(|path| !path.exists()).expect("some number is free")
+        free.into_iter().find(|path| !file_system::exists(path)).expect("some number is free")
     }
 
     /// An empty place for a copy that will replace the store.
@@ -125,7 +134,7 @@ impl DataDir {
     /// Deletes an incomplete copy, if there is one.
     pub(crate) fn give_up_salvage(&self) -> Result<(), StartError> {
         let copy = self.root.join(SALVAGE);
-        match fs::remove_dir_all(&copy) {
+        match file_system::remove_dir_all(&copy) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(StartError::unwritable(&copy, error))
             }
@@ -147,17 +156,18 @@ impl DataDir {
     pub(crate) fn resume_salvage(&self) -> Result<(), StartError> {
         self.give_up_salvage()?;
         let salvaged = self.root.join(SALVAGED);
-        if !salvaged.exists() {
+        if !file_system::exists(&salvaged) {
             return Ok(());
         }
-        if !self.store().exists() {
+        if !self.has_store() {
             return self.rename(&salvaged, &self.store());
         }
-        fs::remove_dir_all(&salvaged).map_err(|error| StartError::unwritable(&salvaged, error))
+        file_system::remove_dir_all(&salvaged)
+            .map_err(|error| StartError::unwritable(&salvaged, error))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), StartError> {
-        fs::rename(from, to)
+        file_system::rename(from, to)
             .and_then(|()| file::sync_directory(&self.root))
             .map_err(|error| StartError::unwritable(to, error))
     }
@@ -189,6 +199,9 @@ impl Identity {
         let mut identity = Self::read(directory, node, nonce)?;
         identity.boot = BootNumber(identity.boot.0 + 1);
         identity.write_node()?;
+        for kind in [FileKind::Cluster, FileKind::Votes] {
+            file::reserve(directory, kind);
+        }
         Ok(identity)
     }
 

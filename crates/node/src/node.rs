@@ -35,7 +35,7 @@ impl Node {
     /// Starts a node. It serves once it is a member of a ring ([`NodeHandle::readiness`]).
     pub async fn start(config: NodeConfig) -> Result<Self, StartError> {
         // Opening a store may take long, and the caller's runtime has other work.
-        match tokio::task::spawn_blocking(move || start::start(config)).await {
+        match tokio::task::spawn_blocking(move || start::start(&config)).await {
             Ok(started) => started,
             Err(panicked) => Err(StartError::Config(format!("the start failed: {panicked}"))),
         }

@@ -63,7 +63,7 @@ impl Remains {
         let data = DataDir::hold_existing(path)?;
         let identity = Identity::look(&data.identity())?;
         let ring = identity.cluster.as_ref().and_then(|(_, facts)| facts.ring.clone());
-        let Some(ring) = ring.filter(|_| data.store().exists()) else {
+        let Some(ring) = ring.filter(|_| data.has_store()) else {
             let text = format!("the node of {} has never stored anything", path.display());
             return Err(StartError::Config(text));
         };

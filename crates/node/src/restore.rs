@@ -40,7 +40,7 @@ pub fn declare_restore(path: &Path, restore: Restore) -> Result<Restored, StartE
     let mut identity = Identity::look(&data.identity())?;
     data.resume_salvage()?;
     let shown = path.display();
-    if !data.store().exists() {
+    if !data.has_store() {
         return Err(StartError::Config(format!(
             "{shown} has no store: start the node, and it is refilled"
         )));

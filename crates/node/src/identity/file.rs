@@ -5,16 +5,22 @@
 //! ```
 //!
 //! The file is written under a temporary name, synced and renamed, and then the directory is synced: a
-//! crash leaves either the old file or the new one.
+//! crash leaves either the old file or the new one. On a full disk, the new version is written over a spare file
+//! instead, which then changes places with the old one.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use stator_store::file_system;
+
 const FORMAT: u8 = 1;
 const HEADER: usize = 2;
 const CHECKSUM: usize = 4;
 const TEMPORARY: &str = "tmp";
+const SPARE: &str = "spare";
+/// By how much a file can grow on a full disk, at least.
+const SPARE_BYTES: u64 = 4096;
 
 /// The files of `identity/`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,12 +102,53 @@ pub(super) fn write(directory: &Path, kind: FileKind, payload: &[u8]) -> io::Res
     bytes.extend_from_slice(payload);
     bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_be_bytes());
 
+    match replace(directory, kind, &bytes) {
+        Err(error) if file_system::is_full(&error) => replace_by_spare(directory, kind, &bytes)?,
+        replaced => replaced?,
+    }
+    sync_directory(directory)?;
+    reserve(directory, kind);
+    Ok(())
+}
+
+fn replace(directory: &Path, kind: FileKind, bytes: &[u8]) -> io::Result<()> {
     let temporary = temporary(directory, kind);
     let mut file = File::create(&temporary)?;
-    file.write_all(&bytes)?;
+    file.write_all(bytes)?;
     file.sync_all()?;
-    fs::rename(&temporary, directory.join(kind.name()))?;
-    sync_directory(directory)
+    file_system::rename(&temporary, &directory.join(kind.name()))
+}
+
+/// Needs no new blocks, unless the file system is copy-on-write.
+fn replace_by_spare(directory: &Path, kind: FileKind, bytes: &[u8]) -> io::Result<()> {
+    // If the last exchange is not on disk, the spare is still the file there.
+    sync_directory(directory)?;
+    let (spare, path) = (spare(directory, kind), directory.join(kind.name()));
+    let mut file = File::options().create(true).truncate(false).write(true).open(&spare)?;
+    file.write_all(bytes)?;
+    file.set_len(bytes.len() as u64)?;
+    file.sync_all()?;
+    if file_system::exchange(&spare, &path)? { Ok(()) } else { file_system::rename(&spare, &path) }
+}
+
+/// Makes the spare of a file large enough for the next version, as far as the disk has room.
+pub(super) fn reserve(directory: &Path, kind: FileKind) {
+    let length = |path: &Path| file_system::metadata(path).map_or(0, |found| found.len());
+    let spare = spare(directory, kind);
+    let wanted = (length(&directory.join(kind.name())) + SPARE_BYTES).next_multiple_of(SPARE_BYTES);
+    let missing = wanted.saturating_sub(length(&spare));
+    let extend = || {
+        // As above, only a synced directory shows which file is the spare.
+        sync_directory(directory)?;
+        let mut file = File::options().create(true).append(true).open(&spare)?;
+        file.write_all(&vec![0; missing as usize])?;
+        file.sync_all()
+    };
+    if missing > 0
+        && let Err(error) = extend()
+    {
+        tracing::debug!(%error, path = %spare.display(), "no room is reserved");
+    }
 }
 
 /// Makes new names in a directory durable.
@@ -111,6 +158,10 @@ pub(super) fn sync_directory(directory: &Path) -> io::Result<()> {
 
 fn temporary(directory: &Path, kind: FileKind) -> PathBuf {
     directory.join(kind.name()).with_extension(TEMPORARY)
+}
+
+fn spare(directory: &Path, kind: FileKind) -> PathBuf {
+    directory.join(kind.name()).with_extension(SPARE)
 }
 
 #[cfg(test)]

@@ -2,11 +2,12 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use stator_core::membership::effect::{Save, SaveId};
+use stator_store::file_system;
 
 use super::write_save;
 use crate::failure::Failure;
@@ -21,6 +22,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(crate) struct Saver {
     saves: mpsc::Sender<(SaveId, Save)>,
+    /// Tells a thread that waits for room when this is dropped.
+    _alive: Arc<()>,
 }
 
 impl Saver {
@@ -31,39 +34,61 @@ impl Saver {
     }
 }
 
-/// Writes a save; retries while the process or the machine can open no more files, since that passes.
-fn write_patiently(directory: &Path, save: &Save) -> io::Result<()> {
-    for _ in 0..TRIES {
+/// Writes a save. Retries for a while if no more files can be opened, and on a full disk until `is_stopping`. Returns
+/// whether it was written.
+fn write_retrying(
+    directory: &Path,
+    save: &Save,
+    is_stopping: impl Fn() -> bool,
+) -> io::Result<bool> {
+    let (mut tries, mut was_full) = (0, false);
+    loop {
         match write_save(directory, save) {
-            Err(error) if open_files::is_shortage(&error) => std::thread::sleep(PAUSE),
-            done => return done,
+            Err(error) if open_files::is_shortage(&error) && tries < TRIES => tries += 1,
+            Err(error) if file_system::is_full(&error) => {
+                if is_stopping() {
+                    return Ok(false);
+                }
+                if !std::mem::replace(&mut was_full, true) {
+                    tracing::error!(
+                        path = %directory.display(),
+                        "changes of the ring, buckets and users wait, since the disk is full: free some space on it"
+                    );
+                }
+            }
+            written => return written.map(|()| true),
         }
+        std::thread::sleep(PAUSE);
     }
-    write_save(directory, save)
 }
 
 /// Starts the thread. It calls `on_saved` for each save that is on disk. It ends when the saver is
-/// dropped, or at the first error, which fails the node.
+/// dropped, or at the first lasting error, which fails the node.
 pub(crate) fn spawn(
     directory: PathBuf,
     failure: Failure,
     on_saved: impl Fn(SaveId) + Send + 'static,
 ) -> io::Result<(Saver, JoinHandle<()>)> {
     let (saves, queue) = mpsc::channel::<(SaveId, Save)>();
+    let alive = Arc::new(());
+    let saver_alive = Arc::downgrade(&alive);
     let thread =
         std::thread::Builder::new().name("stator-identity".to_owned()).spawn(move || {
             let _guard = failure.guard();
             for (id, save) in queue {
-                if let Err(error) = write_patiently(&directory, &save) {
-                    failure.fail(format!(
-                    "{} can't be written ({error}): the node may not vote or change rings without \
-                     it; check the disk, then start the node again",
-                    directory.display()
-                ));
-                    return;
+                match write_retrying(&directory, &save, || saver_alive.strong_count() == 0) {
+                    Ok(true) => on_saved(id),
+                    Ok(false) => return,
+                    Err(error) => {
+                        failure.fail(format!(
+                            "{} can't be written ({error}): the node may not vote or change rings \
+                             without it; check the disk, then start the node again",
+                            directory.display()
+                        ));
+                        return;
+                    }
                 }
-                on_saved(id);
             }
         })?;
-    Ok((Saver { saves }, thread))
+    Ok((Saver { saves, _alive: alive }, thread))
 }

@@ -21,7 +21,7 @@ use stator_core::ring::BucketLimit;
 use stator_core::ring::view::View;
 use stator_core::ring::{Member, Ring};
 use stator_core::shard::StoreStanding;
-use stator_store::{MemoryStore, open_on_disk};
+use stator_store::{MemoryStore, open_on_disk, release_spare};
 
 use super::{Node, Threads};
 use crate::clients::ClientListener;
@@ -48,9 +48,32 @@ use crate::store_writer::{ShardIndex, WriteQueue, Writer};
 use crate::top::Top;
 use crate::watchdog::Watchdog;
 
+/// How much of the store's prepared space a start on a full disk releases for each attempt.
+const RELEASED_BYTES: u64 = 256 * 1024;
+
 /// The blocking part of a start.
-pub(super) fn start(mut config: NodeConfig) -> Result<Node, StartError> {
-    check(&config)?;
+pub(super) fn start(config: &NodeConfig) -> Result<Node, StartError> {
+    check(config)?;
+    loop {
+        match try_start(config.clone()) {
+            // A copy-on-write file system needs room even to overwrite data.
+            Err(error) if error.is_disk_full() && make_room(config) => {}
+            started => return started,
+        }
+    }
+}
+
+/// Returns whether any space was released.
+fn make_room(config: &NodeConfig) -> bool {
+    let Ok(data) = DataDir::hold(&config.data_dir) else { return false };
+    let bytes = release_spare(&data.store(), RELEASED_BYTES).unwrap_or(0);
+    if bytes > 0 {
+        tracing::warn!(bytes, "the disk is full: released some of the log's spare space to start");
+    }
+    bytes > 0
+}
+
+fn try_start(mut config: NodeConfig) -> Result<Node, StartError> {
     let clock = Clock::start();
     let data = DataDir::hold(&config.data_dir)?;
     if let Engine::Disk(settings) = &mut config.engine {

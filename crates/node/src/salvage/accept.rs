@@ -31,7 +31,7 @@ pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
         )));
     };
     data.resume_salvage()?;
-    if !data.store().exists() {
+    if !data.has_store() {
         return Err(StartError::Config(format!("{} has no store", path.display())));
     }
     let settings =

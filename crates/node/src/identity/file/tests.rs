@@ -60,3 +60,29 @@ fn a_leftover_of_an_interrupted_write_does_no_harm() {
     let found = read(dir.path(), FileKind::Cluster).expect("readable");
     assert_eq!(found.as_deref(), Some(&b"new"[..]));
 }
+
+/// Every write to `/dev/full` fails as on a full disk.
+#[cfg(target_os = "linux")]
+#[test]
+fn on_a_full_disk_a_file_changes_places_with_its_spare() {
+    use std::os::unix::fs::{MetadataExt, symlink};
+
+    let (dir, kind) = (directory(), FileKind::Cluster);
+    let dir = dir.path();
+    write(dir, kind, b"before").expect("written");
+    let reserved = fs::metadata(spare(dir, kind)).expect("there is a spare");
+    assert!(reserved.len() > SPARE_BYTES);
+    let inode = || fs::metadata(dir.join(kind.name())).expect("it exists").ino();
+    let first = inode();
+    symlink("/dev/full", temporary(dir, kind)).expect("linked");
+    for (payload, expected) in [(&b"a longer one"[..], reserved.ino()), (b"short", first)] {
+        write(dir, kind, payload).expect("written");
+        assert_eq!(read(dir, kind).expect("readable").as_deref(), Some(payload));
+        assert_eq!(inode(), expected, "no new file is needed");
+    }
+
+    reserve(dir, FileKind::Votes);
+    symlink("/dev/full", temporary(dir, FileKind::Votes)).expect("linked");
+    write(dir, FileKind::Votes, b"first").expect("written");
+    assert_eq!(read(dir, FileKind::Votes).expect("readable").as_deref(), Some(&b"first"[..]));
+}
