@@ -3,7 +3,6 @@
 
 mod leaf;
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,8 +13,11 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
+use stator_client::credential_file;
+use stator_core::time::WallTime;
 use stator_node::LogLimit;
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
@@ -92,18 +94,19 @@ pub enum Tls {
 pub struct Identity {
     files: TlsFiles,
     configs: ArcSwap<Configs>,
-    /// What the files had when they were last read.
-    read: Mutex<Contents>,
+    /// The contents of the files from which `configs` was made.
+    in_use: Mutex<Contents>,
+    reload: Notify,
     lines: LogLimit,
 }
 
 /// What the files of a certificate have.
 #[derive(Debug, PartialEq, Eq)]
 struct Contents {
-    certificate: Vec<u8>,
-    key: Vec<u8>,
-    client_ca: Option<Vec<u8>>,
-    ca: Option<Vec<u8>>,
+    certificate: String,
+    key: String,
+    client_ca: Option<String>,
+    ca: Option<String>,
 }
 
 /// The uses of a certificate.
@@ -128,26 +131,34 @@ impl Identity {
     pub fn read(files: TlsFiles) -> Result<Arc<Self>, TlsError> {
         let read = Contents::read(&files)?;
         let configs = ArcSwap::from_pointee(Configs::new(&files, &read)?);
-        Ok(Arc::new(Self { files, configs, read: Mutex::new(read), lines: LogLimit::new(LINES) }))
+        let (in_use, lines) = (Mutex::new(read), LogLimit::new(LINES));
+        Ok(Arc::new(Self { files, configs, in_use, reload: Notify::new(), lines }))
     }
 
     /// Uses the certificate that the files have by now. Returns whether it is another one.
     pub fn read_again(&self) -> Result<bool, TlsError> {
+        self.read_at(clock::now())
+    }
+
+    fn read_at(&self, now: WallTime) -> Result<bool, TlsError> {
         let found = Contents::read(&self.files)?;
-        let mut read = self.read.lock().unwrap_or_else(PoisonError::into_inner);
-        if *read == found {
+        let mut in_use = self.in_use.lock().unwrap_or_else(PoisonError::into_inner);
+        if *in_use == found {
             return Ok(false);
         }
-        let configs = Configs::new(&self.files, &found);
-        // Files that can't be used are reported once, and not every few seconds.
-        *read = found;
-        let configs = configs?;
-        let now = clock::now();
-        if let Some(cause) = configs.leaf.objection(now).filter(|_| self.objection().is_none()) {
+        // Refused files are not remembered: a certificate that is not valid yet will be.
+        let configs = Configs::new(&self.files, &found)?;
+        if let Some(cause) = configs.leaf.worse_than(&self.configs.load().leaf, now) {
             return Err(TlsError::Unusable { path: self.files.certificate.clone(), cause });
         }
+        *in_use = found;
         self.configs.store(Arc::new(configs));
         Ok(true)
+    }
+
+    /// Makes [`Self::renew`] read the files now.
+    pub fn reload(&self) {
+        self.reload.notify_one();
     }
 
     /// Why clients refuse the certificate, as far as it shows that itself.
@@ -166,16 +177,16 @@ impl Identity {
                 tracing::warn!(file = %self.files.certificate.display(), days, "the certificate expires soon");
                 warned = Some(Instant::now());
             }
-            tokio::time::sleep(CHECKED_EVERY).await;
+            let is_requested = timeout(CHECKED_EVERY, self.reload.notified()).await.is_ok();
             match self.read_again() {
-                Ok(false) => {}
+                Ok(false) => failed.clear(),
                 Ok(true) => {
                     (failed, warned) = (String::new(), None);
                     tracing::info!(file = %self.files.certificate.display(), "using a renewed certificate");
                 }
                 Err(error) => {
                     let text = error.to_string();
-                    if text != failed {
+                    if is_requested || text != failed {
                         tracing::warn!("the previous certificate stays in use: {text}");
                         failed = text;
                     }
@@ -274,7 +285,8 @@ impl Tls {
 impl Contents {
     fn read(files: &TlsFiles) -> Result<Self, TlsError> {
         let read = |path: &PathBuf| {
-            fs::read(path).map_err(|cause| TlsError::File { path: path.clone(), cause })
+            credential_file::read_pem(path)
+                .map_err(|cause| TlsError::File { path: path.clone(), cause })
         };
         Ok(Self {
             certificate: read(&files.certificate)?,
@@ -292,7 +304,7 @@ impl Configs {
         let members = members(files, read)?;
         let chain = certificates(&files.certificate, &read.certificate)?;
         let leaf = Leaf::read(&chain[0]).ok_or_else(|| unusable("it is damaged".to_owned()))?;
-        let key = PrivateKeyDer::from_pem_slice(&read.key)
+        let key = PrivateKeyDer::from_pem_slice(read.key.as_bytes())
             .map_err(|_| missing(&files.key, "private key"))?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
@@ -321,12 +333,12 @@ impl Configs {
 /// How a node with this certificate asks others.
 fn members(files: &TlsFiles, read: &Contents) -> Result<stator_client::Tls, TlsError> {
     let authorities = match files.ca.as_ref().zip(read.ca.as_ref()) {
-        Some((path, pem)) => stator_client::Tls::of_authorities(pem)
+        Some((path, pem)) => stator_client::Tls::of_authorities(pem.as_bytes())
             .map_err(|_| missing(path, "usable authority"))?,
         None => stator_client::Tls::system(),
     };
-    let shown = [&read.certificate[..], b"\n", &read.key].concat();
-    authorities.with_certificate(&shown).map_err(|error| TlsError::Unusable {
+    let shown = format!("{}{}", read.certificate, read.key);
+    authorities.with_certificate(shown.as_bytes()).map_err(|error| TlsError::Unusable {
         path: files.certificate.clone(),
         cause: error.to_string(),
     })
@@ -336,8 +348,8 @@ fn missing(path: &Path, wanted: &'static str) -> TlsError {
     TlsError::Missing { path: path.to_owned(), wanted }
 }
 
-fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+fn certificates(path: &Path, pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     all.ok().filter(|all| !all.is_empty()).ok_or_else(|| missing(path, "certificate"))
 }
 

@@ -37,15 +37,25 @@ impl Leaf {
 
     /// Why clients refuse it now.
     pub(super) fn objection(&self, now: WallTime) -> Option<String> {
+        self.flaw.or_else(|| self.untimely(now)).map(str::to_owned)
+    }
+
+    /// Why it must not replace the certificate in use, if clients that accept that one now would refuse it.
+    pub(super) fn worse_than(&self, in_use: &Self, now: WallTime) -> Option<String> {
+        let flaw = self.flaw.filter(|_| in_use.flaw.is_none());
+        let cause = flaw.or_else(|| self.untimely(now));
+        cause.filter(|_| in_use.untimely(now).is_none()).map(str::to_owned)
+    }
+
+    fn untimely(&self, now: WallTime) -> Option<&'static str> {
         let now = seconds(now);
-        let untimely = if now > self.until {
+        if now > self.until {
             Some("it has expired")
         } else if now < self.from {
             Some("it is not valid yet: check the clock")
         } else {
             None
-        };
-        self.flaw.or(untimely).map(str::to_owned)
+        }
     }
 
     /// How long it remains valid.

@@ -1,3 +1,5 @@
+use std::fs;
+
 use rcgen::{CertificateParams, KeyPair};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -9,14 +11,15 @@ const PATIENCE: Duration = Duration::from_mins(1);
 
 /// Writes a certificate that signs itself, and returns it.
 fn write(files: &TlsFiles) -> CertificateDer<'static> {
-    write_until(files, 4000)
+    write_valid(files, 2000, 4000)
 }
 
-/// The same that expires with this year.
-fn write_until(files: &TlsFiles, year: i32) -> CertificateDer<'static> {
+/// The same that is valid in these years.
+fn write_valid(files: &TlsFiles, first: i32, last: i32) -> CertificateDer<'static> {
     let key = KeyPair::generate().expect("randomness");
     let mut params = CertificateParams::new(["localhost".to_owned()]).expect("a host");
-    params.not_after = rcgen::date_time_ymd(year, 12, 31);
+    params.not_before = rcgen::date_time_ymd(first, 1, 1);
+    params.not_after = rcgen::date_time_ymd(last, 12, 31);
     let certificate = params.self_signed(&key).expect("a certificate");
     fs::write(&files.certificate, certificate.pem()).expect("writable");
     fs::write(&files.key, key.serialize_pem()).expect("writable");
@@ -95,7 +98,7 @@ async fn a_renewed_certificate_is_used_and_a_broken_one_is_not() {
     assert!(error.contains("no certificate in PEM format"), "{error}");
     connect(&tls, first.clone()).await.expect("the first one is still in use");
 
-    write_until(&files(&dir), 2020);
+    write_valid(&files(&dir), 2000, 2020);
     let error = identity.read_again().expect_err("nobody would accept it").to_string();
     assert!(error.contains("has expired"), "{error}");
     connect(&tls, first.clone()).await.expect("the first one is still in use");
@@ -104,4 +107,40 @@ async fn a_renewed_certificate_is_used_and_a_broken_one_is_not() {
     assert!(identity.read_again().expect("usable"), "it is another one");
     connect(&tls, second).await.expect("the second one is in use");
     assert!(connect(&tls, first).await.is_err(), "the first one no longer is");
+}
+
+#[test]
+fn a_renewed_certificate_is_used_once_it_is_valid() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    write(&files(&dir));
+    let identity = Identity::read(files(&dir)).expect("usable");
+    let expires = || identity.configs.load().leaf.until;
+    let first = expires();
+    write_valid(&files(&dir), 3000, 3001);
+    let valid_from = rcgen::date_time_ymd(3000, 1, 1).unix_timestamp().unsigned_abs() * 1000;
+
+    let error = identity.read_at(WallTime::from_millis(valid_from - 1)).expect_err("too early");
+    assert!(error.to_string().contains("not valid yet"), "{error}");
+    assert_eq!(expires(), first);
+    assert!(identity.read_at(WallTime::from_millis(valid_from)).expect("valid by now"));
+    assert_ne!(expires(), first);
+}
+
+#[tokio::test]
+async fn files_are_read_as_windows_saves_them() {
+    for is_utf16 in [false, true] {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let files = files(&dir);
+        let trusted = write(&files);
+        for path in [&files.certificate, &files.key] {
+            let text = fs::read_to_string(path).expect("readable").replace('\n', "\r\n");
+            let text = format!("\u{feff}{text}");
+            let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            fs::write(path, if is_utf16 { utf16 } else { text.into_bytes() }).expect("writable");
+        }
+        let ca = Some(files.certificate.clone());
+        Identity::read(TlsFiles { client_ca: ca.clone(), ca, ..files.clone() }).expect("CA files");
+        let tls = Tls::Required(Identity::read(files).expect("usable"));
+        connect(&tls, trusted).await.expect("they agree");
+    }
 }
