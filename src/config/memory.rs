@@ -1,7 +1,7 @@
-//! The memory that the node may assume: the machine's, or its container's if that is less.
+//! The memory that the node may assume: the machine's, or the limit of its control group if that is less.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const MIB: u64 = 1 << 20;
 
@@ -18,9 +18,17 @@ pub(super) fn default_cache_bytes() -> u64 {
 }
 
 /// The machine's memory as the kernel reports it to every process, in bytes.
+#[cfg(target_os = "linux")]
 fn of_kernel() -> Option<u64> {
     let memory = rustix::system::sysinfo();
     u64::try_from(u128::from(memory.totalram) * u128::from(memory.mem_unit)).ok()
+}
+
+/// The same on macOS, where the system call would need unsafe code.
+#[cfg(not(target_os = "linux"))]
+fn of_kernel() -> Option<u64> {
+    let output = std::process::Command::new("/usr/sbin/sysctl").args(["-n", "hw.memsize"]).output();
+    String::from_utf8(output.ok()?.stdout).ok()?.trim().parse().ok()
 }
 
 /// The memory of the system whose files are below `root`, in bytes. A sandbox, such as that of the packaged
@@ -28,11 +36,68 @@ fn of_kernel() -> Option<u64> {
 fn of_machine(root: &Path, kernel: fn() -> Option<u64>) -> u64 {
     let read = |path: &str| fs::read_to_string(root.join(path)).ok();
     let machine = read("proc/meminfo").and_then(|text| total(&text)).or_else(kernel);
-    // The limits of control groups, version 2 and version 1, as a container sees them. Without a limit,
-    // version 1 has a number above all memory, and version 2 has a word.
-    let limits = ["sys/fs/cgroup/memory.max", "sys/fs/cgroup/memory/memory.limit_in_bytes"];
-    let limits = limits.into_iter().filter_map(|path| read(path)?.trim().parse().ok());
+    let groups = read("proc/self/cgroup").unwrap_or_default();
+    let mounts = read("proc/self/mountinfo").unwrap_or_default();
+    let files = HIERARCHIES.iter().flat_map(|hierarchy| hierarchy.limit_files(&groups, &mounts));
+    // Without a limit, version 1 has a number above all memory, and version 2 has a word.
+    let limits =
+        files.filter_map(|path| fs::read_to_string(root.join(path)).ok()?.trim().parse().ok());
     machine.into_iter().chain(limits).min().unwrap_or(UNTOLD)
+}
+
+/// A tree of control groups that can limit memory.
+struct Hierarchy {
+    file_system: &'static str,
+    /// Its name in `/proc/self/cgroup`; empty for version 2.
+    controller: &'static str,
+    default_mount: &'static str,
+    limits: &'static [&'static str],
+}
+
+const HIERARCHIES: [Hierarchy; 2] = [
+    Hierarchy {
+        file_system: "cgroup2",
+        controller: "",
+        default_mount: "sys/fs/cgroup",
+        limits: &["memory.max", "memory.high"],
+    },
+    Hierarchy {
+        file_system: "cgroup",
+        controller: "memory",
+        default_mount: "sys/fs/cgroup/memory",
+        limits: &["memory.limit_in_bytes"],
+    },
+];
+
+impl Hierarchy {
+    /// The files with the limits of this process's group and of its visible ancestors, relative to `/`.
+    fn limit_files(&self, groups: &str, mounts: &str) -> Vec<PathBuf> {
+        let group = groups.lines().find_map(|line| self.group(line)).unwrap_or("/");
+        // A container may have mounted only its own part of the tree.
+        let below = |(top, mount)| Some((mount, Path::new(group).strip_prefix(top).ok()?));
+        let found = mounts.lines().filter_map(|line| self.mount(line)).rev().find_map(below);
+        let (mount, group) =
+            found.unwrap_or((self.default_mount, Path::new(group.trim_start_matches('/'))));
+        let groups = group.ancestors().map(|group| Path::new(mount).join(group));
+        groups.flat_map(|group| self.limits.iter().map(move |name| group.join(name))).collect()
+    }
+
+    /// `4:memory:/system.slice/stator.service`
+    fn group<'a>(&self, line: &'a str) -> Option<&'a str> {
+        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        controllers.split(',').any(|name| name == self.controller).then_some(group)
+    }
+
+    /// The topmost group and the mount point in `40 36 0:36 / /sys/fs/cgroup/memory rw - cgroup cgroup rw,memory`.
+    fn mount<'a>(&self, line: &'a str) -> Option<(&'a str, &'a str)> {
+        let (place, kind) = line.split_once(" - ")?;
+        let (mut place, mut kind) = (place.split(' ').skip(3), kind.split(' '));
+        let (file_system, options) = (kind.next()?, kind.nth(1)?);
+        let has_controller =
+            self.controller.is_empty() || options.split(',').any(|name| name == self.controller);
+        let found = (place.next()?, place.next()?.trim_start_matches('/'));
+        (file_system == self.file_system && has_controller).then_some(found)
+    }
 }
 
 /// `MemTotal:       24036404 kB`
@@ -71,6 +136,43 @@ mod tests {
         assert_eq!(machine(&[MEMINFO, (second, "1073741824\n")]), 1024 * MIB);
         assert_eq!(machine(&[MEMINFO, (first, "536870912\n")]), 512 * MIB);
         assert_eq!(machine(&[MEMINFO, (first, "9223372036854771712\n")]), 4096 * MIB);
+    }
+
+    #[test]
+    fn the_lowest_limit_of_the_own_group_and_its_ancestors_counts() {
+        for (line, mount, name) in [
+            ("0::", "sys/fs/cgroup", "memory.max"),
+            ("0::", "sys/fs/cgroup", "memory.high"),
+            ("5:cpu:/other\n4:hugetlb,memory:", "sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+        ] {
+            let with = |limits: [u64; 2]| {
+                let [slice, own] = limits.map(|limit| (limit * MIB).to_string());
+                let size = machine(&[
+                    MEMINFO,
+                    ("proc/self/cgroup", &format!("{line}/system.slice/stator.service\n")),
+                    (&format!("{mount}/system.slice/{name}"), &slice),
+                    (&format!("{mount}/system.slice/stator.service/{name}"), &own),
+                    (&format!("{mount}/other/{name}"), "1"),
+                ]);
+                size / MIB
+            };
+            let found = [[2048, 512], [1024, 2048], [8192, 8192]].map(with);
+            assert_eq!(found, [512, 1024, 4096], "{name}");
+        }
+    }
+
+    #[test]
+    fn a_group_is_found_where_its_part_of_the_tree_is_mounted() {
+        let mounts = "37 36 0:33 /docker/ab /cg/cpu rw - cgroup cgroup rw,cpu\n\
+                      40 36 0:36 /docker/ab /cg/memory rw shared:7 - cgroup cgroup rw,memory\n\
+                      41 36 0:36 /docker/cd /other rw - cgroup cgroup rw,memory\n";
+        let files = [
+            MEMINFO,
+            ("proc/self/cgroup", "4:memory:/docker/ab/node\n"),
+            ("proc/self/mountinfo", mounts),
+            ("cg/memory/node/memory.limit_in_bytes", "536870912\n"),
+        ];
+        assert_eq!(machine(&files), 512 * MIB);
     }
 
     #[test]

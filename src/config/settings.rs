@@ -487,7 +487,11 @@ pub(crate) fn print(layers: &Layers, secret: &SecretSource) -> String {
         .iter()
         .map(|known| {
             let (text, source) = layers.text(known.name, known.default);
-            format!("{:<40} # {source}", format!("{} = {text:?}", known.name))
+            let line = format!("{:<40} # {source}", format!("{} = {text:?}", known.name));
+            if known.name == "cache_bytes" && text.is_empty() {
+                return format!("{line}: {} MiB", memory::default_cache_bytes() >> 20);
+            }
+            line
         })
         .collect();
     let state = match &secret.current {

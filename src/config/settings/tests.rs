@@ -92,6 +92,9 @@ fn printing_shows_every_setting_and_never_the_secret() {
     }
     assert!(text.contains("name = \"n7\"") && text.contains("# flag --name"));
     assert!(!text.contains("very-secret"));
+    let cache = text.lines().find(|line| line.starts_with("cache_bytes")).expect("a line");
+    let bytes = settings(&flags).expect("valid").cache_bytes;
+    assert!(cache.ends_with(&format!("# default: {} MiB", bytes >> 20)), "{cache}");
 }
 
 /// The default port may be taken by another node, but not one that the operator chose.
