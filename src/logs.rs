@@ -3,16 +3,26 @@
 use std::io::{IsTerminal, stderr};
 
 use stator_client::human;
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Registry, reload};
 
 use crate::config::LogFormat;
 use crate::failure::Failure;
 
+/// The filter of the running log.
+pub(crate) struct LogFilter(reload::Handle<EnvFilter, Registry>);
+
+impl LogFilter {
+    pub(crate) fn set(&self, filter: &str) -> Result<(), Failure> {
+        let reloaded = self.0.reload(parsed(filter)?);
+        reloaded.map_err(|error| Failure::new(format!("can't change the log level: {error}")))
+    }
+}
+
 /// Starts logging for the whole process, with this filter.
-pub(crate) fn start(filter: &str, format: LogFormat) -> Result<(), Failure> {
-    let filter = parsed(filter)?;
+pub(crate) fn start(filter: &str, format: LogFormat) -> Result<LogFilter, Failure> {
+    let (filter, handle) = reload::Layer::new(parsed(filter)?);
     let registry = tracing_subscriber::registry().with(filter);
     let layer = tracing_subscriber::fmt::layer().with_writer(stderr);
     let started = match format {
@@ -21,7 +31,8 @@ pub(crate) fn start(filter: &str, format: LogFormat) -> Result<(), Failure> {
         }
         LogFormat::Json => registry.with(layer.json()).try_init(),
     };
-    started.map_err(|error| Failure::new(format!("can't start logging: {error}")))
+    started.map_err(|error| Failure::new(format!("can't start logging: {error}")))?;
+    Ok(LogFilter(handle))
 }
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];

@@ -1,6 +1,8 @@
 //! SIGTERM, SIGINT and SIGHUP: the first drains, the second stops at once.
 
 use std::future::pending;
+use std::os::unix::process::ExitStatusExt;
+use std::process::Command;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
@@ -17,14 +19,16 @@ pub(crate) struct StopSignals {
 
 impl StopSignals {
     pub(crate) fn listen() -> Result<Self, Failure> {
-        let listen = |kind| {
-            signal(kind).map_err(|error| Failure::new(format!("can't listen for signals: {error}")))
-        };
         Ok(Self {
             terminate: listen(SignalKind::terminate())?,
             interrupt: listen(SignalKind::interrupt())?,
             hangup: hears_hangup().then(|| listen(SignalKind::hangup())).transpose()?,
         })
+    }
+
+    /// Leaves SIGHUP to another listener.
+    pub(crate) fn without_hangup(self) -> Self {
+        Self { hangup: None, ..self }
     }
 
     /// Waits for the next signal and returns its name.
@@ -54,6 +58,10 @@ impl StopSignals {
     }
 }
 
+pub(crate) fn listen(kind: SignalKind) -> Result<Signal, Failure> {
+    signal(kind).map_err(|error| Failure::new(format!("can't listen for signals: {error}")))
+}
+
 /// The number of one of these signals.
 pub(crate) fn number_of(name: &str) -> u8 {
     match name {
@@ -68,5 +76,21 @@ fn hears_hangup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    ignored.is_some_and(|mask| mask & 1 == 0)
+    ignored.map_or_else(ends_a_child, |mask| mask & 1 == 0)
+}
+
+/// The same without `/proc`: a child inherits that a signal is ignored, and then survives it.
+fn ends_a_child() -> bool {
+    let status = Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).status();
+    status.is_ok_and(|status| status.signal().is_some())
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_child_shows_whether_sighup_is_ignored() {
+        assert_eq!(ends_a_child(), hears_hangup());
+    }
 }

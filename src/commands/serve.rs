@@ -1,21 +1,25 @@
 //! `stator serve`: runs one node, from its settings to its end.
 
+mod reload;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
-use rustix::process::{Signal, getppid, set_parent_process_death_signal};
+use rustix::process::{Signal, getpid, getppid, kill_process};
 use stator_core::membership::facts::Addresses;
 use stator_node::{
     Api, Engine, Founding, HintLimits, Node, NodeConfig, Restore, Restored, Traces, declare_restore,
 };
 use stator_server::tls::Identity;
 use stator_server::{AccessControl, Audit, HttpConfig, NativeConfig, RespConfig, Tls};
-use stator_store::{DiskSettings, FjallSettings};
+use stator_store::{DiskSettings, FjallSettings, file_system};
 use stator_wire::secret::{Keyring, Secret};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use self::reload::Reloader;
 use crate::cli::ServeArgs;
 use crate::config::{
     EngineChoice, GUESSABLE, Layers, OTLP_VARIABLE, RespListener, SecretSource, Settings,
@@ -25,6 +29,8 @@ use crate::failure::{Ended, Exit, Failure};
 use crate::signals::StopSignals;
 use crate::traces::Exporter;
 use crate::{logs, open_files, output, private_files};
+
+const PARENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs a node until a signal arrives or the node fails.
 pub(super) async fn run(args: ServeArgs) -> Ended {
@@ -38,7 +44,7 @@ pub(super) async fn run(args: ServeArgs) -> Ended {
         output::bytes(print(&layers, &secret).as_bytes())?;
         return Ok(Exit::Done);
     }
-    logs::start(&settings.log, settings.log_format)?;
+    let log_filter = logs::start(&settings.log, settings.log_format)?;
     for (name, meant) in &layers.unknown_variables {
         tracing::warn!("{}", unknown(name, meant.as_deref()));
     }
@@ -61,11 +67,13 @@ pub(super) async fn run(args: ServeArgs) -> Ended {
     if let Some(parent) = args.stop_with_parent {
         stop_with(parent)?;
     }
-    let is_empty = !settings.data.join("identity").exists();
+    let is_empty = !file_system::exists(&settings.data.join("identity"));
     settings.safe(&secret, is_empty)?;
     have_own_addresses(&settings)?;
     let tls = tls(settings.tls.as_ref())?;
-    let mut signals = StopSignals::listen()?;
+    let audit_log = settings.audit_log.clone();
+    Reloader { layers, log_filter, tls: tls.clone(), audit_log }.spawn()?;
+    let mut signals = StopSignals::listen()?.without_hangup();
     while serve(&settings, (&secret, &tls), &mut signals, is_empty).await? == Served::RolledBack {
         set_store_aside(&settings)?;
     }
@@ -303,14 +311,20 @@ fn native_config(settings: &Settings, access: &AccessControl) -> NativeConfig {
     }
 }
 
-/// Makes the system send SIGTERM when the parent process ends, and checks that it has not ended already.
+/// Sends this process SIGTERM when its parent has ended. It polls, since only Linux can send a signal for that.
 fn stop_with(parent: i32) -> Result<(), Failure> {
-    set_parent_process_death_signal(Some(Signal::TERM))
-        .map_err(|error| Failure::new(format!("can't watch the parent process: {error}")))?;
-    if getppid().is_some_and(|found| found.as_raw_nonzero().get() == parent) {
-        return Ok(());
+    let is_alive = move || getppid().is_some_and(|found| found.as_raw_nonzero().get() == parent);
+    if !is_alive() {
+        return Err(Failure::new(format!("the parent process, {parent}, has already ended")));
     }
-    Err(Failure::new(format!("the parent process, {parent}, has already ended")))
+    tokio::spawn(async move {
+        while is_alive() {
+            tokio::time::sleep(PARENT_POLL_INTERVAL).await;
+        }
+        // A process may always signal itself.
+        let _ = kill_process(getpid(), Signal::TERM);
+    });
+    Ok(())
 }
 
 fn node_config(settings: &Settings, secret: &SecretSource) -> NodeConfig {

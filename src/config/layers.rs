@@ -63,7 +63,7 @@ impl fmt::Display for Source {
 type Texts = BTreeMap<String, String>;
 
 /// All layers, not yet parsed.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Layers {
     flags: Texts,
     environment: Texts,
@@ -103,6 +103,24 @@ impl Layers {
             layers.file = Some((path, texts));
         }
         Ok(layers)
+    }
+
+    /// The same flags and variables, with the settings file as it is now.
+    pub(crate) fn reload(&self) -> Result<Self, Failure> {
+        let mut layers = self.clone();
+        // A pipe can be read only once.
+        let is_pipe = |path: &Path| path.metadata().is_ok_and(|found| !found.is_file());
+        if let Some((path, texts)) = layers.file.as_mut().filter(|(path, _)| !is_pipe(path)) {
+            *texts = of_file(path)?;
+        }
+        Ok(layers)
+    }
+
+    /// The settings that have another text in `other`.
+    pub(crate) fn differences(&self, other: &Self) -> Vec<&'static str> {
+        let all = KNOWN.iter().map(|known| (known.name, known.default)).chain([(SECRET_FILE, "")]);
+        let differs = |name, default| self.text(name, default).0 != other.text(name, default).0;
+        all.filter(|(name, default)| differs(name, default)).map(|(name, _)| name).collect()
     }
 
     /// The text of a setting that takes effect, and where it came from.

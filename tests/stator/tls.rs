@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
+use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::harness::{Cluster, Node, Redis, Request, run, stator, stderr, stdout, succeeds, until};
@@ -207,4 +208,13 @@ fn a_certificate_is_renewed_under_the_same_authority() {
     until("the node uses the new certificate", || ask().status.success().then_some(()));
     assert!(node.logged().contains("using a renewed certificate"), "{}", node.logged());
     assert!(Request::get("/readyz").try_send(&node.http).is_some(), "both kinds are served");
+
+    // The periodic check reports a broken file once, and each SIGHUP does so again.
+    std::fs::write(certificate.cert(), "half of it").expect("writable");
+    for count in 1..=2 {
+        node.signal(Signal::HUP);
+        let reports = || node.logged().matches("the previous certificate stays in use").count();
+        until("the file is read", || (reports() >= count).then_some(()));
+    }
+    succeeds(&ask());
 }

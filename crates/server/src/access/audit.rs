@@ -8,7 +8,7 @@ use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -52,12 +52,12 @@ impl Audit {
     /// Appends to a file, or writes to standard error, where systemd's journal takes it, if the path is `-`.
     pub fn to(path: &Path, node: &str, with_writes: bool) -> io::Result<Self> {
         let (lines, receiver) = sync_channel(WAITING);
-        let path = (path != Path::new("-")).then(|| path.to_owned());
         // An operator who asks for an audit must learn now that there is none.
-        write(path.as_ref(), b"")?;
+        Self::touch(path)?;
+        let path = path.to_owned();
         std::thread::Builder::new()
             .name("audit".to_owned())
-            .spawn(move || write_all(path.as_ref(), &receiver))?;
+            .spawn(move || write_all(&path, &receiver))?;
         Ok(Self {
             lines,
             left_out: Arc::default(),
@@ -65,6 +65,11 @@ impl Audit {
             with_writes,
             limited: Arc::default(),
         })
+    }
+
+    /// Opens the file as a write would, and creates it if it is missing, as after a rotation.
+    pub fn touch(path: &Path) -> io::Result<()> {
+        write(path, b"")
     }
 
     fn note(&self, event: &str, caller: (&str, Option<IpAddr>), more: Value) {
@@ -242,19 +247,20 @@ pub(super) fn change(request: &AdminRequest) -> Option<String> {
     })
 }
 
-fn write_all(path: Option<&PathBuf>, lines: &Receiver<String>) {
+fn write_all(path: &Path, lines: &Receiver<String>) {
     while let Ok(mut batch) = lines.recv() {
         batch.extend(lines.try_iter().take(WAITING));
         // The file is opened each time, so that it can be rotated.
         if let Err(error) = write(path, batch.as_bytes()) {
-            let path = path.map(|path| path.display().to_string());
-            tracing::error!(%error, path, "the audit log can't be written");
+            tracing::error!(%error, path = %path.display(), "the audit log can't be written");
         }
     }
 }
 
-fn write(path: Option<&PathBuf>, bytes: &[u8]) -> io::Result<()> {
-    let Some(path) = path else { return io::stderr().write_all(bytes) };
+fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    if path == Path::new("-") {
+        return io::stderr().write_all(bytes);
+    }
     // The umask follows the data directory, whose group need not be meant to read this.
     OpenOptions::new().append(true).create(true).mode(0o600).open(path)?.write_all(bytes)
 }
