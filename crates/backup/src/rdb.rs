@@ -4,7 +4,8 @@
 //! format outside their sources. Valkey's `rdb.h` lists the types and opcodes, and files of Redis 6.2 to 8.8 and of
 //! Valkey 9 are test data here. Valkey 8 writes the format of Redis 7.2.
 //!
-//! Nothing is allocated for a length before its bytes are there, so a damaged file costs no memory.
+//! Nothing is allocated for a length before its bytes are there, so a damaged file costs no memory. A value that no
+//! node could store is skipped.
 
 mod error;
 mod input;
@@ -18,6 +19,7 @@ use std::io::Read;
 pub(crate) use self::error::RdbError;
 use self::error::Why;
 use self::input::Input;
+pub(crate) use self::input::MAX_VALUE_BYTES;
 pub(crate) use self::value::Value;
 use self::value::Values;
 
@@ -29,12 +31,32 @@ const VALKEY: &[u8] = b"VALKEY";
 const FIRST_OF_VALKEY: u32 = 80;
 /// Earlier versions have no checksum.
 const FIRST_WITH_SUM: u32 = 5;
+/// `redis-cli --rdb -` leaves so many hexadecimal digits behind the file: the end mark of replication.
+const END_MARK_BYTES: usize = 40;
 
 /// An RDB file that is being read.
 pub(crate) struct Rdb<R> {
     values: Values<R>,
     version: u32,
     db: u64,
+    origin: Origin,
+}
+
+/// Signs that a file holds only a part of the data, as far as it has been read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Origin {
+    pub(crate) aof: Option<AofPart>,
+    /// Whether a node of a cluster saved it. Files of Redis 7.2 and earlier don't show that.
+    pub(crate) is_shard: bool,
+}
+
+/// The role of an RDB file in an append-only file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AofPart {
+    /// Before Redis 7: later commands follow in the same file.
+    Preamble,
+    /// Since Redis 7: later commands are in other files.
+    Base,
 }
 
 /// A key and its value.
@@ -76,7 +98,12 @@ impl<R: Read> Rdb<R> {
         let mut input = Input::new(source);
         let version = version(&mut input).map_err(|why| input.error(why))?;
         let is_valkey = version >= FIRST_OF_VALKEY;
-        Ok(Self { values: Values::new(input, is_valkey, keeps_all), version, db: 0 })
+        Ok(Self {
+            values: Values::new(input, is_valkey, keeps_all),
+            version,
+            db: 0,
+            origin: Origin::default(),
+        })
     }
 
     /// The next key; none at the end of the file.
@@ -84,13 +111,30 @@ impl<R: Read> Rdb<R> {
         self.entry().map_err(|why| self.values.input.error(why))
     }
 
+    pub(crate) const fn origin(&self) -> Origin {
+        self.origin
+    }
+
+    /// Whether more data follows the checksum, as in an append-only file. Call it after the last key.
+    pub(crate) fn has_tail(&mut self) -> Result<bool, RdbError> {
+        let input = &mut self.values.input;
+        let tail = input.up_to(4096).map_err(|why| input.error(why))?;
+        let is_end_mark = tail.len() == END_MARK_BYTES && tail.iter().all(u8::is_ascii_hexdigit);
+        let is_padding = tail.iter().all(|byte| *byte == 0 || byte.is_ascii_whitespace());
+        Ok(!is_end_mark && !is_padding)
+    }
+
     fn entry(&mut self) -> Result<Option<Entry>, Why> {
         let mut expires_at = None;
         loop {
             let input = &mut self.values.input;
+            input.begin_value();
             match input.byte()? {
                 // Slots of a cluster: their number, size and keys that expire.
-                244 => (0..3).try_for_each(|_| input.count().map(drop))?,
+                244 => {
+                    (0..3).try_for_each(|_| input.count().map(drop))?;
+                    self.origin.is_shard = true;
+                }
                 // Functions.
                 245 => drop(input.string()?),
                 243 if !self.values.is_valkey => self.values.skip_metadata()?,
@@ -99,16 +143,19 @@ impl<R: Read> Rdb<R> {
                 248 => drop(input.count()?),
                 249 => drop(input.byte()?),
                 // A property of the server.
-                250 => {
-                    input.string()?;
-                    input.string()?;
-                }
+                250 => match (&input.string()?[..], &input.string()?[..]) {
+                    (b"aof-preamble", b"1") => self.origin.aof = Some(AofPart::Preamble),
+                    (b"aof-base", b"1") => self.origin.aof = Some(AofPart::Base),
+                    (b"slot-info", _) => self.origin.is_shard = true,
+                    _ => {}
+                },
                 // The sizes of the database.
                 251 => {
                     input.count()?;
                     input.count()?;
                 }
-                252 => expires_at = Some(u64::from_le_bytes(input.exact()?)),
+                // Servers treat a time before 1970 as past.
+                252 => expires_at = Some(i64::from_le_bytes(input.exact()?).max(0) as u64),
                 253 => expires_at = Some(1000 * u64::from(u32::from_le_bytes(input.exact()?))),
                 254 => self.db = input.count()?,
                 255 => return self.check_sum().map(|()| None),

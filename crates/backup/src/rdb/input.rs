@@ -7,6 +7,11 @@ use super::error::{RdbError, Why};
 /// Memory that is reserved for a string before its bytes have been read.
 const RESERVED: u64 = 64 << 10;
 
+/// The most memory for one value. No node grants a request more, so a larger value could not be stored.
+pub(crate) const MAX_VALUE_BYTES: u64 = 256 << 20;
+/// The memory that a string takes beside its bytes.
+const STRING_OVERHEAD: u64 = 64;
+
 /// The polynomial of the checksum (CRC-64/REDIS), bits reversed.
 const POLYNOMIAL: u64 = 0x95AC_9329_AC4B_C9B5;
 const SUMS: [u64; 256] = sums();
@@ -47,11 +52,30 @@ pub(super) struct Input<R> {
     source: R,
     at: u64,
     sum: u64,
+    /// The memory that the current value may still take; none once it is too large.
+    budget: Option<u64>,
 }
 
 impl<R: Read> Input<R> {
     pub(super) const fn new(source: R) -> Self {
-        Self { source, at: 0, sum: 0 }
+        Self { source, at: 0, sum: 0, budget: Some(MAX_VALUE_BYTES) }
+    }
+
+    /// Renews the budget, for the next key and its value.
+    pub(super) const fn begin_value(&mut self) {
+        self.budget = Some(MAX_VALUE_BYTES);
+    }
+
+    /// Whether the current value has exceeded its budget. Its strings are then skipped, and returned empty.
+    pub(super) const fn is_over_budget(&self) -> bool {
+        self.budget.is_none()
+    }
+
+    /// Takes the memory for a string from the budget. False if there is not enough.
+    pub(super) fn charge(&mut self, length: u64) -> bool {
+        let cost = length.saturating_add(STRING_OVERHEAD);
+        self.budget = self.budget.and_then(|left| left.checked_sub(cost));
+        self.budget.is_some()
     }
 
     pub(super) const fn error(&self, why: Why) -> RdbError {
@@ -82,6 +106,20 @@ impl<R: Read> Input<R> {
         if (bytes.len() as u64) < count { Err(Why::EndsEarly) } else { Ok(bytes) }
     }
 
+    /// The next bytes, or fewer at the end of the source.
+    pub(super) fn up_to(&mut self, count: u64) -> Result<Vec<u8>, Why> {
+        let mut bytes = Vec::new();
+        self.source.by_ref().take(count).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn skip(&mut self, mut count: u64) -> Result<(), Why> {
+        while count > 0 {
+            count -= self.bytes(count.min(RESERVED))?.len() as u64;
+        }
+        Ok(())
+    }
+
     fn pass(&mut self, bytes: &[u8]) {
         self.at += bytes.len() as u64;
         self.sum = add(self.sum, bytes);
@@ -109,17 +147,22 @@ impl<R: Read> Input<R> {
 
     pub(super) fn string(&mut self) -> Result<Vec<u8>, Why> {
         let number = match self.length()? {
-            Length::Of(count) => return self.bytes(count),
+            Length::Of(count) if self.charge(count) => return self.bytes(count),
+            Length::Of(count) => return self.skip(count).map(|()| Vec::new()),
             Length::Short(0) => i8::from_le_bytes(self.exact()?).into(),
             Length::Short(1) => i16::from_le_bytes(self.exact()?).into(),
             Length::Short(2) => i32::from_le_bytes(self.exact()?),
             Length::Short(3) => {
                 let (packed, whole) = (self.count()?, self.count()?);
+                if !self.charge(packed.max(whole)) {
+                    return self.skip(packed).map(|()| Vec::new());
+                }
                 let packed = self.bytes(packed)?;
                 return unpacked(&packed, whole).ok_or(Why::Damaged("a string can't be unpacked"));
             }
             Length::Short(_) => return Err(Why::Damaged("there is no valid string")),
         };
+        self.charge(0);
         Ok(number.to_string().into_bytes())
     }
 }

@@ -19,6 +19,7 @@ impl Serialize for Value {
             Self::ExpiringHash => {
                 Err(S::Error::custom("some of its fields expire, and fields in Stator can't"))
             }
+            Self::TooLarge(_) => Err(S::Error::custom("it is larger than any object may be")),
             Self::Module => Err(S::Error::custom("only a module of the server can read it")),
         }
     }

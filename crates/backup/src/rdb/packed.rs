@@ -2,10 +2,11 @@
 
 use super::error::Why;
 
-type Items = Vec<Vec<u8>>;
+/// Receives the items of a collection one by one.
+pub(super) type Sink<'a> = &'a mut dyn FnMut(Vec<u8>);
 
-fn all_or_damaged(items: Option<Items>) -> Result<Items, Why> {
-    items.ok_or(Why::Damaged("a small collection is not well formed"))
+fn or_damaged(read: Option<()>) -> Result<(), Why> {
+    read.ok_or(Why::Damaged("a small collection is not well formed"))
 }
 
 fn number<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
@@ -26,14 +27,13 @@ fn text(number: impl Into<i64>) -> Vec<u8> {
 }
 
 /// The items of a listpack.
-pub(super) fn listpack(packed: &[u8]) -> Result<Items, Why> {
-    all_or_damaged(of_listpack(packed))
+pub(super) fn listpack(packed: &[u8], sink: Sink<'_>) -> Result<(), Why> {
+    or_damaged(of_listpack(packed, sink))
 }
 
-fn of_listpack(mut rest: &[u8]) -> Option<Items> {
+fn of_listpack(mut rest: &[u8], sink: Sink<'_>) -> Option<()> {
     // Its size, and the number of items if that is below 65,535.
     rest.split_off(..6)?;
-    let mut items = Vec::new();
     loop {
         let before = rest.len();
         let first = byte(&mut rest)?;
@@ -56,35 +56,39 @@ fn of_listpack(mut rest: &[u8]) -> Option<Items> {
             0xF2 => text(of_three(number(&mut rest)?)),
             0xF3 => text(i32::from_le_bytes(number(&mut rest)?)),
             0xF4 => text(i64::from_le_bytes(number(&mut rest)?)),
-            0xFF => return Some(items),
+            0xFF => return rest.is_empty().then_some(()),
             _ => return None,
         };
-        items.push(item);
-        // The item's size follows, for reading backwards: seven bits in each byte.
-        let behind = match before - rest.len() {
-            0..=127 => 1,
-            128..16_383 => 2,
-            16_383..2_097_151 => 3,
-            2_097_151..268_435_455 => 4,
-            _ => 5,
-        };
-        rest.split_off(..behind)?;
+        sink(item);
+        let size = before - rest.len();
+        skip_size(&mut rest, size)?;
     }
 }
 
-/// The items of a ziplist, which servers before Redis 7 wrote.
-pub(super) fn ziplist(packed: &[u8]) -> Result<Items, Why> {
-    all_or_damaged(of_ziplist(packed))
+/// Skips the size that follows an item for reading backwards: seven bits in each byte, the highest first.
+///
+/// Servers before Redis 8.8 and Valkey 9.1 write 16,383 and 2,097,151 with a leading zero, so the width is read from the
+/// bytes, and not computed.
+fn skip_size(rest: &mut &[u8], size: usize) -> Option<()> {
+    let mut read = usize::from(byte(rest)?);
+    while read < size {
+        read = read << 7 | usize::from(byte(rest)?.checked_sub(0x80)?);
+    }
+    (read == size).then_some(())
 }
 
-fn of_ziplist(mut rest: &[u8]) -> Option<Items> {
+/// The items of a ziplist, which servers before Redis 7 wrote.
+pub(super) fn ziplist(packed: &[u8], sink: Sink<'_>) -> Result<(), Why> {
+    or_damaged(of_ziplist(packed, sink))
+}
+
+fn of_ziplist(mut rest: &[u8], sink: Sink<'_>) -> Option<()> {
     // Its size, the place of the last item, and the number of items.
     rest.split_off(..10)?;
-    let mut items = Vec::new();
     loop {
         // The size of the item before, for reading backwards.
         match byte(&mut rest)? {
-            0xFF => return Some(items),
+            0xFF => return Some(()),
             0xFE => drop(rest.split_off(..4)?),
             _ => {}
         }
@@ -94,7 +98,7 @@ fn of_ziplist(mut rest: &[u8]) -> Option<Items> {
             0x40..0x80 => usize::from(first & 0x3F) << 8 | usize::from(byte(&mut rest)?),
             0x80..0xC0 => u32::from_be_bytes(number(&mut rest)?) as usize,
             _ => {
-                items.push(match first {
+                sink(match first {
                     0xC0 => text(i16::from_le_bytes(number(&mut rest)?)),
                     0xD0 => text(i32::from_le_bytes(number(&mut rest)?)),
                     0xE0 => text(i64::from_le_bytes(number(&mut rest)?)),
@@ -106,12 +110,12 @@ fn of_ziplist(mut rest: &[u8]) -> Option<Items> {
                 continue;
             }
         };
-        items.push(rest.split_off(..length)?.to_vec());
+        sink(rest.split_off(..length)?.to_vec());
     }
 }
 
 /// The members of a set of whole numbers.
-pub(super) fn intset(packed: &[u8]) -> Result<Items, Why> {
+pub(super) fn intset(packed: &[u8], sink: Sink<'_>) -> Result<(), Why> {
     let mut rest = packed;
     let mut members = || {
         let width = u32::from_le_bytes(number(&mut rest)?);
@@ -124,7 +128,7 @@ pub(super) fn intset(packed: &[u8]) -> Result<Items, Why> {
                 _ => return None,
             })
         };
-        (0..count).map(|_| member()).collect()
+        (0..count).try_for_each(|_| member().map(&mut *sink))
     };
-    all_or_damaged(members())
+    or_damaged(members())
 }

@@ -3,6 +3,7 @@
 use std::io::Read;
 
 use super::error::Why;
+use super::input::Input;
 use super::packed::listpack;
 use super::value::Values;
 
@@ -20,7 +21,9 @@ impl<R: Read> Values<R> {
     pub(super) fn stream(&mut self, kind: u8) -> Result<Vec<StreamEntry>, Why> {
         let entries = self.many(|values| {
             let first = values.input.string()?;
-            block(&first, listpack(&values.input.string()?)?)
+            let items = values.unpack(listpack)?;
+            let entries = block(&first, items, &mut values.input);
+            if values.input.is_over_budget() { Ok(Vec::new()) } else { entries }
         })?;
         // The length, the last id, the first id, the last one deleted, and how many there ever were.
         self.skip_counts(if kind >= 19 { 8 } else { 3 })?;
@@ -77,16 +80,24 @@ impl<R: Read> Values<R> {
 }
 
 /// The entries of one block. It begins with the fields that most of them have; ids are relative to the first one.
-fn block(first: &[u8], items: Vec<Vec<u8>>) -> Result<Vec<StreamEntry>, Why> {
+fn block(
+    first: &[u8],
+    items: Vec<Vec<u8>>,
+    input: &mut Input<impl Read>,
+) -> Result<Vec<StreamEntry>, Why> {
     let entries = <[u8; 16]>::try_from(first).ok().and_then(|first| {
         let [time, number] = [&first[..8], &first[8..]]
             .map(|half| half.iter().fold(0, |sum, &byte| sum << 8 | u64::from(byte)));
-        of_block((time, number), items)
+        of_block((time, number), items, input)
     });
     entries.ok_or(Why::Damaged("there is no valid stream"))
 }
 
-fn of_block((time, number): (u64, u64), items: Vec<Vec<u8>>) -> Option<Vec<StreamEntry>> {
+fn of_block(
+    (time, number): (u64, u64),
+    items: Vec<Vec<u8>>,
+    input: &mut Input<impl Read>,
+) -> Option<Vec<StreamEntry>> {
     const DELETED: i64 = 1;
     const SAME_FIELDS: i64 = 2;
     let mut items = items.into_iter();
@@ -110,6 +121,8 @@ fn of_block((time, number): (u64, u64), items: Vec<Vec<u8>>) -> Option<Vec<Strea
         } else {
             let mut fields = Vec::with_capacity(2 * shared.len());
             for field in &shared {
+                // Each entry gets a copy of the names.
+                input.charge(field.len() as u64).then_some(())?;
                 fields.extend([field.clone(), items.next()?]);
             }
             fields

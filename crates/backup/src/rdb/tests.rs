@@ -148,3 +148,87 @@ fn only_an_rdb_file_is_taken_for_one() {
         assert!(read(start, false).is_err());
     }
 }
+
+/// A string as a file has it, with a length of four bytes.
+fn string(bytes: &[u8]) -> Vec<u8> {
+    [&[0x80][..], &(bytes.len() as u32).to_be_bytes(), bytes].concat()
+}
+
+/// A file without a checksum.
+fn file_of(content: &[&[u8]]) -> Vec<u8> {
+    [&b"REDIS0011"[..], &content.concat(), &[0xFF], &[0; 8]].concat()
+}
+
+/// A listpack of items that are encoded already.
+fn listpack_of(items: &[&[u8]]) -> Vec<u8> {
+    string(&[&[0; 6][..], &items.concat(), &[0xFF]].concat())
+}
+
+#[test]
+fn the_size_behind_an_item_is_read_in_the_width_of_old_and_new_servers() {
+    let hash = |length: usize, size: &[u8]| {
+        let long =
+            [&[0xF0][..], &(length as u32).to_le_bytes(), &vec![b'x'; length], size].concat();
+        let items = listpack_of(&[b"\x81a\x02", &long, b"\x81b\x02", b"\x84tail\x05"]);
+        read(&file_of(&[b"\x10\x01h", &items]), false)
+    };
+    for (length, size) in [
+        (16_378, &b"\x00\xFF\xFF"[..]),
+        (16_378, b"\x7F\xFF"),
+        (16_379, b"\x01\x80\x80"),
+        (2_097_146, b"\x00\xFF\xFF\xFF"),
+        (2_097_146, b"\x7F\xFF\xFF"),
+    ] {
+        let fields = vec![(b"a".to_vec(), vec![b'x'; length]), (b"b".to_vec(), b"tail".to_vec())];
+        let entries = hash(length, size).expect("a sound file");
+        assert!(entries[0].value == Value::Hash(fields), "{length} bytes, {size:?}");
+    }
+    assert!(hash(16_378, b"\x7F\xFE").is_err(), "it is not the size of the item");
+}
+
+#[test]
+fn a_value_that_no_node_could_store_is_skipped_and_the_next_one_read() {
+    // It claims to unpack to 500 MB.
+    let packed = [&[0xC3, 2, 0x80][..], &500_000_000_u32.to_be_bytes(), b"\0a"].concat();
+    // Two bytes of the file are one member each.
+    let members = listpack_of(&[&[1; 10_000_000]]);
+    let file = file_of(&[
+        b"\0\x01a",
+        &packed,
+        b"\x10\x01b",
+        &packed,
+        b"\x14\x01c",
+        &members,
+        b"\x12\x01d\x01\x02",
+        &packed,
+        b"\0\x01e\x01x",
+    ]);
+    let values = read(&file, false).expect("a sound file").into_iter().map(|entry| entry.value);
+    let expected = ["string", "hash", "set"].map(Value::TooLarge).into_iter();
+    assert!(values.eq(expected.chain([Value::List(Vec::new()), Value::String(b"x".to_vec())])));
+}
+
+#[test]
+fn a_file_shows_whether_it_is_only_a_part() {
+    let signs = |file: &[u8]| {
+        let mut file = Rdb::open(file, false).expect("a header");
+        while file.next().expect("a sound file").is_some() {}
+        (file.origin(), file.has_tail().expect("it is in memory"))
+    };
+    for (server, file) in FILES {
+        assert_eq!(signs(file), (Origin::default(), false), "{server}");
+        assert!(!signs(&[file, &[b'c'; END_MARK_BYTES]].concat()).1, "{server}");
+        assert!(signs(&[file, b"*2\r\n$3\r\nDEL\r\n$1\r\na\r\n"].concat()).1, "{server}");
+        assert!(signs(&[file, file].concat()).1, "{server}");
+    }
+    let shard = Origin { aof: None, is_shard: true };
+    let aof = |part| Origin { aof: Some(part), is_shard: false };
+    for (content, origin) in [
+        (&b"\xF4\x4C\xE4\x01\x00"[..], shard),
+        (b"\xFA\x09slot-info\x0A3300,1,0,0", shard),
+        (b"\xFA\x0Caof-preamble\xC0\x01", aof(AofPart::Preamble)),
+        (b"\xFA\x08aof-base\xC0\x01", aof(AofPart::Base)),
+    ] {
+        assert_eq!(signs(&file_of(&[content])).0, origin);
+    }
+}

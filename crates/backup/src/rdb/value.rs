@@ -4,7 +4,7 @@ use std::io::Read;
 
 use super::error::Why;
 use super::input::Input;
-use super::packed::{intset, listpack, ziplist};
+use super::packed::{Sink, intset, listpack, ziplist};
 use super::stream::StreamEntry;
 
 /// The highest type that is known. Above it are opcodes.
@@ -29,6 +29,8 @@ pub(crate) enum Value {
     Array(Vec<(u64, Vec<u8>)>),
     /// What only a module of the server can read.
     Module,
+    /// A value of this type that needs more memory than any node grants.
+    TooLarge(&'static str),
 }
 
 impl Value {
@@ -43,6 +45,7 @@ impl Value {
             Self::Stream(_) => "stream",
             Self::Array(_) => "array",
             Self::Module => "module value",
+            Self::TooLarge(kind) => kind,
         }
     }
 }
@@ -65,6 +68,14 @@ impl<R: Read> Values<R> {
 
     /// The value of a type.
     pub(super) fn read(&mut self, kind: u8) -> Result<Value, Why> {
+        let value = self.read_within_budget(kind)?;
+        let is_kept =
+            self.keeps_all || !matches!(value, Value::List(_) | Value::Stream(_) | Value::Array(_));
+        let is_too_large = is_kept && self.input.is_over_budget();
+        Ok(if is_too_large { Value::TooLarge(value.kind()) } else { value })
+    }
+
+    fn read_within_budget(&mut self, kind: u8) -> Result<Value, Why> {
         // The types of sets, sorted sets and hashes that are read member by member.
         self.keeps = self.keeps_all || matches!(kind, 2..=5);
         let string = |values: &mut Self| Ok([values.input.string()?]);
@@ -84,26 +95,40 @@ impl<R: Read> Values<R> {
                 self.skip_of_module()?;
                 Value::Module
             }
-            10 => Value::List(ziplist(&self.input.string()?)?),
-            11 => Value::Set(intset(&self.input.string()?)?),
-            12 => Value::SortedSet(scored(ziplist(&self.input.string()?)?)?),
-            13 => Value::Hash(pairs(ziplist(&self.input.string()?)?)?),
-            14 => Value::List(self.many(|values| ziplist(&values.input.string()?))?),
+            10 => Value::List(self.unpack(ziplist)?),
+            11 => Value::Set(self.unpack(intset)?),
+            12 => Value::SortedSet(scored(self.unpack(ziplist)?)?),
+            13 => Value::Hash(pairs(self.unpack(ziplist)?)?),
+            14 => Value::List(self.many(|values| values.unpack(ziplist))?),
             15 | 19 | 21 | 26 | 27 => Value::Stream(self.stream(kind)?),
-            16 => Value::Hash(pairs(listpack(&self.input.string()?)?)?),
-            17 => Value::SortedSet(scored(listpack(&self.input.string()?)?)?),
+            16 => Value::Hash(pairs(self.unpack(listpack)?)?),
+            17 => Value::SortedSet(scored(self.unpack(listpack)?)?),
             18 => Value::List(self.many(Self::node)?),
-            20 => Value::Set(listpack(&self.input.string()?)?),
+            20 => Value::Set(self.unpack(listpack)?),
             22 if self.is_valkey => self.hash_of_valkey()?,
             24 if !self.is_valkey => self.hash_of_redis()?,
             25 if !self.is_valkey => {
                 // When the first field expires.
                 self.input.exact::<8>()?;
-                packed_hash(&listpack(&self.input.string()?)?)?
+                packed_hash(&self.unpack(listpack)?)?
             }
             28 if !self.is_valkey => Value::Array(self.array()?),
             _ => return Err(Why::Unknown { kind }),
         })
+    }
+
+    /// The items of a collection that is packed into one string; none if the value is too large.
+    pub(super) fn unpack(
+        &mut self,
+        format: fn(&[u8], Sink<'_>) -> Result<(), Why>,
+    ) -> Result<Vec<Vec<u8>>, Why> {
+        let packed = self.input.string()?;
+        let mut items = Vec::new();
+        if !self.input.is_over_budget() {
+            // The bytes of the items were charged with the string.
+            format(&packed, &mut |item| items.extend(self.input.charge(0).then_some(item)))?;
+        }
+        Ok(if self.input.is_over_budget() { Vec::new() } else { items })
     }
 
     /// As many parts as the number before them says.
@@ -114,7 +139,7 @@ impl<R: Read> Values<R> {
         let mut all = Vec::new();
         for _ in 0..self.input.count()? {
             let part = part(self)?;
-            if self.keeps {
+            if self.keeps && !self.input.is_over_budget() {
                 all.extend(part);
             }
         }
@@ -137,7 +162,7 @@ impl<R: Read> Values<R> {
     fn node(&mut self) -> Result<Vec<Vec<u8>>, Why> {
         match self.input.count()? {
             1 => Ok(vec![self.input.string()?]),
-            2 => listpack(&self.input.string()?),
+            2 => self.unpack(listpack),
             _ => Err(Why::Damaged("there is no valid list")),
         }
     }
@@ -180,7 +205,7 @@ impl<R: Read> Values<R> {
                 2 => f64::from_le_bytes(self.input.exact()?).to_string().into_bytes(),
                 _ => return Err(Why::Damaged("there is no valid item of an array")),
             };
-            if self.keeps {
+            if self.keeps && self.input.charge(0) {
                 items.push((place, item));
             }
         }
