@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use stator_backup::import::{Encoding, is_separator};
 
 use crate::cli::Connection;
 
@@ -25,7 +26,7 @@ pub(crate) struct ImportArgs {
     /// The bucket
     #[arg(required_unless_present = "all")]
     pub(crate) bucket: Option<OsString>,
-    /// A folder, a .jsonl file, an RDB file, redis://USER:PASSWORD@HOST:PORT/DB, or - for stdin
+    /// A folder, a .jsonl, .json or .csv file, an RDB file, redis://USER:PASSWORD@HOST:PORT/DB, or - for stdin
     #[arg(required = true)]
     pub(crate) source: PathBuf,
     /// What the source is [default: as it looks]
@@ -34,6 +35,16 @@ pub(crate) struct ImportArgs {
     /// JSON Lines: store each object in the bucket that its line names
     #[arg(long, conflicts_with = "bucket")]
     pub(crate) all: bool,
+    /// CSV or plain JSON records: store each record as JSON, under the key in this column or field
+    #[arg(long, value_name = "NAME", conflicts_with = "all")]
+    pub(crate) key_field: Option<String>,
+    /// CSV: the character between cells, or `tab` [default: detected]
+    #[arg(long, value_name = "CHAR", requires = "key_field", conflicts_with = "format")]
+    #[arg(value_parser = separator)]
+    pub(crate) separator: Option<u8>,
+    /// CSV or JSON: the file's encoding, such as windows-1251 or gbk [default: detected]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) encoding: Option<Encoding>,
     /// Redis: the number of the database [default: 0]
     #[arg(long, value_name = "N")]
     pub(crate) db: Option<u64>,
@@ -49,6 +60,14 @@ pub(crate) struct ImportArgs {
     pub(crate) jobs: NonZeroUsize,
     #[command(flatten)]
     pub(crate) connection: Connection,
+}
+
+fn separator(text: &str) -> Result<u8, &'static str> {
+    match text.as_bytes() {
+        b"tab" | b"\\t" => Ok(b'\t'),
+        [byte] if is_separator(*byte) => Ok(*byte),
+        _ => Err("write one ASCII character, such as ';', or the word tab"),
+    }
 }
 
 /// `stator export`.

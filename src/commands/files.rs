@@ -34,6 +34,10 @@ impl Progress for Bar {
     fn note(&self, text: &str) {
         self.0.suspend(|| anstream::eprintln!("note: {text}"));
     }
+
+    fn warn(&self, text: &str) {
+        self.0.suspend(|| anstream::eprintln!("warning: {text}"));
+    }
 }
 
 impl Drop for Bar {

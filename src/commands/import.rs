@@ -1,4 +1,4 @@
-//! `stator import`: stores the files of a folder, the objects of JSON Lines, or the keys of Redis.
+//! `stator import`: stores the files of a folder, the records of JSON or CSV, or the keys of Redis.
 
 mod folder;
 mod totals;
@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use bytes::Bytes;
-use stator_backup::import::{self, Address, Input, Stream, Wanted};
+use stator_backup::import::{self, Address, Input, Layout, Redis, Stream, Syntax, Wanted};
 use stator_backup::{MARK, is_rdb};
 
 use crate::cli::{Format, ImportArgs};
@@ -20,7 +20,8 @@ use crate::failure::{Ended, Failure};
 /// What is imported.
 enum Source {
     Folder,
-    Lines(Input),
+    /// JSON or CSV.
+    Text(Input),
     Rdb(Input),
     Redis(Address),
 }
@@ -44,24 +45,46 @@ pub(super) async fn run(args: ImportArgs) -> Ended {
     let client = args.connection.client()?;
     client.ready().await?;
     let tls = args.connection.certificates.read()?;
-    let shown = args.source.display().to_string();
+    let (path, encoding) = (args.source.clone(), args.encoding);
     let stream = match (source, bucket) {
-        (Source::Lines(input), bucket) => Stream::Lines { input, shown, bucket },
+        (Source::Text(input), bucket) => {
+            Stream::Text { input, path, encoding, layout: layout(&args, bucket) }
+        }
         (Source::Rdb(input), Some(bucket)) => {
             let wanted = Wanted { bucket, db: args.db.unwrap_or(0), as_json: args.as_json };
-            Stream::Rdb { input, shown, wanted }
+            Stream::Rdb { input, path, wanted }
         }
         (Source::Redis(address), Some(bucket)) => {
-            Stream::Redis { address, tls, bucket, as_json: args.as_json }
+            Stream::Redis(Redis { address, tls, bucket, as_json: args.as_json })
         }
         _ => return Err(Failure::usage("the bucket is missing")),
     };
     let (totals, read) = import::run(client, args.jobs.get(), stream, Bar::new(None)).await;
-    if read.is_ok() || totals.is_any() {
+    if read.is_ok() || totals.read > 0 {
         totals::report(&totals, args.connection.json)?;
     }
     read?;
     totals::ended(&totals)
+}
+
+fn layout(args: &ImportArgs, bucket: Option<Bytes>) -> Layout {
+    match (args.key_field.clone(), bucket) {
+        (Some(key_field), Some(bucket)) => {
+            Layout::Records { bucket, key_field, syntax: syntax(args) }
+        }
+        (_, bucket) => Layout::Lines { bucket },
+    }
+}
+
+/// The syntax that the flags or the file's name state.
+fn syntax(args: &ImportArgs) -> Option<Syntax> {
+    let extension = args.source.extension().unwrap_or_default().to_ascii_lowercase();
+    let is_json = extension == "json" || files::is_lines(&args.source);
+    if args.format == Some(Format::Jsonl) || is_json && args.separator.is_none() {
+        return Some(Syntax::Json);
+    }
+    let is_csv = args.separator.is_some() || extension == "csv" || extension == "tsv";
+    is_csv.then_some(Syntax::Csv { separator: args.separator })
 }
 
 impl Source {
@@ -73,8 +96,8 @@ impl Source {
         if args.format.is_none() {
             check_meant(path)?;
         }
-        let is_lines = args.format == Some(Format::Jsonl) || files::is_lines(path);
-        let is_known = is_lines || path.extension() == Some(OsStr::new("rdb"));
+        let is_text = syntax(args).is_some() || args.key_field.is_some();
+        let is_known = is_text || path.extension() == Some(OsStr::new("rdb"));
         let is_stdin = path == Path::new("-") && args.format != Some(Format::Files);
         if args.format == Some(Format::Files)
             || !is_stdin && (path.is_dir() || !(path.exists() || is_known))
@@ -95,14 +118,22 @@ impl Source {
                 "unpack it on the way: `{program} -c {shown} | stator import BUCKET -`"
             )));
         }
+        import::refuse_commands(path, &start)?;
         let is_rdb = is_rdb(&start);
         let input = BufReader::new(Box::new(Cursor::new(start).chain(file)) as Box<_>);
         if is_rdb && args.format.is_none() {
             return Ok(Self::Rdb(input));
         }
+        if args.key_field.is_none() && matches!(syntax(args), Some(Syntax::Csv { .. })) {
+            return Err(Failure::usage(format!(
+                "the key column of {} is not named",
+                path.display()
+            ))
+            .try_next("add --key-field NAME, with a name from its header"));
+        }
         // Any other file may be meant to be one object.
-        if is_lines || is_stdin || !path.is_file() {
-            Ok(Self::Lines(input))
+        if is_text || is_stdin || !path.is_file() {
+            Ok(Self::Text(input))
         } else {
             Ok(Self::Folder)
         }
@@ -111,7 +142,7 @@ impl Source {
     const fn name(&self) -> &'static str {
         match self {
             Self::Folder => "a folder",
-            Self::Lines(_) => "JSON Lines",
+            Self::Text(_) => "JSON or CSV",
             Self::Rdb(_) => "an RDB file",
             Self::Redis(_) => "Redis",
         }
@@ -131,6 +162,7 @@ fn check_meant(path: &Path) -> Result<(), Failure> {
             "use `stator restore {shown}`, or add --format files to store its files as objects"
         )));
     }
+    import::refuse_aof(path)?;
     let has_port = shown.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     if has_port && !path.exists() {
         return Err(Failure::usage(format!("the folder {shown} does not exist"))
@@ -150,13 +182,15 @@ fn unpacks(start: &[u8]) -> Option<&'static str> {
 
 /// Refuses flags that have no meaning for the source, so that nobody believes they had an effect.
 fn check_flags(source: &Source, args: &ImportArgs) -> Result<(), Failure> {
-    let (is_folder, is_lines) =
-        (matches!(source, Source::Folder), matches!(source, Source::Lines(_)));
+    let (is_folder, is_text) =
+        (matches!(source, Source::Folder), matches!(source, Source::Text(_)));
     let given = [
         ("--exclude", !args.exclude.is_empty() && !is_folder),
-        ("--all", args.all && !is_lines),
-        ("--db", args.db.is_some() && (is_folder || is_lines)),
-        ("--as-json", args.as_json && (is_folder || is_lines)),
+        ("--all", args.all && !is_text),
+        ("--key-field", args.key_field.is_some() && !is_text),
+        ("--encoding", args.encoding.is_some() && !is_text),
+        ("--db", args.db.is_some() && (is_folder || is_text)),
+        ("--as-json", args.as_json && (is_folder || is_text)),
     ];
     let Some((flag, _)) = given.into_iter().find(|(_, is_wrong)| *is_wrong) else { return Ok(()) };
     let failure = Failure::usage(format!("{flag} has no meaning for {}", source.name()));

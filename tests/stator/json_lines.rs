@@ -99,10 +99,24 @@ fn a_line_that_can_not_be_stored_is_named_and_keeps_no_other_out() {
     }
     assert_eq!(node.cli(&["get", "b", "old"]).status.code(), Some(4));
 
-    let utf_16: Vec<u8> = "\u{feff}{}".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    // As PowerShell redirects output.
+    let line = "\u{feff}{\"key\":\"sky\",\"value\":\"blue\"}\r\n";
+    let utf_16: Vec<u8> = line.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let import = node.cli_with(&["import", "b", "-"], &utf_16);
-    assert_eq!(import.status.code(), Some(2));
-    assert!(stderr(&import).contains("iconv -f UTF-16"), "{}", stderr(&import));
+    assert!(succeeds(&import).contains("1 warning"));
+    assert!(
+        stderr(&import).contains("warning: line 1: \"value\" is base64"),
+        "{}",
+        stderr(&import)
+    );
+
+    // Compared with the expiry of the stored value, this one would overflow.
+    for ttl in [3600, u64::MAX] {
+        let line = format!(r#"{{"key":"far","text":"x","ttl":{ttl}}}"#);
+        assert!(
+            succeeds(&node.cli_with(&["import", "b", "-"], line.as_bytes())).contains("1 object,")
+        );
+    }
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Keys are taken over from Redis: from the file that it saved, and while it runs.
 
+mod partial;
+
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -89,6 +91,7 @@ fn serve(stream: TcpStream, strings: &BTreeMap<String, String>, commands: usize)
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let reply = match words[..] {
             ["AUTH", "mia", "secret"] | ["SELECT", "2"] => "+OK\r\n".to_owned(),
+            ["HELLO" | "CLUSTER" | "INFO", _] => "-ERR unknown command\r\n".to_owned(),
             // Two steps. Some keys are in both, as a server may have them.
             ["SCAN", cursor, "COUNT", _] => {
                 let (next, from) = if cursor == "0" { ("7", 0) } else { ("0", strings.len() / 3) };

@@ -3,6 +3,7 @@
 //! Its members have the names that they have in a batch over HTTP. `text`, `json` or `value` (base64) is the value;
 //! the values of an object that has several are in `siblings`. Only the key and a value are required.
 
+mod members;
 mod reading;
 
 use std::collections::BTreeMap;
@@ -12,15 +13,16 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::value::RawValue;
-use stator_client::{Expiry, ObjectName, StoredObject, StoredValue};
+use stator_client::{Expiry, ObjectName, StoredObject, StoredValue, human};
 
+pub(crate) use self::members::{members, quoted, scalar_text};
 pub(crate) use self::reading::read;
 use crate::files::UNTYPED;
 use stator_tool::keys::show;
 
 /// The content types of a text and of JSON, unless the line names another one.
 const TEXT: &str = "text/plain; charset=utf-8";
-const JSON: &str = "application/json";
+pub(crate) const JSON: &str = "application/json";
 
 /// What `expires_at` says of a value that never expires though its bucket has a time to live.
 const NEVER: &str = "never";
@@ -32,6 +34,15 @@ pub(crate) struct Line {
     pub(crate) key: Bytes,
     /// At least one.
     pub(crate) values: Vec<StoredValue>,
+    pub(crate) warnings: Vec<Warning>,
+}
+
+/// Input that is stored, though its author probably meant something else.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Warning {
+    pub(crate) finding: String,
+    /// The same for all warnings of one kind.
+    pub(crate) advice: &'static str,
 }
 
 /// An object as a line has it.
@@ -106,7 +117,7 @@ fn written(value: &StoredValue, has_ttl: bool) -> WrittenValue<'_> {
         content_type: (given != default).then_some(given),
         meta: &value.meta,
         expires_at: match value.expiry {
-            Expiry::At(at) => Some(humantime::format_rfc3339_millis(at).to_string()),
+            Expiry::At(at) => Some(human::rfc3339(at)),
             Expiry::Never if has_ttl => Some(NEVER.to_owned()),
             _ => None,
         },

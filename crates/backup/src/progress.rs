@@ -10,4 +10,7 @@ pub trait Progress {
 
     /// Something that the user may not expect, though it is no failure.
     fn note(&self, text: &str);
+
+    /// Input that was copied, though its author probably meant something else.
+    fn warn(&self, text: &str);
 }

@@ -22,7 +22,9 @@ pub(crate) fn is_same(stored: &StoredValue, given: &StoredValue, has_ttl: bool) 
         (Expiry::At(at), Expiry::After(ttl)) => {
             let written = stored.written_at.as_deref();
             let written = written.and_then(|written| humantime::parse_rfc3339(written).ok());
-            written.is_some_and(|written| is_close(at, written + ttl))
+            written
+                .and_then(|written| written.checked_add(ttl))
+                .is_some_and(|end| is_close(at, end))
         }
         (Expiry::At(_), Expiry::OfBucket) => has_ttl,
         (Expiry::Never, Expiry::OfBucket | Expiry::Never) => true,

@@ -7,6 +7,7 @@ use stator_client::Tls;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+pub use tokio_rustls::rustls;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}

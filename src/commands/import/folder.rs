@@ -3,10 +3,11 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use stator_backup::import::folder::{Folder, Totals};
+use stator_backup::import::folder::{Folder, Imported, Totals};
 use stator_backup::properties;
 use stator_client::human::counted;
 
+use super::totals::GRANT;
 use crate::cli::ImportArgs;
 use crate::commands::files::{self, Bar};
 use crate::failure::{Ended, Exit, Failure};
@@ -27,12 +28,14 @@ pub(super) async fn run(args: ImportArgs, bucket: Bytes) -> Ended {
     )
     .await?;
     let bar = Bar::new(Some(folder.files()));
-    let (mut totals, failures) = folder.store(client, bucket, args.jobs.get(), bar).await;
+    let Imported { mut totals, failures, stopped_by } =
+        folder.store(client, bucket, args.jobs.get(), bar).await;
     totals.seconds = started.elapsed().as_secs_f64();
-    report(&totals, &failures, connection.json)
+    report(&totals, &failures, connection.json)?;
+    stopped_by.map_or_else(|| ended(&totals), Err)
 }
 
-fn report(totals: &Totals, failures: &[(String, String)], json: bool) -> Ended {
+fn report(totals: &Totals, failures: &[(String, String)], json: bool) -> Result<(), Failure> {
     files::report_failures(failures);
     if json {
         output::json(totals)?;
@@ -53,13 +56,19 @@ fn report(totals: &Totals, failures: &[(String, String)], json: bool) -> Ended {
             output::line(&format!("{expired} not imported: expired since the export"))?;
         }
     }
-    if failures.is_empty() {
+    Ok(())
+}
+
+fn ended(totals: &Totals) -> Ended {
+    if totals.failed == 0 {
         return Ok(Exit::Done);
     }
-    let failure = Failure::new(format!("{} of the files could not be stored", failures.len()));
+    let failure = Failure::new(format!("{} of the files could not be stored", totals.failed));
     let failure = failure.try_next(if totals.too_large == totals.failed {
         "leave them out with --exclude, or start every node with a larger --max-object-bytes; all \
          other files are stored"
+    } else if totals.denied > 0 {
+        GRANT
     } else {
         "run the same import again: files already stored are skipped"
     });

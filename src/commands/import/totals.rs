@@ -16,8 +16,22 @@ pub(super) fn report(totals: &Totals, json: bool) -> Result<(), Failure> {
         let expired = counted(totals.expired, "object");
         output::line(&format!("{expired} not imported: expired already"))?;
     }
+    if totals.deleted > 0 {
+        let deleted = counted(totals.deleted, "key");
+        output::line(&format!("{deleted} not imported: deleted from Redis during the import"))?;
+    }
+    if totals.warnings > 0 {
+        output::line(&format!(
+            "{}; the first of each kind are shown",
+            counted(totals.warnings, "warning")
+        ))?;
+    }
     files::report_newest_only(totals.newest_only)
 }
+
+/// The way out for a user who lacks a permission.
+pub(super) const GRANT: &str = "an import reads each key before it writes it: have an administrator run \
+                                `stator user set NAME --grant read,write:BUCKET`, and run the same import again";
 
 /// How the import ends. Whatever is not stored makes it fail.
 pub(super) fn ended(totals: &Totals) -> Ended {
@@ -28,10 +42,12 @@ pub(super) fn ended(totals: &Totals) -> Ended {
         }
         let failed = counted(totals.failed, "object");
         let failure = Failure::new(format!("{failed} could not be stored"));
-        let failure = failure.try_next(
+        let failure = failure.try_next(if totals.denied > 0 {
+            GRANT
+        } else {
             "correct what is named above, and run the same import again: objects already \
-                 stored are skipped",
-        );
+                 stored are skipped"
+        });
         let in_doubt = totals.indeterminate == totals.failed;
         return Err(if in_doubt { failure.exit_with(Exit::Indeterminate) } else { failure });
     }

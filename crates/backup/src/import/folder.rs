@@ -11,6 +11,7 @@
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +27,7 @@ use stator_tool::text;
 use tokio::sync::Semaphore;
 use walkdir::{DirEntry, WalkDir};
 
+use super::store::{fatal, is_denied};
 use crate::files;
 use crate::manifest::{self, Entry, Manifest};
 use crate::progress::Progress;
@@ -50,6 +52,8 @@ pub struct Totals {
     pub failed: u64,
     /// Failed files that are larger than an object may be.
     pub too_large: u64,
+    /// Failed files for which the user lacks a permission.
+    pub denied: u64,
     /// Failed puts that may appear later.
     pub indeterminate: u64,
     pub seconds: f64,
@@ -83,6 +87,18 @@ struct NotStored {
     why: String,
     outcome: Outcome,
     is_too_large: bool,
+    is_denied: bool,
+    /// The end of the import, if no other file can be stored either.
+    fatal: Option<Box<Failure>>,
+}
+
+/// The result of an import.
+pub struct Imported {
+    pub totals: Totals,
+    /// The name and the reason of each file that failed by itself.
+    pub failures: Vec<(String, String)>,
+    /// The error that ended the import early. The remaining files count as failed.
+    pub stopped_by: Option<Failure>,
 }
 
 /// A folder whose files are known, and not stored yet.
@@ -105,14 +121,14 @@ impl Folder {
         self.found.files.len() as u64
     }
 
-    /// Stores the files, `jobs` at a time. Returns the totals, and the name and reason of each failure.
+    /// Stores the files, `jobs` at a time.
     pub async fn store(
         self,
         client: Client,
         bucket: Bytes,
         jobs: usize,
         progress: impl Progress,
-    ) -> (Totals, Vec<(String, String)>) {
+    ) -> Imported {
         let Self { path: folder, mut found, manifest } = self;
         let mut totals = Totals {
             symlinks: found.symlinks,
@@ -127,7 +143,10 @@ impl Folder {
             manifest,
             room: Semaphore::new(IN_MEMORY_KIB as usize),
         });
+        let entries = (found.files.len() + found.failures.len()) as u64;
+        let (is_stopped, mut stopped_by) = (AtomicBool::new(false), None);
         let mut stored = stream::iter(std::mem::take(&mut found.files))
+            .take_while(|_| std::future::ready(!is_stopped.load(Ordering::Relaxed)))
             .map(|file| {
                 let (import, path) = (Arc::clone(&import), file.clone());
                 async move {
@@ -146,15 +165,20 @@ impl Folder {
                 }
                 Ok(Stored::Skipped) => totals.skipped += 1,
                 Ok(Stored::Expired) => totals.expired += 1,
+                Err(NotStored { fatal: Some(failure), .. }) => {
+                    is_stopped.store(true, Ordering::Relaxed);
+                    stopped_by.get_or_insert(*failure);
+                }
                 Err(failure) => {
                     totals.indeterminate += u64::from(failure.outcome == Outcome::Indeterminate);
+                    totals.denied += u64::from(failure.is_denied);
                     totals.too_large += u64::from(failure.is_too_large);
                     found.failures.push((show(file.as_os_str().as_bytes()), failure.why));
                 }
             }
         }
-        totals.failed = found.failures.len() as u64;
-        (totals, found.failures)
+        totals.failed = entries - (totals.objects + totals.skipped + totals.expired);
+        Imported { totals, failures: found.failures, stopped_by }
     }
 }
 
@@ -206,9 +230,11 @@ fn excluded(folder: &Path, patterns: &[String]) -> Result<Gitignore, Failure> {
 fn walk(folder: &Path, excluded: &Gitignore) -> Result<Found, Failure> {
     if folder.is_file() {
         let path = folder.display();
-        let what = "neither a folder nor an RDB file, and its name does not end in .jsonl";
+        let what =
+            "neither a folder nor an RDB file, and its name does not end in .jsonl, .json or .csv";
         return Err(Failure::usage(format!("{path} is {what}")).try_next(format!(
-            "store one file with `stator put BUCKET KEY @{path}`; for JSON Lines, add --format jsonl"
+            "store one file with `stator put BUCKET KEY @{path}`; for JSON Lines, add --format jsonl; \
+             for CSV or JSON records, add --key-field NAME"
         )));
     }
     if !folder.is_dir() {
@@ -271,11 +297,13 @@ impl Import {
             // Only whole seconds can be stored.
             ttl: ttl.map(|left| Duration::from_secs(left.as_secs() + 1)),
         };
-        let stored = covered(&self.client, name, &object).await?;
+        let failed = |error| NotStored::of(&error, &self.bucket);
+        let stored = covered(&self.client, name, &object).await.map_err(failed)?;
         let Some(context) = stored else { return Ok(Stored::Skipped) };
         let options = RequestOptions::default();
         files::retried(|| self.client.put(name, object.clone(), context.as_ref(), &options))
-            .await?;
+            .await
+            .map_err(failed)?;
         Ok(Stored::Put(bytes))
     }
 }
@@ -285,7 +313,7 @@ async fn covered(
     client: &Client,
     name: ObjectName<'_>,
     new: &NewObject,
-) -> Result<Option<Option<Context>>, NotStored> {
+) -> Result<Option<Option<Context>>, ClientError> {
     let options = RequestOptions::default();
     match files::retried(|| client.get(name, &options)).await? {
         Fetched::Object(object) => {
@@ -305,15 +333,20 @@ async fn covered(
 
 impl NotStored {
     fn refused(why: String) -> Self {
-        Self { why, outcome: Outcome::Refused, is_too_large: false }
+        Self { why, outcome: Outcome::Refused, is_too_large: false, is_denied: false, fatal: None }
     }
-}
 
-impl From<ClientError> for NotStored {
-    fn from(error: ClientError) -> Self {
+    fn of(error: &ClientError, bucket: &[u8]) -> Self {
         let is_too_large =
-            matches!(&error, ClientError::Problem(problem) if problem.slug == "object-too-large");
-        Self { why: error.to_string(), outcome: error.outcome(), is_too_large }
+            matches!(error, ClientError::Problem(problem) if problem.slug == "object-too-large");
+        let fatal = fatal(error, bucket).map(Box::new);
+        Self {
+            why: error.to_string(),
+            outcome: error.outcome(),
+            is_too_large,
+            is_denied: is_denied(error),
+            fatal,
+        }
     }
 }
 

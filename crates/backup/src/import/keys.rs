@@ -6,24 +6,17 @@ use stator_client::{Expiry, StoredValue};
 use stator_core::types::Document;
 use stator_tool::keys::show;
 
-use super::intake::{Closed, Given, Intake};
+use super::intake::{Object, Record};
 use crate::rdb::Value;
 
-/// A key as it is imported, or why it is not.
-pub(super) enum Taken {
-    Object(Given),
-    Refused { place: String, why: String },
-    LeftOut { place: String, kind: &'static str },
-}
-
 /// The object for a key. Types that Stator lacks are left out, unless they may become JSON.
-pub(super) fn taken(
+pub(super) fn record(
     bucket: &Bytes,
     key: Bytes,
     value: Value,
     expiry: Expiry,
     as_json: bool,
-) -> Taken {
+) -> Record {
     let place = show(&key);
     let value = match value {
         Value::String(text) => StoredValue { value: text.into(), ..StoredValue::default() },
@@ -40,7 +33,7 @@ pub(super) fn taken(
             typed(&Document::Sorted(members.into_iter().map(member).collect()))
         }
         Value::List(_) | Value::Stream(_) | Value::Array(_) if !as_json => {
-            return Taken::LeftOut { place, kind: value.kind() };
+            return Record::LeftOut { place, kind: value.kind() };
         }
         value => match serde_json::to_vec(&value) {
             Ok(json) => {
@@ -49,16 +42,12 @@ pub(super) fn taken(
             }
             Err(error) => {
                 let why = format!("this {} can't be imported: {error}", value.kind());
-                return Taken::Refused { place, why };
+                return Record::Invalid { place, why };
             }
         },
     };
-    Taken::Object(Given {
-        place,
-        bucket: bucket.clone(),
-        key,
-        values: vec![StoredValue { expiry, ..value }],
-    })
+    let values = vec![StoredValue { expiry, ..value }];
+    Record::Object { place, object: Object { bucket: bucket.clone(), key, values } }
 }
 
 /// A typed value as a node shows it, so that a second import finds it unchanged.
@@ -71,15 +60,5 @@ fn typed(document: &Document) -> StoredValue {
         content_type: Some(json::MEDIA_TYPE.to_owned()),
         meta: [("type".to_owned(), document.kind().name().to_owned())].into(),
         ..StoredValue::default()
-    }
-}
-
-impl Taken {
-    pub(super) async fn give(self, intake: &Intake) -> Result<(), Closed> {
-        match self {
-            Self::Object(given) => intake.take(given).await,
-            Self::Refused { place, why } => intake.refuse(place, why).await,
-            Self::LeftOut { place, kind } => intake.leave_out(kind, place).await,
-        }
     }
 }

@@ -1,11 +1,13 @@
 //! Stores one object with all its values, unless it is there already.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::SystemTime;
 
 use bytes::Bytes;
 use serde_json::Value;
-use stator_client::{Client, ClientError, Expiry, ObjectName, Outcome, StoredValue};
+use stator_client::{Client, ClientError, Expiry, ObjectName, Outcome, StoredValue, human};
+use stator_tool::failure::Failure;
+use stator_tool::keys::show;
 use tokio::sync::Mutex;
 
 use crate::files;
@@ -22,11 +24,25 @@ pub(super) enum Stored {
     Expired,
 }
 
-pub(super) struct NotStored {
-    pub(super) why: String,
-    pub(super) outcome: Outcome,
-    /// Whether no node answers any more.
-    pub(super) is_unreachable: bool,
+pub(super) enum NotStored {
+    Failed {
+        why: String,
+        outcome: Outcome,
+    },
+    /// The user lacks a permission, which may be limited to a prefix of keys.
+    Denied(String),
+    /// It was not sent, since its bucket has been reported as full.
+    BucketIsFull,
+    /// No other object can be stored either.
+    Fatal(Failure),
+}
+
+/// Where the objects of an import go.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Buckets {
+    One,
+    /// A full one does not end the import.
+    Several,
 }
 
 /// What an import must know of a bucket.
@@ -41,24 +57,59 @@ struct Rules {
 /// Writes to a cluster.
 pub(super) struct Store {
     client: Client,
+    buckets: Buckets,
     rules: Mutex<HashMap<Bytes, Rules>>,
+    /// The buckets that have reached their `max_bytes`.
+    full: Mutex<HashSet<Bytes>>,
 }
 
 impl Store {
-    pub(super) fn new(client: Client) -> Self {
-        Self { client, rules: Mutex::default() }
+    pub(super) fn new(client: Client, buckets: Buckets) -> Self {
+        Self { client, buckets, rules: Mutex::default(), full: Mutex::default() }
     }
 
     pub(super) async fn store(
         &self,
         bucket: &Bytes,
         key: &[u8],
-        mut values: Vec<StoredValue>,
+        values: Vec<StoredValue>,
     ) -> Result<Stored, NotStored> {
+        match self.try_store(bucket, key, values).await {
+            Ok(stored) => stored.ok_or(NotStored::BucketIsFull),
+            Err(error) if is_full(&error) && self.buckets == Buckets::Several => {
+                if !self.full.lock().await.insert(bucket.clone()) {
+                    return Err(NotStored::BucketIsFull);
+                }
+                let advice = make_room(bucket);
+                Err(NotStored::refused(format!(
+                    "{error}; its other objects are left out: {advice}"
+                )))
+            }
+            Err(error) if is_denied(&error) => Err(NotStored::Denied(error.to_string())),
+            Err(error) => Err(match fatal(&error, bucket) {
+                Some(failure) => NotStored::Fatal(failure),
+                None => NotStored::Failed { why: error.to_string(), outcome: error.outcome() },
+            }),
+        }
+    }
+
+    /// None if the object would have to be written to a bucket that is known to be full.
+    async fn try_store(
+        &self,
+        bucket: &Bytes,
+        key: &[u8],
+        mut values: Vec<StoredValue>,
+    ) -> Result<Option<Stored>, ClientError> {
         let now = SystemTime::now();
         values.retain(|value| !matches!(value.expiry, Expiry::At(at) if at <= now));
         if values.is_empty() {
-            return Ok(Stored::Expired);
+            return Ok(Some(Stored::Expired));
+        }
+        for value in &mut values {
+            // As it will be stored, so that a second import finds it unchanged.
+            if let Expiry::At(at) = &mut value.expiry {
+                *at = human::clamp_time(*at);
+            }
         }
         let rules = self.rules(bucket).await?;
         let newest_only = rules.keeps_one && values.len() > 1;
@@ -74,7 +125,10 @@ impl Store {
             there.values.iter().any(|stored| is_same(stored, value, rules.has_ttl))
         };
         if there.values.len() == values.len() && values.iter().all(is_there) {
-            return Ok(Stored::Skipped);
+            return Ok(Some(Stored::Skipped));
+        }
+        if self.full.lock().await.contains(bucket) {
+            return Ok(None);
         }
         // A typed value replaces all that is there, so it comes first.
         values.sort_by_key(|value| {
@@ -86,10 +140,10 @@ impl Store {
             let context = there.context.as_ref();
             files::retried(|| self.client.store(name, value.clone(), context)).await?;
         }
-        Ok(Stored::Put { bytes, newest_only })
+        Ok(Some(Stored::Put { bytes, newest_only }))
     }
 
-    async fn rules(&self, bucket: &Bytes) -> Result<Rules, NotStored> {
+    async fn rules(&self, bucket: &Bytes) -> Result<Rules, ClientError> {
         let mut known = self.rules.lock().await;
         if let Some(rules) = known.get(bucket) {
             return Ok(*rules);
@@ -105,15 +159,37 @@ impl Store {
     }
 }
 
-impl NotStored {
-    pub(super) fn refused(why: String) -> Self {
-        Self { why, outcome: Outcome::Refused, is_unreachable: false }
-    }
+/// The end of an import, if no other object of the bucket could be stored after this error.
+pub(super) fn fatal(error: &ClientError, bucket: &[u8]) -> Option<Failure> {
+    const AGAIN: &str = "run the same import again: objects already stored are skipped";
+    let advice = match error {
+        ClientError::Unreachable { .. } => AGAIN.to_owned(),
+        ClientError::Problem(problem) if problem.status == 401 => error.advice()?,
+        _ if is_full(error) => format!("{}, and {AGAIN}", make_room(bucket)),
+        _ => return None,
+    };
+    Some(Failure::new(format!("the import has stopped: {error}")).try_next(advice))
 }
 
-impl From<ClientError> for NotStored {
-    fn from(error: ClientError) -> Self {
-        let is_unreachable = matches!(error, ClientError::Unreachable { .. });
-        Self { why: error.to_string(), outcome: error.outcome(), is_unreachable }
+pub(super) fn is_denied(error: &ClientError) -> bool {
+    matches!(error, ClientError::Problem(problem) if problem.slug == "no-right")
+}
+
+fn is_full(error: &ClientError) -> bool {
+    matches!(error, ClientError::Problem(problem) if problem.slug == "bucket-full")
+}
+
+fn make_room(bucket: &[u8]) -> String {
+    let bucket = show(bucket);
+    format!("delete objects or raise the limit with `stator bucket set {bucket} max_bytes=SIZE`")
+}
+
+impl NotStored {
+    pub(super) const fn refused(why: String) -> Self {
+        Self::Failed { why, outcome: Outcome::Refused }
+    }
+
+    pub(super) fn panicked() -> Self {
+        Self::refused("it triggers a bug in Stator: please report it".to_owned())
     }
 }

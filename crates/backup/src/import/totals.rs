@@ -6,22 +6,28 @@ use std::time::Duration;
 use serde::Serialize;
 use stator_client::Outcome;
 
-use super::store::Stored;
+use super::store::{NotStored, Stored};
 
 /// How many keys are named that were left out because of their type.
 const NAMED: usize = 5;
 
-/// What became of the objects of a stream.
+/// What became of the records of a stream. Each one is counted in exactly one of `objects`, `skipped`, `expired`,
+/// `deleted`, `failed` and `left_out`.
 #[derive(Default, Serialize)]
 pub struct Totals {
+    pub read: u64,
     pub objects: u64,
     pub bytes: u64,
     pub skipped: u64,
     /// Objects that have expired.
     pub expired: u64,
+    /// Keys that a running Redis listed, and no longer had when they were read.
+    pub deleted: u64,
     /// Objects with several values, in buckets that keep one: the newest was stored.
     pub newest_only: u64,
     pub failed: u64,
+    /// Failed objects for which the user lacks a permission.
+    pub denied: u64,
     /// Failed puts that may appear later.
     pub indeterminate: u64,
     /// Keys of types that Stator does not have, by type.
@@ -29,6 +35,7 @@ pub struct Totals {
     /// The first of them.
     #[serde(skip)]
     pub named: Vec<String>,
+    pub warnings: u64,
     pub seconds: f64,
 }
 
@@ -45,9 +52,11 @@ impl Totals {
         }
     }
 
-    pub(super) fn fail(&mut self, outcome: Outcome) {
+    pub(super) fn fail(&mut self, failure: &NotStored) {
         self.failed += 1;
-        self.indeterminate += u64::from(outcome == Outcome::Indeterminate);
+        self.denied += u64::from(matches!(failure, NotStored::Denied(_)));
+        self.indeterminate +=
+            u64::from(matches!(failure, NotStored::Failed { outcome: Outcome::Indeterminate, .. }));
     }
 
     pub(super) fn leave_out(&mut self, kind: &'static str, key: String) {
@@ -57,13 +66,15 @@ impl Totals {
         }
     }
 
-    pub(super) fn end(&mut self, after: Duration) {
+    /// Closes the totals. Returns the number of records that were read but not counted, which now count as failed.
+    pub(super) fn end(&mut self, read: u64, after: Duration) -> u64 {
+        let left_out = self.left_out.values().sum::<u64>();
+        let counted =
+            self.objects + self.skipped + self.expired + self.deleted + self.failed + left_out;
+        let missing = read.abs_diff(counted);
+        self.read = read;
+        self.failed += missing;
         self.seconds = after.as_secs_f64();
-    }
-
-    /// Whether there was anything to import.
-    pub fn is_any(&self) -> bool {
-        let others = self.left_out.values().sum::<u64>();
-        self.objects + self.skipped + self.expired + self.failed + others > 0
+        missing
     }
 }

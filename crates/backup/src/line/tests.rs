@@ -39,10 +39,10 @@ fn an_object_comes_back_from_its_line_byte_by_byte() {
     for key in [&b"a//b"[..], b"/", b"..", b"100%", b"\xFF\n", b" ", "größe".as_bytes()] {
         let text = line(b"b%\0", key, &values);
         assert!(!text.contains(['\n', '\r']), "{text}");
-        let read = read(&text).expect(&text);
+        let read = Line { warnings: vec![], ..read(&text).expect(&text) };
         let bucket = Some(Bytes::from_static(b"b%\0"));
         let key = Bytes::copy_from_slice(key);
-        assert_eq!(read, Line { bucket, key, values: values.to_vec() }, "{text}");
+        assert_eq!(read, Line { bucket, key, values: values.to_vec(), warnings: vec![] }, "{text}");
     }
     for one in &values {
         let text = line(b"b", b"k", std::slice::from_ref(one));
@@ -66,7 +66,10 @@ fn a_line_says_no_more_than_needed() {
 #[test]
 fn people_need_to_write_only_a_key_and_a_value() {
     let read = read(r#" {"key": "a", "text": "b"} "#).expect("a line");
-    assert_eq!(read, Line { bucket: None, key: "a".into(), values: vec![value(b"b", TEXT)] });
+    assert_eq!(
+        read,
+        Line { bucket: None, key: "a".into(), values: vec![value(b"b", TEXT)], warnings: vec![] }
+    );
 }
 
 #[test]
@@ -74,7 +77,7 @@ fn what_is_wrong_with_a_line_is_said() {
     for (line, why) in [
         ("key,text", "it is no JSON object"),
         ("{\"key\":\"a\",", "write each object on one line"),
-        ("[{\"key\":\"a\"}]", "it is a list"),
+        ("[{\"key\":\"a\"}]", "it is no JSON object"),
         (r#"{"key":"a","text":"b",}"#, "trailing comma at column"),
         (r#"{"text":"b"}"#, "it has no key"),
         (r#"{"key":"a"}"#, "it has no value"),
@@ -82,6 +85,11 @@ fn what_is_wrong_with_a_line_is_said() {
         (r#"{"key":"a","txt":"b"}"#, "did you mean text?"),
         (r#"{"key":"a","text":"b","value":"Yg=="}"#, "more than one of text, json and value"),
         (r#"{"key":"a","text":5}"#, "text is invalid"),
+        (r#"{"key":"a","value":{"n":1}}"#, "as \"json\""),
+        (r#"{"key":true,"text":"b"}"#, "a string or a number"),
+        (r#"{"id":1,"name":"Mia"}"#, "--key-field NAME"),
+        (r#"{"key":"a","name":"Mia"}"#, "--key-field key"),
+        (r#"{"key":"a","text":"b","ttl":1.5}"#, "ttl 1.5 is invalid"),
         (r#"{"key":"a","value":"b"}"#, "not padded standard base64"),
         (r#"{"key":"50%","text":"b"}"#, "%25"),
         (r#"{"key":"a","siblings":[]}"#, "siblings is empty"),
@@ -93,4 +101,52 @@ fn what_is_wrong_with_a_line_is_said() {
         let error = read(line).expect_err(line);
         assert!(error.contains(why), "{line}: {error}");
     }
+}
+
+#[test]
+fn numbers_are_read_as_other_programs_write_them() {
+    for (key, expected) in [
+        ("1", "1"),
+        ("12.0", "12"),
+        ("-1.50", "-1.50"),
+        ("98765432109876543210987", "98765432109876543210987"),
+    ] {
+        let line = read(&format!(r#"{{"key":{key},"text":"b","ttl":3600.0}}"#)).expect(key);
+        assert_eq!(line.key, expected);
+        assert_eq!(line.values[0].expiry, Expiry::After(std::time::Duration::from_hours(1)));
+    }
+}
+
+#[test]
+fn a_line_that_is_probably_meant_otherwise_gets_a_warning_with_the_right_member() {
+    for (line, advice) in [
+        (r#"{"key":"sky","value":"blue"}"#, Some("write \"text\"")),
+        (r#"{"key":"a","siblings":[{"value":"2024"}]}"#, Some("write \"text\"")),
+        (r#"{"key":"a%20b","text":"x"}"#, Some("%25")),
+        (r#"{"key":"a","json":"{\"n\":1}"}"#, Some("the document itself")),
+        (r#"{"key":"a","text":"x","ttl":1893456000}"#, Some("\"expires_at\"")),
+        (r#"{"key":"a","value":"/wA="}"#, None),
+        (r#"{"key":"a","value":"blue","content_type":"image/png"}"#, None),
+        (r#"{"key":"a%25","value":"blue","written_at":"2026-01-01T00:00:00Z"}"#, None),
+    ] {
+        let warnings = read(line).expect(line).warnings;
+        assert_eq!(warnings.len(), usize::from(advice.is_some()), "{line}: {warnings:?}");
+        assert!(advice.is_none_or(|advice| warnings[0].advice.contains(advice)), "{warnings:?}");
+    }
+}
+
+#[test]
+fn a_line_with_countless_members_is_refused() {
+    let meta: Vec<_> = (0..40_000).map(|number| format!(r#""m{number}":"""#)).collect();
+    let line = format!(r#"{{"key":"a","text":"b","meta":{{{}}}}}"#, meta.join(","));
+    assert!(read(&line).expect_err("too much").contains("16 KiB"));
+    let line = format!(r#"{{{}"key":"a","text":"b"}}"#, r#""key":1,"#.repeat(1_000_000));
+    assert!(read(&line).expect_err("too many").contains("more than 1000000 members"));
+}
+
+#[test]
+fn an_expiry_after_the_year_9999_is_written_as_its_end() {
+    let far = std::time::UNIX_EPOCH + std::time::Duration::from_secs(999_999_999_999);
+    let text = line(b"b", b"k", &[StoredValue { expiry: Expiry::At(far), ..value(b"x", TEXT) }]);
+    assert!(text.contains(r#""expires_at":"9999-12-31T23:59:59.000Z""#), "{text}");
 }

@@ -1,0 +1,101 @@
+//! Recognises the append-only files of Redis. Their commands are not replayed, and their RDB part alone has old values.
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io::{BufReader, Read};
+use std::path::{Path, PathBuf};
+
+use stator_tool::failure::Failure;
+
+use crate::rdb::{AofPart, Rdb};
+
+const ADVICE: &str = "import from the running server, or from the RDB file that `redis-cli --rdb dump.rdb` \
+                      saves. If it is gone, start one on a copy of these files: `redis-server \
+                      --appendonly yes --dir FOLDER`";
+
+/// Refuses an append-only file with commands, a folder that holds one, and any part of it, before a key is stored.
+pub fn refuse_aof(path: &Path) -> Result<(), Failure> {
+    let is_aof = if path.is_dir() {
+        !listed_files(path).is_empty()
+    } else {
+        path.is_file() && (is_manifest(path) || has_later_files(path) || has_later_commands(path))
+    };
+    if is_aof { Err(refusal(path)) } else { Ok(()) }
+}
+
+/// Refuses input that begins with a command, or with the timestamp before one.
+pub fn refuse_commands(path: &Path, start: &[u8]) -> Result<(), Failure> {
+    let rest = start.strip_prefix(b"*").or_else(|| start.strip_prefix(b"#TS:")).unwrap_or_default();
+    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    if digits > 0 && rest[digits..].starts_with(b"\r") { Err(refusal(path)) } else { Ok(()) }
+}
+
+fn refusal(path: &Path) -> Failure {
+    let shown = path.display();
+    Failure::usage(format!(
+        "{shown} belongs to an append-only file of Redis, whose commands can't be imported"
+    ))
+    .try_next(ADVICE)
+}
+
+/// The failure for a file that turned out to be a part after its keys were stored.
+pub(super) fn partly_imported(path: &Path) -> Failure {
+    let shown = path.display();
+    Failure::new(format!(
+        "{shown} was imported only in part: it begins an append-only file, or more data follows its \
+         RDB part, so later writes are missing"
+    ))
+    .try_next(ADVICE)
+}
+
+/// Whether a manifest beside a file lists it, so that [`refuse_aof`] has seen the other parts.
+pub(super) fn is_listed_in_manifest(path: &Path) -> bool {
+    listed_files(folder_of(path)).iter().any(|file| file.file_name() == path.file_name())
+}
+
+fn has_later_files(path: &Path) -> bool {
+    let has_commands = |file: &PathBuf| {
+        file.file_name() != path.file_name() && !file.metadata().is_ok_and(|file| file.len() == 0)
+    };
+    is_listed_in_manifest(path) && listed_files(folder_of(path)).iter().any(has_commands)
+}
+
+/// Whether commands follow the RDB part of a file. Only a file that calls itself a preamble is read for that.
+fn has_later_commands(path: &Path) -> bool {
+    let scan = || {
+        let mut file = Rdb::open(BufReader::new(File::open(path).ok()?), false).ok()?;
+        while file.next().ok()?.is_some() {
+            file.origin().aof.filter(|part| *part == AofPart::Preamble)?;
+        }
+        file.has_tail().ok()
+    };
+    scan().unwrap_or(false)
+}
+
+fn folder_of(path: &Path) -> &Path {
+    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+fn is_manifest(path: &Path) -> bool {
+    !parts(path).is_empty()
+}
+
+/// The current parts that the manifests in a folder list.
+fn listed_files(folder: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    entries.flat_map(|entry| parts(&entry.path())).collect()
+}
+
+/// The base and the increments that a manifest lists; none for any other file.
+fn parts(manifest: &Path) -> Vec<PathBuf> {
+    let mut text = String::new();
+    if manifest.extension() == Some(OsStr::new("manifest")) && manifest.is_file() {
+        let _ = File::open(manifest).and_then(|file| file.take(1 << 20).read_to_string(&mut text));
+    }
+    let part = |line: &str| {
+        let (name, rest) = line.strip_prefix("file ")?.rsplit_once(" seq ")?;
+        let is_current = rest.contains(" type b") || rest.contains(" type i");
+        is_current.then(|| folder_of(manifest).join(name.trim_matches('"')))
+    };
+    text.lines().filter_map(part).collect()
+}

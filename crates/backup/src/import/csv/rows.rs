@@ -1,0 +1,167 @@
+//! Splits CSV into rows and cells.
+//!
+//! The `csv` crate accepts any input: a stray quote swallows the following rows, a row may fill the memory, and a quote
+//! after a space is text. So a filter in front of it bounds each row, notes faults, and drops the spaces around cells.
+
+use std::collections::VecDeque;
+use std::io::{self, Read};
+
+use csv::{ByteRecord, ReaderBuilder, Terminator};
+
+use crate::import::text::{BYTE_ORDER_MARK, Scanner, is_line_end};
+
+const MAX_ROW_BYTES: usize = 64 << 20;
+const MAX_COLUMNS: usize = 100_000;
+
+/// A row with at least one cell that is not empty.
+pub(in crate::import) struct Row {
+    /// The line on which it begins.
+    pub(in crate::import) line: u64,
+    pub(in crate::import) cells: ByteRecord,
+    /// Why its cells can't be trusted.
+    pub(in crate::import) fault: Option<String>,
+}
+
+impl Row {
+    /// The number of cells up to the last one that is not empty.
+    pub(in crate::import) fn width(&self) -> usize {
+        (0..self.cells.len())
+            .rfind(|column| !self.cells[*column].is_empty())
+            .map_or(0, |last| last + 1)
+    }
+
+    /// The number of cells that are not empty.
+    pub(in crate::import) fn filled(&self) -> usize {
+        self.cells.iter().filter(|cell| !cell.is_empty()).count()
+    }
+}
+
+pub(in crate::import) struct Rows<R>(csv::Reader<Filter<R>>);
+
+impl<R: Read> Rows<R> {
+    pub(in crate::import) fn new(input: R, separator: u8) -> Self {
+        let filter = Filter {
+            scanner: Scanner::new(input),
+            separator,
+            unread: VecDeque::new(),
+            rows: VecDeque::new(),
+            has_trimmed: false,
+        };
+        let mut builder = ReaderBuilder::new();
+        builder.has_headers(false).flexible(true).delimiter(separator);
+        Self(builder.terminator(Terminator::Any(b'\n')).from_reader(filter))
+    }
+
+    pub(in crate::import) fn next(&mut self) -> csv::Result<Option<Row>> {
+        let mut cells = ByteRecord::new();
+        while self.0.read_byte_record(&mut cells)? {
+            let (line, fault) = self.0.get_mut().rows.pop_front().expect("one for each row");
+            if !cells.as_slice().is_empty() || fault.is_some() {
+                return Ok(Some(Row { line, cells, fault }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether spaces around a cell have been dropped.
+    pub(in crate::import) fn has_trimmed(&self) -> bool {
+        self.0.get_ref().has_trimmed
+    }
+}
+
+struct Filter<R> {
+    scanner: Scanner<R>,
+    separator: u8,
+    unread: VecDeque<u8>,
+    /// The line and the fault of each row that was passed on.
+    rows: VecDeque<(u64, Option<String>)>,
+    has_trimmed: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    BeforeCell,
+    Unquoted,
+    Quoted,
+    /// After a quote in a quoted cell, which either ends it or is doubled.
+    AfterQuote,
+    /// In the spaces after a quoted cell.
+    AfterCell,
+}
+
+impl<R: Read> Filter<R> {
+    /// Reads the next row, which may be empty.
+    fn read_row(&mut self) -> io::Result<()> {
+        let line = self.scanner.line;
+        let (mut row, mut state, mut columns) = (Vec::new(), State::BeforeCell, 1);
+        let (mut fault, mut has_trimmed) = (None, false);
+        loop {
+            let Some(byte) = self.scanner.next()?.or((state != State::Quoted).then_some(b'\n'))
+            else {
+                fault =
+                    Some("a quote is never closed, so the rest of the file is not read".to_owned());
+                row.push(b'"');
+                break;
+            };
+            state = match (state, byte) {
+                (State::Quoted, b'"') => State::AfterQuote,
+                (State::Quoted, _) | (State::BeforeCell | State::AfterQuote, b'"') => State::Quoted,
+                _ if byte == self.separator || is_line_end(byte) => {
+                    while state == State::Unquoted && row.pop_if(|last| *last == b' ').is_some() {
+                        has_trimmed = true;
+                    }
+                    if is_line_end(byte) {
+                        break;
+                    }
+                    columns += 1;
+                    State::BeforeCell
+                }
+                (State::BeforeCell | State::AfterQuote | State::AfterCell, b' ') => {
+                    has_trimmed = true;
+                    state = if state == State::BeforeCell { state } else { State::AfterCell };
+                    continue;
+                }
+                (State::BeforeCell | State::Unquoted, _) => State::Unquoted,
+                (State::AfterQuote | State::AfterCell, _) => {
+                    fault.get_or_insert_with(|| stray_quote(self.scanner.line));
+                    // Keeps the `csv` crate from taking two quotes for a doubled one.
+                    row.push(b'x');
+                    State::Unquoted
+                }
+            };
+            row.push(byte);
+            // The mark of a file that was appended to another.
+            if row == BYTE_ORDER_MARK {
+                (row, state) = (Vec::new(), State::BeforeCell);
+            }
+            if row.len() > MAX_ROW_BYTES || columns > MAX_COLUMNS {
+                return Err(io::Error::other(format!(
+                    "the row on line {line} has more than 64 MiB or {MAX_COLUMNS} columns: check its \
+                     quotes and line ends"
+                )));
+            }
+        }
+        if !row.is_empty() {
+            row.push(b'\n');
+            self.unread = row.into();
+            self.rows.push_back((line, fault));
+            self.has_trimmed |= has_trimmed;
+        }
+        Ok(())
+    }
+}
+
+fn stray_quote(line: u64) -> String {
+    format!(
+        "text follows a closing quote on line {line}: close each quote, and write one within a cell as \"\""
+    )
+}
+
+impl<R: Read> Read for Filter<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.unread.is_empty() && self.scanner.peek()?.is_some() {
+            self.read_row()?;
+        }
+        self.unread.read(buffer)
+    }
+}

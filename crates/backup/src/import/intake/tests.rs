@@ -1,0 +1,137 @@
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use super::*;
+
+/// The lines that a command would print on stderr.
+#[derive(Clone, Default)]
+struct Messages(Arc<Mutex<Vec<String>>>);
+
+impl Messages {
+    fn push(&self, text: String) {
+        self.0.lock().expect("nobody panics with it").push(text);
+    }
+
+    fn text(&self) -> String {
+        self.0.lock().expect("nobody panics with it").join("\n")
+    }
+}
+
+impl Progress for Messages {
+    fn advance(&self, _: u64) {}
+
+    fn failed(&self, name: &str, why: &str) {
+        self.push(format!("failed: {name}: {why}"));
+    }
+
+    fn note(&self, text: &str) {
+        self.push(format!("note: {text}"));
+    }
+
+    fn warn(&self, text: &str) {
+        self.push(format!("warning: {text}"));
+    }
+}
+
+/// The result of an import into memory.
+#[derive(Debug)]
+pub(in crate::import) struct Imported {
+    /// The first value of each key.
+    pub(in crate::import) objects: BTreeMap<String, String>,
+    /// Failures, warnings, notes and the final error with its advice, one a line.
+    pub(in crate::import) messages: String,
+    pub(in crate::import) is_success: bool,
+}
+
+/// Imports a source into memory.
+pub(in crate::import) fn import(
+    read: impl FnOnce(&BlockingIntake) -> Result<(), Failure> + Send + 'static,
+) -> Imported {
+    let (messages, objects) = (Messages::default(), Arc::new(Mutex::new(BTreeMap::new())));
+    let stored = Arc::clone(&objects);
+    let store = move |object: Object| {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let mut stored = stored.lock().expect("nobody panics with it");
+        stored.insert(text(&object.key), text(&object.values[0].value));
+        std::future::ready(Ok(PUT))
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+    let (totals, result) =
+        runtime.block_on(run(store, 2, messages.clone(), |intake| intake.read_blocking(read)));
+    if let Err(failure) = &result {
+        messages.push(format!("error: {failure}; {}", failure.advice().unwrap_or_default()));
+    }
+    let objects = objects.lock().expect("nobody panics with it").clone();
+    Imported {
+        objects,
+        messages: messages.text(),
+        is_success: result.is_ok() && totals.failed == 0,
+    }
+}
+
+const PUT: Stored = Stored::Put { bytes: 1, newest_only: false };
+
+/// Hands over the keys 0 to 999.
+async fn thousand(intake: Intake) -> Result<(), Failure> {
+    for number in 0..1000 {
+        let object = Object { bucket: "b".into(), key: number.to_string().into(), values: vec![] };
+        intake.take(Record::Object { place: format!("key {number}"), object }).await?;
+    }
+    Ok(())
+}
+
+fn cause(result: Result<(), Failure>) -> String {
+    result.expect_err("the import is incomplete").cause().to_owned()
+}
+
+#[tokio::test]
+async fn a_panic_over_one_object_fails_it_and_keeps_no_other_out() {
+    let store = async |object: Object| {
+        assert_ne!(object.key, "7");
+        Ok(PUT)
+    };
+    let messages = Messages::default();
+    let (totals, _) = run(store, 4, messages.clone(), thousand).await;
+    assert_eq!((totals.read, totals.objects, totals.failed), (1000, 999, 1));
+    assert!(messages.text().starts_with("failed: key 7: "), "{}", messages.text());
+}
+
+#[tokio::test]
+async fn a_worker_that_dies_fails_the_import() {
+    let store = |object: Object| {
+        assert_ne!(object.key, "999");
+        std::future::ready(Ok(PUT))
+    };
+    let (totals, result) = run(store, 4, Messages::default(), thousand).await;
+    assert!(cause(result).contains("panicked"));
+    assert!(totals.failed > 0 && totals.objects + totals.failed == totals.read);
+}
+
+#[test]
+fn a_reader_that_dies_fails_the_import() {
+    let imported = import(|_| panic!("a bug"));
+    assert!(!imported.is_success && imported.messages.contains("incomplete"), "{imported:?}");
+}
+
+#[tokio::test]
+async fn a_record_that_is_not_accounted_for_fails_the_import() {
+    let lose_one = async |intake: Intake| {
+        intake.read.fetch_add(1, Ordering::SeqCst);
+        thousand(intake).await
+    };
+    let (totals, result) = run(async |_| Ok(PUT), 4, Messages::default(), lose_one).await;
+    assert!(cause(result).contains("1 of 1001 records"));
+    assert_eq!((totals.objects, totals.failed), (1000, 1));
+}
+
+#[tokio::test]
+async fn a_fatal_error_ends_the_import_although_the_source_waits() {
+    let wait = async |intake: Intake| {
+        let object = Object { bucket: "b".into(), key: "k".into(), values: vec![] };
+        intake.take(Record::Object { place: String::new(), object }).await?;
+        std::future::pending().await
+    };
+    let store = async |_| Err(NotStored::Fatal(Failure::new("the bucket is full")));
+    let (totals, result) = run(store, 4, Messages::default(), wait).await;
+    assert_eq!((cause(result).as_str(), totals.failed), ("the bucket is full", 1));
+}

@@ -1,0 +1,176 @@
+//! Splits JSON into records: one on each line, the items of an array, or indented objects one after the other.
+//!
+//! Only one record is in memory at a time. A broken line keeps no other out. In an array or among indented objects, the
+//! next record can't be found after broken nesting, so that ends the import.
+
+use std::io::{self, Read};
+
+use super::text::{BYTE_ORDER_MARK, Scanner, is_line_end};
+
+/// No node grants a request more memory.
+const MAX_RECORD_BYTES: usize = 256 << 20;
+
+/// Whether text that begins like this is JSON.
+pub(super) fn is_json(start: &[u8]) -> bool {
+    matches!(start.trim_ascii_start().first(), Some(b'{' | b'['))
+}
+
+/// The text of one record, not validated yet.
+pub(super) struct JsonRecord<'a> {
+    pub(super) place: String,
+    pub(super) bytes: Result<&'a [u8], String>,
+}
+
+pub(super) struct Splitter<R> {
+    scanner: Scanner<R>,
+    record: Buffer,
+    /// The number of records so far.
+    count: u64,
+    is_in_array: bool,
+    /// Whether the last record had several lines.
+    is_indented: bool,
+}
+
+impl<R: Read> Splitter<R> {
+    pub(super) fn new(input: R) -> Self {
+        let (scanner, record) = (Scanner::new(input), Buffer::default());
+        Self { scanner, record, count: 0, is_in_array: false, is_indented: false }
+    }
+
+    pub(super) fn next(&mut self) -> io::Result<Option<JsonRecord<'_>>> {
+        let Some(line) = self.read_record()? else { return Ok(None) };
+        self.count += 1;
+        let place = if self.is_in_array {
+            format!("record {} (line {line})", self.count)
+        } else {
+            format!("line {line}")
+        };
+        let bytes = if self.record.is_too_large {
+            Err("it is longer than 256 MiB, and no object can be that large".to_owned())
+        } else {
+            Ok(self.record.trimmed())
+        };
+        Ok(Some(JsonRecord { place, bytes }))
+    }
+
+    /// Fills the buffer, and returns the line on which the record begins.
+    fn read_record(&mut self) -> io::Result<Option<u64>> {
+        loop {
+            self.record.clear();
+            let line = self.scanner.line;
+            match self.scanner.peek()? {
+                None if self.is_in_array => return Err(broken(line, "the array has no closing ]")),
+                None => return Ok(None),
+                Some(b'[') if !self.is_in_array => self.is_in_array = true,
+                Some(b']') if self.is_in_array => self.is_in_array = false,
+                Some(b'{') if self.is_in_array => {
+                    return self.read_object(line, Nesting::default()).map(|()| Some(line));
+                }
+                Some(byte) if byte == b',' || byte.is_ascii_whitespace() => {}
+                Some(_) if self.read_line(line)? => return Ok(Some(line)),
+                Some(_) => continue,
+            }
+            self.scanner.next()?;
+        }
+    }
+
+    /// Reads the record that begins with the rest of this line. False if the line has none.
+    fn read_line(&mut self, line: u64) -> io::Result<bool> {
+        self.scanner.rest_of_line(|piece| self.record.extend(piece))?;
+        match self.record.trimmed() {
+            // Comments, and the fences of Markdown.
+            [] | [b'/', b'/', ..] | [b'`', b'`', b'`', ..] if !self.record.is_too_large => {
+                return Ok(false);
+            }
+            b"{" => {
+                self.is_indented = true;
+                self.read_object(line, Nesting { depth: 1, ..Nesting::default() })?;
+            }
+            [b'{', ..] if !self.is_in_array => self.is_indented = false,
+            _ if self.is_in_array || self.is_indented => {
+                return Err(broken(line, "a record must be a JSON object, in { and }"));
+            }
+            _ => {}
+        }
+        Ok(true)
+    }
+
+    fn read_object(&mut self, line: u64, mut nesting: Nesting) -> io::Result<()> {
+        while let Some(byte) = self.scanner.next()? {
+            if nesting.is_in_string && is_line_end(byte) {
+                return Err(broken(self.scanner.line - 1, "a string has no closing quote"));
+            }
+            self.record.extend(&[byte]);
+            nesting.step(byte);
+            if nesting.depth == 0 {
+                return Ok(());
+            }
+        }
+        Err(broken(line, "the object that begins here has no closing }"))
+    }
+}
+
+fn broken(line: u64, why: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("line {line}: {why}"))
+}
+
+/// The bytes of a record, up to the limit.
+#[derive(Default)]
+struct Buffer {
+    bytes: Vec<u8>,
+    is_too_large: bool,
+}
+
+impl Buffer {
+    fn clear(&mut self) {
+        self.bytes.clear();
+        self.is_too_large = false;
+    }
+
+    fn extend(&mut self, piece: &[u8]) {
+        let length = self.bytes.len() + piece.len();
+        self.is_too_large |= length > MAX_RECORD_BYTES;
+        if !self.is_too_large {
+            // Powers of two never exceed the limit.
+            self.bytes.reserve_exact(length.next_power_of_two() - self.bytes.len());
+            self.bytes.extend_from_slice(piece);
+        }
+    }
+
+    /// Without a comma behind the record, or the byte-order mark of a file that was appended to another.
+    fn trimmed(&self) -> &[u8] {
+        let bytes = self.bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&self.bytes).trim_ascii();
+        bytes.strip_suffix(b"},").map_or(bytes, |_| &bytes[..bytes.len() - 1])
+    }
+}
+
+/// The position within JSON text.
+#[derive(Default)]
+struct Nesting {
+    depth: u64,
+    is_in_string: bool,
+    is_escaped: bool,
+}
+
+impl Nesting {
+    const fn step(&mut self, byte: u8) {
+        match byte {
+            _ if self.is_escaped => self.is_escaped = false,
+            b'\\' if self.is_in_string => self.is_escaped = true,
+            b'"' => self.is_in_string = !self.is_in_string,
+            b'{' if !self.is_in_string => self.depth += 1,
+            b'}' if !self.is_in_string => self.depth -= 1,
+            _ => {}
+        }
+    }
+}
+
+/// Valid JSON without the blanks between its tokens. Numbers, escapes and the order of members stay as they are.
+pub(super) fn compact(json: &str) -> Vec<u8> {
+    let mut nesting = Nesting::default();
+    let is_kept = |byte: &u8| {
+        nesting.step(*byte);
+        nesting.is_in_string || !byte.is_ascii_whitespace()
+    };
+    json.bytes().filter(is_kept).collect()
+}

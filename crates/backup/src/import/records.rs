@@ -1,0 +1,282 @@
+//! Imports plain records: each becomes a JSON document, under the key that one of its fields holds.
+//!
+//! No value is interpreted. The cells of CSV stay strings, so `01234` and `1.234,5` arrive as they were written.
+
+use std::borrow::Cow;
+use std::collections::HashSet;
+
+use bytes::Bytes;
+use stator_client::StoredValue;
+use stator_client::human::counted;
+use stator_tool::failure::Failure;
+use stator_tool::keys::show;
+
+use super::csv::{self, Row, Rows, Table};
+use super::intake::{BlockingIntake, Object, Record};
+use super::json::{self, JsonRecord, Splitter};
+use super::text::{Decoder, Text, unreadable};
+use crate::line::{self, Warning, quoted};
+
+/// How many keys are remembered to find duplicates. They take 136 MiB.
+const MAX_REMEMBERED_KEYS: usize = 7_000_000;
+/// The keys of rows that sum up a table.
+const TOTALS: [&str; 7] = ["total", "totals", "grand total", "subtotal", "sum", "summe", "gesamt"];
+
+/// The key and the value of a record, or why it has none.
+type Parsed = Result<(String, Vec<u8>), String>;
+
+/// Hands over the records of one file.
+pub(super) struct Records<'a> {
+    bucket: Bytes,
+    key_field: String,
+    intake: &'a BlockingIntake,
+    /// The hashes of the keys so far.
+    keys: HashSet<[u8; 16]>,
+    /// The warnings about the current record.
+    warnings: Vec<Warning>,
+}
+
+/// The columns of a table.
+struct Header {
+    /// As the file has them.
+    cells: Vec<String>,
+    /// The members of a document: unique, and never empty.
+    names: Vec<String>,
+    key_column: usize,
+    /// The number of columns up to the last one with a name.
+    width: usize,
+}
+
+impl<'a> Records<'a> {
+    pub(super) fn new(bucket: Bytes, key_field: String, intake: &'a BlockingIntake) -> Self {
+        Self { bucket, key_field, intake, keys: HashSet::new(), warnings: Vec::new() }
+    }
+
+    pub(super) fn read_json(mut self, text: Text) -> Result<(), Failure> {
+        let Text { name, bytes, mut decoder } = text;
+        let mut splitter = Splitter::new(bytes);
+        while let Some(JsonRecord { place, bytes }) =
+            splitter.next().map_err(|error| unreadable(&name, &error))?
+        {
+            let parsed = bytes.and_then(|bytes| {
+                let text = self.decode(&mut decoder, bytes)?;
+                Ok((self.key_of(&text)?, json::compact(&text)))
+            });
+            self.take(place, parsed)?;
+        }
+        Ok(())
+    }
+
+    fn key_of(&self, record: &str) -> Result<String, String> {
+        let (names, values): (Vec<_>, Vec<_>) = line::members(record)?.into_iter().unzip();
+        let field = &self.key_field;
+        let Some(found) = csv::position_of(field, &names) else {
+            let is_wrapper = values.iter().any(|value| {
+                value
+                    .get()
+                    .strip_prefix('[')
+                    .is_some_and(|items| items.trim_start().starts_with('{'))
+            });
+            let advice = if is_wrapper {
+                ": if one holds the records, select it with `jq .NAME`"
+            } else {
+                ""
+            };
+            return Err(format!("it has no field {}{advice}", csv::not_among(field, &names)));
+        };
+        line::scalar_text(values[found])
+            .ok_or_else(|| format!("its key, {field:?}, must be a string or a number"))
+    }
+
+    pub(super) fn read_csv(mut self, mut text: Text, separator: Option<u8>) -> Result<(), Failure> {
+        let sample = text.peek(csv::SAMPLE_BYTES)?;
+        let Text { name, bytes, mut decoder } = text;
+        let refused = |why| {
+            Failure::usage(format!("{name} can't be read as CSV: {why}")).try_next(
+                "the file needs a header row that names the --key-field; if the names above are cut \
+                 wrongly or garbled, add --separator or --encoding",
+            )
+        };
+        let table = Table::find(&sample, separator, &self.key_field).map_err(refused)?;
+        let mut rows = Rows::new(bytes, table.separator);
+        let (mut header, mut titles) = (None::<Header>, Vec::new());
+        while let Some(row) = rows.next().map_err(|error| unreadable(&name, &error))? {
+            let place = format!("line {}", row.line);
+            if row.line < table.header_line {
+                titles.push(row);
+            } else if let Some(header) = &header {
+                let cells = self.cells(&mut decoder, &row);
+                // Files that were joined repeat the header, and Markdown has a fence.
+                if !cells.as_ref().is_ok_and(|cells| *cells == header.cells || cells[..] == ["```"])
+                {
+                    let parsed = cells.and_then(|cells| self.document(header, &cells));
+                    self.take(place, parsed)?;
+                }
+            } else {
+                let cells = self.cells(&mut decoder, &row);
+                let found =
+                    cells.and_then(|cells| Header::new(&cells, row.width(), &self.key_field));
+                header = Some(found.map_err(|why| refused(format!("{place}: {why}")))?);
+                self.report_titles(&titles, &row)?;
+                self.report_warnings(&place)?;
+            }
+        }
+        if rows.has_trimmed() {
+            self.intake
+                .note("spaces around cells were removed; those in quotes were kept".to_owned())?;
+        }
+        Ok(())
+    }
+
+    fn report_titles(&mut self, titles: &[Row], header: &Row) -> Result<(), Failure> {
+        let skipped = counted(titles.len() as u64, "row");
+        if titles.iter().any(|title| title.filled() >= header.filled().max(2)) {
+            let finding = format!("this is taken for the header, which skips {skipped} above it");
+            self.warn(finding, "check that no data is among them");
+        } else if !titles.is_empty() {
+            self.intake.note(format!(
+                "the header is on line {}: {skipped} above it skipped",
+                header.line
+            ))?;
+        }
+        Ok(())
+    }
+
+    fn cells<'r>(
+        &mut self,
+        decoder: &mut Decoder,
+        row: &'r Row,
+    ) -> Result<Vec<Cow<'r, str>>, String> {
+        match &row.fault {
+            Some(fault) => Err(fault.clone()),
+            None => row.cells.iter().map(|cell| self.decode(decoder, cell)).collect(),
+        }
+    }
+
+    fn document(&mut self, header: &Header, cells: &[Cow<'_, str>]) -> Parsed {
+        let sizes = || {
+            format!(
+                "it has {}, and the header {}",
+                counted(cells.len() as u64, "cell"),
+                header.width
+            )
+        };
+        if cells.iter().skip(header.names.len()).any(|cell| !cell.is_empty()) {
+            return Err(format!("{}: put cells that contain the separator in quotes", sizes()));
+        }
+        if cells.len() < header.width {
+            self.warn(sizes(), "the last columns are stored as empty");
+        }
+        let cell = |column: usize| cells.get(column).map_or("", |cell| cell);
+        let mut members = Vec::new();
+        for (column, name) in header.names.iter().enumerate() {
+            let own_name = header.cells[column].trim();
+            if own_name.is_empty() && cell(column).is_empty() {
+                continue;
+            }
+            if own_name != name {
+                let finding = format!("a cell is stored as {name:?}");
+                self.warn(finding, "give each column a name of its own");
+            }
+            let [name, text] = [name.as_str(), cell(column)].map(serde_json::Value::from);
+            members.push(format!("{name}:{text}"));
+        }
+        let key = cell(header.key_column);
+        if TOTALS.iter().any(|total| key.trim_end_matches(':').eq_ignore_ascii_case(total)) {
+            let finding = format!("a row is stored under the key {key:?}");
+            self.warn(finding, "if it only has the totals, delete that key");
+        } else if is_reformatted_number(key) {
+            let finding = format!("the key {} is stored as written", quoted(key));
+            self.warn(finding, "if it was a whole number, export its column as text");
+        }
+        Ok((key.to_owned(), format!("{{{}}}", members.join(",")).into()))
+    }
+
+    fn decode<'t>(
+        &mut self,
+        decoder: &mut Decoder,
+        bytes: &'t [u8],
+    ) -> Result<Cow<'t, str>, String> {
+        let text = decoder.lenient(bytes)?;
+        if let Cow::Owned(text) = &text {
+            let word = text.split([' ', '"']).find(|word| !word.is_ascii()).unwrap_or_default();
+            let finding = format!("it is not UTF-8, and Windows-1252 gives {}", quoted(word));
+            self.warn(finding, "if that is wrong, import again with --encoding NAME");
+        }
+        Ok(text)
+    }
+
+    fn take(&mut self, place: String, parsed: Parsed) -> Result<(), Failure> {
+        match parsed.and_then(|(key, value)| self.object(key, value)) {
+            Ok(object) => {
+                self.report_warnings(&place)?;
+                self.intake.take(Record::Object { place, object })
+            }
+            Err(why) => {
+                self.warnings.clear();
+                self.intake.take(Record::Invalid { place, why })
+            }
+        }
+    }
+
+    fn object(&mut self, key: String, value: Vec<u8>) -> Result<Object, String> {
+        if key.trim().is_empty() {
+            return Err(format!("its key, {:?}, is empty", self.key_field));
+        }
+        let hash = *blake3::hash(key.as_bytes()).as_bytes().first_chunk().expect("it has 32 bytes");
+        if self.keys.contains(&hash) {
+            return Err(format!(
+                "an earlier record has the key {} too, and is kept: choose a --key-field that is unique",
+                quoted(&show(key.as_bytes()))
+            ));
+        }
+        if self.keys.len() < MAX_REMEMBERED_KEYS {
+            self.keys.insert(hash);
+            if self.keys.len() == MAX_REMEMBERED_KEYS {
+                let finding = "duplicates among the keys from here on are not detected".to_owned();
+                self.warn(finding, "the last record of a key stays");
+            }
+        }
+        let content_type = Some(line::JSON.to_owned());
+        let value = StoredValue { value: value.into(), content_type, ..StoredValue::default() };
+        Ok(Object { bucket: self.bucket.clone(), key: key.into(), values: vec![value] })
+    }
+
+    /// Adds a warning, unless the record has one of this kind.
+    fn warn(&mut self, finding: String, advice: &'static str) {
+        if self.warnings.iter().all(|warning| warning.advice != advice) {
+            self.warnings.push(Warning { finding, advice });
+        }
+    }
+
+    fn report_warnings(&mut self, place: &str) -> Result<(), Failure> {
+        self.warnings.drain(..).try_for_each(|warning| self.intake.warn(place, warning))
+    }
+}
+
+impl Header {
+    fn new(cells: &[Cow<'_, str>], width: usize, key_field: &str) -> Result<Self, String> {
+        let key_column = csv::position_of(key_field, cells)
+            .ok_or_else(|| format!("it has no column {}", csv::not_among(key_field, cells)))?;
+        let mut taken = HashSet::new();
+        let names = cells.iter().zip(1..).map(|(cell, number): (_, u32)| {
+            let mut name = cell.trim().to_owned();
+            while name.is_empty() || !taken.insert(name.clone()) {
+                name = format!("{name} column {number}").trim_start().to_owned();
+            }
+            name
+        });
+        Ok(Self {
+            names: names.collect(),
+            cells: cells.iter().map(ToString::to_string).collect(),
+            key_column,
+            width,
+        })
+    }
+}
+
+/// Whether a cell looks like an ID that a program took for a float: `12.0`, or `1.23457E+11`.
+fn is_reformatted_number(cell: &str) -> bool {
+    let cell = cell.replace(',', ".");
+    cell.parse::<f64>().is_ok() && (cell.ends_with(".0") || cell.to_uppercase().contains("E+"))
+}

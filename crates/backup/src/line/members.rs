@@ -1,0 +1,93 @@
+//! Splits a JSON object into its members, without parsing their values.
+
+use std::fmt::{self, Formatter};
+
+use serde::de::{self, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde_json::value::RawValue;
+
+/// Each entry takes far more memory than its text, so their number is bounded.
+const MAX_ENTRIES: usize = 1_000_000;
+/// How much of a text a message repeats, in characters.
+const MAX_QUOTED: usize = 60;
+
+/// The names and values of an object, or the items of an array without names.
+struct Entries;
+
+impl<'a> Visitor<'a> for Entries {
+    type Value = Vec<(String, &'a RawValue)>;
+
+    fn expecting(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str("an object or an array")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        bounded(std::iter::from_fn(|| map.next_entry().transpose()))
+    }
+
+    fn visit_seq<A: SeqAccess<'a>>(self, mut items: A) -> Result<Self::Value, A::Error> {
+        let items = std::iter::from_fn(|| items.next_element().transpose());
+        bounded(items.map(|item| item.map(|item| (String::new(), item))))
+    }
+}
+
+fn bounded<T, E: de::Error>(entries: impl Iterator<Item = Result<T, E>>) -> Result<Vec<T>, E> {
+    let entries = entries.take(MAX_ENTRIES + 1).collect::<Result<Vec<T>, E>>()?;
+    if entries.len() > MAX_ENTRIES {
+        return Err(E::custom(format!("more than {MAX_ENTRIES} members")));
+    }
+    Ok(entries)
+}
+
+fn entries(text: &str) -> serde_json::Result<Vec<(String, &RawValue)>> {
+    let mut json = serde_json::Deserializer::from_str(text);
+    let entries = json.deserialize_any(Entries)?;
+    json.end().map(|()| entries)
+}
+
+/// The members of an object in their order, or why the text is no object.
+pub(crate) fn members(text: &str) -> Result<Vec<(String, &RawValue)>, String> {
+    let text = text.trim();
+    if !text.starts_with('{') {
+        return Err("it is no JSON object, such as {\"key\": \"a\", \"text\": \"b\"}".to_owned());
+    }
+    entries(text).map_err(|error| {
+        if error.is_eof() {
+            "it ends within an object: write each object on one line, as `jq -c .` does".to_owned()
+        } else {
+            format!("it is not valid JSON: {}", within_record(&error))
+        }
+    })
+}
+
+/// The items of an array; none for any other value.
+pub(super) fn items(array: &RawValue) -> Option<Vec<&RawValue>> {
+    let entries = array.get().starts_with('[').then(|| entries(array.get()).ok())??;
+    Some(entries.into_iter().map(|(_, item)| item).collect())
+}
+
+/// A string, or a number as it is written. Programs that have only floats write 12 as `12.0`.
+pub(crate) fn scalar_text(value: &RawValue) -> Option<String> {
+    let text = value.get();
+    if !text.starts_with(|first: char| first == '-' || first.is_ascii_digit()) {
+        return serde_json::from_str(text).ok();
+    }
+    let whole =
+        text.split_once('.').filter(|(_, fraction)| fraction.bytes().all(|digit| digit == b'0'));
+    Some(whole.map_or(text, |(whole, _)| whole).to_owned())
+}
+
+/// The beginning of a text, in quotes and with escapes.
+pub(crate) fn quoted(text: &str) -> String {
+    match text.char_indices().nth(MAX_QUOTED) {
+        Some((end, _)) => format!("{:?}…", &text[..end]),
+        None => format!("{text:?}"),
+    }
+}
+
+/// An error whose position counts from the beginning of the record.
+pub(super) fn within_record(error: &serde_json::Error) -> String {
+    error
+        .to_string()
+        .replace(" at line 1 column ", " at column ")
+        .replace(" at line ", " at its line ")
+}
