@@ -6,11 +6,19 @@ use stator_node::open_files;
 
 /// If there is room for fewer clients than this, the operator is warned.
 const FEW: u64 = 1000;
+/// Limits to try if the hard limit is refused. The last is `OPEN_MAX` of macOS.
+const FALLBACKS: [u64; 3] = [65_536, 24_576, 10_240];
 
 /// Raises the limit as far as the system allows.
 pub(crate) fn allow_as_many_as_may_be() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
+    let set = |limit| setrlimit(Resource::Nofile, Rlimit { current: limit, maximum });
+    // macOS reports no hard limit, but refuses more than its kernel allows each process.
+    let mut lower =
+        FALLBACKS.into_iter().map(Some).filter(|limit| current.is_some() && *limit > current);
+    if let Err(error) = set(maximum)
+        && !lower.any(|limit| set(limit).is_ok())
+    {
         tracing::warn!("can't raise the limit of {current:?} open files: {error}");
     }
     if let Some(room) = open_files::room_for_clients().filter(|&room| room < FEW) {

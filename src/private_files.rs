@@ -18,7 +18,11 @@ const SETGID: u32 = 0o2000;
 /// Makes every file private that this process creates from now on. `target` is where they go; it need not exist.
 pub(crate) fn create_in(target: &Path) {
     let inherited = umask(Mode::RWXG | Mode::RWXO);
-    umask(inherited | Mode::from_raw_mode(denied_bits(target)));
+    // The type of raw modes differs between systems.
+    let classes = [(GROUP, Mode::RWXG), (OTHERS, Mode::RWXO)];
+    let bits = denied_bits(target);
+    let denied = classes.into_iter().filter(|(class, _)| bits & class != 0);
+    umask(denied.fold(inherited, |mask, (_, mode)| mask | mode));
 }
 
 /// The same for a node's data directory. Also closes the folders that an earlier release has left open there, but not

@@ -94,6 +94,7 @@ fn a_load_stores_each_key_once_and_is_read_back_without_filling() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn an_open_loop_sends_what_is_due_and_tells_what_the_servers_used() {
     let (dir, node) = Node::alone(&[]);
     let (pid, plot) = (node.pid().to_string(), dir.path().join("plot.svg"));

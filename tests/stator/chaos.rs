@@ -73,6 +73,7 @@ const ACKNOWLEDGED_PER_SECOND: u64 = 5;
 const MOST_TIMES: usize = 5;
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc and the address 127.0.0.2")]
 fn nothing_acknowledged_is_lost_while_processes_die_and_links_break() {
     let settings = Settings::read();
     say(&format!("chaos: {settings}"));

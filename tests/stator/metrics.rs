@@ -140,7 +140,9 @@ fn a_running_node_serves_what_the_document_lists_and_nothing_else() {
         }
         assert_eq!(metric, known, "{name}");
     }
-    let missing: Vec<_> = listed.keys().filter(|name| !served.contains_key(*name)).collect();
+    let expected =
+        listed.keys().filter(|name| cfg!(target_os = "linux") || !name.starts_with("process_"));
+    let missing: Vec<_> = expected.filter(|name| !served.contains_key(*name)).collect();
     assert!(missing.is_empty(), "listed and not served: {missing:?}");
 
     // The figures are those of what was asked.

@@ -10,6 +10,7 @@ use super::network::{Link, Route};
 use crate::harness::{Cluster, Request, until};
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc and the address 127.0.0.2")]
 fn nodes_speak_through_the_proxies_alone_and_feel_every_kind_of_broken_link() {
     let runtime = Runtime::new().expect("threads");
     let cluster = Five::new(&runtime);

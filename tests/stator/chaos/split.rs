@@ -20,6 +20,7 @@ const fn is_across(route: Route) -> bool {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc and the address 127.0.0.2")]
 fn of_two_operators_on_both_sides_of_a_split_one_wins_and_writes_go_on() {
     let runtime = Runtime::new().expect("threads");
     let cluster = Five::new(&runtime);

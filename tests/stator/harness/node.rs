@@ -124,6 +124,11 @@ impl Node {
     pub(crate) fn stand_still(&self) {
         self.signal(Signal::STOP);
         until("every thread stands still", || {
+            if !cfg!(target_os = "linux") {
+                let mut ps = Command::new("ps");
+                ps.args(["-o", "state=", "-p", &self.pid().to_string()]);
+                return run(ps).stdout.contains(&b'T').then_some(());
+            }
             let threads = std::fs::read_dir(format!("/proc/{}/task", self.pid())).ok()?;
             let mut stats = threads.map(|thread| {
                 std::fs::read_to_string(thread.expect("the process is there").path().join("stat"))

@@ -23,6 +23,7 @@ fn fields_are_found_by_their_whole_name() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn our_own_use_is_readable_and_nobodys_is_an_error() {
     let own = Process::read(std::process::id()).expect("our own");
     assert!(own.resident > 100_000 && own.context_switches > 0, "{own:?}");

@@ -98,6 +98,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
     fn this_process_uses_memory_and_threads() {
         let Some(process) = Process::read() else { return };
         assert!(process.resident_bytes > 1 << 20, "{process:?}");

@@ -96,7 +96,11 @@ impl Stream {
     /// checks its connection before it sends the next request then sees that it is closed.
     pub(super) fn hold_back(&self) {
         // If this fails, a client may check a little too early, and nothing else changes.
+        #[cfg(target_os = "linux")]
         let _ = SockRef::from(self.stream.tcp()).set_tcp_cork(true);
+        // Elsewhere, Nagle's algorithm holds back at least the replies behind an unacknowledged one.
+        #[cfg(not(target_os = "linux"))]
+        let _ = self.stream.tcp().set_nodelay(false);
     }
 
     /// Reads what has arrived or arrives next. Returns 0 if nothing more will come: the client has
