@@ -44,6 +44,7 @@ mod s3;
 mod snapshots;
 mod stored;
 mod strong;
+mod surroundings;
 mod tls;
 #[cfg(feature = "otlp")]
 mod traces;
