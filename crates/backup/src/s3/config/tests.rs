@@ -147,7 +147,8 @@ fn mistakes_are_named_without_showing_secrets() {
         let said = refusal(variables, [config, ""]);
         assert!(said.contains(expected) && !said.contains("hidden"), "{said}");
     }
-    for location in ["", "a b/c", "../c", "bucket//c", &format!("bucket/{}", "a".repeat(70_000))] {
+    for location in ["", "a b/c", "../c", "bucket/a//c", &format!("bucket/{}", "a".repeat(70_000))]
+    {
         assert!(location.parse::<Location>().is_err(), "{location}");
     }
 }
