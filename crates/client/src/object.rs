@@ -21,6 +21,8 @@ const REPLICAS: HeaderName = HeaderName::from_static("stator-replicas");
 const VERSIONS: HeaderName = HeaderName::from_static("stator-versions");
 const TTL: HeaderName = HeaderName::from_static("stator-ttl");
 const META_PREFIX: &str = "stator-meta-";
+/// More can't be within a node's limit of 16 KiB, and would make a `HeaderMap` panic.
+const MAX_META_ENTRIES: usize = 16_384;
 
 /// The name of an object: any bytes, within the server's limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -435,6 +437,12 @@ pub(crate) fn put_headers(object: &NewObject) -> Result<HeaderMap, ClientError> 
     }
     if let Some(ttl) = object.ttl {
         headers.insert(TTL, HeaderValue::from(ttl.as_secs()));
+    }
+    if object.meta.len() > MAX_META_ENTRIES {
+        let count = object.meta.len();
+        return Err(ClientError::Invalid(format!(
+            "{count} metadata entries are more than a node accepts"
+        )));
     }
     for (name, value) in &object.meta {
         let header = HeaderName::try_from(format!("{META_PREFIX}{name}"))
