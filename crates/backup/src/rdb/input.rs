@@ -12,6 +12,9 @@ pub(crate) const MAX_VALUE_BYTES: u64 = 256 << 20;
 /// The memory that a string takes beside its bytes.
 const STRING_OVERHEAD: u64 = 64;
 
+/// Three bytes of LZF repeat at most 264.
+const MAX_LZF_RATIO: u64 = 88;
+
 /// The polynomial of the checksum (CRC-64/REDIS), bits reversed.
 const POLYNOMIAL: u64 = 0x95AC_9329_AC4B_C9B5;
 const SUMS: [u64; 256] = sums();
@@ -154,6 +157,9 @@ impl<R: Read> Input<R> {
             Length::Short(2) => i32::from_le_bytes(self.exact()?),
             Length::Short(3) => {
                 let (packed, whole) = (self.count()?, self.count()?);
+                if whole / MAX_LZF_RATIO > packed {
+                    return Err(Why::Damaged("a string can't be unpacked"));
+                }
                 if !self.charge(packed.max(whole)) {
                     return self.skip(packed).map(|()| Vec::new());
                 }

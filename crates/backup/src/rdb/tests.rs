@@ -188,8 +188,10 @@ fn the_size_behind_an_item_is_read_in_the_width_of_old_and_new_servers() {
 
 #[test]
 fn a_value_that_no_node_could_store_is_skipped_and_the_next_one_read() {
-    // It claims to unpack to 500 MB.
-    let packed = [&[0xC3, 2, 0x80][..], &500_000_000_u32.to_be_bytes(), b"\0a"].concat();
+    // One byte, and 1,100,000 times 264 more of it.
+    let lzf = [&b"\0a"[..], &b"\xE0\xFF\0".repeat(1_100_000)].concat();
+    let sizes = [lzf.len() as u32, 1 + 264 * 1_100_000].map(u32::to_be_bytes);
+    let packed = [&[0xC3, 0x80][..], &sizes[0], &[0x80], &sizes[1], &lzf].concat();
     // Two bytes of the file are one member each.
     let members = listpack_of(&[&[1; 10_000_000]]);
     let file = file_of(&[
