@@ -64,6 +64,25 @@ fn a_full_bucket_ends_the_import_with_the_command_that_makes_room() {
 }
 
 #[test]
+fn too_much_metadata_is_refused_with_its_reason() {
+    let (dir, node) = Node::alone(&[]);
+    let meta = |count| {
+        let entries: Vec<_> = (0..count).map(|number| format!(r#""m{number}":"""#)).collect();
+        format!(r#"{{"key":"file","meta":{{{}}}"#, entries.join(","))
+    };
+    let lines = write(dir.path(), "b.jsonl", meta(200) + r#","text":"x"}"#);
+    let folder = tempfile::tempdir().expect("a folder");
+    write(folder.path(), "file", "x");
+    write(folder.path(), ".stator-manifest.jsonl", meta(40_000) + r#","digest":""}"#);
+    for source in [&lines, folder.path().to_str().expect("plain")] {
+        let import = node.cli(&["import", "b", source]);
+        let told = stderr(&import);
+        assert_eq!(import.status.code(), Some(1), "{told}");
+        assert!(told.contains("metadata") && !told.contains("panicked"), "{told}");
+    }
+}
+
+#[test]
 fn a_user_without_the_permission_is_told_how_to_get_it() {
     let (dir, node) = Node::alone(&[]);
     let token = succeeds(&node.cli(&[

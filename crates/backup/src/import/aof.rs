@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use stator_tool::failure::Failure;
 
+use super::text::name_of;
 use crate::rdb::{AofPart, Rdb};
 
 const ADVICE: &str = "import from the running server, or from the RDB file that `redis-cli --rdb dump.rdb` \
@@ -31,7 +32,7 @@ pub fn refuse_commands(path: &Path, start: &[u8]) -> Result<(), Failure> {
 }
 
 fn refusal(path: &Path) -> Failure {
-    let shown = path.display();
+    let shown = name_of(path);
     Failure::usage(format!(
         "{shown} belongs to an append-only file of Redis, whose commands can't be imported"
     ))
@@ -40,7 +41,7 @@ fn refusal(path: &Path) -> Failure {
 
 /// The failure for a file that turned out to be a part after its keys were stored.
 pub(super) fn partly_imported(path: &Path) -> Failure {
-    let shown = path.display();
+    let shown = name_of(path);
     Failure::new(format!(
         "{shown} was imported only in part: it begins an append-only file, or more data follows its \
          RDB part, so later writes are missing"

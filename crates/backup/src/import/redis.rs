@@ -18,6 +18,7 @@ use stator_tool::keys::show;
 use stator_tool::text::ranges;
 
 pub use self::address::Address;
+pub(super) use self::cluster::SLOTS;
 use self::cluster::SlotMap;
 use self::connection::Connection;
 use super::intake::{Intake, Record};

@@ -86,6 +86,11 @@ impl Store {
                 )))
             }
             Err(error) if is_denied(&error) => Err(NotStored::Denied(error.to_string())),
+            // The HTTP library refuses this itself, without a reason.
+            Err(ClientError::Problem(problem)) if problem.status == 431 => Err(NotStored::refused(
+                "its metadata has too many entries or more than 16 KiB: move it into the value"
+                    .to_owned(),
+            )),
             Err(error) => Err(match fatal(&error, bucket) {
                 Some(failure) => NotStored::Fatal(failure),
                 None => NotStored::Failed { why: error.to_string(), outcome: error.outcome() },

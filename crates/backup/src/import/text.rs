@@ -50,7 +50,7 @@ impl Text {
         path: &Path,
         encoding: Option<Encoding>,
     ) -> Result<Self, Failure> {
-        let name = if path == "-" { "the input".to_owned() } else { path.display().to_string() };
+        let name = name_of(path);
         let mut text = Self { name, bytes: Box::new(input), decoder: Decoder::Undecided };
         let start = text.peek(4)?;
         let refuse = |what: &str, advice: &str| {
@@ -93,6 +93,11 @@ impl Text {
         self.bytes = Box::new(Cursor::new(start.clone()).chain(rest));
         Ok(start)
     }
+}
+
+/// What messages call a file.
+pub(super) fn name_of(path: &Path) -> String {
+    if path == "-" { "the input".to_owned() } else { path.display().to_string() }
 }
 
 pub(super) fn unreadable(name: &str, why: &dyn std::fmt::Display) -> Failure {

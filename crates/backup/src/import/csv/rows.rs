@@ -144,8 +144,8 @@ impl<R: Read> Filter<R> {
         if !row.is_empty() {
             row.push(b'\n');
             self.unread = row.into();
+            self.has_trimmed |= has_trimmed && fault.is_none();
             self.rows.push_back((line, fault));
-            self.has_trimmed |= has_trimmed;
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use stator_tool::failure::Failure;
 
 use super::connection::Connection;
 
-const SLOTS: usize = 16_384;
+pub(in crate::import) const SLOTS: usize = 16_384;
 /// How many slots are probed in one round trip.
 const PROBES_IN_FLIGHT: usize = 1024;
 
