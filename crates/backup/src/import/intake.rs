@@ -180,7 +180,7 @@ impl<P: Progress> Ledger<P> {
                 self.totals.fail(&failure);
                 match failure {
                     NotStored::Failed { why, .. } | NotStored::Denied(why) => {
-                        self.progress.failed(&place, &why)
+                        self.progress.failed(&place, &why);
                     }
                     NotStored::BucketIsFull => {}
                     NotStored::Fatal(failure) => self.stop(failure),

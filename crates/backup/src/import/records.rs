@@ -262,7 +262,8 @@ impl Header {
         let names = cells.iter().zip(1..).map(|(cell, number): (_, u32)| {
             let mut name = cell.trim().to_owned();
             while name.is_empty() || !taken.insert(name.clone()) {
-                name = format!("{name} column {number}").trim_start().to_owned();
+                let space = if name.is_empty() { "" } else { " " };
+                name = format!("{name}{space}column {number}");
             }
             name
         });

@@ -110,7 +110,7 @@ impl Redis {
             match read.await {
                 Ok(is_migrating) => has_moved |= is_migrating,
                 Err(failure) => {
-                    gaps.push(format!("slots {} are incomplete: {failure}", ranges(own)))
+                    gaps.push(format!("slots {} are incomplete: {failure}", ranges(own)));
                 }
             }
         }
