@@ -164,7 +164,8 @@ impl Settings {
                     _ => None,
                 }
             })?,
-            max_requests: checked(layers, "max_requests", "write a number above 0", positive)?,
+            max_requests: checked(layers, "max_requests", "write a number above 0", positive)?
+                .min(tokio::sync::Semaphore::MAX_PERMITS),
             request_timeout: checked(
                 layers,
                 "request_timeout",

@@ -42,7 +42,7 @@ fn forged_contexts_and_impossible_quorums_are_refused_and_write_nothing() {
 #[test]
 fn the_largest_times_and_sizes_cause_no_panic() {
     const MAX: &str = "18446744073709551615";
-    let (_data, node) = Node::alone(&[]);
+    let (_data, node) = Node::alone(&["--max-requests", MAX]);
     succeeds(&node.cli(&["lock", "--ttl", MAX, "--wait", MAX, "strong.locks", "k", "--", "true"]));
     succeeds(&node.cli(&["add", "likes", "k", "--timeout", MAX]));
     for (command, error) in [

@@ -19,7 +19,7 @@ const LOOK_EVERY: usize = 4 << 20;
 /// How much of a disk of `total` bytes is the reserve.
 fn bytes_of(reserve: DiskReserve, total: u64) -> u64 {
     match reserve {
-        DiskReserve::Bytes(bytes) => bytes,
+        DiskReserve::Bytes(bytes) => bytes.min(total),
         DiskReserve::Default => RESERVE.min(total / MOST_OF_DISK),
     }
 }
@@ -116,6 +116,9 @@ mod tests {
 
     #[test]
     fn writes_end_at_the_reserve_and_come_back_with_room_to_spare() {
+        let mut huge = DiskGauge::new(PathBuf::new(), DiskReserve::Bytes(u64::MAX));
+        assert_eq!(huge.judge(99 * GIB, 100 * GIB, 0), Some(DiskRoom::Reserve));
+        assert_eq!(huge.judge(99 * GIB, 100 * GIB, 0), None);
         let mut gauge = DiskGauge::new(PathBuf::new(), DiskReserve::Bytes(10 * GIB));
         assert_eq!(gauge.judge(10 * GIB, 100 * GIB, 0), None);
         assert_eq!(gauge.judge(10 * GIB - 1, 100 * GIB, 0), Some(DiskRoom::Reserve));
