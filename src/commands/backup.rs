@@ -185,7 +185,7 @@ async fn verify(target: &Target, only: Option<Time>) -> Ended {
     for time in times {
         match stator_backup::verify(target, time).await? {
             Verdict::Pruned => {
-                anstream::eprintln!("note: a prune has deleted the backup of {time}")
+                anstream::eprintln!("note: a prune has deleted the backup of {time}");
             }
             Verdict::Intact(gaps) => {
                 intact += 1;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 use stator_tool::failure::Failure;
 
-use crate::format::Time;
+use crate::format::{Backup, Time};
 use crate::store::Entry;
 use crate::target::{ReadError, Target};
 
@@ -52,7 +52,7 @@ pub async fn prune(
     // What remains is read before anything is deleted.
     let mut needed = packs_of(target, &kept).await?;
     // An overtaken backup may still be running.
-    needed.extend(target.unfinished(None).await.iter().flat_map(|backup| backup.pack_names()));
+    needed.extend(target.unfinished(None).await.iter().flat_map(Backup::pack_names));
     for claim in target.claims().await? {
         if has_expired(&claim.time) {
             target.revoke(claim).await?;
@@ -100,7 +100,7 @@ async fn packs_of(target: &Target, times: &[Time]) -> Result<BTreeSet<String>, F
             )),
             ReadError::Unreadable(failure) => failure,
         })?;
-        packs.extend(backup.iter().flat_map(|backup| backup.pack_names()));
+        packs.extend(backup.iter().flat_map(Backup::pack_names));
     }
     Ok(packs)
 }

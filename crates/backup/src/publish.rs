@@ -82,7 +82,7 @@ pub(crate) async fn begin(
         match target.find(time).await {
             Ok(found) => last = found,
             Err(failure) => {
-                warnings.push(format!("{failure}. The new backup doesn't depend on it"))
+                warnings.push(format!("{failure}. The new backup doesn't depend on it"));
             }
         }
         if last.is_some() {

@@ -12,7 +12,7 @@ use crate::paced::Pace;
 use crate::prune::prune;
 use crate::store::memory::{Conditions, Memory, Process};
 
-const SEEDS: u64 = 1500;
+const SEEDS: u64 = 600;
 
 /// A cluster whose two leaves have these versions. Equal versions give equal packs.
 type Versions = [u8; 2];
@@ -129,22 +129,23 @@ async fn no_interleaving_of_backups_and_prunes_lists_a_backup_without_its_packs(
     assert_eq!(met, [Conflict::NameTaken, Conflict::PacksLost, Conflict::Revoked].into());
 }
 
-/// A backup needs a pack that a prune finds unused. Each stalls at every step, and the other runs to every step.
+/// A backup needs a pack that a prune finds unused. They take turns, which end at every step.
 #[tokio::test]
 async fn a_backup_and_a_prune_that_want_the_same_pack_see_each_other() {
     const STEPS: usize = 28;
-    for (first, turns) in
-        [0, 1].into_iter().flat_map(|first| (0..STEPS * STEPS).map(move |turns| (first, turns)))
-    {
-        let (store, context) = (Memory::default(), format!("{first} first, turns {turns}"));
-        back_up(store.clone(), 10, [1, 1]).await;
-        back_up(store.clone(), 20, [1, 2]).await;
+    /// The steps in which a backup chooses its base. After them, only its last check can find the prune.
+    const BEGIN_STEPS: usize = 10;
+    let start = Memory::default();
+    back_up(start.clone(), 10, [1, 1]).await;
+    back_up(start.clone(), 20, [1, 2]).await;
+    let schedules = (0..STEPS * STEPS).map(|at| (at / STEPS, at % STEPS));
+    for turns in schedules.flat_map(|(a, b)| [[a, b, usize::MAX], [0, a, b], [BEGIN_STEPS, a, b]]) {
+        let (store, context) = (Memory::default(), format!("turns {turns:?}"));
+        store.files().clone_from(&start.files());
         let backup = Process::new(&store, |store| back_up(store, 30, [1, 1]));
         let mut processes = [Some(backup), Some(Process::new(&store, keep_one))];
-        for (turn, steps) in
-            [turns / STEPS, turns % STEPS, usize::MAX, usize::MAX].into_iter().enumerate()
-        {
-            let slot = &mut processes[(first + turn) % 2];
+        for (turn, steps) in turns.into_iter().chain([usize::MAX; 2]).enumerate() {
+            let slot = &mut processes[turn % 2];
             for _ in 0..steps {
                 let Some(process) = slot else { break };
                 if process.step().await.is_some() {

@@ -2,7 +2,6 @@
 //! an error response.
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use futures_util::StreamExt;
 use http::header::{CONTENT_LENGTH, LOCATION};
 use http::{Method, Uri};
@@ -70,7 +69,7 @@ impl HttpService for Service {
 
 /// The request with its body as a stream. The library's client follows redirects only for other bodies.
 fn streamed(mut request: HttpRequest) -> HttpRequest {
-    let Some(bytes) = request.body().as_bytes().map(Bytes::clone) else { return request };
+    let Some(bytes) = request.body().as_bytes().cloned() else { return request };
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
         request.headers_mut().insert(CONTENT_LENGTH, bytes.len().into());
     }
