@@ -52,13 +52,34 @@ fn a_write_without_room_is_refused_and_the_store_continues() {
     }
 }
 
+/// The end mark may cover the refused frame, so a shorter one in its place would look like a lost end.
+#[test]
+fn no_other_frame_takes_the_place_of_a_refused_one() {
+    let mut random = Random::from_seed([7; 32]);
+    for call in 0.. {
+        let disk = SimulatedDisk::new();
+        let (engine, _) = open_roomy(&disk).expect("opens");
+        disk.fail_at(disk.calls() + call, Fault::Full);
+        if engine.commit(&put(0, 500)).expect("healthy") {
+            assert!(call > 2, "a first frame and its mark take only {call} calls");
+            break;
+        }
+        disk.fail_at(u64::MAX, Fault::Full);
+        assert_eq!(engine.commit(&put(1, 1)), Ok(true));
+        disk.restart(&mut random);
+        let (engine, _) = open_roomy(&disk).expect("opens");
+        assert_eq!((engine.gap(), contents(&engine).len()), (None, 2), "call {call}");
+    }
+}
+
 #[test]
 fn writes_leave_room_in_the_log_for_the_next_starts() {
     let disk = SimulatedDisk::new();
     let (engine, _) = open_roomy(&disk).expect("opens");
     engine.prepare().expect("prepared");
     disk.fail_at(disk.calls(), Fault::FullToNewData);
-    let written = (0..).take_while(|key| engine.commit(&put(*key, 1)).expect("healthy")).count();
+    let written =
+        (0..u16::MAX).take_while(|key| engine.commit(&put(*key, 1)).expect("healthy")).count();
     assert!(written > 400, "the prepared segments took only {written} writes");
     for start in 0..5 {
         let (engine, _) = open_roomy(&disk).expect("opens");
