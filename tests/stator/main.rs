@@ -35,6 +35,7 @@ mod operate;
 mod packages;
 mod privacy;
 mod ready;
+mod records;
 mod redis;
 mod redis_import;
 mod rescue;

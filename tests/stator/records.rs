@@ -52,10 +52,15 @@ fn a_full_bucket_ends_the_import_with_the_command_that_makes_room() {
     let all = write(dir.path(), "all.jsonl", lines + &line("other", 1));
     let folder = tempfile::tempdir().expect("a folder");
     write(folder.path(), "file", "x");
-    for source in
-        [["full", &one], ["--all", &all], ["full", folder.path().to_str().expect("plain")]]
-    {
-        let import = node.cli(&["import", source[0], source[1]]);
+    let sources =
+        [["full", &one], ["--all", &all], ["full", folder.path().to_str().expect("plain")]];
+    // At the same time, since each retries for seconds.
+    let imports = sources.map(|[bucket, source]| {
+        let command = node.client(&["import", bucket, source]);
+        std::thread::spawn(|| run(command))
+    });
+    for import in imports {
+        let import = import.join().expect("it ran");
         let told = stderr(&import);
         assert_eq!(import.status.code(), Some(1), "{told}");
         assert_eq!(told.matches("stator bucket set full max_bytes=SIZE").count(), 1, "{told}");

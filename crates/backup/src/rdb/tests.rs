@@ -193,7 +193,7 @@ fn a_value_that_no_node_could_store_is_skipped_and_the_next_one_read() {
     let sizes = [lzf.len() as u32, 1 + 264 * 1_100_000].map(u32::to_be_bytes);
     let packed = [&[0xC3, 0x80][..], &sizes[0], &[0x80], &sizes[1], &lzf].concat();
     // Two bytes of the file are one member each.
-    let members = listpack_of(&[&[1; 10_000_000]]);
+    let members = listpack_of(&[&vec![1; 10_000_000]]);
     let file = file_of(&[
         b"\0\x01a",
         &packed,
