@@ -7,8 +7,8 @@ use std::io::{self, Read};
 
 use super::text::{BYTE_ORDER_MARK, Scanner, is_line_end};
 
-/// No node grants a request more memory.
-const MAX_RECORD_BYTES: usize = 256 << 20;
+/// An exported object has all its siblings on one line.
+const MAX_RECORD_BYTES: usize = 1 << 30;
 
 /// Whether text that begins like this is JSON.
 pub(super) fn is_json(start: &[u8]) -> bool {
@@ -46,7 +46,7 @@ impl<R: Read> Splitter<R> {
             format!("line {line}")
         };
         let bytes = if self.record.is_too_large {
-            Err("it is longer than 256 MiB, and no object can be that large".to_owned())
+            Err("it is longer than 1 GiB: put each record on a line of its own".to_owned())
         } else {
             Ok(self.record.trimmed())
         };

@@ -193,10 +193,9 @@ fn broken_json_fails_and_no_fragment_of_it_is_stored() {
 
 #[test]
 fn a_record_that_no_node_could_store_is_refused_without_holding_it() {
-    let huge =
-        io::repeat(b'x').take((256 << 20) + 1).chain(&b"\n{\"key\":\"a\",\"text\":\"b\"}"[..]);
+    let huge = io::repeat(b'x').take((1 << 30) + 1).chain(&b"\n{\"key\":\"a\",\"text\":\"b\"}"[..]);
     let imported = read(huge, None, Layout::Lines { bucket: Some("b".into()) });
-    assert_outcome(&imported, false, &["a"], "line 1: it is longer than 256 MiB");
+    assert_outcome(&imported, false, &["a"], "line 1: it is longer than 1 GiB");
     let endless = b"id,a\n1,2\n".chain(io::repeat(b','));
     assert_outcome(&read(endless, None, by_id()), false, &["1"], "the row on line 3 has more than");
 }
