@@ -1,6 +1,7 @@
 //! Creates clients for the node that a command names.
 
 use std::io::IsTerminal;
+use std::sync::Once;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +19,16 @@ use crate::prompt;
 /// Whoever has the cluster's secret.
 const OPERATOR: &str = "operator";
 
+/// Such a space is hard to see. On Windows, `echo secret > file` writes one.
+pub(crate) fn warn_of_outer_spaces(password: &str) {
+    static WARNED: Once = Once::new();
+    if password.trim() != password {
+        WARNED.call_once(|| {
+            eprintln!("warning: the password begins or ends with a space, which is part of it");
+        });
+    }
+}
+
 impl Connection {
     pub(crate) fn client(&self) -> Result<Client, Failure> {
         Ok(Client::new(self.endpoint()?))
@@ -27,7 +38,11 @@ impl Connection {
     /// asks.
     fn endpoint(&self) -> Result<Endpoint, Failure> {
         let endpoint = self.certificates.on(self.endpoint.clone())?;
-        Ok(match (self.credentials()?, admin_token_of_environment()) {
+        let credentials = self.credentials()?;
+        if let Some(Credentials::Password { password, .. }) = &credentials {
+            warn_of_outer_spaces(password);
+        }
+        Ok(match (credentials, admin_token_of_environment()) {
             (Some(credentials), _) => endpoint.signed_in(credentials),
             (None, Ok(Some(token))) => endpoint.or_token(token),
             // Neither is needed where no node asks for it.

@@ -8,6 +8,7 @@ use stator_client::{
 };
 
 use crate::cli::{UserCommand, UserSettings};
+use crate::connection::warn_of_outer_spaces;
 use crate::failure::{Ended, Exit, Failure};
 use crate::{output, prompt};
 
@@ -118,7 +119,8 @@ fn password(path: &Path) -> Result<String, Failure> {
     } else {
         credential_file::read(path)
     };
-    text.and_then(|text| credential_file::first_line(&text).map(str::to_owned)).map_err(|error| {
+    let line = text.and_then(|text| credential_file::first_line(&text).map(str::to_owned));
+    line.inspect(|password| warn_of_outer_spaces(password)).map_err(|error| {
         Failure::usage(format!("can't read the password file {}: {error}", path.display()))
             .try_next("name a file that has the password on its first line")
     })

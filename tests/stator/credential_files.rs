@@ -44,6 +44,12 @@ fn passwords_tokens_and_certificates_are_read_as_windows_saves_them() {
         succeeds(&put(&[("STATOR_USER", "ann"), ("STATOR_PASSWORD_FILE", password)]));
         succeeds(&put(&[("STATOR_TOKEN_FILE", token), ("STATOR_CACERT", ca)]));
     }
+    let spaced = &save(dir, "spaced", "grün horse battery \n")[0];
+    let refused = put(&[("STATOR_USER", "ann"), ("STATOR_PASSWORD_FILE", spaced)]);
+    assert!(stderr(&refused).contains("ends with a space"), "{}", stderr(&refused));
+    let no_key = &save(dir, "no-key", "\n")[0];
+    let refused = put(&[("STATOR_CERT", &cas[0]), ("STATOR_CERT_KEY", no_key)]);
+    assert!(stderr(&refused).contains("no-key-8: it has no private key"), "{}", stderr(&refused));
     let refused = put(&[("STATOR_TOKEN_FILE", &save(dir, "empty", "\n")[0])]);
     assert!(stderr(&refused).contains("it is empty"), "{}", stdout(&refused) + &stderr(&refused));
 }

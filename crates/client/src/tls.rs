@@ -90,7 +90,11 @@ impl Tls {
         let Some(path) = certificate else { return Ok(tls) };
         let mut pem = read(path)?;
         if let Some(key) = key {
-            pem.extend(read(key)?);
+            let text = read(key)?;
+            pem.extend(&text);
+            if PrivateKeyDer::from_pem_slice(&pem).is_err() {
+                return Err(named(key, InvalidPem(no_key(&text).to_owned())));
+            }
         }
         tls.with_certificate(&pem).map_err(|error| named(path, error))
     }

@@ -338,9 +338,13 @@ fn members(files: &TlsFiles, read: &Contents) -> Result<stator_client::Tls, TlsE
         None => stator_client::Tls::system(),
     };
     let shown = format!("{}{}", read.certificate, read.key);
-    authorities.with_certificate(shown.as_bytes()).map_err(|error| TlsError::Unusable {
-        path: files.certificate.clone(),
-        cause: error.to_string(),
+    authorities.with_certificate(shown.as_bytes()).map_err(|error| {
+        // A key with a passphrase is there, and the error says how to remove that.
+        if read.key.contains("PRIVATE KEY") {
+            TlsError::Unusable { path: files.certificate.clone(), cause: error.to_string() }
+        } else {
+            missing(&files.key, "private key")
+        }
     })
 }
 
