@@ -2,7 +2,6 @@
 
 mod rows;
 
-use std::cmp::Reverse;
 use std::io::Read;
 
 use stator_client::human::did_you_mean;
@@ -24,9 +23,26 @@ pub(super) struct Table {
     pub(super) header_line: u64,
 }
 
+/// A row that names the key field.
+struct Candidate {
+    table: Table,
+    /// How many rows with cells precede it.
+    index: usize,
+    width: usize,
+}
+
+impl Candidate {
+    /// A title may name the field too, as `ID` or `Sorted by,id` do. It is narrower than the header and directly above
+    /// it, and one of several cells has an empty line below it. Anything else could be a header with records.
+    fn is_title_of(&self, next: &Self) -> bool {
+        let has_gap = next.table.header_line > self.table.header_line + 1;
+        next.index == self.index + 1 && next.width > self.width && (self.width == 1 || has_gap)
+    }
+}
+
 impl Table {
-    /// The separator is the first under which a row of several cells names the key field. The header is the widest
-    /// such row, since a title may name the field too.
+    /// The separator is the first under which a row of several cells names the key field. The header is the first
+    /// such row that is not a title.
     pub(super) fn find(
         sample: &[u8],
         separator: Option<u8>,
@@ -36,25 +52,28 @@ impl Table {
         let separators = given.as_ref().map_or(&SEPARATORS[..], std::slice::from_ref);
         let (mut candidates, mut widest) = (Vec::new(), Vec::new());
         for &separator in separators {
-            for row in first_rows(sample, separator) {
+            for (index, row) in first_rows(sample, separator).enumerate() {
                 let decode = |cell| {
                     let text = Decoder::Undecided.lenient(cell);
                     text.unwrap_or_else(|_| String::from_utf8_lossy(cell)).into_owned()
                 };
                 let names: Vec<String> = row.cells.iter().take(row.width()).map(decode).collect();
                 if position_of(key_field, &names).is_some() {
-                    candidates.push((names.len(), Self { separator, header_line: row.line }));
+                    let table = Self { separator, header_line: row.line };
+                    candidates.push(Candidate { table, index, width: names.len() });
                 }
                 if names.len() > widest.len() {
                     widest = names;
                 }
             }
         }
-        let first = candidates.iter().min_by_key(|(width, table)| (*width == 1, table.header_line));
-        let separator = first.map(|(_, table)| table.separator);
-        candidates.retain(|(_, table)| Some(table.separator) == separator);
-        let header = candidates.into_iter().min_by_key(|(width, _)| Reverse(*width));
-        header.map(|(_, table)| table).ok_or_else(|| match &widest[..] {
+        let first = candidates.iter().min_by_key(|row| (row.width == 1, row.table.header_line));
+        let separator = first.map(|row| row.table.separator);
+        candidates.retain(|row| Some(row.table.separator) == separator);
+        let header = candidates
+            .into_iter()
+            .reduce(|row, next| if row.is_title_of(&next) { next } else { row });
+        header.map(|row| row.table).ok_or_else(|| match &widest[..] {
             [] => "it has no rows".to_owned(),
             names => format!("it has no column {}", not_among(key_field, names)),
         })

@@ -19,6 +19,8 @@ use crate::line::{self, Warning, quoted};
 
 /// How many keys are remembered to find duplicates. They take 136 MiB.
 const MAX_REMEMBERED_KEYS: usize = 7_000_000;
+/// How many columns are compared to recognise a second header. The cost is quadratic.
+const MAX_COMPARED_COLUMNS: usize = 1_000;
 /// The keys of rows that sum up a table.
 const TOTALS: [&str; 7] = ["total", "totals", "grand total", "subtotal", "sum", "summe", "gesamt"];
 
@@ -104,13 +106,22 @@ impl<'a> Records<'a> {
             let place = format!("line {}", row.line);
             if row.line < table.header_line {
                 titles.push(row);
-            } else if let Some(header) = &header {
+            } else if let Some(header) = &mut header {
                 let cells = self.cells(&mut decoder, &row);
-                // Files that were joined repeat the header, and Markdown has a fence.
-                if !cells.as_ref().is_ok_and(|cells| *cells == header.cells || cells[..] == ["```"])
-                {
-                    let parsed = cells.and_then(|cells| self.document(header, &cells));
-                    self.take(place, parsed)?;
+                match &cells {
+                    // Files that were joined repeat the header, and Markdown has a fence.
+                    Ok(cells) if *cells == header.cells || cells[..] == ["```"] => {}
+                    Ok(cells) if header.is_restated_by(cells) => {
+                        *header = Header::new(cells, row.width(), &self.key_field)
+                            .map_err(|why| refused(format!("{place}: {why}")))?;
+                        let finding = "this is taken for a new header".to_owned();
+                        self.warn(finding, "the rows below it get its names");
+                        self.report_warnings(&place)?;
+                    }
+                    _ => {
+                        let parsed = cells.and_then(|cells| self.document(header, &cells));
+                        self.take(place, parsed)?;
+                    }
                 }
             } else {
                 let cells = self.cells(&mut decoder, &row);
@@ -185,6 +196,9 @@ impl<'a> Records<'a> {
         if TOTALS.iter().any(|total| key.trim_end_matches(':').eq_ignore_ascii_case(total)) {
             let finding = format!("a row is stored under the key {key:?}");
             self.warn(finding, "if it only has the totals, delete that key");
+        } else if header.resembles(cells) {
+            let finding = format!("a row with names of columns is stored under the key {key:?}");
+            self.warn(finding, "if it is a second header, import the two tables separately");
         } else if is_reformatted_number(key) {
             let finding = format!("the key {} is stored as written", quoted(key));
             self.warn(finding, "if it was a whole number, export its column as text");
@@ -273,6 +287,31 @@ impl Header {
             key_column,
             width,
         })
+    }
+
+    /// How many of the header's names a row has. None count unless the key's name is among them.
+    fn names_in(&self, row: &[Cow<'_, str>]) -> usize {
+        let is_in_row = |name: &String| {
+            !name.is_empty() && row.iter().any(|cell| cell.eq_ignore_ascii_case(name))
+        };
+        if !is_in_row(&self.cells[self.key_column]) {
+            return 0;
+        }
+        self.cells.iter().take(MAX_COMPARED_COLUMNS).filter(|name| is_in_row(name)).count()
+    }
+
+    /// Whether a row is the header of an appended table: its columns are reordered, or some were added or removed.
+    fn is_restated_by(&self, row: &[Cow<'_, str>]) -> bool {
+        let shared = self.names_in(row);
+        let in_header = self.cells.iter().filter(|name| !name.is_empty());
+        let in_row = row.iter().filter(|cell| !cell.is_empty());
+        shared > 0 && (shared == in_header.count() || shared > 1 && shared == in_row.count())
+    }
+
+    /// Whether a row could be a header in which columns were renamed.
+    fn resembles(&self, row: &[Cow<'_, str>]) -> bool {
+        row.get(self.key_column).is_some_and(|key| *key == self.cells[self.key_column])
+            || self.names_in(row) > 1
     }
 }
 

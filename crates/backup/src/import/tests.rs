@@ -79,6 +79,29 @@ fn titles_above_the_header_are_skipped_and_counted() {
 }
 
 #[test]
+fn a_wider_row_that_names_the_key_field_does_not_turn_records_into_titles() {
+    let imported = records("id,type\n1,a\n2,b\n3,id,extra\n4,c\n");
+    assert_outcome(&imported, false, &["1", "2", "4"], "line 4: it has 3 cells");
+    assert_outcome(&records("id,type\n3,id,extra\n4,c\n"), false, &["4"], "line 2: it has 3");
+}
+
+#[test]
+fn an_appended_table_keeps_its_own_columns() {
+    for (table, expected) in [
+        ("id,city,name\n2,Oslo,Bob", r#"{"id":"2","city":"Oslo","name":"Bob"}"#),
+        ("city,ID\nOslo,2", r#"{"city":"Oslo","ID":"2"}"#),
+        ("id,name,city,zip\n2,Bob,Oslo,7", r#"{"id":"2","name":"Bob","city":"Oslo","zip":"7"}"#),
+    ] {
+        let imported = records(format!("id,name,city\n1,Ann,Rome\n{table}\n"));
+        assert_outcome(&imported, true, &["1", "2"], "line 3: this is taken for a new header");
+        assert_eq!(imported.objects["1"], r#"{"id":"1","name":"Ann","city":"Rome"}"#);
+        assert_eq!(imported.objects["2"], expected);
+    }
+    let renamed = records("id,name\n1,Ann\nid,town\n2,Oslo\n");
+    assert_outcome(&renamed, true, &["1", "2", "id"], "if it is a second header");
+}
+
+#[test]
 fn text_is_decoded_from_unicode_and_code_pages() {
     for text in [TABLE.to_owned(), format!("[{MIA},{NOAH}]"), format!("{MIA}\r\n{NOAH}")] {
         for mark in ["", "\u{feff}"] {
