@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::harness::{Cluster, Node, Request, json, stderr, stdout, succeeds, until};
+use crate::harness::{Cluster, Node, Request, json, run, stderr, stdout, succeeds, until};
 
 const KEYS: u32 = 300;
 
@@ -392,4 +392,14 @@ fn a_damaged_or_far_off_backup_is_named_and_costs_no_other() {
     assert_eq!(last.status.code(), Some(1));
     assert!(stderr(&last).contains("the year 9999"), "{}", stderr(&last));
     succeeds(&node.cli(&["restore", &target]));
+}
+
+#[test]
+fn an_s3_address_with_one_slash_does_not_become_a_local_folder() {
+    let (dir, node) = Node::alone(&[]);
+    let mut backup = node.client(&["backup", "s3:/bucket/folder"]);
+    backup.current_dir(dir.path());
+    let refused = run(backup);
+    assert!(stderr(&refused).contains("a slash is missing"), "{}", stderr(&refused));
+    assert!(!dir.path().join("s3:").exists());
 }

@@ -107,5 +107,5 @@ fn a_user_without_the_permission_is_told_how_to_get_it() {
     let (told, totals) = (stderr(&import), json(&import));
     assert_eq!(import.status.code(), Some(1), "{told}");
     assert_eq!((&totals["objects"], &totals["denied"]), (&1.into(), &1.into()), "{told}");
-    assert!(told.contains("line 3") && told.contains("--grant read,write:"), "{told}");
+    assert!(told.contains("line 3") && told.contains("--grant read,write,delete:"), "{told}");
 }

@@ -156,8 +156,9 @@ pub async fn prepare(client: &Client, backup: &Backup, parts: &[Part]) -> Result
         for node in &found.nodes {
             let name = &node.member.name;
             let failed = |why: String| {
-                Failure::new(format!("{name} can't be prepared for strong keys: {why}"))
-                    .try_next("start all nodes, and restore again: what was stored is skipped")
+                Failure::new(format!("{name} can't be prepared for strong keys: {why}")).try_next(
+                    "start all nodes and restore again, or name only buckets that are not strong",
+                )
             };
             let endpoint = client.endpoint().of_member(&node.member.http);
             let endpoint = endpoint.map_err(|error| failed(error.to_string()))?;

@@ -69,6 +69,10 @@ impl Target {
     pub async fn create(place: &str, access: Access<'_>) -> Result<Self, Failure> {
         let key = access.key_file.map(Key::read).transpose()?;
         if !place.contains("://") {
+            // `s3:/bucket` would become a local folder, and the backup would look like an upload.
+            if place.to_lowercase().starts_with("s3:") && std::fs::metadata(place).is_err() {
+                return Err(invalid(place, "a slash is missing after s3:"));
+            }
             std::fs::create_dir_all(place).map_err(|error| match error.kind() {
                 std::io::ErrorKind::AlreadyExists => invalid(place, "it is a file, not a folder"),
                 _ => invalid(place, error),

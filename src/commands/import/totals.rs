@@ -30,8 +30,9 @@ pub(super) fn report(totals: &Totals, json: bool) -> Result<(), Failure> {
 }
 
 /// The way out for a user who lacks a permission.
-pub(super) const GRANT: &str = "an import reads each key before it writes it: have an administrator run \
-                                `stator user set NAME --grant read,write:BUCKET`, and run the same import again";
+pub(super) const GRANT: &str = "an import reads each key before it writes it, and deletes a set or a map to replace it: \
+                                have an administrator run `stator user set NAME --grant read,write,delete:BUCKET`, and run the \
+                                same import again";
 
 /// How the import ends. Whatever is not stored makes it fail.
 pub(super) fn ended(totals: &Totals) -> Ended {
