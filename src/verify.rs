@@ -134,6 +134,8 @@ impl Looks {
             _ => false,
         });
         reasons.extend(holding);
+        let change = survey.cluster.transition.as_ref();
+        reasons.extend(change.map(|change| Reason::Moving { version: change.version }));
         reasons.extend(changing.then_some(Reason::Changing));
         reasons.extend(differing);
         reasons.extend(unowned(survey, told.len()));

@@ -46,6 +46,8 @@ pub(crate) enum Reason {
         /// The number of partitions that can't be read there yet.
         partitions: u64,
     },
+    /// A change of the ring is not settled. Old owners may still have data that the new ones lack.
+    Moving { version: u64 },
     Differs {
         partition: u32,
         /// The roots of the replicas, by node.
@@ -85,6 +87,12 @@ impl fmt::Display for Reason {
             Self::Filling { node, partitions } => {
                 let count = counted(*partitions, "partition");
                 write!(f, "{node} is still being filled: it does not count in reads of {count}")
+            }
+            Self::Moving { version } => {
+                write!(
+                    f,
+                    "the change to ring version {version} is not settled: see `stator cluster status`"
+                )
             }
             Self::Differs { partition, roots } => {
                 write!(f, "partition {partition} differs: {}", alike(roots))

@@ -62,6 +62,13 @@ fn nodes_that_are_alike_and_hold_no_hints_have_converged() {
 }
 
 #[test]
+fn a_ring_change_that_is_not_settled_may_still_move_data() {
+    let mut moving = survey([Ok(said(ALIKE)), Ok(said(ALIKE))]);
+    moving.cluster.transition = serde_json::from_str(r#"{"version": 2}"#).expect("a change");
+    assert_eq!(judge(&moving), [Reason::Moving { version: 2 }]);
+}
+
+#[test]
 fn a_node_that_can_not_be_asked_is_named() {
     let reasons = judge(&survey([Ok(said(ALIKE)), Err("it is down".to_owned())]));
     let expected = Reason::NotAsked { node: "n2".to_owned(), cause: "it is down".to_owned() };
