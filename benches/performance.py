@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures what docs/performance.md says, on real processes on this machine.
+"""Measures what docs/internals/measurements.md says, on real processes on this machine.
 
     cargo build --release
     benches/performance.py apis --rounds 3         # puts and gets through each API, a Redis beside them

@@ -1,5 +1,5 @@
 //! Measurements of a cluster that goes on while it loses nodes and stores, grows and shrinks, on real
-//! processes of the `stator` binary on loopback. `docs/performance.md` says what each measures.
+//! processes of the `stator` binary on loopback. `docs/internals/measurements.md` says what each measures.
 //!
 //! ```text
 //! cargo bench --bench always_on -- SCENARIO [--seconds N] [--json] ...

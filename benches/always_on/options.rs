@@ -43,7 +43,7 @@ impl Scenario {
     }
 }
 
-/// Measures a cluster of real processes on loopback; see docs/performance.md
+/// Measures a cluster of real processes on loopback; see docs/internals/measurements.md
 #[derive(Clone, Debug, Parser)]
 #[command(name = "always_on")]
 pub(crate) struct Options {

@@ -1,7 +1,7 @@
 # What wakes somebody, and what is good to know. `severity: page` is for what users feel, or
 # will soon if nobody acts; `severity: ticket` for what the cluster lives with for a while.
 #
-# Each alert says in `reason` what it means and in `action` what to do; docs/operating.md says more.
+# Each alert says in `reason` what it means and in `action` what to do; docs/troubleshooting.md says more.
 # The metrics are those of docs/metrics.md; a test holds this file to it.
 
 groups:

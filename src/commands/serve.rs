@@ -96,7 +96,7 @@ fn set_store_aside(settings: &Settings) -> Result<(), Failure> {
         tracing::error!(
             aside = %aside.display(),
             "the store was set aside, not deleted; the node starts again with an empty one, which the other \
-             replicas refill. If all nodes were restored, stop them and see \"Snapshots\" in docs/operating.md"
+             replicas refill. If all nodes were restored, stop them and see \"Snapshots\" in docs/recovery.md"
         );
     }
     Ok(())

@@ -56,7 +56,7 @@ fn every_test_named_beside_a_rule_or_a_trap_exists() {
     let folders = ["crates", "tests"].map(|folder| files(&path(folder), "rs"));
     let sources: String = folders.into_iter().flatten().map(read).collect();
     let scripts = path("crates/core/testscripts");
-    for document in ["docs/rules.md", "docs/traps.md"] {
+    for document in ["docs/internals/rules.md", "docs/internals/traps.md"] {
         let text = read(document);
         let named = test_names(&text);
         assert!(named.len() >= 40, "only {} tests are named in {document}", named.len());
@@ -83,12 +83,12 @@ fn traps(source: &str) -> Vec<String> {
 
 #[test]
 fn every_trap_that_the_code_cites_is_described() {
-    let described = read("docs/traps.md");
+    let described = read("docs/internals/traps.md");
     let cited: Vec<String> =
         files(&path("crates"), "rs").into_iter().flat_map(|file| traps(&read(file))).collect();
     assert!(cited.len() >= 10, "{cited:?}");
     let missing: Vec<_> = cited.iter().filter(|trap| !described.contains(*trap)).collect();
-    assert!(missing.is_empty(), "docs/traps.md does not describe {missing:?}");
+    assert!(missing.is_empty(), "docs/internals/traps.md does not describe {missing:?}");
 }
 
 #[test]

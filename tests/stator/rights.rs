@@ -1,5 +1,5 @@
 //! Which right each request requires: measured on a real node with users that have one right, or all but one. The table
-//! in `docs/security.md` is what this finds (`UPDATE_RIGHTS=1` writes it).
+//! in `docs/reference/permissions.md` is what this finds (`UPDATE_RIGHTS=1` writes it).
 
 mod native;
 mod requests;
@@ -155,12 +155,12 @@ fn each_request_requires_the_rights_in_the_manual() {
         table(&world, "console", &console()),
     ]
     .concat();
-    let manual = read("docs/security.md");
+    let manual = read("docs/reference/permissions.md");
     let (before, rest) = manual.split_once(BEGIN).expect("the manual has a place for the table");
     let (written, after) = rest.split_once(END).expect("the table has an end");
     if std::env::var_os("UPDATE_RIGHTS").is_some() {
         let whole = [before, BEGIN, &measured, "\n", END, after].concat();
-        std::fs::write(path("docs/security.md"), whole).expect("writable");
+        std::fs::write(path("docs/reference/permissions.md"), whole).expect("writable");
         return;
     }
     assert_eq!(

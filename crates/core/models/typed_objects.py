@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A random model of typed objects (docs/rules.md, rule 24): one counter and one member of a set on three replicas.
+"""A random model of typed objects (docs/internals/rules.md, rule 24): one counter and one member of a set on three replicas.
 
     crates/core/models/typed_objects.py [RUNS]
 

@@ -5,8 +5,8 @@
 //! values ([`protocol::effect::Effect`]). Production and the simulator run this same code.
 //!
 //! Read the modules in this order: each uses only those above it, which a test checks. The numbers are
-//! sections of the Dynamo paper (DeCandia et al., SOSP 2007). Comments cite the rules of `docs/rules.md` and the traps
-//! of `docs/traps.md`.
+//! sections of the Dynamo paper (DeCandia et al., SOSP 2007). Comments cite the rules of `docs/internals/rules.md` and the traps
+//! of `docs/internals/traps.md`.
 
 // The vocabulary: node ids, N, R and W (4.5), clocks, places on the ring (4.2), version vectors (4.4).
 pub mod identity;

@@ -3,7 +3,7 @@
 //!
 //! Invariant: no message carries trace data. Every node that works on a request knows its coordinator
 //! and the coordinator's id for it. From these two follow the trace's id, the id of the parent span, and
-//! whether the request is traced at all (`docs/decisions/0014-spans-across-nodes.md`). A shard's spans
+//! whether the request is traced at all (`docs/internals/decisions/0014-spans-across-nodes.md`). A shard's spans
 //! are derived from the inputs and outputs of its core, which knows nothing of spans.
 //!
 //! Without the feature `otlp`, everything here is empty and compiles to nothing.

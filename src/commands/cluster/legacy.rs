@@ -27,7 +27,7 @@ impl LegacyBucket {
         format!(
             "{} was created as an ordinary bucket, but its name makes its keys strong{siblings}. A put replaces all \
              values of a key, and quorums are refused. To keep using siblings, copy it to another name: see \
-             \"Upgrading\" in docs/operating.md",
+             \"Upgrading\" in docs/upgrading.md",
             self.bucket
         )
     }

@@ -83,7 +83,7 @@ pub struct MembershipConfig {
 
 impl MembershipConfig {
     pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-    /// The default threshold of phi. `docs/simulation-results.md` shows what it means in practice.
+    /// The default threshold of phi. `docs/internals/simulation-results.md` shows what it means in practice.
     pub const PHI_THRESHOLD: f64 = 8.0;
 
     fn member(&self) -> Member {

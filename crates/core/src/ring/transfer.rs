@@ -16,7 +16,7 @@
 //! acknowledged before they learned of the new ring. And once writes begin to bypass the old owners, none
 //! of them serves reads any more.
 //!
-//! `docs/decisions/0006-moving-partitions.md` has the full argument. The tests in `shard/transfer/tests/`
+//! `docs/internals/decisions/0006-moving-partitions.md` has the full argument. The tests in `shard/transfer/tests/`
 //! play random schedules, and show that each clause of the rule is needed.
 
 pub mod estimate;

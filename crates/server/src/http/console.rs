@@ -17,7 +17,7 @@
 //! Pages are complete without the script, which only fetches what has changed. A page reads only what
 //! anybody can read through `/v1`. What it writes passes the same guards and takes the same way as
 //! through `/v1`. The templates escape everything that users have stored
-//! (`docs/decisions/0011-console.md`).
+//! (`docs/internals/decisions/0011-console.md`).
 
 mod asset;
 mod buckets;

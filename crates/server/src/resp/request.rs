@@ -5,7 +5,7 @@
 //! allocates nothing: only received bytes are stored. An argument above its limit is skipped instead
 //! of stored, so that the connection stays in step and the client learns which limit it exceeded.
 //!
-//! Why this is no external crate: `docs/decisions/0008-requests-of-the-redis-protocol.md`.
+//! Why this is no external crate: `docs/internals/decisions/0008-requests-of-the-redis-protocol.md`.
 
 mod inline;
 

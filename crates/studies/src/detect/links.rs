@@ -1,5 +1,5 @@
 //! The network between the machines: one link for each ordered pair, as in production
-//! (`docs/decisions/0002-one-way-links.md`).
+//! (`docs/internals/decisions/0002-one-way-links.md`).
 //!
 //! What is done otherwise than by a real connection, and why: a lost frame is lost for good.
 //! TCP would send it again, which is a delay. Loss is therefore harsher here than it is there,

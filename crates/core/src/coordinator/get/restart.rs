@@ -2,7 +2,7 @@
 //!
 //! A state that was read before a round may contain what the round has removed from states that were read
 //! after it. Merging the two would bring that back into the reply
-//! (`docs/decisions/0005-collection-rounds-are-lines-in-time.md`).
+//! (`docs/internals/decisions/0005-collection-rounds-are-lines-in-time.md`).
 
 use super::{Get, GetProgress};
 use crate::coordinator::RequestInfo;
