@@ -2,9 +2,13 @@
 //! examples do what stands behind them.
 //!
 //! Shell blocks (`sh`) are carried out line by line against a real cluster; `console` and indented
-//! ones start processes or need a person, so only their `stator` commands are looked at.
+//! ones start processes or need a person, so only their `stator` commands are looked at, except in
+//! [`first_steps`].
 
+mod first_steps;
 mod markdown;
+mod references;
+mod rust;
 mod session;
 mod shell;
 
@@ -81,6 +85,21 @@ fn the_book_has_every_page() {
     assert!(left_out.is_empty(), "docs/SUMMARY.md does not name {left_out:?}");
 }
 
+#[test]
+fn no_page_of_the_users_book_is_too_long() {
+    const MAX_WORDS: usize = 3000;
+    const GENERATED: &str = "docs/reference";
+    let is_for_users = |page: &PathBuf| {
+        let is_exempt = page.starts_with("docs/internals") || page.starts_with(GENERATED);
+        page == Path::new("README.md") || page.starts_with("docs") && !is_exempt
+    };
+    let words = |page: PathBuf| (read(&page).split_whitespace().count(), page);
+    let mut counted: Vec<_> = pages().into_keys().filter(is_for_users).map(words).collect();
+    assert!(counted.len() >= 30, "only {} pages were found", counted.len());
+    counted.retain(|(words, _)| *words > MAX_WORDS);
+    assert!(counted.is_empty(), "split these pages of more than {MAX_WORDS} words: {counted:?}");
+}
+
 /// Unknown commands, flags and values are found; arguments that are missing are not, since `--help`
 /// comes before those are counted.
 #[test]
@@ -112,12 +131,12 @@ fn the_examples_do_what_stands_behind_them() {
         let mut session = Session::new(&cluster);
         let pages = pages();
         // In the order in which they are read: pages begin with what those before them left.
-        let first = ["docs/get-started.md", "docs/using.md"].map(PathBuf::from);
+        let first = ["README.md", "docs/get-started.md", "docs/using.md"].map(PathBuf::from);
         let others = pages.keys().filter(|path| !first.contains(path));
         for path in first.iter().chain(others) {
-            for line in pages[path].shell_lines() {
+            for line in pages[path].lines_in("sh") {
                 session
-                    .carry_out(&line)
+                    .execute(&line)
                     .unwrap_or_else(|why| panic!("{}: {line}\n{why}", path.display()));
             }
         }

@@ -54,10 +54,15 @@ impl Page {
         self.anchors.extend(anchor);
     }
 
-    /// The lines to be carried out.
-    pub(super) fn shell_lines(&self) -> Vec<String> {
-        let shell = self.blocks.iter().filter(|block| block.language == "sh");
-        shell.flat_map(|block| block.lines.iter().cloned()).collect()
+    /// The lines of all blocks in one language.
+    pub(super) fn lines_in(&self, language: &str) -> Vec<String> {
+        let blocks = self.blocks.iter().filter(|block| block.language == language);
+        blocks.flat_map(|block| block.lines.iter().cloned()).collect()
+    }
+
+    /// The language of each block; empty for indented code.
+    pub(super) fn languages(&self) -> impl Iterator<Item = &str> {
+        self.blocks.iter().map(|block| block.language.as_str())
     }
 
     /// The arguments of all `stator` commands.
@@ -123,6 +128,6 @@ fn what_a_page_has_is_found() {
     let anchors: Vec<_> = page.anchors.iter().map(String::as_str).collect();
     assert_eq!(anchors, ["a-b-cs-d", "two", "two-1"]);
     assert_eq!(page.links, ["y.md#z"]);
-    assert_eq!(page.shell_lines(), ["curl x # 1"]);
+    assert_eq!(page.lines_in("sh"), ["curl x # 1"]);
     assert_eq!(page.commands(), [vec!["put", "a", "b", "c"], vec!["get", "a", "b"]]);
 }

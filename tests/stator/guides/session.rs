@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::shell::{self, Variables};
-use crate::harness::{Answer, Cluster, Node, Redis, Request, stderr};
+use crate::harness::{Answer, Cluster, Node, Redis, Request, stderr, stdout};
 
 /// A shell in which the examples are typed one after the other.
 pub(super) struct Session<'a> {
@@ -24,8 +24,9 @@ impl<'a> Session<'a> {
         self.requests
     }
 
-    /// Carries a line out; what differs from what its comment says is an error.
-    pub(super) fn carry_out(&mut self, line: &str) -> Result<(), String> {
+    /// Runs a line and compares the result with its comment: `200` or `200: BODY` after `curl`,
+    /// `exit 5` after `stator`, and `prints TEXT` after `stator` or `redis-cli`.
+    pub(super) fn execute(&mut self, line: &str) -> Result<(), String> {
         if let Some((name, command)) = assignment(line) {
             let curl = Curl::read(&shell::line(command, &self.variables).words)?;
             let header = curl.shown_header().ok_or("only a header can be kept in a variable")?;
@@ -35,10 +36,14 @@ impl<'a> Session<'a> {
             return Ok(());
         }
         let line = shell::line(line, &self.variables);
+        let printed = line.comment.strip_prefix("prints ");
         match line.words.first().map(String::as_str) {
             Some("curl") => {
                 let answer = self.request(&Curl::read(&line.words)?)?;
                 let body = String::from_utf8_lossy(&answer.body);
+                if line.comment.contains(": ") {
+                    return expect(&format!("{}: {}", answer.status, body.trim()), &line.comment);
+                }
                 expect(&answer.status.to_string(), &line.comment)
                     .map_err(|why| format!("{why}: {body}"))
             }
@@ -46,10 +51,16 @@ impl<'a> Session<'a> {
                 let words: Vec<&str> = line.words[1..].iter().map(String::as_str).collect();
                 let output = self.cluster.nodes[0].cli(&words);
                 let status = format!("exit {}", output.status.code().unwrap_or(-1));
-                let said = if line.comment.is_empty() { "exit 0" } else { &line.comment };
-                expect(&status, said).map_err(|why| format!("{why}: {}", stderr(&output)))
+                let succeeds = line.comment.is_empty() || printed.is_some();
+                let said = if succeeds { "exit 0" } else { &line.comment };
+                expect(&status, said).map_err(|why| format!("{why}: {}", stderr(&output)))?;
+                printed.map_or(Ok(()), |text| expect(stdout(&output).trim(), text))
             }
-            Some("redis-cli") => self.redis_cli(&line.words[1..]),
+            Some("redis-cli") => {
+                let reply = self.redis_cli(&line.words[1..])?;
+                printed
+                    .map_or(Ok(()), |text| expect(reply.trim_matches(['+', ':', '[', ']']), text))
+            }
             _ => Err("the examples use curl, stator and redis-cli".to_owned()),
         }
     }
@@ -60,7 +71,7 @@ impl<'a> Session<'a> {
         Ok(node.send(&curl.request()?))
     }
 
-    fn redis_cli(&mut self, words: &[String]) -> Result<(), String> {
+    fn redis_cli(&mut self, words: &[String]) -> Result<String, String> {
         let [flag, port, command @ ..] = words else { return Err("-p PORT is missing".to_owned()) };
         if flag != "-p" {
             return Err("-p PORT is missing".to_owned());
@@ -74,7 +85,7 @@ impl<'a> Session<'a> {
         client.ask(&["SELECT", database]);
         let command: Vec<&str> = command.iter().map(String::as_str).collect();
         let answer = client.ask(&command);
-        if answer.starts_with('-') { Err(answer) } else { Ok(()) }
+        if answer.starts_with('-') { Err(answer) } else { Ok(answer) }
     }
 
     /// The node that the demo has at this port: 74k1 is HTTP of node k, 74k2 Redis.

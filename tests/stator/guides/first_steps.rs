@@ -1,0 +1,138 @@
+//! Every shell sample that a newcomer meets first is run: `sh` blocks by the test of the examples,
+//! and the `console` blocks of "Get started" here.
+
+use std::process::{Child, Command, Stdio};
+
+use super::markdown::Page;
+use super::session::Session;
+use crate::harness::{
+    Cluster, free_ports, read, run, stator, stdout, succeeds, undisturbed, until,
+};
+
+const GET_STARTED: &str = "docs/get-started.md";
+
+/// The samples that no test can run as they are written, and why.
+const NOT_RUN: [(&str, &str); 3] = [
+    ("cargo run --release -- demo", "needs a release build; the module `demo` takes the tour"),
+    ("cargo test --workspace", "would run this test again"),
+    ("alias stator=", "names the release build"),
+];
+
+/// The `console` lines of a page that have to be run.
+fn console_lines(file: &str) -> Vec<String> {
+    let mut lines = Page::parse(&read(file)).lines_in("console");
+    for line in &mut lines {
+        *line = line.trim_start_matches("$ ").to_owned();
+    }
+    lines.retain(|line| !NOT_RUN.iter().any(|(start, _)| line.starts_with(start)));
+    lines
+}
+
+/// The samples for the running demo, and those that start nodes by hand.
+fn halves() -> (Vec<String>, Vec<String>) {
+    let mut lines = console_lines(GET_STARTED);
+    let secret = lines.iter().position(|line| line.starts_with("stator secret"));
+    let by_hand = lines.split_off(secret.expect("a new cluster begins with its secret"));
+    (lines, by_hand)
+}
+
+#[test]
+fn no_sample_escapes_the_tests() {
+    for file in ["README.md", GET_STARTED, "docs/recipes.md"] {
+        for language in Page::parse(&read(file)).languages() {
+            let is_known = ["sh", "console", "text"].contains(&language);
+            assert!(is_known, "{file}: no test runs blocks marked {language:?}; use `sh`");
+        }
+        let lines = console_lines(file);
+        assert!(file == GET_STARTED || lines.is_empty(), "{file}: no test runs {lines:?}");
+    }
+}
+
+#[test]
+fn writes_continue_after_a_node_is_killed() {
+    undisturbed(|| {
+        let mut cluster = Cluster::three();
+        for line in halves().0 {
+            // The sample finds n2 by its command line; a test ends only its own process.
+            if line.starts_with("kill -9 ") {
+                cluster.nodes[1].kill();
+                cluster.wait_down(0, "n2");
+            } else {
+                Session::new(&cluster).execute(&line).unwrap_or_else(|why| panic!("{line}\n{why}"));
+            }
+        }
+    });
+}
+
+/// A process that a sample has started with `&`.
+struct Job(Child);
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A real shell, in which `stator` is the binary under test and the ports 74xx are free ones.
+struct Terminal {
+    dir: tempfile::TempDir,
+    base_port: u16,
+    exports: Vec<String>,
+}
+
+impl Terminal {
+    fn command(&self, line: &str) -> Command {
+        let mut script = format!(
+            "export PATH=\"${{0%/*}}:$PATH\" STATOR_ENDPOINT=http://127.0.0.1:7411\n{}\n{line}",
+            self.exports.join("\n")
+        );
+        // In two passes, since a free port may itself begin with 74.
+        script = script.replace("127.0.0.1:74", "PORT-");
+        for offset in 10..40 {
+            let address = format!("127.0.0.1:{}", self.base_port + offset);
+            script = script.replace(&format!("PORT-{offset}"), &address);
+        }
+        let binary = stator(&[]);
+        let mut shell = Command::new("sh");
+        shell.arg("-c").arg(script).arg(binary.get_program()).current_dir(&self.dir);
+        for (name, _) in binary.get_envs() {
+            shell.env_remove(name);
+        }
+        shell
+    }
+
+    fn output(&self, line: &str) -> String {
+        stdout(&run(self.command(line)))
+    }
+}
+
+#[test]
+fn three_nodes_started_by_hand_form_a_cluster() {
+    undisturbed(|| {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let mut terminal = Terminal { dir, base_port: free_ports(40), exports: vec![] };
+        let mut jobs = vec![];
+        for line in halves().1 {
+            if line.starts_with("export ") {
+                terminal.exports.push(line);
+            } else if let Some(server) = line.strip_suffix(" &") {
+                let mut command = terminal.command(&format!("exec {server}"));
+                command.stdout(Stdio::null()).stderr(Stdio::null());
+                jobs.push(Job(command.spawn().expect("there is a shell")));
+            } else if line == "stator cluster plan" {
+                until("both joins are staged", || {
+                    let plan = terminal.output(&line);
+                    (plan.lines().filter(|row| row.starts_with("join ")).count() == 2).then_some(())
+                });
+            } else {
+                succeeds(&run(terminal.command(&line)));
+            }
+        }
+        until("all three nodes store a write", || {
+            let is_member = terminal.output("stator locate carts mia").contains("n3");
+            let put = run(terminal.command("stator put carts mia apple -w 3"));
+            (is_member && put.status.success()).then_some(())
+        });
+    });
+}

@@ -1,0 +1,69 @@
+//! The samples of `docs/rust.md` are compiled and run here.
+
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use stator_client::{Bucket, Decided, Merge, RingClient, RingOptions};
+
+use super::markdown::Page;
+use crate::harness::{Node, read, undisturbed};
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Cart {
+    items: BTreeSet<String>,
+}
+
+impl Merge for Cart {
+    fn merge(siblings: Vec<Self>) -> Self {
+        Self { items: siblings.into_iter().flat_map(|cart| cart.items).collect() }
+    }
+}
+
+async fn samples(endpoint: &str) -> Result<(), Box<dyn Error>> {
+    let client = RingClient::new(RingOptions::new(endpoint.parse()?));
+
+    let carts: Bucket<Cart> = client.bucket("carts");
+    let add_apples = |cart: &mut Cart| {
+        cart.items.insert("apples".to_owned());
+    };
+    let (cart, _) = carts.update("alice", add_apples).await?;
+    assert!(cart.items.contains("apples"));
+
+    let mut likes = client.counter("likes", "post-7").writer();
+    likes.add(1).await?; // counts exactly once, whichever node fails
+    client.set("followers", "bob").insert(["alice"]).await?;
+    assert!(client.set("followers", "bob").contains("alice").await?);
+
+    let jobs = client.strong("strong.jobs");
+    if let Some(lock) = jobs.lock("report", Duration::from_secs(30)).await? {
+        println!("this worker holds the lock, with fencing token {}", lock.token());
+        lock.release().await?;
+    }
+    let version = jobs.get("leader").await?.map_or(0, |found| found.version);
+    let decision = jobs.compare_and_set("leader", version, "worker 1").await?;
+    assert!(matches!(decision, Decided::Done { .. }));
+
+    assert_eq!(client.counter("likes", "post-7").get().await?, 1);
+    Ok(())
+}
+
+#[test]
+fn the_samples_run() {
+    undisturbed(|| {
+        let (_dir, node) = Node::alone(&[]);
+        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+        runtime.block_on(samples(&format!("http://{}", node.http))).expect("every call succeeds");
+    });
+}
+
+#[test]
+fn the_page_shows_these_samples() {
+    let shown = Page::parse(&read("docs/rust.md")).lines_in("rust");
+    assert!(shown.len() >= 20, "only {} lines were found", shown.len());
+    let mut source = include_str!("rust.rs").lines().map(str::trim);
+    for line in shown {
+        assert!(source.any(|ours| ours == line), "this file lacks, in the page's order: {line}");
+    }
+}
