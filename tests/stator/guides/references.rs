@@ -98,6 +98,10 @@ fn entries(list: &str) -> Vec<Entry> {
             }
         }
     }
+    // Short and long help indent the same description differently.
+    for entry in &mut entries {
+        entry.description = entry.description.trim().to_owned();
+    }
     entries
 }
 
