@@ -42,6 +42,7 @@ mod rescue;
 mod restore;
 mod rights;
 mod s3;
+mod sentinel;
 mod snapshots;
 mod stored;
 mod strong;

@@ -239,6 +239,8 @@ const COMMANDS: &[(&str, &[&str])] = &[
             "CONFIG GET save",
             "TIME",
             "INFO",
+            "ROLE",
+            "SENTINEL MASTERS",
             "ACL WHOAMI",
             "ACL LIST",
             "ACL USERS",

@@ -38,6 +38,8 @@ pub(crate) const SERVER_COMMANDS: &[Command] = &[
     session("COMMAND", AtLeast(1), "Describes the commands", Session::Command),
     session("CONFIG", AtLeast(2), "Returns settings", Session::Config),
     session("INFO", AtLeast(1), "Describes the node", Session::Info),
+    session("ROLE", Exactly(1), "Returns master, as every node accepts writes", Session::Role),
+    session("SENTINEL", AtLeast(2), "Names the nodes, as a Sentinel does", Session::Sentinel),
     session("SCRIPT", AtLeast(2), "Keeps scripts, and tells which are known", Session::Script)
         .rights(Rights::Some(&[Right::Read, Right::Write])),
 ];

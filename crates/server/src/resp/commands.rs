@@ -3,6 +3,7 @@
 mod about;
 mod connection;
 mod script;
+mod sentinel;
 mod subscribe;
 
 use bytes::Bytes;
@@ -30,7 +31,7 @@ pub(super) fn max_steps(session: Session, client: &Client, arguments: &[Bytes]) 
     }
 }
 
-pub(super) fn answer(
+pub(super) async fn answer(
     session: Session,
     front: &Front,
     client: &mut Client,
@@ -52,6 +53,8 @@ pub(super) fn answer(
         Session::Locate => about::locate(front, arguments),
         Session::Quit => Ok(connection::quit(client)),
         Session::Reset => Ok(connection::reset(client)),
+        Session::Role => Ok(sentinel::role()),
+        Session::Sentinel => sentinel::sentinel(front, arguments).await,
         Session::Script => script::script(front, arguments),
         Session::Select => connection::select(client, arguments),
         Session::Subscribe => subscribe::subscribe(front, client, arguments),

@@ -77,7 +77,7 @@ pub fn serve_within(
     shutdown: BoxFuture<'_, ()>,
 ) -> BoxFuture<'_, io::Result<()>> {
     Box::pin(async move {
-        let front = Front::new(backend, config, limits);
+        let front = Front::new(backend, config, limits, listener.local_addr()?.ip());
         let mut connections = JoinSet::new();
         let (open, closing) = watch::channel(());
         let serve = |stream| {
@@ -354,7 +354,7 @@ impl Connection {
                 return self.answer(Err(failure)).await;
             }
             self.spend(commands::max_steps(session, &self.client, &arguments)).await;
-            let answer = commands::answer(session, &self.front, &mut self.client, &arguments);
+            let answer = commands::answer(session, &self.front, &mut self.client, &arguments).await;
             self.client.subscriptions.begun().await;
             return self.answer(answer).await;
         }

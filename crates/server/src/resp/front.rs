@@ -1,5 +1,6 @@
 //! What all connections of the Redis protocol share.
 
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -29,6 +30,7 @@ pub(super) struct Front {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) config: RespConfig,
     pub(super) limits: ConnectionLimits,
+    pub(super) listens_on: IpAddr,
     pub(super) memory: Memory,
     /// Limits the operations under way at the node.
     pub(super) under_way: Arc<Semaphore>,
@@ -50,11 +52,13 @@ impl Front {
         backend: Arc<dyn Backend>,
         config: RespConfig,
         limits: ConnectionLimits,
+        listens_on: IpAddr,
     ) -> Shared {
         Arc::new(Self {
             notifier: Notifier::new(Arc::clone(&backend), config.request_timeout),
             backend,
             limits,
+            listens_on,
             memory: config.memory.clone(),
             under_way: Arc::new(Semaphore::new(config.max_under_way.max(1))),
             reads: Reads::new(&config),

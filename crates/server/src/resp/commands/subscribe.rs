@@ -7,6 +7,7 @@ use stator_core::protocol::request::RequestError;
 use stator_redis::database::{self, DATABASES};
 use stator_redis::{Answer, Command, Failure, Reply, Session};
 
+use super::sentinel;
 use crate::access::{On, WATCH};
 use crate::resp::client::Client;
 use crate::resp::front::Front;
@@ -17,9 +18,13 @@ pub(super) fn subscribe(front: &Front, client: &mut Client, arguments: &[Bytes])
     let (kind, names) = (kind(arguments), &arguments[1..]);
     client.subscriptions.check_room_for(kind, names)?;
     front.backend.view().ring_as_member().ok_or(RequestError::NotMember)?;
-    let mut followers = BTreeMap::new();
+    let (mut followers, mut wants_keys) = (BTreeMap::new(), false);
     for name in names {
         let numbers: Vec<u8> = (0..DATABASES).filter(|&it| kind.concerns(name, it)).collect();
+        if numbers.is_empty() && sentinel::is_event(kind, name) {
+            continue;
+        }
+        wants_keys = true;
         if numbers.is_empty() {
             return Err(Failure::err(
                 "only keyspace notifications can be subscribed to, such as __keyevent@0__:expired or __keyspace@0__:KEY",
@@ -37,7 +42,7 @@ pub(super) fn subscribe(front: &Front, client: &mut Client, arguments: &[Bytes])
             }
         }
     }
-    if followers.is_empty() {
+    if wants_keys && followers.is_empty() {
         client.node.may_all(WATCH, On::Some(&database::bucket(front.database(client.database))))?;
     }
     client.subscriptions.listen(&front.notifier, followers);

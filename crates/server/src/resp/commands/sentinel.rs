@@ -1,0 +1,177 @@
+//! `SENTINEL` and `ROLE`, so that clients that are configured for Redis Sentinel fail over.
+//!
+//! Every node is a sentinel, and names itself as the master while it is ready. A client that loses its node asks the next
+//! sentinel, and so finds a node that it can reach, without waiting for failure detection.
+
+use std::net::IpAddr;
+
+use bytes::Bytes;
+use stator_core::membership::admin::{AdminDone, AdminRequest, MemberState, MemberStatus};
+use stator_core::protocol::request::RequestError;
+use stator_node::Readiness;
+use stator_redis::{Answer, Failure, Reply, glob};
+
+use super::about::other_subcommand;
+use crate::resp::front::Front;
+use crate::resp::subscriptions::Kind;
+
+/// The names in `SENTINEL MASTERS`. The other subcommands accept any name.
+const MASTER_NAMES: [&str; 2] = ["mymaster", "stator"];
+
+const SUBCOMMANDS: [&str; 6] = [
+    "GET-MASTER-ADDR-BY-NAME <name>",
+    "MASTER <name>",
+    "MASTERS",
+    "REPLICAS <name>",
+    "SENTINELS <name>",
+    "SLAVES <name>",
+];
+
+/// The channels on which clients expect a sentinel's events. They stay silent.
+const EVENTS: [&str; 11] = [
+    "+switch-master",
+    "switch-master",
+    "+sdown",
+    "-sdown",
+    "+odown",
+    "-odown",
+    "+slave",
+    "+sentinel",
+    "+slave-reconf-done",
+    "+replica-reconf-done",
+    "+failover-end",
+];
+
+/// Whether a subscription asks for a sentinel's events.
+pub(super) fn is_event(kind: Kind, name: &[u8]) -> bool {
+    EVENTS.iter().any(|event| match kind {
+        Kind::Channel => name == event.as_bytes(),
+        Kind::Pattern => glob::matches(name, event.as_bytes()),
+    })
+}
+
+/// A node that serves the Redis protocol.
+#[derive(Clone)]
+struct Endpoint {
+    id: String,
+    host: String,
+    port: String,
+    is_up: bool,
+}
+
+struct Topology {
+    master: Option<Endpoint>,
+    /// All members but this node.
+    sentinels: Vec<Endpoint>,
+}
+
+/// `ROLE`: the role, the replication offset and the replicas.
+pub(super) fn role() -> Reply {
+    Reply::Array(vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())])
+}
+
+/// `SENTINEL subcommand [name]`.
+pub(super) async fn sentinel(front: &Front, arguments: &[Bytes]) -> Answer {
+    let subcommand = String::from_utf8_lossy(&arguments[1]).to_ascii_uppercase();
+    match (subcommand.as_str(), &arguments[2..]) {
+        ("GET-MASTER-ADDR-BY-NAME", [_]) => {
+            let address = |Endpoint { host, port, .. }| [host, port].map(Reply::text).into();
+            Ok(Topology::of(front)
+                .await?
+                .master
+                .map(address)
+                .map_or(Reply::NullArray, Reply::Array))
+        }
+        ("MASTER", [name]) => Topology::of(front).await?.describe_master(name).ok_or_else(|| {
+            Failure::refused("this node is not ready and reaches no other: ask another sentinel")
+        }),
+        ("MASTERS", []) => {
+            let topology = Topology::of(front).await?;
+            let describe = |name: &&str| topology.describe_master(name.as_bytes());
+            Ok(Reply::Array(MASTER_NAMES.iter().filter_map(describe).collect()))
+        }
+        ("SENTINELS", [_]) => {
+            let describe = |node: &Endpoint| {
+                let flags = if node.is_up { "sentinel" } else { "s_down,sentinel,disconnected" };
+                Reply::Map(node.fields(node.id.as_bytes(), flags))
+            };
+            Ok(Reply::Array(Topology::of(front).await?.sentinels.iter().map(describe).collect()))
+        }
+        // Clients check that a replica's role is `slave`, and read from the master if there is none.
+        ("REPLICAS" | "SLAVES", [_]) => Ok(Reply::Array(Vec::new())),
+        (name, _) if SUBCOMMANDS.iter().any(|usage| usage.split(' ').next() == Some(name)) => {
+            Err(Failure::wrong_number(&format!("sentinel|{name}")))
+        }
+        _ => other_subcommand("SENTINEL", &SUBCOMMANDS, &arguments[1..]),
+    }
+}
+
+impl Topology {
+    async fn of(front: &Front) -> Result<Self, Failure> {
+        let reply = front.backend.admin(AdminRequest::Status, front.config.request_timeout).await;
+        let Ok(AdminDone::Status(status)) = reply else {
+            return Err(RequestError::Overloaded.into());
+        };
+        let (own, others): (Vec<_>, Vec<_>) =
+            status.members.iter().partition(|member| member.id == front.backend.me());
+        let mut own = own.into_iter().find_map(Endpoint::of);
+        let mut sentinels: Vec<Endpoint> = others
+            .into_iter()
+            .filter(|member| matches!(member.state, MemberState::Up | MemberState::Down))
+            .filter_map(Endpoint::of)
+            .collect();
+        // By default the Redis protocol listens only on loopback, whichever host the node advertises to its peers.
+        if let Some(own) = &mut own
+            && front.listens_on.is_loopback()
+            && own.host != "localhost"
+        {
+            if !own.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) {
+                sentinels.clear();
+            }
+            own.host = front.listens_on.to_string();
+        }
+        let master = match front.backend.readiness() {
+            Readiness::Ready => own,
+            Readiness::NotReady(_) => sentinels.iter().find(|node| node.is_up).cloned(),
+        };
+        Ok(Self { master, sentinels })
+    }
+
+    fn describe_master(&self, name: &[u8]) -> Option<Reply> {
+        let mut fields = self.master.as_ref()?.fields(name, "master");
+        fields.extend([
+            field("role-reported", "master"),
+            field("config-epoch", "0"),
+            field("num-slaves", "0"),
+            field("num-other-sentinels", &self.sentinels.len().to_string()),
+            field("quorum", "1"),
+        ]);
+        Some(Reply::Map(fields))
+    }
+}
+
+impl Endpoint {
+    fn of(member: &MemberStatus) -> Option<Self> {
+        let (host, port) = member.addresses.resp.rsplit_once(':')?;
+        Some(Self {
+            id: member.id.to_string(),
+            host: host.trim_matches(['[', ']']).to_owned(),
+            port: port.to_owned(),
+            is_up: member.state == MemberState::Up,
+        })
+    }
+
+    fn fields(&self, name: &[u8], flags: &str) -> Vec<(Reply, Reply)> {
+        vec![
+            (Reply::text("name"), Reply::Bulk(Bytes::copy_from_slice(name))),
+            field("ip", &self.host),
+            field("port", &self.port),
+            field("runid", &self.id),
+            field("flags", flags),
+        ]
+    }
+}
+
+fn field(name: &str, value: &str) -> (Reply, Reply) {
+    (Reply::text(name), Reply::text(value))
+}
