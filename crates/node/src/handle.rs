@@ -29,6 +29,7 @@ use crate::lock::lock;
 use crate::mail::{ClientCall, MembershipMailbox, Stages};
 use crate::me::Me;
 use crate::membership::Gate;
+use crate::pubsub::{PubSub, Subscribers};
 use crate::shard::{Home, Shards, home, of_partition, sealer};
 use crate::slow::{Finished, SlowLog};
 use crate::stats::{
@@ -103,6 +104,11 @@ impl NodeHandle {
     /// The same handle, with requests counted for this API.
     pub fn through(&self, api: Api) -> Self {
         Self { shared: Arc::clone(&self.shared), api }
+    }
+
+    /// Starts to exchange published messages with the other nodes. Call it once.
+    pub fn start_pubsub(&self, subscribers: Arc<dyn Subscribers>) -> std::io::Result<PubSub> {
+        PubSub::start(Arc::clone(&self.shared.me), subscribers)
     }
 
     /// Carries out a request, which is passed to its shard at once. The answer comes within `timeout_after`,

@@ -1,6 +1,6 @@
 //! Connections between nodes. Each serves one lane, and only the side that made it sends on it.
 //!
-//! A node dials each peer once for each of its shards and once for membership. Peers' messages arrive on
+//! A node dials each peer once for each of its shards, for membership and for pub/sub. Peers' messages arrive on
 //! connections that the peers made ([`crate::listener`]). So two nodes never have to agree on which of
 //! two connections to keep, and the two directions fail separately, as the failure detector sees them
 //! (the paper, 4.8).
@@ -132,7 +132,7 @@ impl Links {
     }
 
     fn add(&mut self, node: NodeId, address: String, first: Option<Dialled>) {
-        let outbound = Arc::new(Outbound::new(&self.me));
+        let outbound = Arc::new(Outbound::new(&self.me, self.lane));
         let first = first.map(|dialled| Connected::new(dialled, &outbound));
         let address = Arc::new(Mutex::new(address));
         let sign_of_life = Arc::new(Notify::new());

@@ -56,6 +56,7 @@ pub(crate) enum Lanes {
         permit: OwnedSemaphorePermit,
     },
     Shard(AcceptedStream),
+    PubSub(AcceptedStream),
 }
 
 impl Arrival {
@@ -70,10 +71,10 @@ impl Arrival {
                 let (from, stream) = (hello.node, stream.into_std()?);
                 Ok(Lanes::Shard(AcceptedStream { from, lane, stream, decoder, permit }))
             }
-            Lane::Bulk => Err(io::Error::new(
-                io::ErrorKind::Unsupported,
-                "this version does not support separate connections for transfers",
-            )),
+            Lane::Bulk => {
+                let (from, stream) = (hello.node, stream.into_std()?);
+                Ok(Lanes::PubSub(AcceptedStream { from, lane: 0, stream, decoder, permit }))
+            }
         }
     }
 }

@@ -24,7 +24,11 @@ pub struct ProtocolRange {
 /// | --- | --- |
 /// | 1 | the first version |
 /// | 2 | large messages come in pieces ([`crate::frame`]) |
-pub const PROTOCOL: u32 = PROTOCOL_WITH_PIECES;
+/// | 3 | pub/sub on [`Lane::Bulk`] |
+pub const PROTOCOL: u32 = PROTOCOL_WITH_PUBSUB;
+
+/// The first version that reads [`Lane::Bulk`].
+pub const PROTOCOL_WITH_PUBSUB: u32 = 3;
 
 /// The first version with support for pieces of large messages.
 const PROTOCOL_WITH_PIECES: u32 = 2;
@@ -72,7 +76,7 @@ pub enum Lane {
     /// Requests and answers for a shard of the accepter, counted from 0.
     Shard(u8),
     Membership,
-    /// Transfers and repair, separated so that they never delay a request. No version uses it yet.
+    /// Pub/sub, separated so that it never delays a request. Older versions close such a connection unread.
     Bulk,
 }
 

@@ -32,6 +32,7 @@ mod membership;
 mod object;
 mod probe;
 mod progress;
+mod pubsub;
 mod quorum;
 mod register;
 mod request;
@@ -58,6 +59,7 @@ use self::generated::common::RingMessage;
 use self::generated::peer::{
     AccessMessage, CopiedMessage, FactsMessage, MembershipFrame, ShardFrame, VotesMessage,
 };
+pub use self::pubsub::{PubSubMessage, decode_pubsub, encode_pubsub};
 use crate::client::{ClientCall, NodeAnswer};
 use crate::error::WireError;
 

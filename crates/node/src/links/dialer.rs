@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use stator_core::identity::NodeId;
 use stator_core::membership::effect::Introduction;
 use stator_wire::handshake::HandshakeError;
-use stator_wire::hello::{Hello, Lane, RefusalCode};
+use stator_wire::hello::{Hello, Lane, PROTOCOL_WITH_PUBSUB, RefusalCode};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
@@ -122,6 +122,9 @@ impl Dialer {
     async fn dial(&self) -> Result<Connected, MeetError> {
         let address = lock(&self.address).clone();
         let dialled = dial(&address, self.lane, &self.me).await?;
+        if self.lane == Lane::Bulk && dialled.protocol < PROTOCOL_WITH_PUBSUB {
+            return Err(MeetError::SentAway("it now runs a release without pub/sub".to_owned()));
+        }
         if dialled.hello.node == self.peer {
             return Ok(Connected::new(dialled, &self.outbound));
         }

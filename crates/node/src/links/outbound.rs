@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::{Buf, BytesMut};
 use stator_wire::frame::queue::{FrameQueue, LARGE, clear};
-use stator_wire::hello::has_pieces;
+use stator_wire::hello::{Lane, has_pieces};
 use stator_wire::transport::Sealer;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
@@ -22,6 +22,9 @@ use crate::me::Me;
 /// With this many bytes queued for one peer by all shards, further messages are refused. What counts is only
 /// what is queued already, so that a message of any size passes.
 const QUEUE_LIMIT: usize = 64 * 1024 * 1024;
+
+/// The same for pub/sub, whose messages are copied for every peer.
+const PUBSUB_QUEUE_LIMIT: usize = 16 * 1024 * 1024;
 
 /// After this many bytes the thread does other work first. A fast socket takes all that is queued, which
 /// would hold up a shard, and the clients that it serves, for as long as that takes to encrypt.
@@ -45,6 +48,8 @@ pub(crate) struct Outbound {
     unfinished: Notify,
     /// This queue's share of [`QUEUE_LIMIT`].
     limit: usize,
+    /// Whether large messages go whole, so that none is overtaken.
+    keeps_order: bool,
 }
 
 #[derive(Debug)]
@@ -60,9 +65,10 @@ struct Connection {
 }
 
 impl Outbound {
-    pub(super) fn new(me: &Me) -> Self {
-        let limit = me.share_of(QUEUE_LIMIT);
-        Self { connection: Mutex::default(), unfinished: Notify::new(), limit }
+    pub(super) fn new(me: &Me, lane: Lane) -> Self {
+        let keeps_order = lane == Lane::Bulk;
+        let limit = if keeps_order { PUBSUB_QUEUE_LIMIT } else { me.share_of(QUEUE_LIMIT) };
+        Self { connection: Mutex::default(), unfinished: Notify::new(), limit, keeps_order }
     }
 
     /// Queues a frame; `encode` appends its payload.
@@ -98,7 +104,7 @@ impl Outbound {
         let mut sealed = BytesMut::new();
         let proof = sealer.seal(&[], &mut sealed);
         let broken = proof.err().map(io::Error::other);
-        let queue = FrameQueue::new(has_pieces(protocol));
+        let queue = FrameQueue::new(has_pieces(protocol) && !self.keeps_order);
         let mut connection = Connection { stream, sealer, queue, sealed, broken };
         connection.write();
         *lock(&self.connection) = Some(connection);

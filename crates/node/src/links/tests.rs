@@ -123,7 +123,7 @@ async fn both_ends_of_a_link_notice_when_the_other_machine_vanishes() {
     on_one_thread(async {
         let (a, b) = (me(A, b""), me(B, b""));
         let (listener, addresses) = listen().await;
-        let outbound = Outbound::new(&a);
+        let outbound = Outbound::new(&a, Lane::Membership);
         let dialled = async {
             let dialled = dial(&addresses[&B], Lane::Membership, &a).await.expect("a peer");
             assert_notices_loss(&dialled.stream);

@@ -39,6 +39,7 @@ use crate::me::{Apart, Me, Strangers};
 use crate::membership::{self, Gate};
 use crate::open_files;
 use crate::owner::{self, Found};
+use crate::pubsub_peers::PubSubPeers;
 use crate::salvage::{Loss, salvage};
 use crate::shard::{ShardParts, Shards};
 use crate::shutdown::Shutdown;
@@ -370,6 +371,7 @@ impl Parts {
             watchdog: Watchdog::new(config.shards),
             shutdown: Shutdown::new(),
             clients: ClientListener::default(),
+            pubsub_peers: PubSubPeers::default(),
             traces: config.traces.clone(),
             apart: Apart::default(),
             met: Mutex::default(),

@@ -1209,3 +1209,41 @@ pub(crate) struct Objects {
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub(crate) next: ::core::option::Option<::prost::bytes::Bytes>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub(crate) struct PubSubFrame {
+    #[prost(oneof = "pub_sub_frame::Kind", tags = "1, 2, 3")]
+    pub(crate) kind: ::core::option::Option<pub_sub_frame::Kind>,
+}
+/// Nested message and enum types in `PubSubFrame`.
+pub(crate) mod pub_sub_frame {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub(crate) enum Kind {
+        #[prost(message, tag = "1")]
+        Publish(super::Publish),
+        #[prost(message, tag = "2")]
+        Count(super::CountSubscribers),
+        #[prost(message, tag = "3")]
+        Counts(super::SubscriberCounts),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub(crate) struct Publish {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) channel: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) payload: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub(crate) struct CountSubscribers {
+    #[prost(uint64, tag = "1")]
+    pub(crate) id: u64,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub(crate) channels: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub(crate) struct SubscriberCounts {
+    #[prost(uint64, tag = "1")]
+    pub(crate) id: u64,
+    #[prost(uint64, repeated, tag = "2")]
+    pub(crate) counts: ::prost::alloc::vec::Vec<u64>,
+}
