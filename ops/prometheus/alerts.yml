@@ -254,6 +254,26 @@ groups:
 
   - name: stator-machine
     rules:
+      - alert: StatorDiskLow
+        expr: (stator_disk_free_bytes - stator_disk_reserve_bytes) / stator_disk_size_bytes < 0.15
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Less than 15 % of the disk of {{ $labels.instance }} is left for new values"
+          reason: "When only the reserve is free, the node refuses new values."
+          action: "Add nodes or disk space, or delete data: `stator du` shows the largest buckets."
+
+      - alert: StatorDiskFillsSoon
+        expr: >-
+          predict_linear(stator_disk_free_bytes[1h], 6 * 3600) < stator_disk_reserve_bytes
+          and stator_disk_free_bytes / stator_disk_size_bytes < 0.4
+        for: 30m
+        labels: { severity: page }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} will be full within six hours"
+          reason: "At the rate of the last hour, only the reserve will be free, and the node will refuse new values."
+          action: "Find the writer with `stator_bucket_requests_total` or `stator du`, and limit it or add disk space."
+
       - alert: StatorDiskNearlyFull
         expr: stator_disk_reserve_reached == 1
         for: 1m
@@ -309,3 +329,22 @@ groups:
           summary: "The certificate of {{ $labels.instance }} expires within two weeks"
           reason: "It was not renewed, or the renewed one can't be used, which the node's log then explains."
           action: "Replace the files of `tls_cert` and `tls_key`. The node uses them without a restart."
+
+      # For a daily backup. It also fires if there never was one: remove it if you take none.
+      - alert: StatorBackupOverdue
+        expr: time() - max by (job) (stator_backup_completed_timestamp_seconds) > 26 * 3600
+        for: 1h
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.job }} has no complete backup from the last 26 hours"
+          reason: "`stator backup` has not run, has failed, or has reported gaps."
+          action: "Read the log of the backup job, or schedule one (docs/backups.md)."
+
+      - alert: StatorSignInsFail
+        expr: sum by (job) (rate(stator_failed_sign_ins_total[5m])) > 0.1
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "More than six sign-ins a minute fail at {{ $labels.job }}"
+          reason: "A program has an outdated password or token, or somebody is guessing."
+          action: "The audit log has the addresses, in its `sign-in-failed` events."

@@ -145,3 +145,72 @@ tests:
               summary: "The clock of a differs from the cluster's time"
               reason: "The node uses the majority's time meanwhile. If most clocks went wrong alike, it would follow them."
               action: "Check NTP on that machine. The node need not be restarted."
+
+  - name: a disk that is low, one that fills fast, and one that is imported into with room to spare
+    interval: 1m
+    input_series:
+      - { series: 'stator_disk_free_bytes{job="stator", instance="low"}', values: "1900x120" }
+      - { series: 'stator_disk_size_bytes{job="stator", instance="low"}', values: "10000x120" }
+      - { series: 'stator_disk_reserve_bytes{job="stator", instance="low"}', values: "500x120" }
+      - { series: 'stator_disk_free_bytes{job="stator", instance="filling"}', values: "4200-10x120" }
+      - { series: 'stator_disk_size_bytes{job="stator", instance="filling"}', values: "10000x120" }
+      - { series: 'stator_disk_reserve_bytes{job="stator", instance="filling"}', values: "500x120" }
+      - { series: 'stator_disk_free_bytes{job="stator", instance="roomy"}', values: "9900-30x120" }
+      - { series: 'stator_disk_size_bytes{job="stator", instance="roomy"}', values: "10000x120" }
+      - { series: 'stator_disk_reserve_bytes{job="stator", instance="roomy"}', values: "500x120" }
+    alert_rule_test:
+      - eval_time: 90m
+        alertname: StatorDiskLow
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: stator, instance: low }
+            exp_annotations:
+              summary: "Less than 15 % of the disk of low is left for new values"
+              reason: "When only the reserve is free, the node refuses new values."
+              action: "Add nodes or disk space, or delete data: `stator du` shows the largest buckets."
+      - eval_time: 90m
+        alertname: StatorDiskFillsSoon
+        exp_alerts:
+          - exp_labels: { severity: page, job: stator, instance: filling }
+            exp_annotations:
+              summary: "The disk of filling will be full within six hours"
+              reason: "At the rate of the last hour, only the reserve will be free, and the node will refuse new values."
+              action: "Find the writer with `stator_bucket_requests_total` or `stator du`, and limit it or add disk space."
+
+  # The test's clock starts in 1970, so these times are shifted by ten days: -864000 is what a node reports as 0.
+  - name: no backup ever, an old one, and a recent one that a new node has not heard of
+    interval: 5m
+    input_series:
+      - { series: 'stator_backup_completed_timestamp_seconds{job="never", instance="a"}', values: "-864000x20" }
+      - { series: 'stator_backup_completed_timestamp_seconds{job="old", instance="a"}', values: "-93600x20" }
+      - { series: 'stator_backup_completed_timestamp_seconds{job="recent", instance="a"}', values: "-82800x20" }
+      - { series: 'stator_backup_completed_timestamp_seconds{job="recent", instance="new"}', values: "-864000x20" }
+    alert_rule_test:
+      - eval_time: 90m
+        alertname: StatorBackupOverdue
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: never }
+            exp_annotations:
+              summary: "never has no complete backup from the last 26 hours"
+              reason: "`stator backup` has not run, has failed, or has reported gaps."
+              action: "Read the log of the backup job, or schedule one (docs/backups.md)."
+          - exp_labels: { severity: ticket, job: old }
+            exp_annotations:
+              summary: "old has no complete backup from the last 26 hours"
+              reason: "`stator backup` has not run, has failed, or has reported gaps."
+              action: "Read the log of the backup job, or schedule one (docs/backups.md)."
+
+  - name: sign-ins that keep failing, and a few typing errors
+    interval: 1m
+    input_series:
+      - { series: 'stator_failed_sign_ins_total{job="guessed", instance="a"}', values: "0+5x30" }
+      - { series: 'stator_failed_sign_ins_total{job="guessed", instance="b"}', values: "0+5x30" }
+      - { series: 'stator_failed_sign_ins_total{job="typed", instance="a"}', values: "0+1x30" }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: StatorSignInsFail
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: guessed }
+            exp_annotations:
+              summary: "More than six sign-ins a minute fail at guessed"
+              reason: "A program has an outdated password or token, or somebody is guessing."
+              action: "The audit log has the addresses, in its `sign-in-failed` events."

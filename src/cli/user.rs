@@ -75,7 +75,7 @@ pub(crate) struct UserSettings {
     /// may be repeated
     ///
     /// Rights on keys are read, write, delete and list, and on buckets admin; all stands for these
-    /// five. The rights monitor and cluster are about the cluster and stand alone.
+    /// five. The rights monitor, backup and cluster are about the cluster and stand alone.
     #[arg(long, value_name = "RIGHTS:KEYS")]
     pub(crate) grant: Vec<String>,
     /// A file with the user's password in its first line; - reads stdin

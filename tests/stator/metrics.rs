@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, Node, Redis, Request, read, succeeds, until};
+use crate::harness::{Cluster, Node, Redis, Request, read, run, stderr, succeeds, until};
 use crate::native;
 use crate::tls::{Certificate, plain};
 
@@ -158,6 +158,16 @@ fn a_running_node_serves_what_the_document_lists_and_nothing_else() {
     let puts = [("door", "http"), ("operation", "put")];
     assert_eq!(page.count("stator_request_duration_seconds_count", &puts), 22);
     assert!(page.value("stator_request_duration_seconds_sum", &puts) > 0.0);
+    let of_bucket = |bucket, access| {
+        page.count("stator_bucket_requests_total", &[("bucket", bucket), ("access", access)])
+    };
+    assert_eq!((of_bucket("redis.0", "write"), of_bucket("*", "write")), (1, 0));
+    assert!(of_bucket("m", "write") >= 22 && of_bucket("m", "read") >= 22);
+    let [free, size, reserve] = ["free", "size", "reserve"]
+        .map(|name| page.count(&format!("stator_disk_{name}_bytes"), &[]));
+    let disk = rustix::fs::statvfs(&node.data).expect("it exists");
+    assert_eq!(size, disk.f_blocks * disk.f_frsize);
+    assert!(0 < reserve && reserve < free && free < size, "{reserve} {free} {size}");
     assert_eq!(page.count("stator_members", &[("state", "up")]), 3);
     until("all copies are known to be in sync", || {
         let page = Page::of(&cluster.nodes[0]);
@@ -236,6 +246,70 @@ fn a_slow_request_is_logged_with_the_clients_id_and_where_the_time_went() {
     assert!(ms("took_ms") >= ms("at_shard_ms") && ms("took_ms") >= 1, "{line}");
     let page = Page::of(&node);
     assert!(page.value("stator_slow_requests_total", &[("door", "http")]) >= 1.0);
+}
+
+#[test]
+fn names_of_buckets_are_escaped_and_absent_ones_get_no_label() {
+    let (_dir, node) = Node::alone(&["--partitions", "8"]);
+    assert_eq!(node.send(&Request::put("/v1/kv/a%22%5C%0A%FF*/k", "v")).status, 204);
+    assert_eq!(node.send(&Request::get("/v1/kv/absent/k")).status, 404);
+    let page = Page::of(&node);
+    let samples = page.samples.iter().filter(|(.., count)| *count > 0.0);
+    let counted: Vec<_> = samples
+        .filter(|(name, ..)| name == "stator_bucket_requests_total")
+        .map(|(_, labels, _)| (&*labels["bucket"], &*labels["access"]))
+        .collect();
+    assert_eq!(counted, [("a%22%5C%0A%FF%2A", "write"), ("*", "read")]);
+}
+
+#[test]
+fn a_backup_user_takes_a_backup_that_is_audited_and_remembered_after_a_restart() {
+    const COMPLETED: &str = "stator_backup_completed_timestamp_seconds";
+    let logs = tempfile::tempdir().expect("a temporary directory");
+    let [audit, target] = ["audit.log", "backups"].map(|name| logs.path().join(name));
+    let [audit, target] = [&audit, &target].map(|path| path.to_str().expect("plain"));
+    let (_dir, mut node) = Node::alone(&["--partitions", "8", "--audit-log", audit]);
+    assert_eq!(node.send(&Request::put("/v1/kv/carts/a", "milk")).status, 204);
+    let add = |name, grant| ["user", "add", name, "--token", "--grant", grant];
+    let root = succeeds(&node.cli(&add("root", "cluster")));
+    let cli = |token: &str, arguments: &[&str]| {
+        let mut command = node.client(arguments);
+        command.env("STATOR_TOKEN", token);
+        run(command)
+    };
+    let nightly = succeeds(&cli(&root, &add("nightly", "backup")));
+    succeeds(&cli(&root, &["user", "add", "anonymous", "--grant", "monitor"]));
+
+    let escalated = cli(&nightly, &["user", "set", "nightly", "--grant", "all:*"]);
+    assert!(stderr(&escalated).contains("lacks the right cluster"), "{}", stderr(&escalated));
+    assert_eq!(Page::of(&node).count("stator_failed_sign_ins_total", &[]), 0);
+    assert!(!cli("wrong", &["backup", target]).status.success());
+    let page = Page::of(&node);
+    assert_eq!(
+        (page.count("stator_failed_sign_ins_total", &[]), page.count(COMPLETED, &[])),
+        (1, 0)
+    );
+
+    let now = || std::time::UNIX_EPOCH.elapsed().expect("it is past").as_secs();
+    let began = now();
+    assert!(succeeds(&cli(&nightly, &["backup", target])).contains("1 object"));
+    let completed = Page::of(&node).count(COMPLETED, &[]);
+    assert!((began..=now()).contains(&completed), "{began} {completed}");
+    let steps = until("the audit log has the end of the backup", || {
+        let text = std::fs::read_to_string(audit).ok()?;
+        let lines = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let steps: BTreeSet<String> = lines
+            .filter(|line| line["event"] == "backup" && line["user"] == "nightly")
+            .filter_map(|line| line["what"].as_str().map(str::to_owned))
+            .collect();
+        steps.contains("complete").then_some(steps)
+    });
+    assert_eq!(Vec::from_iter(steps), ["complete", "read objects", "read users"]);
+
+    node.kill();
+    node.start(&[]);
+    node.wait_ready();
+    assert_eq!(Page::of(&node).count(COMPLETED, &[]), completed);
 }
 
 /// Names of metrics in a text, as they would be in the document.

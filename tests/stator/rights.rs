@@ -16,7 +16,8 @@ use self::native::native;
 use self::requests::{Asked, console, http, redis};
 use crate::harness::{Node, Request, path, read};
 
-const RIGHTS: [&str; 7] = ["read", "write", "delete", "list", "admin", "monitor", "cluster"];
+const RIGHTS: [&str; 8] =
+    ["read", "write", "delete", "list", "admin", "monitor", "backup", "cluster"];
 const SECRET: &str = "correct horse battery staple";
 const BEGIN: &str = "<!-- rights -->\n";
 const END: &str = "<!-- /rights -->\n";
@@ -62,8 +63,13 @@ impl World {
         world.add("nothing", &[]);
         for right in RIGHTS {
             world.add(right, &[right]);
-            // Whoever may change the cluster may also see it.
-            let lacks = |other: &str| other == right || (right, other) == ("monitor", "cluster");
+            let lacks = |other: &str| {
+                let includes = matches!(
+                    (other, right),
+                    ("cluster", "backup" | "monitor") | ("backup", "monitor")
+                );
+                other == right || includes
+            };
             let others: Vec<&str> = RIGHTS.into_iter().filter(|other| !lacks(other)).collect();
             world.add(&format!("no-{right}"), &others);
         }
@@ -72,7 +78,7 @@ impl World {
 
     fn add(&mut self, name: &str, rights: &[&str]) {
         let grant = |right: &&str| match *right {
-            "monitor" | "cluster" => (*right).to_owned(),
+            "monitor" | "backup" | "cluster" => (*right).to_owned(),
             right => format!("{right}:*"),
         };
         let grants: Vec<String> = rights.iter().map(grant).collect();

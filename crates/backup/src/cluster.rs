@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use stator_client::{Client, ClientError, Detail, NodeDocument};
 use stator_core::backup::{HintsReport, Survey};
 use stator_core::identity::NodeId;
@@ -54,6 +55,14 @@ impl Cluster {
     pub(crate) async fn check_rights(&self) -> Result<(), ClientError> {
         let first = self.look.lock().await.first.clone();
         first.backup_settings().await.err().filter(is_denied).map_or(Ok(()), Err)
+    }
+
+    /// Tells all nodes that the backup is complete. Fails only if none records it, since alerts take the latest time
+    /// of all nodes.
+    pub(crate) async fn record_backup(&self) -> Result<(), ClientError> {
+        let nodes = Arc::clone(&self.look.lock().await.nodes);
+        let results = join_all(nodes.values().map(|node| node.client.record_backup())).await;
+        results.into_iter().reduce(Result::or).unwrap_or(Ok(()))
     }
 
     /// Forgets what the nodes have reported: a backup may only rely on looks since its start.

@@ -97,6 +97,9 @@ pub async fn save(
     loop {
         let (backup, contents) = copy_cluster(saving, attempt, &progress).await?;
         let Err(conflict) = publish(&saving.target, &backup).await? else {
+            if backup.gaps.is_empty() {
+                saving.record().await;
+            }
             return Ok((backup, contents));
         };
         if conflicts == MAX_CONFLICTS {
@@ -341,6 +344,17 @@ impl Saving {
             self.target.suspend(backup, pace).await?;
         }
         Ok(())
+    }
+
+    /// Tells the nodes that the backup is complete. It is valid without that.
+    async fn record(&self) {
+        let warning = match self.cluster.record_backup().await {
+            Ok(()) => return,
+            // Older versions have no such route, and no metric that could go stale.
+            Err(ClientError::Problem(problem)) if problem.status == 405 => return,
+            Err(error) => format!("the backup is complete, but no node's metrics show it: {error}"),
+        };
+        self.state.lock().await.warnings.insert(warning);
     }
 
     /// What the user should know about the target.

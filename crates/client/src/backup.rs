@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use bytes::Bytes;
 use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -32,6 +33,12 @@ impl Client {
     /// Prepares a cluster for what is restored.
     pub async fn set_backup_settings(&self, settings: &BackupSettings) -> Result<(), ClientError> {
         let call = self.administration(Method::PUT, "/v1/backup".to_owned(), &json!(settings))?;
+        self.accepted(call).await.map(drop)
+    }
+
+    /// Tells the node that a backup is complete, for its metrics and its audit log.
+    pub async fn record_backup(&self) -> Result<(), ClientError> {
+        let call = Call::write(Method::POST, "/v1/backup/complete".to_owned(), Bytes::new());
         self.accepted(call).await.map(drop)
     }
 

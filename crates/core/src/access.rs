@@ -307,10 +307,7 @@ impl Access {
         if name.is_native() && self.has_usual_native() {
             return Self::USUAL_RIGHTS_OF_NATIVE.contains(&right);
         }
-        let suffices = |grant: &Grant| {
-            let includes = (grant.right, right) == (Right::Cluster, Right::Monitor);
-            (grant.right == right || includes) && on(&grant.scope)
-        };
+        let suffices = |grant: &Grant| grant.right.includes(right) && on(&grant.scope);
         self.user(name).is_some_and(|user| user.granted().any(suffices))
     }
 
@@ -399,7 +396,11 @@ impl Access {
                 text(&[&id.0.to_be_bytes()[..], &[u8::from(secret.is_some())]].concat());
             }
             for (grant, (_, at)) in &user.grants {
-                text(grant.to_string().as_bytes());
+                match grant.right {
+                    // Older versions know it by this name, and must compute the same digest.
+                    Right::Backup => text(Right::Monitor.name().as_bytes()),
+                    _ => text(grant.to_string().as_bytes()),
+                }
                 text(&moment(*at));
             }
         }

@@ -9,6 +9,7 @@ use stator_core::protocol::store::Store;
 use stator_store::file_system::{self, Space};
 
 use crate::config::DiskReserve;
+use crate::stats::DiskSpace;
 
 /// The default reserve, and the divisor that gives the largest share of a small disk that it may take.
 const RESERVE: u64 = 2 << 30;
@@ -36,12 +37,18 @@ pub(crate) struct DiskGauge {
     room: DiskRoom,
     /// Bytes written since the last look.
     written: usize,
+    /// The last measurement.
+    space: Option<DiskSpace>,
 }
 
 impl DiskGauge {
     /// Watches the file system of `path`.
     pub(crate) const fn new(path: PathBuf, reserve: DiskReserve) -> Self {
-        Self { path, reserve, room: DiskRoom::Enough, written: 0 }
+        Self { path, reserve, room: DiskRoom::Enough, written: 0, space: None }
+    }
+
+    pub(crate) const fn space(&self) -> Option<DiskSpace> {
+        self.space
     }
 
     /// Counts bytes on their way to the disk.
@@ -77,6 +84,8 @@ impl DiskGauge {
     /// least what the store needs for its own work.
     fn judge(&mut self, free: u64, total: u64, upkeep: u64) -> Option<DiskRoom> {
         let reserve = bytes_of(self.reserve, total).max(upkeep + upkeep / 4);
+        self.space =
+            Some(DiskSpace { free_bytes: free, total_bytes: total, reserve_bytes: reserve });
         let room = match self.room {
             _ if free < upkeep => DiskRoom::Upkeep,
             DiskRoom::Enough if free < reserve => DiskRoom::Reserve,

@@ -2,6 +2,7 @@
 //! membership.
 
 use std::fmt;
+use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -24,6 +25,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::timeout;
 
 use crate::copying::{Copying, Source};
+use crate::identity::LastBackup;
 use crate::key_locks::{KeyGuard, KeyLocks};
 use crate::lock::lock;
 use crate::mail::{ClientCall, MembershipMailbox, Stages};
@@ -33,7 +35,8 @@ use crate::pubsub::{PubSub, Subscribers};
 use crate::shard::{Home, Shards, home, of_partition, sealer};
 use crate::slow::{Finished, SlowLog};
 use crate::stats::{
-    Api, ApiCounters, Counters, NodeStats, OperationKind, RequestOutcome, WriterCounters,
+    Api, ApiCounters, BucketCounters, BucketLoad, Counters, NodeStats, OperationKind,
+    RequestOutcome, WriterCounters,
 };
 use crate::store_writer::{ShardIndex, WriteQueue};
 use crate::top::{self, Top, TopKeys};
@@ -78,6 +81,7 @@ pub(crate) struct Shared {
     pub(crate) bucket_limit: Mutex<BucketLimit>,
     /// In the order of the shards.
     pub(crate) copying: Box<[Copying]>,
+    pub(crate) last_backup: LastBackup,
 }
 
 /// All counters of a node, by the thread that counts.
@@ -88,6 +92,7 @@ pub(crate) struct NodeCounters {
     pub(crate) membership: Arc<Counters>,
     pub(crate) writer: Arc<WriterCounters>,
     pub(crate) apis: ApiCounters,
+    pub(crate) buckets: BucketCounters,
 }
 
 impl fmt::Debug for NodeHandle {
@@ -200,8 +205,19 @@ impl NodeHandle {
         if let Some(counted) = counted {
             let now = shared.me.clock.instant();
             shared.top.count(handed_on.shard, counted, done(&answered), now);
+            self.count_by_bucket(handed_on.shard, counted, done(&answered));
         }
         answered
+    }
+
+    fn count_by_bucket(&self, shard: u8, request: &top::Request, done: Option<&Done>) {
+        let (bucket, is_write) = (request.key().bucket(), request.is_write());
+        let load = BucketLoad { reads: u64::from(!is_write), writes: u64::from(is_write) };
+        // The view may not have the bucket yet that this write has created.
+        let exists = || {
+            is_write && done.is_some() || self.shared.me.view.load().buckets.contains_key(bucket)
+        };
+        self.shared.counters.buckets.count(shard, bucket, load, exists);
     }
 
     fn finished(
@@ -384,7 +400,10 @@ impl NodeHandle {
             is_disk_stalled: shared.me.watchdog.is_stalled(),
             in_flight: shared.in_flight.count() as u64,
             writes_queued: shared.writes.len() as u64,
+            disk: shared.counters.shards.iter().find_map(|shard| shard.disk_space()),
+            last_backup: shared.last_backup.get(),
             apis: shared.counters.apis.read(),
+            buckets: shared.counters.buckets.read(),
             writer: shared.counters.writer.read(),
             ..NodeStats::default()
         };
@@ -398,6 +417,13 @@ impl NodeHandle {
         });
         stats.queues = queues.collect();
         stats
+    }
+
+    /// Records durably that a complete backup has just ended.
+    pub async fn record_backup(&self) -> io::Result<()> {
+        let shared = Arc::clone(&self.shared);
+        let record = move || shared.last_backup.set(shared.me.clock.now().wall);
+        tokio::task::spawn_blocking(record).await?
     }
 
     pub(crate) fn shared(&self) -> &Shared {

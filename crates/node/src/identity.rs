@@ -6,6 +6,7 @@
 //! DATA/identity/cluster   the cluster's id and all facts, the ring among them
 //! DATA/identity/votes     votes given in registers
 //! DATA/identity/join      the addresses of a cluster that the node was to join, but may not have joined
+//! DATA/identity/backup    when the last complete backup ended
 //! DATA/identity/*.spare   room for the next version of a file, in case the disk is full
 //! DATA/store/             the engine's files; beside it, a store that was set aside or is being salvaged
 //! ```
@@ -15,6 +16,7 @@
 //! restored from a copy, unless the whole cluster is: a voter that forgot a vote could let two rings be chosen.
 
 mod file;
+mod last_backup;
 mod saver;
 
 use std::fs::{File, TryLockError};
@@ -30,6 +32,7 @@ use stator_core::ring::{Member, Ring};
 use stator_store::{file_system, once_free};
 use stator_wire::proto;
 
+pub(crate) use last_backup::LastBackup;
 pub(crate) use saver::{Saver, spawn as spawn_saver};
 
 use self::file::{FileKind, ReadError};

@@ -73,7 +73,7 @@ pub use span::{Attribute, Span, SpanId, SpanKind, SpanName, SpanSink, TraceId, T
 pub use stator_core::hints::HintLimits;
 pub use stator_core::time::BytesPerSecond;
 pub use stats::{
-    Api, ApiStats, Distribution, NodeStats, OperationKind, QueueStats, RequestOutcome,
-    RequestStats, ShortfallStats, WriterStats,
+    Api, ApiStats, BucketLoad, BucketStats, DiskSpace, Distribution, NodeStats, OperationKind,
+    QueueStats, RequestOutcome, RequestStats, ShortfallStats, WriterStats,
 };
 pub use top::{TopKey, TopKeys};

@@ -3,9 +3,10 @@
 //! done.
 //!
 //! Invariant: counting takes no lock and no memory. Each shard has its own counters on their own cache
-//! lines, and the reader adds them up ([`NodeStats`]).
+//! lines, and the reader adds them up ([`NodeStats`]). Only the counts by bucket take a lock, one for each shard.
 
 mod apis;
+mod buckets;
 mod histogram;
 mod writer;
 
@@ -17,13 +18,15 @@ use stator_core::membership::effect::MembershipObservation;
 use stator_core::protocol::observe::Observation;
 use stator_core::protocol::request::{Answered, Outcome, RequestError};
 use stator_core::protocol::store::StoreStats;
-use stator_core::time::Instant;
+use stator_core::time::{Instant, WallTime};
 
 pub use apis::{Api, ApiStats, OperationKind, RequestOutcome, RequestStats};
+pub use buckets::{BucketLoad, BucketStats};
 pub use histogram::Distribution;
 pub use writer::WriterStats;
 
 pub(crate) use apis::ApiCounters;
+pub(crate) use buckets::BucketCounters;
 pub(crate) use writer::WriterCounters;
 
 use histogram::{Micros, SiblingCounts};
@@ -37,7 +40,12 @@ pub struct NodeStats {
     pub clock_offset_millis: i64,
     /// Whether the disk has not answered for several seconds.
     pub is_disk_stalled: bool,
+    /// None before the first measurement, and with the memory engine.
+    pub disk: Option<DiskSpace>,
+    /// When the last complete backup ended, if one was reported to this node. It survives restarts.
+    pub last_backup: Option<WallTime>,
     pub apis: Vec<ApiStats>,
+    pub buckets: BucketStats,
     pub in_flight: u64,
     pub queues: Vec<QueueStats>,
     /// Jobs from shards that wait for the store writer.
@@ -78,6 +86,15 @@ pub struct NodeStats {
     pub peers_down: u64,
     /// How often a peer was considered up again.
     pub peers_up: u64,
+}
+
+/// The file system of the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskSpace {
+    pub free_bytes: u64,
+    pub total_bytes: u64,
+    /// With less free space, new values are refused.
+    pub reserve_bytes: u64,
 }
 
 /// Requests coordinated here that reached fewer replicas than they should.
@@ -141,6 +158,10 @@ pub(crate) struct Counters {
     messages: AtomicU64,
     unsynced_bytes: AtomicU64,
     links: AtomicU64,
+    disk_free_bytes: AtomicU64,
+    disk_reserve_bytes: AtomicU64,
+    /// 0 until the disk was measured.
+    disk_total_bytes: AtomicU64,
     /// When the shard last worked for a client, in seconds since the clock began, plus one; 0 if it never has.
     served: AtomicU64,
 }
@@ -288,6 +309,22 @@ impl Counters {
         set(&self.messages, messages);
         set(&self.unsynced_bytes, unsynced_bytes);
         set(&self.links, links);
+    }
+
+    pub(crate) fn set_disk_space(&self, space: DiskSpace) {
+        self.disk_free_bytes.store(space.free_bytes, Ordering::Relaxed);
+        self.disk_reserve_bytes.store(space.reserve_bytes, Ordering::Relaxed);
+        self.disk_total_bytes.store(space.total_bytes, Ordering::Release);
+    }
+
+    /// The disk, as the shard has last measured it.
+    pub(crate) fn disk_space(&self) -> Option<DiskSpace> {
+        let total_bytes = self.disk_total_bytes.load(Ordering::Acquire);
+        (total_bytes > 0).then(|| DiskSpace {
+            free_bytes: self.disk_free_bytes.load(Ordering::Relaxed),
+            total_bytes,
+            reserve_bytes: self.disk_reserve_bytes.load(Ordering::Relaxed),
+        })
     }
 
     /// The shard's queues, given the lengths of `calls` and `events`.

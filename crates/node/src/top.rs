@@ -117,6 +117,10 @@ impl Request {
     pub(crate) const fn key(&self) -> &ObjectKey {
         &self.key
     }
+
+    pub(crate) const fn is_write(&self) -> bool {
+        self.writes.is_some()
+    }
 }
 
 fn size(content: &Content) -> u64 {

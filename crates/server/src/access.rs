@@ -29,6 +29,7 @@ mod sizes;
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use rand::TryRngCore;
@@ -38,6 +39,7 @@ use stator_core::membership::admin::{AdminError, AdminRequest};
 use stator_wire::secret::{ClientKey, Secret};
 
 pub use self::audit::Audit;
+pub(crate) use self::audit::BackupStep;
 pub(crate) use self::caller::{Caller, Needs, On};
 pub(crate) use self::guarded::{Guarded, WATCH};
 pub(crate) use self::limits::{Admission, Counts};
@@ -69,6 +71,7 @@ struct Inner {
     pace: Pace,
     sizes: Sizes,
     audit: Option<Audit>,
+    failed_sign_ins: AtomicU64,
 }
 
 /// How a client says who it is.
@@ -96,6 +99,7 @@ impl AccessControl {
             pace: Pace::default(),
             sizes: Sizes::default(),
             audit,
+            failed_sign_ins: AtomicU64::new(0),
         }))
     }
 
@@ -116,6 +120,10 @@ impl AccessControl {
         self.0.audit.as_ref()
     }
 
+    fn failed_sign_ins(&self) -> u64 {
+        self.0.failed_sign_ins.load(Ordering::Relaxed)
+    }
+
     /// Finds out who a client at this address is. Wrong passwords take a while.
     pub(crate) async fn sign_in(
         &self,
@@ -129,9 +137,11 @@ impl AccessControl {
                 self.of_password(access, name, password, from).await
             }
         };
-        if found.is_none()
-            && let Some(audit) = self.audit()
-        {
+        if let Some(caller) = found {
+            return Ok(caller);
+        }
+        self.0.failed_sign_ins.fetch_add(1, Ordering::Relaxed);
+        if let Some(audit) = self.audit() {
             // Any other name may be a token or a password in the wrong field.
             let name = match given {
                 Credentials::Password(name, _) => name.parse().ok(),
@@ -140,7 +150,7 @@ impl AccessControl {
             let name = name.filter(|name: &UserName| name.is_reserved() || access.knows(name));
             audit.sign_in_failed(name.as_ref(), from);
         }
-        found.ok_or(Wrong)
+        Err(Wrong)
     }
 
     fn of_token(&self, access: &Access, token: &[u8]) -> Option<Caller> {

@@ -2,6 +2,7 @@
 
 mod node;
 
+use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;

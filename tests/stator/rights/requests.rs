@@ -120,6 +120,7 @@ pub(super) fn http() -> Vec<Asked> {
     }
     let invalid = ("?no=1", "{}");
     all.push(route("PUT", "/v1/backup", invalid));
+    all.push(route("POST", "/v1/backup/complete", invalid));
     all.push(route("GET", "/v1/backup/{partition}", plain));
     all.push(route("DELETE", "/v1/users", invalid));
     for method in ["POST", "PATCH", "DELETE"] {

@@ -19,18 +19,22 @@ pub enum Right {
     Admin,
     /// To read the state of the cluster and of its nodes.
     Monitor,
-    /// To change the ring and the users, and to see which keys are busy. Includes [`Self::Monitor`].
+    /// To copy all objects and users. Includes [`Self::Monitor`], as which older versions store it, so it must sort
+    /// right after that.
+    Backup,
+    /// To change the ring and the users, and to see which keys are busy. Includes [`Self::Backup`].
     Cluster,
 }
 
 impl Right {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Read,
         Self::Write,
         Self::Delete,
         Self::List,
         Self::Admin,
         Self::Monitor,
+        Self::Backup,
         Self::Cluster,
     ];
 
@@ -42,13 +46,23 @@ impl Right {
             Self::List => "list",
             Self::Admin => "admin",
             Self::Monitor => "monitor",
+            Self::Backup => "backup",
             Self::Cluster => "cluster",
         }
     }
 
     /// Whether it is about no bucket.
-    const fn is_about_the_cluster(self) -> bool {
-        matches!(self, Self::Monitor | Self::Cluster)
+    pub const fn is_about_the_cluster(self) -> bool {
+        matches!(self, Self::Monitor | Self::Backup | Self::Cluster)
+    }
+
+    /// Whether a user with this right also has the other one.
+    pub(super) fn includes(self, other: Self) -> bool {
+        self == other
+            || matches!(
+                (self, other),
+                (Self::Cluster, Self::Backup | Self::Monitor) | (Self::Backup, Self::Monitor)
+            )
     }
 }
 
@@ -250,6 +264,7 @@ mod tests {
             ("all:carts/eu/", "read:carts/eu/ write:carts/eu/ delete:carts/eu/ list:carts/eu/"),
             ("monitor,cluster", "monitor cluster"),
             ("cluster:*", "cluster"),
+            ("backup", "backup"),
             ("read:a%2Fb/c%2A", "read:a%2Fb/c%2A"),
         ] {
             assert_eq!(read(text), meant, "{text}");
@@ -271,6 +286,7 @@ mod tests {
             ("read:carts,orders", "one bucket"),
             ("read:carts/a,b", "%2C"),
             ("read:carts/*/x", "has no star in it"),
+            ("backup:carts", "is about no bucket"),
             ("cluster:carts", "is about no bucket"),
             ("admin:carts/eu/", "is about whole buckets"),
         ] {

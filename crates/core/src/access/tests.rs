@@ -274,3 +274,26 @@ fn names_can_be_written_in_urls_and_headers() {
         assert_eq!(bad.parse::<UserName>(), Err(InvalidName), "{bad:?}");
     }
 }
+
+fn with_right(right: &str) -> Access {
+    let change = UserChange { granted: vec![grant(right)], ..change("ann", true) };
+    Access::default().changed(&change, at(1)).expect("new")
+}
+
+#[test]
+fn backup_lies_between_monitor_and_cluster() {
+    let allowed = |right| {
+        let access = with_right(right);
+        let is_allowed = |right: &Right| access.allows_of_cluster(&name("ann"), *right);
+        Right::ALL.into_iter().filter(is_allowed).collect::<Vec<_>>()
+    };
+    assert_eq!(allowed("monitor"), [Right::Monitor]);
+    assert_eq!(allowed("backup"), [Right::Monitor, Right::Backup]);
+    assert_eq!(allowed("cluster"), [Right::Monitor, Right::Backup, Right::Cluster]);
+}
+
+#[test]
+fn backup_has_the_digest_that_older_versions_compute() {
+    assert_eq!(with_right("backup").digest(), with_right("monitor").digest());
+    assert!(Right::Monitor < Right::Backup && Right::Backup < Right::Cluster);
+}

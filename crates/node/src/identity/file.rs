@@ -33,6 +33,8 @@ pub(super) enum FileKind {
     Votes,
     /// The addresses through which a node without a cluster was to join one.
     Join,
+    /// When the last complete backup ended.
+    Backup,
 }
 
 impl FileKind {
@@ -43,6 +45,7 @@ impl FileKind {
             Self::Cluster => "cluster",
             Self::Votes => "votes",
             Self::Join => "join",
+            Self::Backup => "backup",
         }
     }
 
@@ -53,6 +56,7 @@ impl FileKind {
             Self::Cluster => 2,
             Self::Votes => 3,
             Self::Join => 4,
+            Self::Backup => 5,
         }
     }
 }

@@ -32,7 +32,7 @@ use crate::disk;
 use crate::error::StartError;
 use crate::failure::Failure;
 use crate::handle::{InFlight, NodeCounters, NodeHandle, Shared};
-use crate::identity::{DataDir, Identity, spawn_saver};
+use crate::identity::{DataDir, Identity, LastBackup, spawn_saver};
 use crate::key_locks::KeyLocks;
 use crate::mail::{MembershipMailbox, ShardEvent};
 use crate::me::{Apart, Me, Strangers};
@@ -44,7 +44,7 @@ use crate::salvage::{Loss, salvage};
 use crate::shard::{ShardParts, Shards};
 use crate::shutdown::Shutdown;
 use crate::slow::SlowLog;
-use crate::stats::{ApiCounters, Counters, WriterCounters};
+use crate::stats::{ApiCounters, BucketCounters, Counters, WriterCounters};
 use crate::store_writer::{ShardIndex, WriteQueue, Writer};
 use crate::top::Top;
 use crate::watchdog::Watchdog;
@@ -288,6 +288,7 @@ impl Parts {
             membership: Arc::<Counters>::default(),
             writer: Arc::default(),
             apis: ApiCounters::default(),
+            buckets: BucketCounters::new(self.config.shards),
         };
         let (gate, writes) = (Gate::default(), WriteQueue::default());
         let (mailbox, mail) = MembershipMailbox::new();
@@ -345,6 +346,7 @@ impl Parts {
             bucket_limit: BucketLimit::new(self.config.max_buckets).into(),
             top,
             copying,
+            last_backup: LastBackup::load(self.data.identity()),
         });
         let data = self.data;
         let threads = Threads { membership, shards, writes, writer, saver: saver_thread, data };

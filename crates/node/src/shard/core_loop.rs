@@ -249,7 +249,11 @@ impl CoreLoop {
             self.setup.me.failure.store_failed(&error);
         }
         let Some(disk) = &mut self.setup.disk else { return };
-        if let Some(room) = disk.look(store) {
+        let changed = disk.look(store);
+        if let Some(space) = disk.space() {
+            self.setup.counters.set_disk_space(space);
+        }
+        if let Some(room) = changed {
             self.step(now, Input::Disk(room));
         }
     }

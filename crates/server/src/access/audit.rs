@@ -1,9 +1,10 @@
-//! The audit log: who changed users, rights, buckets and the ring, and who was refused, as lines of JSON.
+//! The audit log: who changed users, rights, buckets and the ring, who took a backup, and who was refused, as lines of JSON.
 //!
 //! A thread of its own writes the lines, so that a slow disk holds up no request. If it can't follow, lines are left out
 //! rather than requests, and the next line says how many.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::fs::OpenOptions;
 use std::io::{self, Write};
 use std::net::IpAddr;
@@ -29,6 +30,19 @@ const MAX_FIELD_BYTES: usize = 4096;
 /// How often a user is noted who has reached a limit, and how long that is remembered.
 const EVERY: Duration = Duration::from_secs(1);
 const REMEMBERED: Duration = Duration::from_mins(1);
+/// How often a user is noted who reads objects for a backup, which takes thousands of requests.
+const BACKUP_INTERVAL: Duration = Duration::from_mins(1);
+
+/// What a backup asks of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BackupStep {
+    ReadUsers,
+    ReadObjects,
+    Complete,
+}
+
+/// A user's name and address.
+type Client = (String, Option<IpAddr>);
 
 /// Where a node writes who did what.
 #[derive(Clone, Debug)]
@@ -39,6 +53,8 @@ pub struct Audit {
     /// Whether each write of an object is noted, too.
     with_writes: bool,
     limited: Arc<Mutex<HashMap<String, Limited>>>,
+    /// When each client was last noted for reading objects for a backup.
+    backups: Arc<Mutex<HashMap<Client, Instant>>>,
 }
 
 /// A user who reached a limit: when this was last noted, and the requests that were refused since.
@@ -64,6 +80,7 @@ impl Audit {
             node: node.into(),
             with_writes,
             limited: Arc::default(),
+            backups: Arc::default(),
         })
     }
 
@@ -141,6 +158,23 @@ impl Audit {
         };
         let more = json!({ "why": denied.to_string(), "requests": refused });
         self.note("limited", (caller.name(), from), more);
+    }
+
+    pub(super) fn backup(&self, caller: &Caller, from: Option<IpAddr>, step: BackupStep) {
+        let what = match step {
+            BackupStep::ReadUsers => "read users",
+            BackupStep::ReadObjects => {
+                let mut backups = self.backups.lock().unwrap_or_else(PoisonError::into_inner);
+                backups.retain(|_, noted| noted.elapsed() < BACKUP_INTERVAL);
+                match backups.entry((caller.name().to_owned(), from)) {
+                    Entry::Occupied(_) => return,
+                    Entry::Vacant(entry) => entry.insert(Instant::now()),
+                };
+                "read objects"
+            }
+            BackupStep::Complete => "complete",
+        };
+        self.note("backup", (caller.name(), from), json!({ "what": what }));
     }
 
     pub(super) fn changed(
@@ -277,6 +311,7 @@ mod tests {
             node: "n1".into(),
             with_writes: false,
             limited: Arc::default(),
+            backups: Arc::default(),
         };
         (audit, receiver)
     }

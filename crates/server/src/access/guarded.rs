@@ -1,5 +1,6 @@
 //! The node as one client may use it.
 
+use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use stator_db::KeyLock;
 use stator_node::{NodeStats, Readiness, TopKeys};
 use tokio::runtime::Handle;
 
-use super::{AccessControl, Caller, Credentials, Needs, On, Wrong};
+use super::{AccessControl, BackupStep, Caller, Credentials, Needs, On, Wrong};
 use crate::backend::{Backend, Reply};
 
 /// The node, with the rights of one client. A connection has one, whose caller may sign in later.
@@ -230,6 +231,17 @@ impl Guarded {
         })
     }
 
+    pub(crate) fn audit_backup(&self, step: BackupStep) {
+        if let Some(audit) = self.control.audit() {
+            audit.backup(&self.caller.load(), self.from, step);
+        }
+    }
+
+    /// How many sign-ins of all clients have failed since the start.
+    pub(crate) fn failed_sign_ins(&self) -> u64 {
+        self.control.failed_sign_ins()
+    }
+
     /// Records that a limit was reached.
     pub(super) fn limited(&self, denied: Denied) -> Denied {
         if let Some(audit) = self.control.audit() {
@@ -277,7 +289,8 @@ const fn required_right(query: &Query) -> Option<(Right, On<'_>)> {
         // Each route that shows the status requires its own right. Counts are filtered by bucket instead.
         Query::Status | Query::Stored { .. } => None,
         Query::OwnCopy(key) => Some((Right::Read, On::Key(key))),
-        Query::Copy(_) | Query::RaiseRounds(_) => Some((Right::Cluster, On::Cluster)),
+        Query::Copy(_) => Some((Right::Backup, On::Cluster)),
+        Query::RaiseRounds(_) => Some((Right::Cluster, On::Cluster)),
     }
 }
 
@@ -326,6 +339,9 @@ impl Backend for Guarded {
         if required_right(&query).is_some_and(|(right, on)| self.may_all(&[right], on).is_err()) {
             return Box::pin(async { Answers::default() });
         }
+        if matches!(query, Query::Copy(_)) {
+            self.audit_backup(BackupStep::ReadObjects);
+        }
         Box::pin(async move {
             let mut answers = self.node.query(query).await;
             for answer in &mut answers.received {
@@ -350,6 +366,15 @@ impl Backend for Guarded {
 
     fn stats(&self) -> NodeStats {
         self.node.stats()
+    }
+
+    fn record_backup(&self) -> Reply<'_, io::Result<()>> {
+        Box::pin(async move {
+            let denied = |denied| io::Error::new(io::ErrorKind::PermissionDenied, denied);
+            self.may(Needs::Cluster(Right::Backup)).map_err(denied)?;
+            self.audit_backup(BackupStep::Complete);
+            self.node.record_backup().await
+        })
     }
 
     fn runtime(&self) -> Option<Handle> {

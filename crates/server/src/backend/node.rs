@@ -1,5 +1,6 @@
 //! The backend of a real node.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -20,6 +20,7 @@ use stator_core::protocol::query::Query;
 use stator_core::token::{Partition, PartitionCount};
 use stator_wire::proto;
 
+use crate::access::BackupStep;
 use crate::http::front::Shared;
 use crate::http::path::Target;
 use crate::http::problem::{Answer, Problem, kind};
@@ -48,6 +49,7 @@ pub(super) async fn settings(front: Shared, request: Request) -> Answer {
     QueryParams::parse(Target::of(&request).query, &[])?;
     match *request.method() {
         Method::GET | Method::HEAD => {
+            front.client.audit_backup(BackupStep::ReadUsers);
             let mut users = BytesMut::new();
             proto::encode_access(&front.backend.view().access, &mut users);
             let document = Document { users: Some(STANDARD.encode(users)), versions_above: None };
@@ -56,6 +58,26 @@ pub(super) async fn settings(front: Shared, request: Request) -> Answer {
         Method::PUT => restore(front, request).await,
         _ => Err(Problem::method_not_allowed(request.method(), "GET, HEAD, PUT")),
     }
+}
+
+/// `POST /v1/backup/complete`.
+pub(super) async fn complete(front: Shared, request: Request) -> Answer {
+    if request.method() != Method::POST {
+        return Err(Problem::method_not_allowed(request.method(), "POST"));
+    }
+    QueryParams::parse(Target::of(&request).query, &[])?;
+    front.backend.record_backup().await.map_err(|error| {
+        let detail =
+            format!("the time of the backup can't be stored: {error}; check the node's disk");
+        Problem::new(kind::INTERNAL, detail)
+    })?;
+    Ok(no_content())
+}
+
+fn no_content() -> Response {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    response
 }
 
 async fn restore(front: Shared, request: Request) -> Answer {
@@ -84,9 +106,7 @@ async fn restore(front: Shared, request: Request) -> Answer {
         let done = front.backend.admin(asked, ADMIN_TIMEOUT).await;
         done.map_err(|error| Problem::of_admin(&error))?;
     }
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = StatusCode::NO_CONTENT;
-    Ok(response)
+    Ok(no_content())
 }
 
 /// `GET /v1/backup/{partition}`.

@@ -2,7 +2,7 @@
 //!
 //! The rule: nothing is counted here. A scrape reads what the node counts anyway, so it costs only
 //! what it reads, and requests pay nothing for being observed. The number of labels is limited: they
-//! are fixed words, members of the ring, or shards; never keys, buckets or clients. docs/metrics.md
+//! are fixed words, members, shards or a bounded set of buckets; never keys or clients. docs/metrics.md
 //! lists every metric, and a test compares it with what is served.
 //!
 //! ```text

@@ -52,8 +52,9 @@ fn routes() -> Vec<(&'static [&'static str], Rule, Handler)> {
         (&["/v1/members"], USE, offloaded(cluster::members::answer)),
         (&["/v1/users"], CLUSTER, offloaded(users::all)),
         (&["/v1/users/{name}"], CLUSTER, offloaded(users::one)),
-        (&["/v1/backup"], CLUSTER, offloaded(backup::settings)),
-        (&["/v1/backup/{partition}"], CLUSTER, offloaded(backup::replica)),
+        (&["/v1/backup"], BACKUP_OR_RESTORE, offloaded(backup::settings)),
+        (&["/v1/backup/complete"], BACKUP, offloaded(backup::complete)),
+        (&["/v1/backup/{partition}"], BACKUP, offloaded(backup::replica)),
         (&["/v1/cluster"], MONITOR, offloaded(cluster::status)),
         (&["/v1/cluster/stage"], CLUSTER, offloaded(cluster::stage)),
         (&["/v1/cluster/plan"], MONITOR, offloaded(cluster::plan)),
@@ -81,18 +82,23 @@ fn routes() -> Vec<(&'static [&'static str], Rule, Handler)> {
 struct Rule {
     /// For a request that reads, and for one that changes something.
     class: [RouteClass; 2],
-    /// What users need. What depends on a key is checked where the key is known.
-    needs: Needs,
+    /// What users need for the same two. What depends on a key is checked where the key is known.
+    needs: [Needs; 2],
 }
 
-const USE: Rule = Rule { class: [RouteClass::Data, RouteClass::Data], needs: Needs::User };
+const USE: Rule = Rule { class: [RouteClass::Data, RouteClass::Data], needs: [Needs::User; 2] };
 /// Pages lead those who have not signed in to the page where they can.
-const PAGES: Rule = Rule { needs: Needs::Nothing, ..USE };
-const ANYBODY: Rule = Rule { class: [RouteClass::Probe, RouteClass::Probe], needs: Needs::Nothing };
+const PAGES: Rule = Rule { needs: [Needs::Nothing; 2], ..USE };
+const ANYBODY: Rule =
+    Rule { class: [RouteClass::Probe, RouteClass::Probe], needs: [Needs::Nothing; 2] };
 /// Reading the cluster's state is ordinary use; changing the cluster is administration.
-const BUCKETS: Rule = Rule { class: [RouteClass::Data, RouteClass::Admin], needs: Needs::User };
-const MONITOR: Rule = Rule { needs: Needs::Cluster(access::Right::Monitor), ..BUCKETS };
-const CLUSTER: Rule = Rule { needs: Needs::Cluster(access::Right::Cluster), ..BUCKETS };
+const BUCKETS: Rule =
+    Rule { class: [RouteClass::Data, RouteClass::Admin], needs: [Needs::User; 2] };
+const MONITOR: Rule = Rule { needs: [Needs::Cluster(access::Right::Monitor); 2], ..BUCKETS };
+const CLUSTER: Rule = Rule { needs: [Needs::Cluster(access::Right::Cluster); 2], ..BUCKETS };
+/// Without users, whoever may take a backup may also report it.
+const BACKUP: Rule = Rule { needs: [Needs::Cluster(access::Right::Backup); 2], ..USE };
+const BACKUP_OR_RESTORE: Rule = Rule { needs: [BACKUP.needs[0], CLUSTER.needs[1]], ..CLUSTER };
 
 /// What answers the requests of a route. It has the same type for all routes, so that everything around it
 /// is compiled once.
@@ -129,8 +135,8 @@ fn route(rule: Rule, handler: Handler) -> MethodRouter<Shared> {
         let tag = everybody.requests.tag(request.headers());
         let answered = tag.scope(async {
             guard::check_one_host(&request)?;
-            let [reads, changes] = rule.class;
-            let class = if Intent::of(&method) == Intent::Read { reads } else { changes };
+            let index = usize::from(Intent::of(&method) != Intent::Read);
+            let (class, needs) = (rule.class[index], rule.needs[index]);
             let is_enforced = everybody.backend.view().access.is_enforced();
             guard::check(&everybody.config, &request, (class, is_enforced))?;
             let peer = request.extensions().get::<Peer>().copied();
@@ -140,7 +146,7 @@ fn route(rule: Rule, handler: Handler) -> MethodRouter<Shared> {
                 RouteClass::Probe => Shared::clone(&everybody),
                 _ => sign_in::front_of(&everybody, peer, said).await?,
             };
-            front.client.may(rule.needs).map_err(|denied| Problem::from(&denied))?;
+            front.client.may(needs).map_err(|denied| Problem::from(&denied))?;
             let (answer, workspace) = handler(front, request).await;
             charged(answer?, workspace, Intent::of(&method)).await
         });

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use stator_core::access::{
-    Access, Grant, Known, Limits, PasswordHash, Scope, Secret, SecretId, SessionId, User, UserName,
+    Access, Grant, Known, Limits, PasswordHash, Right, Scope, Secret, SecretId, SessionId, User,
+    UserName,
 };
 use stator_core::bucket::Moment;
 
 use super::bucket::moment;
-use super::code::Code;
 use super::facts::distinct;
 use super::field::{Field, bucket, known, required};
 use super::generated::peer::{
@@ -15,6 +15,11 @@ use super::generated::peer::{
     PasswordMessage, SecretEntry, UserMessage, secret_entry::Secret as SecretKind,
 };
 use crate::error::WireError;
+
+const MONITOR: u32 = 6;
+/// Older versions refuse a whole message with an unknown right. So `backup` is sent as `monitor` on this bucket, which
+/// no operator can grant. They keep it, pass it on, and allow only what `monitor` does.
+const BACKUP_BUCKET: &[u8] = b"backup";
 
 impl From<&Access> for AccessMessage {
     fn from(access: &Access) -> Self {
@@ -134,10 +139,11 @@ fn exactly<const LENGTH: usize>(field: Field, bytes: &Bytes) -> Result<[u8; LENG
 impl From<(&Grant, &(bool, Moment))> for GrantEntry {
     fn from((grant, (is_granted, at)): (&Grant, &(bool, Moment))) -> Self {
         let (bucket, prefix) = match &grant.scope {
+            _ if grant.right == Right::Backup => (Some(BACKUP_BUCKET.into()), Bytes::new()),
             Scope::Everything => (None, Bytes::new()),
             Scope::Keys { bucket, prefix } => (Some(bucket.as_bytes().clone()), prefix.clone()),
         };
-        let (right, at) = (grant.right.code(), Some((*at).into()));
+        let (right, at) = (right_code(grant.right), Some((*at).into()));
         Self { right, bucket, prefix, is_granted: *is_granted, at }
     }
 }
@@ -146,15 +152,34 @@ impl TryFrom<GrantEntry> for (Grant, (bool, Moment)) {
     type Error = WireError;
 
     fn try_from(entry: GrantEntry) -> Result<Self, WireError> {
-        let scope = match entry.bucket {
+        let is_backup = entry.right == MONITOR && entry.bucket.as_deref() == Some(BACKUP_BUCKET);
+        let scope = match entry.bucket.filter(|_| !is_backup) {
             None => Scope::Everything,
             Some(name) => {
                 Scope::Keys { bucket: bucket("access.grant_bucket", name)?, prefix: entry.prefix }
             }
         };
-        let grant = Grant { right: Code::of_code("access.right", entry.right)?, scope };
-        Ok((grant, (entry.is_granted, moment("access.granted", entry.at)?)))
+        let right = if is_backup { Right::Backup } else { right_of_code(entry.right)? };
+        Ok((Grant { right, scope }, (entry.is_granted, moment("access.granted", entry.at)?)))
     }
+}
+
+const fn right_code(right: Right) -> u32 {
+    match right {
+        Right::Read => 1,
+        Right::Write => 2,
+        Right::Delete => 3,
+        Right::List => 4,
+        Right::Admin => 5,
+        Right::Monitor | Right::Backup => MONITOR,
+        Right::Cluster => 7,
+    }
+}
+
+fn right_of_code(code: u32) -> Result<Right, WireError> {
+    let has_code = |right: &Right| *right != Right::Backup && right_code(*right) == code;
+    let unknown = WireError::UnknownValue { field: "access.right", value: code.into() };
+    Right::ALL.into_iter().find(has_code).ok_or(unknown)
 }
 
 impl From<&(Limits, Moment)> for LimitsMessage {
@@ -171,5 +196,22 @@ impl TryFrom<LimitsMessage> for (Limits, Moment) {
         let LimitsMessage { at, requests, object_bytes, stored_bytes } = message;
         let limits = Limits { requests, object_bytes, stored_bytes };
         Ok((limits, moment("access.limited", at)?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use stator_core::identity::NodeId;
+    use stator_core::time::Stamp;
+
+    use super::*;
+
+    #[test]
+    fn backup_is_sent_as_a_right_that_older_versions_know() {
+        let grant = Grant { right: Right::Backup, scope: Scope::Everything };
+        let state = (true, (Stamp::default(), NodeId::new(1)));
+        let entry = GrantEntry::from((&grant, &state));
+        assert_eq!((entry.right, entry.bucket.as_deref()), (6, Some(&b"backup"[..])));
+        assert_eq!(<(Grant, (bool, Moment))>::try_from(entry).expect("valid"), (grant, state));
     }
 }

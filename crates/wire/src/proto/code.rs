@@ -1,7 +1,6 @@
 //! Numbers for enums in messages. Mostly 0 is not used, so that a missing value can't be taken for the
 //! first.
 
-use stator_core::access::Right;
 use stator_core::object::ConflictRule;
 use stator_core::object::context::ContextError;
 use stator_core::protocol::message::{AckMode, AckStage, ReadKind, ReplicateRefusal};
@@ -49,7 +48,6 @@ codes! {
     MoveLevel { New = 0, Old = 1, Both = 2, ReadNew = 3 }
     QuorumMode { Sloppy = 1, Strict = 2 }
     ReadKind { State = 1, Digest = 2 }
-    Right { Read = 1, Write = 2, Delete = 3, List = 4, Admin = 5, Monitor = 6, Cluster = 7 }
     StageSlot { Membership = 1, Weight = 2, Zone = 3 }
 }
 

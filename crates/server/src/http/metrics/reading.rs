@@ -45,6 +45,7 @@ pub(super) struct Reading {
     pub(super) cluster: Option<ClusterStatus>,
     /// The answers of the HTTP API, by the first digit of their status.
     pub(super) responses: [u64; 5],
+    pub(super) failed_sign_ins: u64,
     /// When the certificate for TLS expires, in seconds since 1970; none without one.
     pub(super) certificate_expires: Option<i64>,
     /// None if the system does not report it.
@@ -79,6 +80,7 @@ impl Reading {
                 .into_stored(),
             cluster,
             responses: front.requests.responses(),
+            failed_sign_ins: front.client.failed_sign_ins(),
             certificate_expires: front.config.tls.expires(),
             process: Process::read(),
             at: clock::now(),

@@ -2,13 +2,25 @@
 
 use std::fmt;
 
+use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use stator_node::{ApiStats, RequestOutcome, RequestStats};
 
 use super::page::{Labels, MICROS_IN_A_SECOND, Page, by};
 use super::reading::Reading;
 
+/// The label of all buckets that are not counted by name.
+const OTHER_BUCKETS: &str = "*";
+/// What would break a label, or make it ambiguous.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b'*').add(b'"').add(b'\\');
+
 pub(super) fn write(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     asked(reading, page)?;
+    buckets(reading, page)?;
+    page.counter(
+        "stator_failed_sign_ins",
+        "Sign-ins with a wrong name, password or token, through any API.",
+        reading.failed_sign_ins,
+    )?;
     coordinated(reading, page)?;
     shortfalls(reading, page)
 }
@@ -60,6 +72,24 @@ fn asked(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
         "stator_http_responses",
         "HTTP responses to any request, by class of status.",
         classes.map(|(class, count)| (by("status", class), count as f64)),
+    )
+}
+
+fn buckets(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
+    let stats = &reading.stats.buckets;
+    let named = stats.named.iter();
+    let named =
+        named.map(|(name, load)| (percent_encode(name.as_bytes(), ESCAPED).to_string(), load));
+    let samples =
+        named.chain([(OTHER_BUCKETS.to_owned(), &stats.other)]).flat_map(|(name, load)| {
+            [("read", load.reads), ("write", load.writes)].map(|(access, count)| {
+                (vec![("bucket", name.clone()), ("access", access.to_owned())], count as f64)
+            })
+        });
+    page.counters(
+        "stator_bucket_requests",
+        "Operations on objects that clients requested from this node, by bucket.",
+        samples,
     )
 }
 

@@ -2,13 +2,19 @@
 
 use std::fmt;
 
-use stator_node::QueueStats;
+use stator_node::{DiskSpace, QueueStats};
 
 use super::page::{Labels, MICROS_IN_A_SECOND, Page, flag};
 use super::reading::Reading;
 
 pub(super) fn write(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     store(reading, page)?;
+    disk(reading, page)?;
+    page.gauge(
+        "stator_backup_completed_timestamp_seconds",
+        "When the last complete backup ended, in seconds since 1970; 0 if this node was told of none.",
+        reading.stats.last_backup.map_or(0, |time| time.as_millis() / 1000) as f64,
+    )?;
     queues(reading, page)
 }
 
@@ -67,6 +73,26 @@ fn store(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
         "stator_disk_reserve_reached",
         "1 while new values are refused because the disk is nearly full.",
         flag(reading.condition.whole.disk_reserved),
+    )
+}
+
+fn disk(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
+    let sample =
+        |of: fn(DiskSpace) -> u64| reading.stats.disk.map(|disk| (Labels::new(), of(disk) as f64));
+    page.gauges(
+        "stator_disk_free_bytes",
+        "Free space on the file system of the store.",
+        sample(|disk| disk.free_bytes),
+    )?;
+    page.gauges(
+        "stator_disk_size_bytes",
+        "Size of the file system of the store.",
+        sample(|disk| disk.total_bytes),
+    )?;
+    page.gauges(
+        "stator_disk_reserve_bytes",
+        "Free space below which new values are refused.",
+        sample(|disk| disk.reserve_bytes),
     )
 }
 

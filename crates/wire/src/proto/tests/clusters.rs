@@ -188,8 +188,12 @@ fn secret() -> impl Strategy<Value = Secret> {
 fn grant() -> impl Strategy<Value = Grant> {
     let keys = (bucket(), vec(any::<u8>(), 0..4));
     let keys = keys.prop_map(|(bucket, prefix)| Scope::Keys { bucket, prefix: prefix.into() });
-    (select(&Right::ALL[..]), prop_oneof![Just(Scope::Everything), keys])
-        .prop_map(|(right, scope)| Grant { right, scope })
+    (select(&Right::ALL[..]), prop_oneof![Just(Scope::Everything), keys]).prop_map(
+        |(right, scope)| match right {
+            Right::Backup => Grant { right, scope: Scope::Everything },
+            _ => Grant { right, scope },
+        },
+    )
 }
 
 fn user() -> impl Strategy<Value = User> {

@@ -1,0 +1,64 @@
+//! When the last complete backup ended. It is kept on disk, so that a restart raises no alert.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use stator_core::time::WallTime;
+
+use super::file::{self, FileKind};
+use crate::lock::lock;
+
+#[derive(Debug)]
+pub(crate) struct LastBackup {
+    /// Locked during a write. Readers never wait for the disk.
+    directory: Mutex<PathBuf>,
+    /// Since 1970; 0 if there was no backup.
+    seconds: AtomicU64,
+}
+
+impl LastBackup {
+    /// Reads the time from `identity/`. Only a metric depends on it, so a damaged file doesn't stop the node.
+    pub(crate) fn load(directory: PathBuf) -> Self {
+        let payload = file::read(&directory, FileKind::Backup).unwrap_or_else(|error| {
+            tracing::warn!(%error, "identity/backup can't be read: the next backup replaces it");
+            None
+        });
+        let seconds = payload.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
+        Self { directory: Mutex::new(directory), seconds: AtomicU64::new(seconds) }
+    }
+
+    pub(crate) fn get(&self) -> Option<WallTime> {
+        let seconds = self.seconds.load(Ordering::Relaxed);
+        (seconds > 0).then(|| WallTime::from_millis(seconds.saturating_mul(1000)))
+    }
+
+    /// Blocks until the time is on disk.
+    pub(crate) fn set(&self, time: WallTime) -> io::Result<()> {
+        let seconds = time.as_millis() / 1000;
+        let directory = lock(&self.directory);
+        // However often clients report, this syncs once a second.
+        if self.seconds.load(Ordering::Relaxed) != seconds {
+            file::write(&directory, FileKind::Backup, &seconds.to_be_bytes())?;
+            self.seconds.store(seconds, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_is_read_back_and_a_damaged_file_counts_as_no_backup() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let load = || LastBackup::load(directory.path().to_owned());
+        assert_eq!(load().get(), None);
+        load().set(WallTime::from_millis(7000)).expect("writable");
+        assert_eq!(load().get(), Some(WallTime::from_millis(7000)));
+        std::fs::write(directory.path().join("backup"), "damaged").expect("writable");
+        assert_eq!(load().get(), None);
+    }
+}
