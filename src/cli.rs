@@ -6,6 +6,7 @@ mod bench;
 mod bucket;
 mod cluster;
 mod dashes;
+mod endpoints;
 mod object;
 mod serve;
 mod strong;
@@ -18,12 +19,13 @@ use std::time::Duration;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
-use stator_client::{Endpoint, human};
+use stator_client::human;
 
 pub(crate) use backup::{BackupArgs, BackupCommand, KeyArgs, RestoreArgs};
 pub(crate) use bench::{BenchArgs, Protocol, Target};
 pub(crate) use bucket::BucketCommand;
 pub(crate) use cluster::{ClusterCommand, StatusArgs};
+pub(crate) use endpoints::Endpoints;
 pub(crate) use object::{DeleteArgs, DuArgs, GetArgs, KeysArgs, LocateArgs, PutArgs, WatchArgs};
 pub(crate) use serve::ServeArgs;
 pub(crate) use strong::{AddArgs, LockArgs};
@@ -225,10 +227,10 @@ fn named(arguments: &[OsString]) -> (clap::Command, usize) {
 /// Whom to talk to, and how to print.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Connection {
-    /// The node to connect to; any member will do
-    #[arg(long, value_name = "URL", env = "STATOR_ENDPOINT")]
+    /// The node to connect to; any member will do. Of several, one that is ready is used
+    #[arg(long, value_name = "URL,…", env = "STATOR_ENDPOINT")]
     #[arg(default_value = "http://127.0.0.1:7411", global = true)]
-    pub(crate) endpoint: Endpoint,
+    pub(crate) endpoint: Vec<Endpoints>,
     /// Print JSON: one document, or one line per item
     #[arg(long, global = true)]
     pub(crate) json: bool,

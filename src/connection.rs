@@ -1,4 +1,6 @@
-//! Creates clients for the node that a command names.
+//! Creates clients for the nodes that a command names.
+
+mod probe;
 
 use std::io::IsTerminal;
 use std::sync::Once;
@@ -10,7 +12,8 @@ use stator_client::{
     password_of_environment,
 };
 
-use crate::cli::{Certificates, Connection};
+pub(crate) use self::probe::choose;
+use crate::cli::{Certificates, Connection, Endpoints};
 use crate::config::{admin_token_of_environment, client_key_of_environment};
 use crate::failure::Failure;
 use crate::key_format::show;
@@ -30,27 +33,30 @@ pub(crate) fn warn_of_outer_spaces(password: &str) {
 }
 
 impl Connection {
-    pub(crate) fn client(&self) -> Result<Client, Failure> {
-        Ok(Client::new(self.endpoint()?))
+    /// A client for one of the nodes.
+    pub(crate) async fn client(&self) -> Result<Client, Failure> {
+        choose(&self.endpoints()?).await
     }
 
-    /// The endpoint for this user. Without one, the environment's secret or client key proves who the client is if a node
-    /// asks.
-    fn endpoint(&self) -> Result<Endpoint, Failure> {
-        let endpoint = self.certificates.on(self.endpoint.clone())?;
+    /// The endpoints for this user; at least one. Without a user, the environment's secret or client key proves who the
+    /// client is if a node asks.
+    pub(crate) fn endpoints(&self) -> Result<Vec<Endpoint>, Failure> {
+        let named = self.endpoint.iter().flat_map(|Endpoints(list)| list);
+        let named = named.map(|endpoint| self.certificates.on(endpoint.clone()));
+        let named: Vec<Endpoint> = named.collect::<Result<_, _>>()?;
         let credentials = self.credentials()?;
         if let Some(Credentials::Password { password, .. }) = &credentials {
             warn_of_outer_spaces(password);
         }
-        Ok(match (credentials, admin_token_of_environment()) {
-            (Some(credentials), _) => endpoint.signed_in(credentials),
-            (None, Ok(Some(token))) => endpoint.or_token(token),
-            // Neither is needed where no node asks for it.
-            (None, _) => match client_key_of_environment() {
-                Ok(Some(key)) => endpoint.or_token(key.token()),
-                _ => endpoint,
-            },
-        })
+        // Neither is needed where no node asks for it.
+        let token = admin_token_of_environment().ok().flatten();
+        let token = token.or_else(|| Some(client_key_of_environment().ok()??.token()));
+        let signed_in = |endpoint: Endpoint| match (&credentials, &token) {
+            (Some(credentials), _) => endpoint.signed_in(credentials.clone()),
+            (None, Some(token)) => endpoint.or_token(token.clone()),
+            (None, None) => endpoint,
+        };
+        Ok(named.into_iter().map(signed_in).collect())
     }
 
     fn credentials(&self) -> Result<Option<Credentials>, Failure> {
@@ -77,13 +83,17 @@ impl Connection {
     }
 
     /// A client for the cluster: native if the environment has the client key, otherwise over HTTP.
-    pub(crate) fn ring_client(&self) -> Result<RingClient, Failure> {
+    pub(crate) async fn ring_client(&self) -> Result<RingClient, Failure> {
         let key = client_key_of_environment()?;
-        Ok(RingClient::new(RingOptions::new(self.endpoint()?).with_key(key)))
+        let endpoints = self.endpoints()?;
+        let first = choose(&endpoints).await?.endpoint().clone();
+        let others = endpoints.into_iter().filter(|endpoint| *endpoint != first);
+        let options = others.fold(RingOptions::new(first.clone()), RingOptions::and_endpoint);
+        Ok(RingClient::new(options.with_key(key)))
     }
 
     /// A strong bucket.
-    pub(crate) fn strong(
+    pub(crate) async fn strong(
         &self,
         name: Bytes,
         timeout: Option<Duration>,
@@ -93,22 +103,25 @@ impl Connection {
             return Err(Failure::usage(text)
                 .try_next("choose a bucket whose name begins with strong., such as strong.jobs"));
         }
-        let bucket = self.ring_client()?.strong(name);
+        let bucket = self.ring_client().await?.strong(name);
         Ok(match timeout {
             Some(timeout) => bucket.with_timeout(timeout),
             None => bucket,
         })
     }
 
-    /// A client with administration rights. These extend beyond loopback if the environment has the
-    /// cluster's secret.
-    pub(crate) fn administrator(&self) -> Result<Client, Failure> {
-        let client = self.client()?;
-        Ok(match admin_token_of_environment()? {
-            Some(token) => client.with_admin_token(token),
-            None => client,
-        })
+    /// A client with administration rights.
+    pub(crate) async fn administrator(&self) -> Result<Client, Failure> {
+        as_administrator(self.client().await?)
     }
+}
+
+/// Adds administration rights. These extend beyond loopback if the environment has the cluster's secret.
+pub(crate) fn as_administrator(client: Client) -> Result<Client, Failure> {
+    Ok(match admin_token_of_environment()? {
+        Some(token) => client.with_admin_token(token),
+        None => client,
+    })
 }
 
 impl Certificates {

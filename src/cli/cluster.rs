@@ -73,6 +73,12 @@ pub(crate) enum ClusterCommand {
         /// Nodes whose data may be lost; required if the plan says DANGER
         #[arg(long, value_name = "NODE,…", value_delimiter = ',')]
         give_up: Vec<String>,
+        /// Return only when all partitions have moved, and the next change can be committed
+        #[arg(long)]
+        wait: bool,
+        /// Fail if that takes longer; the change goes on [default: no limit]
+        #[arg(long, value_name = "TIME", requires = "wait", value_parser = crate::cli::time)]
+        timeout: Option<Duration>,
         #[command(flatten)]
         connection: Connection,
     },

@@ -12,9 +12,9 @@ pub(super) async fn run(args: AddArgs) -> Ended {
     let (bucket, key) = args.object.name()?;
     let is_strong = bucket.starts_with(b"strong.");
     let added = if is_strong {
-        args.connection.strong(bucket, args.timeout)?.add(key, args.number).await
+        args.connection.strong(bucket, args.timeout).await?.add(key, args.number).await
     } else {
-        let mut object = args.connection.ring_client()?.typed(bucket, key);
+        let mut object = args.connection.ring_client().await?.typed(bucket, key);
         if let Some(timeout) = args.timeout {
             object = object.with_timeout(timeout);
         }

@@ -85,7 +85,7 @@ async fn make(args: &BackupArgs) -> Ended {
             "see `stator backup --help` and `stator restore --help`; for a new folder of that name, write ./{place}"
         )));
     }
-    let client = args.connection.administrator()?;
+    let client = args.connection.administrator().await?;
     let target = Target::create(&place, access(&args.key, &args.connection)).await?;
     let stop = StopSignals::listen()?.first();
     let bar = files::progress_bar(Some(1));

@@ -37,7 +37,7 @@ pub(super) async fn run(command: BucketCommand) -> Ended {
     let (document, json) = match command {
         BucketCommand::List(connection) => return list(&connection).await,
         BucketCommand::Get { bucket, connection } => {
-            (connection.client()?.bucket(bucket.as_bytes()).await?, connection.json)
+            (connection.client().await?.bucket(bucket.as_bytes()).await?, connection.json)
         }
         BucketCommand::Set { bucket, settings, connection } => {
             let name = bucket.as_bytes();
@@ -46,7 +46,7 @@ pub(super) async fn run(command: BucketCommand) -> Ended {
                 .into_iter()
                 .map(|(name, text)| (name.clone(), value(&name, &text)))
                 .collect();
-            let client = connection.administrator()?;
+            let client = connection.administrator().await?;
             let document = match client.set_bucket(name, &settings).await? {
                 Some(document) => document,
                 None => client.bucket(name).await?,
@@ -75,7 +75,7 @@ fn is_a_name(bucket: &str) -> Result<(), Failure> {
 
 /// Lists all buckets, with how much they have. Exit status 1 means that some may be missing.
 async fn list(connection: &Connection) -> Ended {
-    let client = connection.client()?;
+    let client = connection.client().await?;
     let mut list = client.buckets().await?;
     let stored = client.stored().await.unwrap_or_else(|error| {
         // Nodes of the first release don't count objects.

@@ -7,11 +7,15 @@ mod rescue;
 mod safe_to_stop;
 mod staleness;
 mod status;
+mod wait;
+
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use stator_client::{Committed, StageRequest, StalenessQuery};
 
-use crate::cli::{ClusterCommand, Connection};
+use crate::cli::{ClusterCommand, Connection, Endpoints};
+use crate::connection::{as_administrator, choose};
 use crate::failure::{Ended, Exit, Failure};
 use crate::output;
 
@@ -28,8 +32,9 @@ pub(super) async fn run(command: ClusterCommand) -> Ended {
             staleness::run(StalenessQuery { n, r, w, dw, after_ms: after }, connection).await
         }
         ClusterCommand::Plan(connection) => plan::run(connection).await,
-        ClusterCommand::Commit { version, digest, give_up, connection } => {
-            commit((version, digest), &give_up, connection).await
+        ClusterCommand::Commit { version, digest, give_up, wait, timeout, connection } => {
+            let wait = wait.then_some(timeout.unwrap_or(Duration::MAX));
+            commit((version, digest), &give_up, wait, connection).await
         }
         ClusterCommand::Discard(connection) => discard(connection).await,
         ClusterCommand::Leave { node, connection } => {
@@ -61,9 +66,11 @@ pub(super) async fn run(command: ClusterCommand) -> Ended {
 async fn commit(
     (version, digest): (u64, Option<String>),
     give_up: &[String],
+    wait: Option<Duration>,
     connection: Connection,
 ) -> Ended {
-    let client = connection.administrator()?;
+    let endpoints = connection.endpoints()?;
+    let client = as_administrator(choose(&endpoints).await?)?;
     let committed = match (digest, give_up) {
         (Some(digest), nodes) => client.commit_reviewed(version, &digest, nodes).await?,
         (None, []) => client.commit(version).await?,
@@ -74,11 +81,24 @@ async fn commit(
     } else {
         output::line(&said(version, &committed))?;
     }
+    if let Some(timeout) = wait {
+        // Then only the change in progress can be waited for.
+        let is_committed = !committed.document.contains_key("declared_dead");
+        let version = if is_committed { version } else { version.saturating_sub(1) };
+        wait::until_settled(client, &endpoints, version, timeout).await?;
+        if !connection.json {
+            output::line(&format!("ring version {version} is settled"))?;
+        }
+    }
     Ok(Exit::Done)
 }
 
 async fn recover(connection: Connection) -> Ended {
-    let recovered = connection.administrator()?.recover().await?;
+    if connection.endpoint.iter().map(|Endpoints(list)| list.len()).sum::<usize>() > 1 {
+        return Err(Failure::usage("recover keeps only the members that one node can reach, and several endpoints are named")
+            .try_next("name the node that is to continue with --endpoint"));
+    }
+    let recovered = connection.administrator().await?.recover().await?;
     if connection.json {
         output::json(&recovered)?;
     } else if let Some(version) = recovered.document.get("ring_version").and_then(Value::as_u64) {
@@ -111,7 +131,7 @@ fn said(version: u64, committed: &Committed) -> String {
 }
 
 async fn discard(connection: Connection) -> Ended {
-    let client = connection.administrator()?;
+    let client = connection.administrator().await?;
     // Changes that can't be planned must still be discarded.
     let staged = client.plan().await.map(|plan| plan.changes).unwrap_or_default();
     client.discard().await?;
@@ -129,7 +149,7 @@ async fn discard(connection: Connection) -> Ended {
 
 /// A dead member leaves the ring with the next commit. One that is leaving already is only no longer waited for.
 async fn remove(dead: String, connection: Connection) -> Ended {
-    let client = connection.administrator()?;
+    let client = connection.administrator().await?;
     client.stage(&StageRequest::Remove { node: dead.clone() }).await?;
     if client.plan().await.is_ok_and(|plan| plan.changes.is_empty()) {
         return done(&connection, &format!("the change in progress no longer waits for {dead}"));
@@ -138,7 +158,7 @@ async fn remove(dead: String, connection: Connection) -> Ended {
 }
 
 async fn stage(change: StageRequest, connection: Connection) -> Ended {
-    connection.administrator()?.stage(&change).await?;
+    connection.administrator().await?.stage(&change).await?;
     done(&connection, STAGED)
 }
 
@@ -147,7 +167,7 @@ async fn give_up(dead: &str, named: &str, connection: Connection) -> Ended {
         let text = format!("--give-up {named} and --dead {dead} must name the same node");
         return Err(Failure::usage(text));
     }
-    connection.administrator()?.give_up(dead).await?;
+    connection.administrator().await?.give_up(dead).await?;
     done(
         &connection,
         "staged; if the node was leaving, it is no longer waited for. See `stator cluster plan`",

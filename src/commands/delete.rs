@@ -12,13 +12,13 @@ use crate::output;
 pub(super) async fn run(args: DeleteArgs) -> Ended {
     let (bucket, key) = args.object.name()?;
     if let Some(conditions) = args.conditional.conditions(false, &args.write, &bucket) {
-        let strong = args.connection.strong(bucket.clone(), args.write.patience.timeout)?;
+        let strong = args.connection.strong(bucket.clone(), args.write.patience.timeout).await?;
         let decided = strong.delete_if(&key, conditions).await?;
         return put::told(decided, "deleted", (&bucket, &key), args.connection.json);
     }
     let name = ObjectName { bucket: &bucket, key: &key };
     let (context, options) = (args.write.context(), args.write.options());
-    let client = args.connection.ring_client()?;
+    let client = args.connection.ring_client().await?;
     let (written, versions) =
         client.write(name, Change::Delete, context.as_ref(), &options).await?;
     if args.connection.json {

@@ -16,7 +16,7 @@ use crate::output;
 pub(super) const COLUMNS: [&str; 4] = ["objects", "size", "in conflict", "deleted"];
 
 pub(super) async fn run(args: DuArgs) -> Ended {
-    let client = args.connection.client()?;
+    let client = args.connection.client().await?;
     let Some(bucket) = &args.bucket else { return buckets(&client, args.connection.json).await };
     let prefix = args.prefix.as_deref().map(|prefix| args.key_format.read(prefix)).transpose()?;
     let prefix = prefix.unwrap_or_default();

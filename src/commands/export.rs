@@ -29,7 +29,7 @@ pub(super) async fn run(args: ExportArgs) -> Ended {
     }
     note_if_named_like_a_file(&args);
     let started = Instant::now();
-    let client = args.connection.client()?;
+    let client = args.connection.client().await?;
     let owners = Arc::new(Owners::find(&client).await?);
     let defaults = properties::defaults(&client).await?;
     let list = if args.all { Some(client.buckets().await?) } else { None };

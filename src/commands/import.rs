@@ -42,7 +42,7 @@ pub(super) async fn run(args: ImportArgs) -> Ended {
         (Source::Folder, Some(bucket)) => return folder::run(args, bucket).await,
         (source, bucket) => (source, bucket),
     };
-    let client = args.connection.client()?;
+    let client = args.connection.client().await?;
     client.ready().await?;
     let tls = args.connection.certificates.read()?;
     let (path, encoding) = (args.source.clone(), args.encoding);

@@ -21,7 +21,7 @@ pub(super) async fn run(args: KeysArgs) -> Ended {
     // Only a listing of everything says that a bucket is empty.
     let is_whole = args.limit != Some(0) && args.after.is_none() && args.include.is_none();
     let query = KeysQuery { limit: args.limit, after: args.after, include: args.include };
-    let mut keys = args.connection.client()?.keys(args.bucket.as_bytes(), query);
+    let mut keys = args.connection.client().await?.keys(args.bucket.as_bytes(), query);
     let (mut listed, mut encoded) = (0_u64, 0_u64);
     while let Some(entry) = next(&mut keys).await? {
         listed += 1;

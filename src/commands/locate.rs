@@ -9,7 +9,7 @@ use crate::output;
 pub(super) async fn run(args: LocateArgs) -> Ended {
     let (bucket, key) = args.object.name()?;
     let name = ObjectName { bucket: &bucket, key: &key };
-    let found = args.connection.client()?.locate(name).await?;
+    let found = args.connection.client().await?.locate(name).await?;
     if args.connection.json {
         output::json(&found)?;
         return Ok(Exit::Done);

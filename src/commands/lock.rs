@@ -29,7 +29,7 @@ const GRACE: Duration = Duration::from_secs(5);
 pub(super) async fn run(args: LockArgs) -> Ended {
     let (bucket, key) = args.object.name()?;
     let shown = format!("{}/{}", show(&bucket), show(&key));
-    let bucket = args.connection.strong(bucket, args.wait.filter(|wait| !wait.is_zero()))?;
+    let bucket = args.connection.strong(bucket, args.wait.filter(|wait| !wait.is_zero())).await?;
     let mut signals = StopSignals::listen()?;
     let lock = tokio::select! {
         lock = take(&bucket, &key, &shown, &args) => lock?,

@@ -23,12 +23,12 @@ pub(super) async fn run(args: PutArgs) -> Ended {
         ttl: args.ttl,
     };
     if let Some(conditions) = args.conditional.conditions(args.if_absent, &args.write, &bucket) {
-        let strong = args.connection.strong(bucket.clone(), args.write.patience.timeout)?;
+        let strong = args.connection.strong(bucket.clone(), args.write.patience.timeout).await?;
         let decided = strong.put_if(&key, object, conditions).await?;
         return told(decided, "stored", (&bucket, &key), args.connection.json);
     }
     let name = ObjectName { bucket: &bucket, key: &key };
-    let client = args.connection.ring_client()?;
+    let client = args.connection.ring_client().await?;
     let (context, options) = (args.write.context(), args.write.options());
     let (written, versions) =
         client.write(name, Change::Put(object), context.as_ref(), &options).await?;

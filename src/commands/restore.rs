@@ -24,12 +24,12 @@ pub(super) async fn run(args: RestoreArgs) -> Ended {
     let time = backup.began();
     let parts: Vec<Part> = args.only.iter().map(|text| Part::of(text)).collect();
     check_buckets(&backup, &parts)?;
-    let client = args.connection.administrator()?;
+    let client = args.connection.administrator().await?;
     client.ready().await?;
     prepare(&client, &backup, &parts).await?;
     let restore = Arc::new(Restore {
         client: client.clone(),
-        ring: args.connection.ring_client()?,
+        ring: args.connection.ring_client().await?,
         replaces: args.replace,
     });
     let stop = StopSignals::listen()?.first();

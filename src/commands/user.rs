@@ -15,7 +15,7 @@ use crate::{output, prompt};
 pub(super) async fn run(command: UserCommand) -> Ended {
     let (document, json) = match command {
         UserCommand::List(connection) => {
-            let document = connection.administrator()?.users().await?;
+            let document = connection.administrator().await?.users().await?;
             if connection.json {
                 output::json(&document)?;
             } else {
@@ -27,7 +27,7 @@ pub(super) async fn run(command: UserCommand) -> Ended {
             return Ok(Exit::Done);
         }
         UserCommand::Remove { name, connection, .. } => {
-            let client = connection.administrator()?;
+            let client = connection.administrator().await?;
             if let Some(name) = name {
                 client.remove_user(&name).await?;
                 warn_without_administrator(&client, None).await;
@@ -43,7 +43,7 @@ pub(super) async fn run(command: UserCommand) -> Ended {
             if changes.password.is_none() && !changes.token && !is_reserved {
                 changes.password = Some(asked_for(&name)?);
             }
-            let client = connection.administrator()?;
+            let client = connection.administrator().await?;
             let user = client.add_user(&name, &changes).await?;
             warn_without_administrator(&client, Some(&user)).await;
             (user, connection.json)
@@ -60,7 +60,7 @@ pub(super) async fn run(command: UserCommand) -> Ended {
                     "name it, such as --grant read:carts; `stator user set --help` lists all",
                 ));
             }
-            let client = connection.administrator()?;
+            let client = connection.administrator().await?;
             let user = client.set_user(&name, &changes).await?;
             warn_without_administrator(&client, Some(&user)).await;
             (user, connection.json)

@@ -14,7 +14,7 @@ const NAMED: usize = 8;
 
 /// Asks every node until the cluster has converged or the time is up.
 pub(super) async fn run(args: VerifyArgs) -> Ended {
-    let verdict = until_converged(&args.connection.client()?, args.timeout).await?;
+    let verdict = until_converged(&args.connection.client().await?, args.timeout).await?;
     if args.connection.json {
         output::json(&document(&verdict))?;
     } else {

@@ -46,7 +46,7 @@ pub(super) async fn run(args: WatchArgs) -> Ended {
             "note: the slash counts as a part of the bucket's name; for a prefix, run `stator watch {name} {rest}`"
         );
     }
-    let mut changes = args.connection.client()?.changes(bucket, query);
+    let mut changes = args.connection.client().await?.changes(bucket, query);
     let (mut has_begun, mut notices) = (false, Notices::default());
     loop {
         let event = match changes.next().await {

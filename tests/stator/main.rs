@@ -18,6 +18,7 @@ mod credential_files;
 mod crowd;
 mod demo;
 mod durability;
+mod endpoints;
 mod file_modes;
 mod files;
 mod guarded;

@@ -12,7 +12,7 @@ use crate::failure::{Ended, Exit};
 use crate::output;
 
 pub(super) async fn run(connection: Connection) -> Ended {
-    let plan = connection.client()?.plan().await?;
+    let plan = connection.client().await?.plan().await?;
     if connection.json {
         output::json(&plan)?;
         return Ok(Exit::Done);

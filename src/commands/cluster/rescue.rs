@@ -63,7 +63,7 @@ struct Rescue {
 
 /// Copies data that only exists in this data directory back to the cluster.
 pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection) -> Ended {
-    let client = connection.administrator()?;
+    let client = connection.administrator().await?;
     client.ready().await?;
     let mut remains = Remains::open(data).map_err(|error| {
         Failure::new(error.to_string())

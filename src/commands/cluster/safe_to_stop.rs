@@ -11,7 +11,7 @@ use crate::verify::until_safe_to_stop;
 
 /// Answers with the exit status, and explains why the node can't be stopped.
 pub(super) async fn run(node: &str, within: Duration, connection: Connection) -> Ended {
-    let client = connection.client()?;
+    let client = connection.client().await?;
     let Some(found) = until_safe_to_stop(&client, node, within).await? else {
         return Err(Failure::new(format!("{node} is not a member of this cluster"))
             .try_next("see `stator cluster status`; a node that has left can be stopped"));

@@ -10,7 +10,7 @@ use crate::output;
 
 /// Asks every member and shows their joint estimate.
 pub(super) async fn run(query: StalenessQuery, connection: Connection) -> Ended {
-    let client = connection.client()?;
+    let client = connection.client().await?;
     // An invalid query is reported once here, not as a fault of every node.
     client.staleness(&query).await?;
     let question = async |client: Client| client.staleness(&query).await;

@@ -16,6 +16,7 @@ use stator_tool::survey::{Survey, Surveyed};
 use super::legacy::{self, LegacyBucket};
 use super::machines::{self, MachineFault};
 use crate::cli::Connection;
+use crate::connection::choose;
 use crate::failure::{Ended, Exit, Failure};
 use crate::output;
 
@@ -25,8 +26,9 @@ const GROUPS: usize = 4;
 
 /// Shows the members and their state; with `watch`, repeatedly.
 pub(super) async fn run(watch: bool, connection: Connection) -> Ended {
-    let client = connection.client()?;
+    let endpoints = connection.endpoints()?;
     loop {
+        let client = choose(&endpoints).await?;
         let (survey, legacy) = tokio::join!(machines::survey(&client), legacy::find(&client));
         let (survey, faults) = survey?;
         if watch && !connection.json && std::io::stdout().is_terminal() {

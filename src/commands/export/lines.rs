@@ -32,7 +32,7 @@ pub(super) fn are_wanted(args: &ExportArgs) -> bool {
 /// Writes every object of the bucket, or of all buckets.
 pub(super) async fn run(args: ExportArgs) -> Ended {
     let started = Instant::now();
-    let client = args.connection.client()?;
+    let client = args.connection.client().await?;
     let defaults = properties::defaults(&client).await?;
     let list = if args.all { Some(client.buckets().await?) } else { None };
     let mut buckets = Vec::new();

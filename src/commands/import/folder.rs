@@ -10,6 +10,7 @@ use stator_client::human::counted;
 use super::totals::GRANT;
 use crate::cli::ImportArgs;
 use crate::commands::files::{self, Bar};
+use crate::connection::as_administrator;
 use crate::failure::{Ended, Exit, Failure};
 use crate::output;
 
@@ -18,13 +19,13 @@ pub(super) async fn run(args: ImportArgs, bucket: Bytes) -> Ended {
     let started = Instant::now();
     let connection = &args.connection;
     let folder = Folder::scan(&args.source, &args.exclude)?;
-    let client = connection.client()?;
+    let client = connection.client().await?;
     client.ready().await?;
     properties::restore(
         &bucket,
         &args.source,
-        || connection.client(),
-        || connection.administrator(),
+        || Ok(client.clone()),
+        || as_administrator(client.clone()),
     )
     .await?;
     let bar = Bar::new(Some(folder.files()));

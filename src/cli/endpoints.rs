@@ -1,0 +1,46 @@
+//! The value of `--endpoint`.
+
+use std::str::FromStr;
+
+use stator_client::{Endpoint, InvalidEndpoint};
+
+/// One endpoint, or several separated by commas.
+#[derive(Clone, Debug)]
+pub(crate) struct Endpoints(pub(crate) Vec<Endpoint>);
+
+impl FromStr for Endpoints {
+    type Err = InvalidEndpoint;
+
+    fn from_str(text: &str) -> Result<Self, InvalidEndpoint> {
+        // The password of a single endpoint may have commas.
+        if text.split_once('@').is_some_and(|(_, address)| !address.contains([',', '@']))
+            && let Ok(endpoint) = text.parse()
+        {
+            return Ok(Self(vec![endpoint]));
+        }
+        text.split(',').map(|text| text.trim().parse()).collect::<Result<_, _>>().map(Self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commas_separate_endpoints_except_in_the_password_of_a_single_one() {
+        for (text, expected) in [
+            ("http://a:1", "a:1"),
+            ("http://a:1, https://b,:3", "a:1 b:443 127.0.0.1:3"),
+            ("http://ann:1,2@a:1", "a:1"),
+            ("http://a:1,http://ann:x@b:2", "a:1 b:2"),
+            ("ann:x@a:1,ann:x@b:2", "a:1 b:2"),
+        ] {
+            let Endpoints(endpoints) = text.parse().expect("valid");
+            let addresses: Vec<_> = endpoints.iter().map(Endpoint::authority).collect();
+            assert_eq!(addresses.join(" "), expected, "{text}");
+        }
+        for text in ["", ",", "http://a:1,", "http://a:1,b", "a,b:2"] {
+            assert!(text.parse::<Endpoints>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! `stator cluster commit --wait`: follows a change of the ring to its end.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use stator_client::{Client, ClientError, ClusterDocument, Endpoint, TransitionDocument};
+use tokio::time::{Instant, sleep};
+
+use crate::failure::Failure;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// How long all nodes may be unreachable.
+const MAX_OUTAGE: Duration = Duration::from_mins(1);
+const ADVICE: &str = "the commit stands; follow it with `stator cluster status --watch`";
+
+/// Waits until a node reports the ring of this version as settled. The first node may be the one that leaves, so
+/// the other endpoints and the members take over.
+pub(super) async fn until_settled(
+    first: Client,
+    endpoints: &[Endpoint],
+    version: u64,
+    timeout: Duration,
+) -> Result<(), Failure> {
+    let mut nodes = VecDeque::from([first]);
+    add(&mut nodes, endpoints.iter().cloned());
+    let began = Instant::now();
+    let (mut answered, mut reported) = (began, began);
+    loop {
+        let state = match nodes[0].cluster().await {
+            Ok(cluster) if is_settled(&cluster, version) => return Ok(()),
+            Ok(cluster) => {
+                answered = Instant::now();
+                let endpoint = nodes[0].endpoint().clone();
+                let members = cluster.members.iter();
+                add(&mut nodes, members.filter_map(|member| endpoint.of_member(&member.http).ok()));
+                if let Some(transition) = &cluster.transition {
+                    progress(transition)
+                } else {
+                    nodes.rotate_left(1);
+                    format!("{endpoint} has not learned of it yet")
+                }
+            }
+            Err(error) if is_denied(&error) || answered.elapsed() >= MAX_OUTAGE => {
+                let text =
+                    format!("can't learn whether ring version {version} is settled: {error}");
+                return Err(Failure::new(text).try_next(ADVICE));
+            }
+            Err(error) => {
+                nodes.rotate_left(1);
+                error.to_string()
+            }
+        };
+        if began.elapsed() >= timeout {
+            let timeout = humantime::format_duration(timeout);
+            let text = format!("ring version {version} is not settled after {timeout}: {state}");
+            return Err(Failure::new(text).try_next(ADVICE));
+        }
+        if reported.elapsed() >= REPORT_INTERVAL {
+            reported = Instant::now();
+            anstream::eprintln!("note: {state}");
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn add(nodes: &mut VecDeque<Client>, endpoints: impl Iterator<Item = Endpoint>) {
+    for endpoint in endpoints {
+        if nodes.iter().all(|node| node.endpoint().authority() != endpoint.authority()) {
+            nodes.push_back(Client::new(endpoint));
+        }
+    }
+}
+
+/// A later change can begin only after this one has ended.
+fn is_settled(cluster: &ClusterDocument, version: u64) -> bool {
+    match &cluster.transition {
+        Some(transition) => transition.version > version,
+        None => cluster.ring_version >= version,
+    }
+}
+
+fn is_denied(error: &ClientError) -> bool {
+    matches!(error, ClientError::Problem(problem) if matches!(problem.status, 401 | 403))
+}
+
+fn progress(transition: &TransitionDocument) -> String {
+    let TransitionDocument { partitions, partitions_left, waits_for, .. } = transition;
+    let left = format!("{partitions_left} of {partitions} partitions are left");
+    if waits_for.is_empty() {
+        left
+    } else {
+        format!("{left}; waiting for {}", waits_for.join(", "))
+    }
+}

@@ -1,0 +1,55 @@
+//! Chooses one of several nodes before a command sends anything else, so that no write is ever sent twice.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use stator_client::{Client, ClientError, Endpoint};
+use tokio::time::sleep;
+
+use crate::failure::Failure;
+
+/// The head start of each node over the next, so that the first is usually the only one asked.
+const STAGGER: Duration = Duration::from_millis(200);
+const MAX_DELAY: Duration = Duration::from_secs(1);
+
+/// A client for the first node to say that it is ready. If none is, one that answers at all will do: it can still show
+/// the cluster's state, or say what is wrong. A single node is not probed.
+pub(crate) async fn choose(endpoints: &[Endpoint]) -> Result<Client, Failure> {
+    if let [only] = endpoints {
+        return Ok(Client::new(only.clone()));
+    }
+    let probe = async |(index, endpoint): (u32, &Endpoint)| {
+        sleep((STAGGER * index).min(MAX_DELAY)).await;
+        let client = Client::new(endpoint.clone());
+        let result = client.ready().await;
+        (index, client, result)
+    };
+    let mut probes: FuturesUnordered<_> = (0..).zip(endpoints).map(probe).collect();
+    let mut failed = Vec::new();
+    while let Some((index, client, result)) = probes.next().await {
+        match result {
+            Ok(()) => return Ok(client),
+            Err(error) => failed.push((index, client, error)),
+        }
+    }
+    failed.sort_by_key(|(index, ..)| *index);
+    if let Some((_, client, _)) = failed.iter().find(|(.., error)| is_not_ready(error)) {
+        return Ok(client.clone());
+    }
+    let cause = |(_, client, error): &(u32, Client, ClientError)| match error {
+        ClientError::Problem(_) => format!("\n  {}: {error}", client.endpoint()),
+        _ => format!("\n  {error}"),
+    };
+    let causes: String = failed.iter().map(cause).collect();
+    let failure =
+        Failure::new(format!("none of the {} endpoints can be used:{causes}", failed.len()));
+    Err(match failed.iter().find_map(|(.., error)| error.advice()) {
+        Some(advice) => failure.try_next(advice),
+        None => failure,
+    })
+}
+
+fn is_not_ready(error: &ClientError) -> bool {
+    matches!(error, ClientError::Problem(problem) if problem.slug == "not-ready")
+}

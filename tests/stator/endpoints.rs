@@ -1,0 +1,113 @@
+//! Commands with several endpoints, and `cluster commit --wait`.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::process::Output;
+use std::sync::mpsc::{Receiver, channel};
+
+use crate::harness::{
+    Cluster, Node, Request, free_ports, run, stator, stderr, stdout, succeeds, until,
+    version_to_commit,
+};
+
+fn with_endpoints(addresses: &[&str], arguments: &[&str]) -> Output {
+    let endpoints: Vec<_> = addresses.iter().map(|address| format!("http://{address}")).collect();
+    let mut command = stator(arguments);
+    command.env("STATOR_ENDPOINT", endpoints.join(","));
+    run(command)
+}
+
+fn dead_address() -> String {
+    format!("127.0.0.1:{}", free_ports(1))
+}
+
+/// A server that gives this response to `/readyz`, and hangs up on other requests, whose first lines it reports.
+fn mock(readyz: String) -> (String, Receiver<String>) {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("it is bound").to_string();
+    let (sender, requests) = channel();
+    std::thread::spawn(move || {
+        for mut socket in listener.incoming().flatten() {
+            let lines = BufReader::new(&socket).lines().map_while(Result::ok);
+            let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+            match head.first() {
+                Some(line) if line.contains("/readyz") => drop(socket.write_all(readyz.as_bytes())),
+                Some(line) => drop(sender.send(line.clone())),
+                None => {}
+            }
+        }
+    });
+    (address, requests)
+}
+
+fn empty_response(status: &str) -> String {
+    format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n")
+}
+
+#[test]
+fn commands_skip_nodes_that_are_dead_silent_or_not_ready() {
+    let (dir, node) = Node::alone(&["--partitions", "8"]);
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let silent_address = silent.local_addr().expect("it is bound").to_string();
+    let (unready, requests) = mock(empty_response("503 Service Unavailable"));
+    let addresses = [&*silent_address, &dead_address(), &unready, &node.http];
+    let cli = |arguments: &[&str]| succeeds(&with_endpoints(&addresses, arguments));
+    cli(&["put", "carts", "a", "milk"]);
+    assert_eq!(cli(&["get", "carts", "a"]).trim(), "milk");
+    assert_eq!(cli(&["add", "strong.counts", "a", "2"]).trim(), "2");
+    assert!(cli(&["cluster", "status"]).contains("n1"));
+    cli(&["backup", dir.path().join("backups").to_str().expect("plain")]);
+    assert_eq!(requests.try_recv().ok(), None);
+
+    let refused = with_endpoints(&addresses, &["cluster", "recover", "--force"]);
+    assert_eq!(refused.status.code(), Some(2), "{}", stderr(&refused));
+
+    let dead = [dead_address(), dead_address()];
+    let failed = with_endpoints(&[&dead[0], &dead[1]], &["put", "carts", "a", "tea"]);
+    assert_eq!(failed.status.code(), Some(1));
+    assert!(dead.iter().all(|address| stderr(&failed).contains(address)), "{}", stderr(&failed));
+}
+
+#[test]
+fn an_indeterminate_write_is_not_repeated_on_another_node() {
+    let [(first, to_first), (second, to_second)] = [(); 2].map(|()| mock(empty_response("200 OK")));
+    let put = with_endpoints(&[&first, &second], &["put", "carts", "a", "milk"]);
+    assert_eq!(put.status.code(), Some(3), "{}", stderr(&put));
+    let requests: Vec<String> = to_first.try_iter().chain(to_second.try_iter()).collect();
+    assert_eq!(requests.len(), 1, "{requests:?}");
+}
+
+#[test]
+fn commit_waits_until_the_ring_is_settled() {
+    let mut cluster = Cluster::founded_with(3, &["--init", "--partitions", "8"]);
+    assert_eq!(cluster.nodes[0].send(&Request::put("/v1/kv/carts/a", "milk")).status, 204);
+    let commit = |node: &Node, staged: &str, flags: &[&str]| {
+        let version = until("it is staged", || {
+            let plan = stdout(&node.cli(&["cluster", "plan"]));
+            version_to_commit(&plan).filter(|_| plan.contains(staged))
+        });
+        node.cli(&[&["cluster", "commit", "--version", &version, "--wait"], flags].concat())
+    };
+    cluster.add(2, &[]);
+    let seed = cluster.nodes[0].peer.clone();
+    cluster.nodes[3].start(&["--join", &seed]);
+    assert!(succeeds(&commit(&cluster.nodes[0], "join n4", &[])).contains("is settled"));
+    let document = Cluster::document(&cluster.nodes[0]).expect("it answers");
+    assert!(document["transition"].is_null(), "{document}");
+
+    // The only endpoint is the node that leaves.
+    cluster.nodes[..4].iter().for_each(Cluster::wait_settled);
+    succeeds(&cluster.nodes[1].cli(&["cluster", "leave", "n2"]));
+    assert!(succeeds(&commit(&cluster.nodes[1], "leave n2", &[])).contains("is settled"));
+
+    // No time is enough for a node that has died since it asked to join.
+    Cluster::wait_settled(&cluster.nodes[0]);
+    cluster.nodes[4].start(&["--join", &seed]);
+    until("n5 asks", || {
+        stdout(&cluster.nodes[0].cli(&["cluster", "plan"])).contains("join n5").then_some(())
+    });
+    cluster.nodes[4].kill();
+    let late = commit(&cluster.nodes[0], "join n5", &["--timeout", "500ms"]);
+    assert_eq!(late.status.code(), Some(1));
+    assert!(stderr(&late).contains("is not settled after 500ms"), "{}", stderr(&late));
+}
