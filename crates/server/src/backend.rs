@@ -65,6 +65,11 @@ pub trait Backend: Send + Sync + 'static {
         NodeStats::default()
     }
 
+    /// Records durably that a complete backup has just ended.
+    fn record_backup(&self) -> Reply<'_, io::Result<()>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// The runtime that serves the next connection best; none if it makes no difference.
     fn runtime(&self) -> Option<Handle> {
         None

@@ -56,6 +56,10 @@ impl Backend for NodeHandle {
         NodeHandle::stats(self)
     }
 
+    fn record_backup(&self) -> Reply<'_, io::Result<()>> {
+        Box::pin(NodeHandle::record_backup(self))
+    }
+
     fn runtime(&self) -> Option<Handle> {
         NodeHandle::shard_runtime(self)
     }
