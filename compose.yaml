@@ -9,13 +9,14 @@
 #
 # Node k answers HTTP at 127.0.0.1:74k1 and Redis clients at 74k2, as in `stator demo`.
 # n1 founds the cluster, and only if all others are there and know of none: should its volume be lost,
-# it starts with the same flags, finds the cluster, and asks for its places.
+# it starts with the same flags, finds the cluster, and asks for its partitions.
+# For TLS, add packaging/compose.tls.yaml.
 
 x-node: &node
   image: stator
   build: .
   restart: unless-stopped
-  # Requests under way are finished first.
+  # Requests in flight are finished first.
   stop_grace_period: 30s
   read_only: true
   cap_drop: [ALL]
@@ -23,8 +24,8 @@ x-node: &node
   environment:
     STATOR_SECRET: ${STATOR_SECRET:?make one with docker run --rm stator secret}
   healthcheck:
-    # Fails as long as the node knows no ring. The image has no shell and no curl.
-    test: ["CMD", "/usr/local/bin/stator", "locate", "default", "health"]
+    # Fails as long as the node knows no ring. The image has no shell and no curl. `operator` signs in with the secret.
+    test: ["CMD", "/usr/local/bin/stator", "locate", "default", "health", "--user", "operator"]
     interval: 10s
     timeout: 5s
     # A damaged store is salvaged before the first answer.

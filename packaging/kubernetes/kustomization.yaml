@@ -1,8 +1,4 @@
-# kubectl create namespace stator
-# kubectl -n stator create secret generic stator --from-literal=secret="$(stator secret)"
-# kubectl apply -k packaging/kubernetes
-# kubectl -n stator exec stator-0 -- stator cluster plan
-# kubectl -n stator exec stator-0 -- stator cluster commit --version 2
+# Create the secrets first, and commit the ring afterwards: see "Kubernetes" in docs/packages.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: stator
@@ -11,6 +7,7 @@ resources:
   - statefulset.yaml
   - disruption-budget.yaml
   - network-policy.yaml
+  - backup.yaml
 images:
   - name: stator
     newName: stator

@@ -1,5 +1,4 @@
-# Nodes speak to each other; clients of this namespace speak HTTP and Redis to them, which is in the clear and
-# without passwords. Nobody else reaches them.
+# Admit an application's namespace with: kubectl label namespace shop stator-client=true
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -9,14 +8,18 @@ spec:
     matchLabels: { app.kubernetes.io/name: stator }
   policyTypes: [Ingress]
   ingress:
+    # Nodes, backups and applications. Native clients use the peer port, with a client key.
     - from:
-        - podSelector:
-            matchLabels: { app.kubernetes.io/name: stator }
+        - podSelector: {}
+        - namespaceSelector:
+            matchLabels: { stator-client: "true" }
       ports:
         - { port: peer }
         - { port: http }
+        - { port: resp }
+    # Prometheus.
     - from:
-        - podSelector: {}
+        - namespaceSelector:
+            matchLabels: { kubernetes.io/metadata.name: monitoring }
       ports:
         - { port: http }
-        - { port: resp }

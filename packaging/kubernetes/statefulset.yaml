@@ -5,11 +5,12 @@ metadata:
   labels: { app.kubernetes.io/name: stator }
 spec:
   serviceName: stator
-  replicas: 5
+  # Two in each of three zones. Keep it a multiple of the number of zones, so that the nodes' shares are equal.
+  replicas: 6
   # All at once: the founder waits for the others, and a pod is ready only after the operator's commit.
   podManagementPolicy: Parallel
   updateStrategy: { type: RollingUpdate }
-  # Time for hints to go home before the next one is replaced.
+  # Time to deliver hints before the next pod is replaced.
   minReadySeconds: 30
   selector:
     matchLabels: { app.kubernetes.io/name: stator }
@@ -17,7 +18,7 @@ spec:
     metadata:
       labels: { app.kubernetes.io/name: stator }
     spec:
-      # Ten seconds until nobody sends requests any more, then what is under way ends and the store closes.
+      # Ten seconds until nobody sends requests any more, then requests in flight end and the store closes.
       terminationGracePeriodSeconds: 75
       automountServiceAccountToken: false
       # A service named stator would put variables named STATOR_… into the environment.
@@ -29,9 +30,17 @@ spec:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
+      # Two pods on one machine could lose two replicas of a key at once.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: { app.kubernetes.io/name: stator }
+      # Machines without this label get no pod: remove the constraint if yours have no zones.
       topologySpreadConstraints:
         - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
+          topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: DoNotSchedule
           labelSelector:
             matchLabels: { app.kubernetes.io/name: stator }
@@ -56,13 +65,17 @@ spec:
               init=false
               if [ "$ordinal" = 0 ]; then init=true; fi
               printf 'init = %s\njoin = [%s]\n' "$init" "$seeds" > "$CONFIG"
+              if [ -n "$ZONE" ]; then printf 'zone = "%s"\n' "$ZONE" >> "$CONFIG"; fi
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: POD_NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             # How many pods there were when the cluster was founded. Leave it when you scale.
-            - { name: FOUNDERS, value: "5" }
+            - { name: FOUNDERS, value: "6" }
+            # Kubernetes 1.35 and later copy this label from the machine. Without it, use `stator cluster zone`.
+            - name: ZONE
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
             - { name: CONFIG, value: /etc/stator/stator.toml }
           resources:
             requests: { cpu: 10m, memory: 16Mi }
@@ -89,22 +102,34 @@ spec:
             # Not as a file: fsGroup would let its group read it, and Stator refuses such a file.
             - name: STATOR_SECRET
               valueFrom: { secretKeyRef: { name: stator, key: secret } }
+            # Nodes reload these files, so a renewed certificate needs no restart.
+            - { name: STATOR_TLS, value: required }
+            - { name: STATOR_TLS_CERT, value: /tls/tls.crt }
+            - { name: STATOR_TLS_KEY, value: /tls/tls.key }
+            - { name: STATOR_TLS_CA, value: /tls/ca.crt }
+            # To standard error, with the pod's log.
+            - { name: STATOR_AUDIT_LOG, value: "-" }
+            # For commands run by `kubectl exec`, which sign in with the cluster secret.
+            - { name: STATOR_ENDPOINT, value: "https://$(STATOR_ADVERTISE):7411" }
+            - { name: STATOR_CACERT, value: /tls/ca.crt }
+            - { name: STATOR_USER, value: operator }
           ports:
             - { name: peer, containerPort: 7410 }
             - { name: http, containerPort: 7411 }
             - { name: resp, containerPort: 7412 }
+          # The probes need no user, and the kubelet doesn't verify certificates.
           # A damaged store is salvaged before the node answers: up to two hours are granted.
           startupProbe:
-            httpGet: { path: /livez, port: http }
+            httpGet: { path: /livez, port: http, scheme: HTTPS }
             periodSeconds: 5
             failureThreshold: 1440
           livenessProbe:
-            httpGet: { path: /livez, port: http }
+            httpGet: { path: /livez, port: http, scheme: HTTPS }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: { path: /readyz, port: http }
+            httpGet: { path: /readyz, port: http, scheme: HTTPS }
             periodSeconds: 5
             timeoutSeconds: 3
           resources:
@@ -114,9 +139,12 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /data }
             - { name: config, mountPath: /etc/stator, readOnly: true }
+            - { name: tls, mountPath: /tls, readOnly: true }
       volumes:
         - name: config
           emptyDir: { medium: Memory, sizeLimit: 1Mi }
+        - name: tls
+          secret: { secretName: stator-tls, defaultMode: 0440 }
   volumeClaimTemplates:
     - metadata:
         name: data
