@@ -1,0 +1,110 @@
+"""The change feed: its events, its position and when to reconnect. Without I/O."""
+
+import json
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Generic, TypeAlias, TypeVar
+from urllib.parse import unquote
+
+from ._route import NoResponse, Request, Response, Route, Send, Sleep, Steps, failure, pause, target
+from ._values import Codec, Entry, Merge, siblings
+from .errors import UnavailableError
+
+T = TypeVar("T")
+
+MAX_SILENCE = 15.0
+"""Nodes send a position at least every 10 s."""
+
+
+@dataclass(frozen=True)
+class Put(Generic[T]):
+    """The key has this state now."""
+
+    key: str
+    entry: Entry[T]
+
+
+@dataclass(frozen=True)
+class Delete:
+    """The key was deleted or has expired."""
+
+    key: str
+
+
+@dataclass(frozen=True)
+class Position:
+    """Save it after processing all earlier events, and pass it as `since` to continue."""
+
+    position: str
+    caught_up: bool
+
+
+Event: TypeAlias = Put[T] | Delete | Position
+
+
+class Feed(Generic[T]):
+    def __init__(
+        self, route: Route, bucket: str, codec: Codec[T], merge: Merge[T] | None, prefix: str, since: str, follow: bool
+    ) -> None:
+        self.has_ended = False
+        self._route = route
+        self._bucket = bucket
+        self._codec = codec
+        self._merge = merge
+        self._query = {"prefix": prefix, "since": since, "follow": str(follow).lower()}
+        self._follow = follow
+        self._node = route.node
+        self._partial = bytearray()
+        self._failures = 0
+        self._deadline = 0.0
+
+    def connect(self) -> Steps[Send]:
+        """The request to stream next."""
+        yield from self.discover()
+        self._node = self._route.node
+        self._partial.clear()
+        return Send(self._node, Request("GET", target("changes", self._bucket, self._query)), MAX_SILENCE)
+
+    def discover(self) -> Steps[None]:
+        return self._route.discover(self._route.timeout / 4)
+
+    def receive(self, chunk: bytes) -> Iterator[Event[T]]:
+        self._partial += chunk
+        if b"\n" not in chunk:
+            return
+        *lines, self._partial = self._partial.split(b"\n")
+        for line in filter(None, lines):
+            event = json.loads(line)
+            # The keys . and .. are sent as queries.
+            key = unquote(event.get("key", "").removeprefix("?key="), errors="surrogateescape")
+            match event["event"]:
+                case "put":
+                    self._failures = 0
+                    yield Put(key, siblings(event["values"], event.get("context", ""), self._codec, self._merge))
+                case "delete":
+                    self._failures = 0
+                    yield Delete(key)
+                case "position":
+                    self._query["since"] = event["position"]
+                    if event["caught_up"]:
+                        self._failures, self.has_ended = 0, not self._follow
+                    yield Position(event["position"], event["caught_up"])
+                case "error":
+                    error = failure(self._node, Response(event.get("status", 503), {}, bytes(line)))
+                    # Otherwise the node cuts the connection next.
+                    if not isinstance(error, UnavailableError):
+                        raise error
+
+    def recover(self, result: Response | NoResponse) -> Steps[None]:
+        """Moves on to the next node, or raises if that won't help or nothing has helped for the client's timeout."""
+        if self.has_ended:
+            return
+        if not self._failures:
+            self._deadline = time.monotonic() + self._route.timeout
+        error = failure(self._node, result)
+        self._route.leave(self._node)
+        if not isinstance(error, UnavailableError) or time.monotonic() >= self._deadline:
+            raise error
+        self._failures += 1
+        yield Sleep(pause(self._failures))

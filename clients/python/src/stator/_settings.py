@@ -1,0 +1,66 @@
+"""Endpoints, credentials and certificates, from arguments or from the command line's variables."""
+
+import os
+import ssl
+from base64 import b64encode
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TypedDict
+from urllib.parse import urlsplit
+
+DEFAULT_ENDPOINT = "http://127.0.0.1:7411"
+
+
+class Options(TypedDict, total=False):
+    """Keyword arguments of a client."""
+
+    token: str
+    user: str
+    password: str
+    cacert: str
+    cert: str
+    cert_key: str
+    timeout: float
+    discover: bool
+
+
+def endpoints(given: str | Sequence[str] | None) -> list[str]:
+    if given is None:
+        given = os.environ.get("STATOR_ENDPOINT") or DEFAULT_ENDPOINT
+    urls = [_endpoint(text.strip()) for text in (given.split(",") if isinstance(given, str) else given)]
+    if len({urlsplit(url).scheme for url in urls}) != 1:
+        raise ValueError("give at least one endpoint, and use either http or https for all of them")
+    return urls
+
+
+def _endpoint(text: str) -> str:
+    url = urlsplit(text if "://" in text else f"http://{text}")
+    if url.scheme not in ("http", "https") or not url.hostname or url.port == 0 or url.path.strip("/") or url.username:
+        raise ValueError(f"an endpoint must look like {DEFAULT_ENDPOINT}, without a path or credentials")
+    return f"{url.scheme}://{url.netloc}"
+
+
+def headers(options: Options) -> dict[str, str]:
+    token, user = options.get("token"), options.get("user")
+    if not token and not user:
+        user = os.environ.get("STATOR_USER")
+    if user:
+        password = options.get("password") or _secret("STATOR_PASSWORD")
+        return {"authorization": "Basic " + b64encode(f"{user}:{password}".encode()).decode()}
+    token = token or _secret("STATOR_TOKEN")
+    return {"authorization": f"Bearer {token.strip()}"} if token else {}
+
+
+def _secret(variable: str) -> str:
+    text, file = os.environ.get(variable, ""), os.environ.get(f"{variable}_FILE")
+    return Path(file).read_text().partition("\n")[0] if file and not text else text
+
+
+def tls(options: Options, scheme: str) -> ssl.SSLContext:
+    if scheme != "https":
+        # Never used; loading the system's CAs is slow.
+        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = ssl.create_default_context(cafile=options.get("cacert") or os.environ.get("STATOR_CACERT") or None)
+    if cert := options.get("cert") or os.environ.get("STATOR_CERT"):
+        context.load_cert_chain(cert, options.get("cert_key") or os.environ.get("STATOR_CERT_KEY") or None)
+    return context

@@ -1,0 +1,189 @@
+"""Counters, sets and maps, without I/O."""
+
+import json
+import os
+import secrets
+import threading
+import time
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, TypeAlias
+
+from ._objects import idempotency_key, is_strong
+from ._route import Request, Route, Steps, target
+from .errors import RefusedError
+
+Field: TypeAlias = "str | int | float | bool | list[str] | dict[str, Field]"
+
+MAX_INCREMENTS_IN_FLIGHT = 32
+"""Each needs a writer id, of which a counter remembers 1,000."""
+MAX_IDLE_COUNTERS = 10_000
+MAX_WRITER_IDLE_MS = 300_000
+"""Half of the time for which nodes accept an id; the rest is for retries."""
+ESCAPE = "base64:"
+RESERVED = ("$min", "$max", "$distinct", "$sketch", "$scores")
+
+
+def _escape(text: str) -> str:
+    is_plain = not text.startswith(ESCAPE) and text not in RESERVED and text.encode(errors="replace").decode() == text
+    return text if is_plain else ESCAPE + b64encode(text.encode(errors="surrogateescape")).decode()
+
+
+def _unescape(text: str) -> str:
+    return b64decode(text[len(ESCAPE) :]).decode(errors="surrogateescape") if text.startswith(ESCAPE) else text
+
+
+def _convert(value: Any, text: Callable[[str], str]) -> Any:
+    if isinstance(value, dict):
+        return {text(name): _convert(field, text) for name, field in value.items()}
+    if isinstance(value, list):
+        return [_convert(member, text) for member in value]
+    return text(value) if isinstance(value, str) else value
+
+
+@dataclass(frozen=True)
+class Tally:
+    """The sum of one writer's increments. Nodes count it once, however often it is sent."""
+
+    writer: str
+    sequence: int
+    total: int
+    since: int
+
+
+class Writers:
+    """The last acknowledged tallies of a client, by counter. Each is used by one increment at a time."""
+
+    def __init__(self) -> None:
+        self._idle: dict[tuple[object, ...], list[Tally]] = {}
+        self._mutex = threading.Lock()
+
+    def add(self, counter: tuple[object, ...], amount: int, send: Callable[[object], Steps[Any]]) -> Steps[Any]:
+        # A forked process must not continue its parent's tallies.
+        counter = (os.getpid(), *counter)
+        now = time.time_ns() // 1_000_000
+        with self._mutex:
+            idle = self._idle.get(counter)
+            last = idle.pop() if idle else None
+        if last is None or now - last.since > MAX_WRITER_IDLE_MS:
+            last = Tally(secrets.token_hex(16), 0, 0, now)
+        tally = Tally(last.writer, last.sequence + 1, last.total + amount, last.since)
+        # After an error the total is in doubt, so the writer is dropped.
+        result = yield from send({"tally": vars(tally)})
+        with self._mutex:
+            self._idle[counter] = [*self._idle.pop(counter, []), Tally(tally.writer, tally.sequence, tally.total, now)]
+            if len(self._idle) > MAX_IDLE_COUNTERS:
+                del self._idle[next(iter(self._idle))]
+        return result
+
+
+class TypedSteps:
+    def __init__(self, route: Route, writers: Writers, bucket: str, key: str) -> None:
+        self._route = route
+        self._writers = writers
+        self._bucket = bucket
+        self._key = key
+
+    def _delete(self) -> Steps[None]:
+        """Deletes the object. Not repeated after a lost response, since that could remove later updates."""
+        yield from self._route.send(Request("DELETE", self._target(), repeatable=False))
+
+    def _expire(self, ttl: int) -> Steps[None]:
+        """Lets the existing object expire in `ttl` seconds."""
+        yield from self._route.send(Request("POST", self._target(renew=ttl)))
+
+    def _target(self, **query: object) -> str:
+        return target("kv", self._bucket, {"key": self._key, **query})
+
+    def _read(self, kind: str, expected: type | tuple[type, ...], **query: object) -> Steps[Any]:
+        response = yield from self._route.send(Request("GET", self._target(**query)))
+        if response.status == 404:
+            return None
+        is_typed = response.headers.get("content-type") == "application/vnd.stator+json"
+        if response.status == 200 and (is_typed or response.body.removeprefix(b"-").isdigit()):
+            value = _convert(json.loads(response.body), _unescape)
+            if isinstance(value, expected):
+                return value
+        raise RefusedError(f"{self._bucket}/{self._key} is not a {kind}: use another key", code="wrong-type")
+
+    def _post(self, update: object) -> Steps[Any]:
+        body = json.dumps(update, allow_nan=False).encode()
+        # Strong buckets promise atomic updates, and these have no id there.
+        repeatable = not is_strong(self._bucket)
+        request = Request("POST", self._target(), {"content-type": "application/json"}, body, repeatable)
+        return _convert(json.loads((yield from self._route.send(request)).body), _unescape)
+
+
+def _check_amount(amount: int) -> None:
+    if not isinstance(amount, int):
+        raise TypeError("an increment must be a whole number: count in a smaller unit, such as cents")
+
+
+class CounterSteps(TypedSteps):
+    def _get(self) -> Steps[int]:
+        """The total; 0 if the counter doesn't exist."""
+        return (yield from self._read("counter", (int, float))) or 0
+
+    def _add(self, amount: int = 1) -> Steps[int]:
+        """Adds exactly once. Returns the total that one replica knows, which is exact only in a strong bucket."""
+        _check_amount(amount)
+        if is_strong(self._bucket):
+            return int((yield from self._route.send(Request("POST", self._target(add=amount), idempotency_key()))).body)
+        return (yield from self._writers.add((self._bucket, self._key), amount, self._post)) or 0
+
+
+class SetSteps(TypedSteps):
+    def _get(self) -> Steps[set[str]]:
+        """All members."""
+        return set((yield from self._read("set", list)) or [])
+
+    def _has(self, member: str) -> Steps[bool]:
+        """Whether this is a member, without reading the others."""
+        return (yield from self._read("set", bool, member=_escape(member))) is not None
+
+    def _add(self, *members: str) -> Steps[None]:
+        """Inserts members. An insertion wins over a concurrent removal."""
+        if members:
+            yield from self._post({"insert": [_escape(member) for member in members]})
+
+    def _remove(self, *members: str) -> Steps[None]:
+        """Removes members."""
+        if members:
+            yield from self._post({"remove": [_escape(member) for member in members]})
+
+
+class MapSteps(TypedSteps):
+    def _get(self) -> Steps[dict[str, Field]]:
+        """All fields."""
+        return (yield from self._read("map", dict)) or {}
+
+    def _field(self, name: str) -> "Steps[Field | None]":
+        """One field, without reading the others."""
+        value: Field | None = yield from self._read("map", object, member=_escape(name))
+        return value
+
+    def _set(self, fields: Mapping[str, Field]) -> Steps[None]:
+        """Replaces these fields, and keeps the others."""
+        if fields:
+            updates = {_escape(name): {"set": _convert(value, _escape)} for name, value in fields.items()}
+            yield from self._post({"fields": updates})
+
+    def _remove(self, *names: str) -> Steps[None]:
+        """Removes fields."""
+        if names:
+            yield from self._post({"fields": {_escape(name): None for name in names}})
+
+    def _add(self, name: str, amount: int = 1) -> Steps[int]:
+        """Adds to a field exactly once, and returns the total that one replica knows."""
+        _check_amount(amount)
+
+        def send(update: object) -> Steps[Any]:
+            return self._post({"fields": {_escape(name): update}})
+
+        if is_strong(self._bucket):
+            fields = yield from send({"add": amount})
+        else:
+            fields = yield from self._writers.add((self._bucket, self._key, name), amount, send)
+        total: int = (fields or {}).get(name, 0)
+        return total

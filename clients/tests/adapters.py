@@ -1,0 +1,169 @@
+"""Gives the async and TypeScript clients the interface of the sync one, so that each scenario is written once."""
+
+import asyncio
+import inspect
+import itertools
+import json
+import os
+import shutil
+import subprocess
+import threading
+from concurrent.futures import Future, ThreadPoolExecutor
+from pathlib import Path
+from types import SimpleNamespace
+
+import stator
+
+WORK = Path(os.environ["STATOR_CLIENTS_DIR"])
+
+
+class Sync:
+    connect = stator.Client
+
+    def add_concurrently(self, counter, times):
+        with ThreadPoolExecutor(100) as pool:
+            list(pool.map(counter.add, [1] * times))
+
+    def close(self):
+        pass
+
+
+class Async:
+    def __init__(self):
+        self.loop = asyncio.new_event_loop()
+        threading.Thread(target=self.loop.run_forever, daemon=True).start()
+
+    def connect(self, *args, **options):
+        return Blocking(self, stator.AsyncClient(*args, **options))
+
+    def add_concurrently(self, counter, times):
+        async def add():
+            await asyncio.gather(*(counter.inner.add(1) for _ in range(times)))
+
+        self.resolve(add())
+
+    def resolve(self, value):
+        if inspect.iscoroutine(value):
+            value = asyncio.run_coroutine_threadsafe(value, self.loop).result()
+        if inspect.isasyncgen(value):
+            return self.iterate(value)
+        return Blocking(self, value) if type(value).__name__.startswith("Async") else value
+
+    def iterate(self, events):
+        async def advance():
+            return await anext(events, None)
+
+        try:
+            yield from iter(lambda: self.resolve(advance()), None)
+        finally:
+            asyncio.run_coroutine_threadsafe(events.aclose(), self.loop)
+
+    def close(self):
+        pass
+
+
+class Blocking:
+    def __init__(self, adapter, inner):
+        self.adapter, self.inner = adapter, inner
+
+    def __getattr__(self, name):
+        value = getattr(self.inner, name)
+        return (lambda *args, **options: self.adapter.resolve(value(*args, **options))) if callable(value) else value
+
+
+class TypeScript:
+    """Calls the client in a Node.js process (bridge.mjs). Functions are passed as their `script`."""
+
+    def __init__(self):
+        script = shutil.copy(Path(__file__).with_name("bridge.mjs"), WORK / "app")
+        self.process = subprocess.Popen(["node", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self.ids, self.pending, self.mutex = itertools.count(), {}, threading.Lock()
+        threading.Thread(target=self.receive, daemon=True).start()
+
+    def connect(self, endpoints, **options):
+        return self.call(0, "connect", endpoints=endpoints, **options)
+
+    def add_concurrently(self, counter, times):
+        self.call(0, "addConcurrently", counter, times)
+
+    def receive(self):
+        for line in self.process.stdout:
+            reply = json.loads(line)
+            self.pending.pop(reply["id"]).set_result(reply)
+        for future in list(self.pending.values()):
+            future.set_exception(AssertionError("the Node.js process has ended"))
+
+    def call(self, handle, method, *args, **options):
+        for name in {"timeout", "wait"} & options.keys():
+            options[f"{name}_ms"] = options.pop(name) * 1000
+        if method == "update" and len(args) == 2:
+            args += (options.pop("merge", None),)
+        if options:
+            args += ({camel_case(name): value for name, value in options.items()},)
+        future, id = Future(), next(self.ids)
+        self.pending[id] = future
+        message = json.dumps({"id": id, "handle": handle, "method": method, "args": args}, default=encode)
+        with self.mutex:
+            self.process.stdin.write(message.encode() + b"\n")
+            self.process.stdin.flush()
+        return self.decode(future.result(180))
+
+    def decode(self, reply):
+        match reply:
+            case {"error": "TypeError", "message": message}:
+                raise ValueError(message)
+            case {"error": name, "message": message}:
+                error = getattr(stator, name, AssertionError)(message)
+                vars(error).update({name: reply.get(name) for name in ("status", "code", "version")})
+                raise error
+            case {"handle": handle}:
+                return Remote(self, handle)
+            case {"set": members}:
+                return set(members)
+            case {"bytes": data}:
+                return bytes(data)
+            case {"event": {"type": "put", "key": key, "value": value}}:
+                return stator.Put(key, SimpleNamespace(value=value))
+            case {"event": {"type": "delete", "key": key}}:
+                return stator.Delete(key)
+            case {"event": {"position": position, "caughtUp": caught_up}}:
+                return stator.Position(position, caught_up)
+        return reply.get("value")
+
+    def close(self):
+        self.process.kill()
+        self.process.wait()
+
+
+def camel_case(name):
+    first, *rest = name.split("_")
+    return first + "".join(word.title() for word in rest)
+
+
+def encode(value):
+    if isinstance(value, Remote):
+        return {"$handle": value.handle}
+    if isinstance(value, bytes):
+        return {"$bytes": list(value)}
+    if value is stator.BYTES or value is stator.latest:
+        return {"$script": "stator.BYTES" if value is stator.BYTES else "stator.latest"}
+    return {"$script": value.script}
+
+
+class Remote:
+    def __init__(self, adapter, handle):
+        self.adapter, self.handle = adapter, handle
+
+    def __getattr__(self, name):
+        if name in ("value", "values", "context", "version", "expires", "token", "held"):
+            return self.adapter.call(self.handle, name)
+        return lambda *args, **options: self.adapter.call(self.handle, name, *args, **options)
+
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        return self.next() or next(iter(()))
+
+    def close(self):
+        self.adapter.call(self.handle, "return")

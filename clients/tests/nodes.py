@@ -1,0 +1,150 @@
+"""Real nodes on loopback, and a proxy that loses responses."""
+
+import contextlib
+import json
+import os
+import random
+import signal
+import socket
+import subprocess
+import threading
+import time
+
+BINARY = os.environ["STATOR_BIN"]
+# No setting of the developer's own cluster may reach the tests.
+for name in [name for name in os.environ if name.startswith("STATOR_") and name != "STATOR_CLIENTS_DIR"]:
+    del os.environ[name]
+
+# Below the ephemeral range, so that no connection takes the port of a killed node.
+PORTS = iter(range(random.randrange(20000, 31000), 32000))
+
+
+def free_address():
+    for port in PORTS:
+        with socket.socket() as probe, contextlib.suppress(OSError):
+            probe.bind(("127.0.0.1", port))
+            return f"127.0.0.1:{port}"
+    raise AssertionError("no free port")
+
+
+def eventually(condition, seconds=90):
+    deadline = time.monotonic() + seconds
+    while not (result := condition()):
+        assert time.monotonic() < deadline, f"still false after {seconds} s: {condition}"
+        time.sleep(0.05)
+    return result
+
+
+class Node:
+    def __init__(self, directory, name, *flags, scheme="http"):
+        self.peer, http = free_address(), free_address()
+        self.url = f"{scheme}://{http}"
+        self.log = directory / f"{name}.log"
+        self.flags = ["--name", name, "--data", directory / name, "--peer", self.peer, "--http", http, "--resp", ""]
+        self.flags += ["--disk-reserve", "1MiB", *flags]
+        self.env = {}
+        self.start()
+
+    def start(self, shards=1):
+        with self.log.open("a") as log:
+            command = [BINARY, "serve", *self.flags, "--shards", str(shards)]
+            self.process = subprocess.Popen(command, stdout=log, stderr=log)
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
+    @contextlib.contextmanager
+    def frozen(self):
+        self.process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self.process.send_signal(signal.SIGCONT)
+
+    def cli(self, *args, check=True):
+        env = os.environ | {"STATOR_ENDPOINT": self.url} | self.env
+        result = subprocess.run([BINARY, *args], env=env, capture_output=True, text=True, timeout=120)
+        assert result.returncode == 0 or not check, result.stderr
+        return result.stdout.strip()
+
+    def document(self, *args):
+        assert self.process.poll() is None, self.log.read_text()
+        return json.loads(self.cli(*args, "--json", check=False) or "{}")
+
+    def await_members(self, count):
+        def states():
+            return [member["state"] for member in self.document("cluster", "status").get("members", [])]
+
+        eventually(lambda: states() == ["up"] * count)
+        eventually(lambda: self.cli("add", "strong.probes", "ready", check=False))
+
+
+@contextlib.contextmanager
+def cluster(directory, size, *flags, scheme="http", env=None):
+    nodes = [Node(directory, "n1", "--init", "--partitions", "8", "--replicas", str(size), *flags, scheme=scheme)]
+    try:
+        first = nodes[0]
+        first.env = env or {}
+        first.await_members(1)
+        for number in range(2, size + 1):
+            nodes.append(Node(directory, f"n{number}", "--join", first.peer))
+        if size > 1:
+            eventually(lambda: len(first.document("cluster", "plan").get("changes", [])) == size - 1)
+            first.cli("cluster", "commit", "--version", str(first.document("cluster", "plan")["version"]))
+            eventually(lambda: all(is_settled(node) for node in nodes))
+        for node in nodes:
+            node.await_members(size)
+        yield nodes
+    finally:
+        for node in nodes:
+            node.kill()
+
+
+def is_settled(node):
+    status = node.document("cluster", "status")
+    return status.get("ring_version", 0) > 1 and not status.get("transition")
+
+
+class LossyProxy:
+    """Forwards to a node, but cuts the connection instead of returning the responses to the next `lose` writes."""
+
+    def __init__(self, node):
+        self.lose = 0
+        self.stop_after_loss = False
+        self.upstream = ("127.0.0.1", int(node.url.rpartition(":")[2]))
+        self.listener = socket.create_server(("127.0.0.1", 0))
+        self.url = f"http://127.0.0.1:{self.listener.getsockname()[1]}"
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def close(self):
+        with contextlib.suppress(OSError):
+            self.listener.shutdown(socket.SHUT_RDWR)
+        self.listener.close()
+
+    def accept(self):
+        with contextlib.suppress(OSError):
+            while True:
+                threading.Thread(target=self.forward, args=self.listener.accept()[:1], daemon=True).start()
+
+    def forward(self, client):
+        is_write = False
+
+        def requests():
+            nonlocal is_write
+            with contextlib.suppress(OSError):
+                while data := client.recv(65536):
+                    if data.startswith((b"GET ", b"PUT ", b"POST ", b"DELETE ")):
+                        is_write = not data.startswith(b"GET ")
+                    server.sendall(data)
+
+        with contextlib.suppress(OSError), client, socket.create_connection(self.upstream) as server:
+            threading.Thread(target=requests, daemon=True).start()
+            while data := server.recv(65536):
+                if is_write and self.lose:
+                    self.lose -= 1
+                    if self.stop_after_loss:
+                        self.close()
+                    break
+                client.sendall(data)
+            client.shutdown(socket.SHUT_RDWR)

@@ -1,0 +1,58 @@
+import { Bucket, type BucketOptions } from "./bucket.js";
+import { Lock, type LockOptions } from "./lock.js";
+import { Route } from "./route.js";
+import type { ClientOptions } from "./settings.js";
+import { Counter, StatorMap, StatorSet, Writers } from "./types.js";
+
+/** A cluster. Share one client in a process. Without options, it uses the variables of the command line. */
+export class Client {
+  readonly #route: Route;
+  readonly #writers = new Writers();
+
+  constructor(options: ClientOptions | string | readonly string[] = {}) {
+    const isEndpoints = typeof options === "string" || Array.isArray(options);
+    this.#route = new Route(isEndpoints ? { endpoints: options } : (options as ClientOptions));
+  }
+
+  /** A bucket of JSON values, or of those of a `codec`. */
+  bucket<T = unknown>(name: string, options: BucketOptions<T> = {}): Bucket<T> {
+    return new Bucket(this.#route, name, options);
+  }
+
+  counter(bucket: string, key: string): Counter {
+    return new Counter(this.#route, this.#writers, bucket, key);
+  }
+
+  set(bucket: string, key: string): StatorSet {
+    return new StatorSet(this.#route, this.#writers, bucket, key);
+  }
+
+  map(bucket: string, key: string): StatorMap {
+    return new StatorMap(this.#route, this.#writers, bucket, key);
+  }
+
+  /** Takes a lock, or throws `LockHeldError`. The caller must release it. */
+  lock(bucket: string, key: string, options: LockOptions = {}): Promise<Lock> {
+    return Lock.acquire(this.#route, bucket, key, options);
+  }
+
+  /** Runs `work` with a lock, and releases it. */
+  async withLock<T>(bucket: string, key: string, options: LockOptions, work: (lock: Lock) => Promise<T>): Promise<T> {
+    const lock = await this.lock(bucket, key, options);
+    let result: T;
+    try {
+      result = await work(lock);
+    } catch (error) {
+      // The work's own error matters more.
+      await lock.release().catch(() => undefined);
+      throw error;
+    }
+    await lock.release();
+    return result;
+  }
+
+  /** Closes all connections. Idle ones don't keep the process alive anyway. */
+  close(): void {
+    this.#route.transport.close();
+  }
+}

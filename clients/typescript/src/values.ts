@@ -1,0 +1,94 @@
+// Values, their encodings and their siblings.
+
+import { SiblingsError } from "./errors.js";
+
+/** Turns siblings, oldest first, into one value. */
+export type Merge<T> = (values: T[]) => T;
+
+/** Converts the values of a bucket to and from bytes. */
+export interface Codec<T> {
+  contentType: string;
+  encode(value: T): Uint8Array | string;
+  decode(bytes: Uint8Array): T;
+}
+
+const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+
+export const TEXT: Codec<string> = {
+  contentType: "text/plain; charset=utf-8",
+  encode: (value) => value,
+  decode: (bytes) => utf8.decode(bytes),
+};
+
+export const BYTES: Codec<Uint8Array> = {
+  contentType: "application/octet-stream",
+  encode: (value) => value,
+  decode: (bytes) => bytes,
+};
+
+export function json<T>(): Codec<T> {
+  return {
+    contentType: "application/json",
+    encode(value) {
+      if (value === undefined) throw new TypeError("undefined can't be stored: return a value, or delete the key");
+      return JSON.stringify(value);
+    },
+    decode: (bytes) => JSON.parse(utf8.decode(bytes)) as T,
+  };
+}
+
+/** A merge function that keeps the sibling written last. */
+export function latest<T>(values: T[]): T {
+  return values.at(-1) as T;
+}
+
+export interface Format<T> {
+  codec: Codec<T>;
+  merge: Merge<T> | undefined;
+}
+
+export interface Sibling {
+  value: string | null;
+  written_at: string;
+  expires_at?: string;
+  deleted?: boolean;
+}
+
+/** The state of a key, as one read saw it. Values are decoded on first use. */
+export class Entry<T> {
+  readonly #format: Format<T>;
+  #values: T[] | undefined;
+
+  constructor(
+    format: Format<T>,
+    readonly raw: Uint8Array[],
+    /** A write with this context replaces these values. */
+    readonly context: string,
+    /** The version of a strong key; 0 if it has no value, in other buckets, and in the feed. */
+    readonly version: number,
+    /** When the last of the values expires (RFC 3339), if all do. */
+    readonly expires: string | undefined,
+  ) {
+    this.#format = format;
+  }
+
+  /** All siblings, oldest first. Empty if the key has no value. */
+  get values(): T[] {
+    return (this.#values ??= this.raw.map((bytes) => this.#format.codec.decode(bytes)));
+  }
+
+  /** The value, merged if there are siblings. */
+  get value(): T | undefined {
+    if (this.raw.length <= 1) return this.values[0];
+    if (this.#format.merge) return this.#format.merge(this.values);
+    throw new SiblingsError(`the key has ${this.raw.length} concurrent values: pass a merge function, or use .values`);
+  }
+}
+
+export function entryOf<T>(format: Format<T>, siblings: Sibling[], context: string): Entry<T> {
+  const live = siblings.filter(({ deleted }) => !deleted);
+  live.sort((a, b) => Date.parse(a.written_at) - Date.parse(b.written_at));
+  const expiries = live.map((sibling) => sibling.expires_at);
+  const raw = live.map(({ value }) => Buffer.from(value ?? "", "base64"));
+  return new Entry(format, raw, context, 0, expiries.every(Boolean) ? expiries.sort().at(-1) : undefined);
+}
