@@ -24,8 +24,8 @@ x-node: &node
   environment:
     STATOR_SECRET: ${STATOR_SECRET:?make one with docker run --rm stator secret}
   healthcheck:
-    # Fails as long as the node knows no ring. The image has no shell and no curl. `operator` signs in with the secret.
-    test: ["CMD", "/usr/local/bin/stator", "locate", "default", "health", "--user", "operator"]
+    # Fails as long as the node knows no ring. The image has no shell and no curl. It signs in with the secret.
+    test: ["CMD", "/usr/local/bin/stator", "locate", "default", "health"]
     interval: 10s
     timeout: 5s
     # A damaged store is salvaged before the first answer.
