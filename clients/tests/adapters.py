@@ -14,7 +14,7 @@ from types import SimpleNamespace
 
 import stator
 
-WORK = Path(os.environ["STATOR_CLIENTS_DIR"])
+WORK = Path(os.environ["CLIENTS_DIR"])
 
 
 class Sync:

@@ -12,7 +12,7 @@ import time
 
 BINARY = os.environ["STATOR_BIN"]
 # No setting of the developer's own cluster may reach the tests.
-for name in [name for name in os.environ if name.startswith("STATOR_") and name != "STATOR_CLIENTS_DIR"]:
+for name in [name for name in os.environ if name.startswith("STATOR_")]:
     del os.environ[name]
 
 # Below the ephemeral range, so that no connection takes the port of a killed node.

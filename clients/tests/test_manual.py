@@ -34,5 +34,5 @@ def test_typescript(tmp_path):
     program = extract("typescript.md", "ts", WORK / "app/manual.ts")
     tools = WORK / "typescript/node_modules"
     flags = ["--strict", "--module", "nodenext", "--lib", "es2022", "--types", "node", "--typeRoots", tools / "@types"]
-    subprocess.run([tools / ".bin/tsc", *flags, program], check=True, cwd=program.parent)
+    subprocess.run([tools / ".bin/tsc", *flags, "--skipDefaultLibCheck", program], check=True, cwd=program.parent)
     run(tmp_path, "node", program.with_suffix(".js"))

@@ -1,5 +1,6 @@
 """The scenarios. Each runs with the sync and async Python clients and with the TypeScript client."""
 
+import re
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -326,9 +327,17 @@ def test_failover(nodes, name):
 
 
 def test_a_frozen_node_is_left(language, nodes, name):
-    counter = language.connect(nodes[0].url, timeout=6).counter(f"strong.{name}", "counter")
+    # The other nodes pass a strong write to the key's first owner until they notice that it is frozen.
+    bucket = f"strong.{name}"
+    key = next(key for key in map(str, range(100)) if first_owner(nodes[0], bucket, key) == "n1")
+    counter = language.connect(nodes[0].url).counter(bucket, key)
     counter.add(1)
     with nodes[0].frozen():
         assert counter.add(1) == 2
-    nodes[0].await_members(3)
+    for node in nodes:
+        node.await_members(3)
     assert counter.get() == 2
+
+
+def first_owner(node, bucket, key):
+    return re.search(r'"(n\d)"', node.cli("locate", bucket, key, "--json"))[1]

@@ -10,6 +10,7 @@ import { type Entry, entryOf, type Format, type Sibling } from "./values.js";
 
 /** Nodes send a position at least every 10 s. */
 const MAX_SILENCE_MS = 15_000;
+const MIN_HEALTHY_MS = 1000;
 
 export interface ChangesOptions {
   prefix?: string;
@@ -75,6 +76,7 @@ export async function* changes<T>(
     try {
       const path = target("changes", bucket, { prefix, since, follow });
       const stream = await route.transport.open(node, { method: "GET", target: path }, MAX_SILENCE_MS, signal);
+      const connected = performance.now();
       if (stream.status !== 200) result = await stream.read();
       for await (const body of lines(stream.chunks)) {
         const line = JSON.parse(body.toString()) as Line;
@@ -84,7 +86,8 @@ export async function* changes<T>(
         }
         const event = eventOf(format, line);
         if (!event) continue;
-        if (event.type !== "position" || event.caughtUp) failures = 0;
+        // Even a feed that fails at once begins with a position.
+        if (event.type !== "position" || event.caughtUp || performance.now() - connected > MIN_HEALTHY_MS) failures = 0;
         yield event;
         if (event.type === "position") {
           if (event.caughtUp && !follow) return;

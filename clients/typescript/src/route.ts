@@ -149,7 +149,10 @@ export class Route {
     // A frozen node keeps its connections open, so one attempt gets only a share of the time.
     let share = timeoutMs / 4;
     let doubt: StatorError | undefined;
+    const silent = new Set<string>();
     for (let attempt = 0; ; attempt++) {
+      // A silent node misses its next turn: each other node may need a failed attempt to notice it too.
+      while (silent.delete(this.node)) this.leave(this.node);
       await this.discover(timeoutMs / 4);
       const node = this.node;
       const left = Math.max(deadline - performance.now(), MIN_PAUSE_MS);
@@ -161,7 +164,10 @@ export class Route {
       if (error instanceof IndeterminateError) doubt = error;
       else if (!(error instanceof UnavailableError)) throw doubt ?? error;
       this.leave(node);
-      if (result instanceof NoResponse && result.timedOut) share *= 1.5;
+      if (result instanceof NoResponse && result.timedOut) {
+        silent.add(node);
+        share *= 1.5;
+      }
       const wait = pause(Math.floor(attempt / this.#nodes.length));
       // A later refusal says nothing about the attempt in doubt.
       if ((doubt && request.atMostOnce) || performance.now() + wait >= deadline) throw doubt ?? error;

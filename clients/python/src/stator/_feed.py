@@ -15,6 +15,7 @@ T = TypeVar("T")
 
 MAX_SILENCE = 15.0
 """Nodes send a position at least every 10 s."""
+MIN_HEALTHY = 1.0
 
 
 @dataclass(frozen=True)
@@ -58,11 +59,12 @@ class Feed(Generic[T]):
         self._partial = bytearray()
         self._failures = 0
         self._deadline = 0.0
+        self._connected = 0.0
 
     def connect(self) -> Steps[Send]:
         """The request to stream next."""
         yield from self.discover()
-        self._node = self._route.node
+        self._node, self._connected = self._route.node, time.monotonic()
         self._partial.clear()
         return Send(self._node, Request("GET", target("changes", self._bucket, self._query)), MAX_SILENCE)
 
@@ -87,8 +89,10 @@ class Feed(Generic[T]):
                     yield Delete(key)
                 case "position":
                     self._query["since"] = event["position"]
-                    if event["caught_up"]:
-                        self._failures, self.has_ended = 0, not self._follow
+                    self.has_ended = event["caught_up"] and not self._follow
+                    # Even a feed that fails at once begins with a position.
+                    if event["caught_up"] or time.monotonic() - self._connected > MIN_HEALTHY:
+                        self._failures = 0
                     yield Position(event["position"], event["caught_up"])
                 case "error":
                     error = failure(self._node, Response(event.get("status", 503), {}, bytes(line)))

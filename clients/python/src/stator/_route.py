@@ -26,6 +26,7 @@ DEFAULT_TIMEOUT = 10.0
 DISCOVERY_INTERVAL = 30.0
 MIN_PAUSE = 0.02
 MAX_PAUSE = 0.5
+MAX_QUERY = 64_000
 
 
 @dataclass(frozen=True)
@@ -78,6 +79,8 @@ def target(resource: str, bucket: str, query: Mapping[str, object]) -> str:
     if query.get("key") == "":
         raise ValueError("a key must not be empty")
     parameters = urlencode(query, quote_via=quote, errors="surrogateescape")
+    if len(parameters) > MAX_QUERY:
+        raise ValueError(f"the key is too long for a URL: use at most {MAX_QUERY} characters after percent-encoding")
     return f"/v1/{resource}/{quote(bucket, safe='')}?{parameters}"
 
 
@@ -166,8 +169,13 @@ class Route:
         # A frozen node keeps its connections open, so one attempt gets only a share of the time.
         share = timeout / 4
         doubt: StatorError | None = None
+        silent: set[str] = set()
         attempt = 0
         while True:
+            # A silent node misses its next turn: each other node may need a failed attempt to notice it too.
+            while (skipped := self.node) in silent:
+                silent.remove(skipped)
+                self.leave(skipped)
             yield from self.discover(timeout / 4)
             node, left = self.node, max(deadline - time.monotonic(), MIN_PAUSE)
             result = yield Send(node, request, min(share, left) if len(self._nodes) > 1 else left)
@@ -184,6 +192,7 @@ class Route:
                 raise doubt or error
             self.leave(node)
             if isinstance(result, NoResponse) and result.timed_out:
+                silent.add(node)
                 share *= 1.5
             wait = pause(attempt // len(self._nodes))
             if (doubt and not request.repeatable) or time.monotonic() + wait >= deadline:

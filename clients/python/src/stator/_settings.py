@@ -47,8 +47,11 @@ def headers(options: Options) -> dict[str, str]:
     if user:
         password = options.get("password") or _secret("STATOR_PASSWORD")
         return {"authorization": "Basic " + b64encode(f"{user}:{password}".encode()).decode()}
-    token = token or _secret("STATOR_TOKEN")
-    return {"authorization": f"Bearer {token.strip()}"} if token else {}
+    token = (token or _secret("STATOR_TOKEN")).strip()
+    # httpx would quote it in its error.
+    if not (token.isascii() and token.isprintable()):
+        raise ValueError("the token must be one line of ASCII, as printed by `stator user add --token`")
+    return {"authorization": f"Bearer {token}"} if token else {}
 
 
 def _secret(variable: str) -> str:

@@ -10,7 +10,8 @@ from ._route import DEFAULT_TIMEOUT, NoResponse, Response, Route, Send
 from ._types import Writers
 
 ENDED = NoResponse("the feed has ended")
-MAX_IN_FLIGHT = 64
+MAX_IN_FLIGHT = 16
+"""With more connections, the bookkeeping of httpx's pool costs more than concurrency gains."""
 
 
 class ClientState:

@@ -16,7 +16,7 @@ from .errors import RefusedError
 
 Field: TypeAlias = "str | int | float | bool | list[str] | dict[str, Field]"
 
-MAX_INCREMENTS_IN_FLIGHT = 32
+MAX_INCREMENTS_IN_FLIGHT = 8
 """Each needs a writer id, of which a counter remembers 1,000."""
 MAX_IDLE_COUNTERS = 10_000
 MAX_WRITER_IDLE_MS = 300_000
