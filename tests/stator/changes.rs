@@ -147,7 +147,6 @@ fn subscribers_hear_what_happens_to_keys_on_other_nodes() {
             assert!((0..6).any(|_| listener.reply() == expected), "no {expected}");
         }
         assert_eq!(listener.say("PUNSUBSCRIBE"), format!("[punsubscribe, {pattern}, :0]"));
-        assert!(listener.say("SUBSCRIBE news").starts_with("-ERR only keyspace notifications"));
     }
 }
 

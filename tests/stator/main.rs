@@ -35,6 +35,7 @@ mod objects;
 mod operate;
 mod packages;
 mod privacy;
+mod pubsub;
 mod ready;
 mod records;
 mod redis;

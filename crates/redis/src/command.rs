@@ -105,6 +105,8 @@ pub enum Session {
     Info,
     Locate,
     Multi,
+    Publish,
+    PubSub,
     Quit,
     Reset,
     Role,

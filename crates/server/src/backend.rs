@@ -17,7 +17,7 @@ use stator_core::protocol::request::{ClientReply, Operation};
 use stator_core::protocol::status::NodeStatus;
 use stator_core::ring::view::View;
 use stator_db::KeyLock;
-use stator_node::{NodeStats, Readiness, TopKeys};
+use stator_node::{NodeStats, PubSub, Readiness, Subscribers, TopKeys};
 use tokio::runtime::Handle;
 
 /// The default time limit of requests for data.
@@ -68,6 +68,11 @@ pub trait Backend: Send + Sync + 'static {
     /// Records durably that a complete backup has just ended.
     fn record_backup(&self) -> Reply<'_, io::Result<()>> {
         Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Starts to exchange published messages with the other nodes; none if there can be no others.
+    fn start_pubsub(&self, _subscribers: Arc<dyn Subscribers>) -> Option<io::Result<PubSub>> {
+        None
     }
 
     /// The runtime that serves the next connection best; none if it makes no difference.

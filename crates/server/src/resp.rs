@@ -10,7 +10,9 @@
 //! rights      checks the permissions that a command's row requires
 //! client      what a connection has chosen: protocol, database, name, user, transaction
 //! scripts     the scripts of clients, and the threads that run them
-//! notifications, subscriptions   what has happened to keys, and which connections hear of it
+//! channels    this node's subscribers by channel, and their queues of published messages
+//! notifications   what has happened to keys
+//! subscriptions   which messages and notifications one connection gets
 //! ```
 //!
 //! Database `i` is the bucket `redis.i`, which is last-write-wins from its creation (rule 7). An
@@ -19,6 +21,7 @@
 //! error that says so, never answered wrongly.
 
 mod batch;
+mod channels;
 mod client;
 mod commands;
 mod connection;

@@ -220,6 +220,7 @@ const COMMANDS: &[(&str, &[&str])] = &[
         "SUBSCRIBE __keyevent@0__:set",
         &["PSUBSCRIBE __keyspace@0__:*", "UNSUBSCRIBE", "PUNSUBSCRIBE"],
     ),
+    ("PUBLISH KEY hello", &["PUBSUB NUMSUB KEY"]),
     ("FLUSHDB NEVER", &["FLUSHALL NEVER"]),
     (
         "STATOR.GET carts KEY",

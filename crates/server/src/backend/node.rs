@@ -13,7 +13,7 @@ use stator_core::protocol::query::{Answers, Query};
 use stator_core::protocol::request::{ClientReply, Operation};
 use stator_core::ring::view::View;
 use stator_db::KeyLock;
-use stator_node::{NodeHandle, NodeStats, Readiness, TopKeys};
+use stator_node::{NodeHandle, NodeStats, PubSub, Readiness, Subscribers, TopKeys};
 use tokio::runtime::Handle;
 
 use super::{Backend, Reply};
@@ -58,6 +58,10 @@ impl Backend for NodeHandle {
 
     fn record_backup(&self) -> Reply<'_, io::Result<()>> {
         Box::pin(NodeHandle::record_backup(self))
+    }
+
+    fn start_pubsub(&self, subscribers: Arc<dyn Subscribers>) -> Option<io::Result<PubSub>> {
+        Some(NodeHandle::start_pubsub(self, subscribers))
     }
 
     fn runtime(&self) -> Option<Handle> {

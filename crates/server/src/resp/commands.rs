@@ -2,6 +2,7 @@
 
 mod about;
 mod connection;
+mod publish;
 mod script;
 mod sentinel;
 mod subscribe;
@@ -18,12 +19,18 @@ use super::front::Front;
 const MAX_ARGUMENTS: usize = 1024;
 
 /// An upper bound for the work of [`answer`], as far as a client can choose it.
-pub(super) fn max_steps(session: Session, client: &Client, arguments: &[Bytes]) -> usize {
+pub(super) fn max_steps(
+    session: Session,
+    front: &Front,
+    client: &Client,
+    arguments: &[Bytes],
+) -> usize {
     let bytes: usize = arguments.iter().map(Bytes::len).sum();
     match session {
         // Each name is compared with the channels of all databases, and each pattern with all settings.
         Session::Subscribe => 1024 * bytes,
         Session::Config | Session::Command | Session::Info => 256 * bytes,
+        Session::Publish => bytes + front.channels.max_steps(&arguments[1]),
         Session::Script => 64 * bytes,
         Session::Exec => client.transaction.bytes(),
         Session::Unsubscribe => 128 * client.subscriptions.count(),
@@ -51,6 +58,8 @@ pub(super) async fn answer(
         Session::Hello => connection::hello(client, arguments),
         Session::Info => Ok(about::info(front, arguments)),
         Session::Locate => about::locate(front, arguments),
+        Session::Publish => publish::publish(front, client, arguments).await,
+        Session::PubSub => publish::pubsub(front, client, arguments).await,
         Session::Quit => Ok(connection::quit(client)),
         Session::Reset => Ok(connection::reset(client)),
         Session::Role => Ok(sentinel::role()),

@@ -32,6 +32,7 @@ use super::client::Client;
 use super::executor::Executor;
 use super::front::{Front, Shared};
 use super::request::{Parser, Request, Taken};
+use super::subscriptions::Received;
 use super::{commands, rates, rights};
 use crate::access::{Caller, Guarded, Needs};
 use crate::backend::Backend;
@@ -77,7 +78,7 @@ pub fn serve_within(
     shutdown: BoxFuture<'_, ()>,
 ) -> BoxFuture<'_, io::Result<()>> {
     Box::pin(async move {
-        let front = Front::new(backend, config, limits, listener.local_addr()?.ip());
+        let front = Front::new(backend, config, limits, listener.local_addr()?.ip())?;
         let mut connections = JoinSet::new();
         let (open, closing) = watch::channel(());
         let serve = |stream| {
@@ -213,15 +214,19 @@ impl Connection {
 
     /// Waits for a subscriber's next command or messages.
     async fn listen(&mut self) -> io::Result<Goes> {
-        let notifications = tokio::select! {
+        let received = tokio::select! {
             biased;
             read = self.stream.read(&mut self.read, Waits::AsSubscriber) => {
                 return Ok(if read? == 0 { Goes::Away } else { Goes::On });
             }
-            notifications = self.client.subscriptions.next(&self.client.node) => notifications,
+            received = self.client.subscriptions.next(&self.client.node) => received,
         };
-        let notifications = match notifications {
-            Ok(notifications) => notifications,
+        let notifications = match received {
+            Ok(Received::Notifications(notifications)) => notifications,
+            Ok(Received::Messages(messages)) => {
+                self.spend(0).await;
+                return self.answer(Ok(messages)).await.map(|()| Goes::On);
+            }
             Err(failure) => return self.leave(failure).await.map(|()| Goes::Away),
         };
         for notification in notifications {
@@ -353,7 +358,7 @@ impl Connection {
             if let Err(failure) = sign_in(&node, command, &arguments).await {
                 return self.answer(Err(failure)).await;
             }
-            self.spend(commands::max_steps(session, &self.client, &arguments)).await;
+            self.spend(commands::max_steps(session, &self.front, &self.client, &arguments)).await;
             let answer = commands::answer(session, &self.front, &mut self.client, &arguments).await;
             self.client.subscriptions.begun().await;
             return self.answer(answer).await;

@@ -1,14 +1,17 @@
 //! What all connections of the Redis protocol share.
 
+use std::io;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use stator_node::PubSub;
 use stator_redis::database::FIRST_STRONG;
 use tokio::sync::Semaphore;
 
 use super::RespConfig;
+use super::channels::Channels;
 use super::notifications::Notifier;
 use super::reads::Reads;
 use super::request::RequestLimits;
@@ -38,6 +41,9 @@ pub(super) struct Front {
     pub(super) reads: Reads,
     pub(super) scripts: Scripts,
     pub(super) notifier: Notifier,
+    pub(super) channels: Arc<Channels>,
+    /// The subscribers of other nodes.
+    pub(super) pubsub: Option<PubSub>,
     pub(super) opened: Instant,
     /// As the ring says, once there is one.
     strong_databases: OnceLock<bool>,
@@ -53,8 +59,11 @@ impl Front {
         config: RespConfig,
         limits: ConnectionLimits,
         listens_on: IpAddr,
-    ) -> Shared {
-        Arc::new(Self {
+    ) -> io::Result<Shared> {
+        let channels = Arc::<Channels>::default();
+        Ok(Arc::new(Self {
+            pubsub: backend.start_pubsub(channels.clone()).transpose()?,
+            channels,
             notifier: Notifier::new(Arc::clone(&backend), config.request_timeout),
             backend,
             limits,
@@ -69,7 +78,7 @@ impl Front {
             clients: AtomicU64::new(0),
             present: Arc::default(),
             commands: AtomicU64::new(0),
-        })
+        }))
     }
 
     /// The database that a client means by this number. In a cluster that was founded so, 0 to 15 are strong.

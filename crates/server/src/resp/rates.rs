@@ -6,6 +6,7 @@ use stator_core::access::Denied;
 use stator_core::object::BucketName;
 use stator_redis::{Access, Command, Keys, Session, Transaction, database, integer};
 
+use super::channels;
 use super::client::Client;
 use super::front::Front;
 use crate::access::Counts;
@@ -39,7 +40,8 @@ pub(super) fn count(
 
 fn add(counts: &mut Counts, number: u8, command: &Command, arguments: &[Bytes]) {
     let bucket = match (command.session(), command.keys) {
-        // Session commands don't count. A `WATCH` is counted by its `EXEC`.
+        (Some(Session::Publish | Session::PubSub), _) => Some(channels::bucket()),
+        // Other session commands don't count. A `WATCH` is counted by its `EXEC`.
         (Some(_), _) => None,
         _ if command.access == Access::None => None,
         (_, Keys::OfBucket) => arguments.get(1).and_then(|name| BucketName::new(name.clone()).ok()),

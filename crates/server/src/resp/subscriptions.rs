@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use stator_core::access::Right;
 use stator_redis::{Failure, Reply, glob};
 use tokio::sync::broadcast::Receiver;
 use tokio::time::timeout;
 
+use super::channels::{self, Channels, Delivery, Kind, Lagged, Subscriber};
 use super::notifications::{EVENTS, Follower, Notification, Notifier};
 use crate::access::{Guarded, On, WATCH};
 
@@ -24,10 +26,10 @@ const RIGHTS_EVERY: Duration = Duration::from_secs(1);
 /// How much of a pattern is searched for the part that names a database.
 const HEAD: usize = 64;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Channel,
-    Pattern,
+pub(super) enum Received {
+    Notifications(Vec<Notification>),
+    /// Published messages, ready to be sent.
+    Messages(Reply),
 }
 
 impl Kind {
@@ -60,6 +62,8 @@ pub(super) struct Subscriptions {
     /// By the number under which the client knows each database.
     followers: BTreeMap<u8, Arc<Follower>>,
     receiver: Option<Receiver<Notification>>,
+    /// For those of the names that get published messages.
+    subscriber: Option<Subscriber>,
 }
 
 impl Subscriptions {
@@ -91,8 +95,15 @@ impl Subscriptions {
     }
 
     pub(super) fn listen(&mut self, notifier: &Notifier, followers: BTreeMap<u8, Arc<Follower>>) {
-        self.receiver.get_or_insert_with(|| notifier.subscribe());
-        self.followers.extend(followers);
+        if !followers.is_empty() {
+            self.receiver.get_or_insert_with(|| notifier.subscribe());
+            self.followers.extend(followers);
+        }
+    }
+
+    /// Lets a subscription get published messages.
+    pub(super) fn register(&mut self, channels: &Arc<Channels>, kind: Kind, name: &[u8]) {
+        self.subscriber.get_or_insert_with(|| channels.subscriber()).add(kind, name);
     }
 
     pub(super) fn add(&mut self, kind: Kind, name: &[u8]) {
@@ -101,7 +112,10 @@ impl Subscriptions {
         }
     }
 
-    pub(super) fn remove(&mut self, kind: Kind, name: &[u8]) {
+    pub(super) fn remove(&mut self, kind: Kind, name: &Bytes) {
+        if let Some(subscriber) = &mut self.subscriber {
+            subscriber.remove(kind, name);
+        }
         if self.names(kind).remove(name) {
             self.bytes -= BYTES_EACH + name.len();
         }
@@ -117,27 +131,18 @@ impl Subscriptions {
         }
     }
 
-    /// Waits for notifications, and returns those that the client may see, which may be none.
-    pub(super) async fn next(&mut self, node: &Guarded) -> Result<Vec<Notification>, Failure> {
+    /// Waits for messages or notifications, and returns those that the client may see, which may be none.
+    pub(super) async fn next(&mut self, node: &Guarded) -> Result<Received, Failure> {
         // A client that has lost its rights must not take the silence for a quiet database.
         for follower in self.followers.values() {
             node.may_all(WATCH, On::Some(&follower.bucket))?;
         }
-        let Some(receiver) = &mut self.receiver else { return std::future::pending().await };
-        let lagged = || {
-            Failure::err(
-                "this subscriber reads too slowly and has missed messages: subscribe again",
-            )
-        };
-        let Ok(first) = timeout(RIGHTS_EVERY, receiver.recv()).await else {
-            return Ok(Vec::new());
-        };
-        let mut notifications = vec![first.map_err(|_| lagged())?];
-        for _ in 0..receiver.len().min(AT_ONCE / self.patterns.len().max(1)) {
-            notifications.push(receiver.try_recv().map_err(|_| lagged())?);
+        let batch = AT_ONCE / self.patterns.len().max(1);
+        // Not biased, so that neither kind starves the other.
+        tokio::select! {
+            messages = next_messages(self.subscriber.as_ref(), node) => messages,
+            notifications = next_notifications(self.receiver.as_mut(), batch, node) => notifications,
         }
-        notifications.retain(|notification| node.allows(WATCH, On::Key(&notification.key)));
-        Ok(notifications)
     }
 
     /// An upper bound for the work of [`Self::messages`].
@@ -167,4 +172,48 @@ impl Subscriptions {
         }
         Reply::Several(messages)
     }
+}
+
+async fn next_notifications(
+    receiver: Option<&mut Receiver<Notification>>,
+    batch: usize,
+    node: &Guarded,
+) -> Result<Received, Failure> {
+    let Some(receiver) = receiver else { return std::future::pending().await };
+    let Ok(first) = timeout(RIGHTS_EVERY, receiver.recv()).await else {
+        return Ok(Received::Notifications(Vec::new()));
+    };
+    let mut notifications = vec![first.map_err(|_| lagged())?];
+    for _ in 0..receiver.len().min(batch) {
+        notifications.push(receiver.try_recv().map_err(|_| lagged())?);
+    }
+    notifications.retain(|notification| node.allows(WATCH, On::Key(&notification.key)));
+    Ok(Received::Notifications(notifications))
+}
+
+async fn next_messages(
+    subscriber: Option<&Subscriber>,
+    node: &Guarded,
+) -> Result<Received, Failure> {
+    let Some(subscriber) = subscriber else { return std::future::pending().await };
+    let mut messages = Vec::new();
+    for Delivery { pattern, channel, payload } in
+        subscriber.next().await.map_err(|Lagged| lagged())?
+    {
+        let key = channels::key(&channel)?;
+        // A pattern may match channels of others. A client that has lost what it subscribed with is closed.
+        if pattern.is_some() && !node.allows(&[Right::Read], On::Key(&key)) {
+            node.may_all(&[Right::Read], On::Some(key.bucket()))?;
+            continue;
+        }
+        node.may_all(&[Right::Read], On::Key(&key))?;
+        let kind = Reply::text(if pattern.is_some() { "pmessage" } else { "message" });
+        let parts = pattern.into_iter().chain([channel, payload]).map(Reply::Bulk);
+        messages.push(Reply::Push([kind].into_iter().chain(parts).collect()));
+    }
+    Ok(Received::Messages(Reply::Several(messages)))
+}
+
+fn lagged() -> Failure {
+    Failure::err("this subscriber reads too slowly and has missed messages: subscribe again")
 }

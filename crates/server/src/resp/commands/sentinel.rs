@@ -12,8 +12,8 @@ use stator_node::Readiness;
 use stator_redis::{Answer, Failure, Reply, glob};
 
 use super::about::other_subcommand;
+use crate::resp::channels::Kind;
 use crate::resp::front::Front;
-use crate::resp::subscriptions::Kind;
 
 /// The names in `SENTINEL MASTERS`. The other subcommands accept any name.
 const MASTER_NAMES: [&str; 2] = ["mymaster", "stator"];

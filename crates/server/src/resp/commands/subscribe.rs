@@ -1,17 +1,18 @@
-//! `SUBSCRIBE` and its relatives, for keyspace notifications.
+//! `SUBSCRIBE` and its relatives, for published messages and keyspace notifications.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use stator_core::access::Right;
 use stator_core::protocol::request::RequestError;
 use stator_redis::database::{self, DATABASES};
 use stator_redis::{Answer, Command, Failure, Reply, Session};
 
 use super::sentinel;
-use crate::access::{On, WATCH};
+use crate::access::{Guarded, On, WATCH};
+use crate::resp::channels::{self, Kind};
 use crate::resp::client::Client;
 use crate::resp::front::Front;
-use crate::resp::subscriptions::Kind;
 
 /// `SUBSCRIBE channel [channel …]` and `PSUBSCRIBE pattern [pattern …]`.
 pub(super) fn subscribe(front: &Front, client: &mut Client, arguments: &[Bytes]) -> Answer {
@@ -19,17 +20,12 @@ pub(super) fn subscribe(front: &Front, client: &mut Client, arguments: &[Bytes])
     client.subscriptions.check_room_for(kind, names)?;
     front.backend.view().ring_as_member().ok_or(RequestError::NotMember)?;
     let (mut followers, mut wants_keys) = (BTreeMap::new(), false);
+    let mut registered = Vec::new();
     for name in names {
         let numbers: Vec<u8> = (0..DATABASES).filter(|&it| kind.concerns(name, it)).collect();
-        if numbers.is_empty() && sentinel::is_event(kind, name) {
-            continue;
-        }
-        wants_keys = true;
-        if numbers.is_empty() {
-            return Err(Failure::err(
-                "only keyspace notifications can be subscribed to, such as __keyevent@0__:expired or __keyspace@0__:KEY",
-            ));
-        }
+        let gets_messages = gets_messages(&client.node, kind, name, !numbers.is_empty())?;
+        registered.extend(gets_messages.then_some(name));
+        wants_keys |= !numbers.is_empty() && (!gets_messages || name.starts_with(b"__key"));
         let is_named = numbers.len() == 1;
         for number in numbers {
             let bucket = database::bucket(front.database(number));
@@ -46,11 +42,31 @@ pub(super) fn subscribe(front: &Front, client: &mut Client, arguments: &[Bytes])
         client.node.may_all(WATCH, On::Some(&database::bucket(front.database(client.database))))?;
     }
     client.subscriptions.listen(&front.notifier, followers);
+    for name in registered {
+        client.subscriptions.register(&front.channels, kind, name);
+    }
     let confirm = |name: &Bytes| {
         client.subscriptions.add(kind, name);
         confirmation(client, arguments, Reply::Bulk(name.clone()))
     };
     Ok(Reply::Several(names.iter().map(confirm).collect()))
+}
+
+/// Whether a subscription gets published messages. If it is good for nothing else, the client needs the permission.
+fn gets_messages(
+    node: &Guarded,
+    kind: Kind,
+    name: &Bytes,
+    concerns_keys: bool,
+) -> Result<bool, Failure> {
+    let (read, bucket) = (&[Right::Read], channels::bucket());
+    match (kind, concerns_keys || sentinel::is_event(kind, name)) {
+        (Kind::Channel, true) => return Ok(false),
+        (Kind::Pattern, true) => return Ok(node.allows(read, On::Some(&bucket))),
+        (Kind::Channel, false) => node.may_all(read, On::Key(&channels::key(name)?))?,
+        (Kind::Pattern, false) => node.may_all(read, On::Some(&bucket))?,
+    }
+    Ok(true)
 }
 
 /// `UNSUBSCRIBE [channel …]` and `PUNSUBSCRIBE [pattern …]`.

@@ -1,0 +1,290 @@
+//! This node's subscribers by channel and pattern, and their queues of published messages.
+//!
+//! Invariant: a publisher never waits for a subscriber, and queued messages take bounded memory. A subscriber that falls too
+//! far behind loses its whole queue and is closed, so that it never misses a message here without knowing.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use stator_core::object::{BucketName, Key, ObjectKey};
+use stator_node::Subscribers;
+use stator_redis::{Failure, glob};
+use tokio::sync::Notify;
+
+const MAX_CHANNEL_BYTES: usize = 1024;
+/// How far one subscriber may be behind.
+const MAX_QUEUE_BYTES: usize = 32 << 20;
+/// The same for all together. A message that several of them wait for counts once.
+const MAX_TOTAL_BYTES: usize = 128 << 20;
+/// The memory of a message beside its text, and of its entry in a queue.
+const OVERHEAD: usize = 128;
+/// About how much a connection takes from its queue at a time.
+const BATCH_BYTES: usize = 64 * 1024;
+
+/// Permissions and rate limits treat channels as the keys of this bucket. Nothing is stored in it.
+pub(super) fn bucket() -> BucketName {
+    BucketName::new(Bytes::from_static(b"redis.channels")).expect("a short name")
+}
+
+/// The key whose permissions apply to a channel.
+pub(super) fn key(channel: &Bytes) -> Result<ObjectKey, Failure> {
+    let key = Key::new(channel.clone()).ok().filter(|_| channel.len() <= MAX_CHANNEL_BYTES);
+    key.map(|key| ObjectKey::new(bucket(), key)).ok_or_else(|| {
+        Failure::err(format!("a channel's name must have 1 to {MAX_CHANNEL_BYTES} bytes"))
+    })
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    Channel,
+    Pattern,
+}
+
+/// By the subscriber's id.
+type Inboxes = BTreeMap<u64, Arc<Inbox>>;
+
+#[derive(Default)]
+pub(super) struct Channels {
+    registry: Mutex<Registry>,
+    queued_bytes: Arc<AtomicUsize>,
+    next_id: AtomicU64,
+}
+
+#[derive(Default)]
+struct Registry {
+    all: Inboxes,
+    channels: BTreeMap<Bytes, Inboxes>,
+    /// Copied on write, so that matching holds no lock.
+    patterns: Arc<BTreeMap<Bytes, Inboxes>>,
+}
+
+#[derive(Default)]
+struct Inbox {
+    queue: Mutex<Queue>,
+    filled: Notify,
+}
+
+#[derive(Default)]
+struct Queue {
+    entries: VecDeque<Entry>,
+    bytes: usize,
+    has_overflowed: bool,
+}
+
+struct Entry {
+    pattern: Option<Bytes>,
+    message: Arc<Message>,
+    _charge: Charge,
+}
+
+struct Message {
+    channel: Bytes,
+    payload: Bytes,
+    charge: Charge,
+}
+
+/// Counts towards [`MAX_TOTAL_BYTES`] until it is dropped.
+struct Charge {
+    total: Arc<AtomicUsize>,
+    bytes: usize,
+}
+
+/// A message, with the pattern that it has matched, if any.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Delivery {
+    pub(super) pattern: Option<Bytes>,
+    pub(super) channel: Bytes,
+    pub(super) payload: Bytes,
+}
+
+/// The subscriber has missed messages.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Lagged;
+
+/// One connection's subscriptions, which end when it is dropped.
+pub(super) struct Subscriber {
+    channels: Arc<Channels>,
+    id: u64,
+    inbox: Arc<Inbox>,
+    names: BTreeSet<(Kind, Bytes)>,
+}
+
+impl Channels {
+    pub(super) fn subscriber(self: &Arc<Self>) -> Subscriber {
+        let (id, inbox) = (self.next_id.fetch_add(1, Ordering::Relaxed), Arc::default());
+        lock(&self.registry).all.insert(id, Arc::clone(&inbox));
+        Subscriber { channels: Arc::clone(self), id, inbox, names: BTreeSet::new() }
+    }
+
+    /// An upper bound for the work of finding a channel's subscribers.
+    pub(super) fn max_steps(&self, channel: &[u8]) -> usize {
+        let patterns = Arc::clone(&lock(&self.registry).patterns);
+        let steps = patterns.iter().map(|(pattern, inboxes)| {
+            glob::max_steps(pattern, channel.len()) + OVERHEAD * inboxes.len()
+        });
+        steps.sum::<usize>() + OVERHEAD * self.count(channel)
+    }
+
+    fn charge(&self, bytes: usize) -> Charge {
+        self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+        Charge { total: Arc::clone(&self.queued_bytes), bytes }
+    }
+
+    /// Drops the longest queues until the others fit.
+    fn evict(&self) {
+        while self.queued_bytes.load(Ordering::Relaxed) > MAX_TOTAL_BYTES {
+            let registry = lock(&self.registry);
+            let sizes = registry.all.values().map(|inbox| (lock(&inbox.queue).bytes, inbox));
+            let Some((1.., slowest)) = sizes.max_by_key(|(bytes, _)| *bytes) else { return };
+            slowest.overflow();
+        }
+    }
+}
+
+impl Subscribers for Channels {
+    fn deliver(&self, channel: &[u8], payload: &[u8]) -> usize {
+        let (mut receivers, patterns) = {
+            let registry = lock(&self.registry);
+            let inboxes = registry.channels.get(channel).into_iter().flat_map(Inboxes::values);
+            let receivers: Vec<_> = inboxes.map(|inbox| (None, Arc::clone(inbox))).collect();
+            (receivers, Arc::clone(&registry.patterns))
+        };
+        for (pattern, inboxes) in patterns.iter().filter(|(name, _)| glob::matches(name, channel)) {
+            receivers.extend(inboxes.values().map(|inbox| (Some(pattern.clone()), inbox.clone())));
+        }
+        let count = receivers.len();
+        if count == 0 {
+            return 0;
+        }
+        let message = Arc::new(Message {
+            // A slice would keep the sender's whole buffer in memory.
+            channel: Bytes::copy_from_slice(channel),
+            payload: Bytes::copy_from_slice(payload),
+            charge: self.charge(OVERHEAD + channel.len() + payload.len()),
+        });
+        for (pattern, inbox) in receivers {
+            inbox.push(Entry { pattern, message: message.clone(), _charge: self.charge(OVERHEAD) });
+        }
+        self.evict();
+        count
+    }
+
+    fn count(&self, channel: &[u8]) -> usize {
+        lock(&self.registry).channels.get(channel).map_or(0, Inboxes::len)
+    }
+}
+
+impl Registry {
+    fn names(&mut self, kind: Kind) -> &mut BTreeMap<Bytes, Inboxes> {
+        match kind {
+            Kind::Channel => &mut self.channels,
+            Kind::Pattern => Arc::make_mut(&mut self.patterns),
+        }
+    }
+
+    fn remove(&mut self, kind: Kind, name: &[u8], id: u64) {
+        let names = self.names(kind);
+        let Some(inboxes) = names.get_mut(name) else { return };
+        inboxes.remove(&id);
+        if inboxes.is_empty() {
+            names.remove(name);
+        }
+    }
+}
+
+impl Inbox {
+    fn push(&self, entry: Entry) {
+        let mut queue = lock(&self.queue);
+        if queue.has_overflowed {
+            return;
+        }
+        queue.bytes += entry.message.charge.bytes;
+        if queue.bytes > MAX_QUEUE_BYTES {
+            drop(queue);
+            return self.overflow();
+        }
+        queue.entries.push_back(entry);
+        self.filled.notify_one();
+    }
+
+    fn overflow(&self) {
+        *lock(&self.queue) = Queue { has_overflowed: true, ..Queue::default() };
+        self.filled.notify_one();
+    }
+}
+
+impl Subscriber {
+    pub(super) fn add(&mut self, kind: Kind, name: &[u8]) {
+        let name = Bytes::copy_from_slice(name);
+        let mut registry = lock(&self.channels.registry);
+        let inboxes = registry.names(kind).entry(name.clone()).or_default();
+        inboxes.insert(self.id, Arc::clone(&self.inbox));
+        self.names.insert((kind, name));
+    }
+
+    pub(super) fn remove(&mut self, kind: Kind, name: &Bytes) {
+        if self.names.remove(&(kind, name.clone())) {
+            lock(&self.channels.registry).remove(kind, name, self.id);
+        }
+    }
+
+    /// Waits for messages. None is lost if the future is dropped.
+    pub(super) async fn next(&self) -> Result<Vec<Delivery>, Lagged> {
+        loop {
+            let deliveries = self.take()?;
+            if !deliveries.is_empty() {
+                return Ok(deliveries);
+            }
+            self.inbox.filled.notified().await;
+        }
+    }
+
+    fn take(&self) -> Result<Vec<Delivery>, Lagged> {
+        let mut queue = lock(&self.inbox.queue);
+        if queue.has_overflowed {
+            return Err(Lagged);
+        }
+        let (mut deliveries, mut bytes) = (Vec::new(), 0);
+        while bytes < BATCH_BYTES
+            && let Some(Entry { pattern, message, .. }) = queue.entries.pop_front()
+        {
+            queue.bytes -= message.charge.bytes;
+            let (channel, payload) = (message.channel.clone(), message.payload.clone());
+            let name = pattern.clone().map(|pattern| (Kind::Pattern, pattern));
+            // The client may have unsubscribed meanwhile.
+            if self.names.contains(&name.unwrap_or_else(|| (Kind::Channel, channel.clone()))) {
+                bytes += message.charge.bytes;
+                deliveries.push(Delivery { pattern, channel, payload });
+            }
+        }
+        if queue.entries.is_empty() {
+            queue.entries.shrink_to(BATCH_BYTES / OVERHEAD);
+        }
+        Ok(deliveries)
+    }
+}
+
+impl Drop for Subscriber {
+    fn drop(&mut self) {
+        let mut registry = lock(&self.channels.registry);
+        registry.all.remove(&self.id);
+        for (kind, name) in &self.names {
+            registry.remove(*kind, name, self.id);
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,58 @@
+use super::*;
+
+const MIB: usize = 1 << 20;
+
+fn subscribe(channels: &Arc<Channels>, name: &str) -> Subscriber {
+    let mut subscriber = channels.subscriber();
+    subscriber.add(Kind::Channel, name.as_bytes());
+    subscriber
+}
+
+fn queued(channels: &Channels) -> usize {
+    channels.queued_bytes.load(Ordering::Relaxed)
+}
+
+#[test]
+fn a_slow_subscriber_loses_its_queue_and_a_fast_one_nothing() {
+    let channels = Arc::<Channels>::default();
+    let (slow, fast) = (subscribe(&channels, "news"), subscribe(&channels, "news"));
+    let payload = vec![0; MIB];
+    for _ in 0..40 {
+        assert_eq!(channels.deliver(b"news", &payload), 2);
+        assert_eq!(fast.take().map(|deliveries| deliveries.len()), Ok(1));
+    }
+    assert_eq!(slow.take().err(), Some(Lagged));
+    assert_eq!(queued(&channels), 0);
+}
+
+#[test]
+fn many_slow_subscribers_share_one_limit() {
+    let channels = Arc::<Channels>::default();
+    let names = ["a", "b", "c", "d", "e", "f", "g", "h"];
+    let slow = names.map(|name| subscribe(&channels, name));
+    let (quiet, payload) = (subscribe(&channels, "quiet"), vec![0; MIB]);
+    channels.deliver(b"quiet", b"hello");
+    for name in names.iter().cycle().take(8 * 20) {
+        channels.deliver(name.as_bytes(), &payload);
+        assert!(queued(&channels) <= MAX_TOTAL_BYTES);
+    }
+    assert_eq!(slow.iter().filter(|subscriber| subscriber.take().is_err()).count(), 2);
+    assert_eq!(quiet.take().map(|deliveries| deliveries.len()), Ok(1));
+}
+
+#[test]
+fn nothing_is_delivered_or_kept_after_a_subscription_ends() {
+    let channels = Arc::<Channels>::default();
+    let mut subscriber = subscribe(&channels, "news");
+    subscriber.add(Kind::Pattern, b"n*");
+    assert_eq!(channels.deliver(b"news", b"1"), 2);
+    subscriber.remove(Kind::Channel, &"news".into());
+    let matched =
+        Delivery { pattern: Some("n*".into()), channel: "news".into(), payload: "1".into() };
+    assert_eq!(subscriber.take(), Ok(vec![matched]));
+    assert_eq!(channels.deliver(b"news", b"2"), 1);
+    drop(subscriber);
+    let registry = lock(&channels.registry);
+    assert!(registry.all.is_empty() && registry.channels.is_empty());
+    assert_eq!((registry.patterns.len(), queued(&channels)), (0, 0));
+}

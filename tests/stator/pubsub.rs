@@ -1,0 +1,128 @@
+//! `PUBLISH` and `SUBSCRIBE` across real nodes.
+
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+
+use serde_json::json;
+use stator_wire::secret::Secret;
+
+use crate::harness::{Cluster, Node, Redis, Request, until};
+
+const MIB: usize = 1 << 20;
+
+fn subscriber(node: &Node, command: &str) -> Redis {
+    let mut redis = Redis::connect(&node.resp);
+    assert!(redis.say(command).ends_with(":1]"));
+    redis
+}
+
+/// Waiting for a count also waits for the links between the nodes.
+fn await_count(redis: &mut Redis, count: usize) {
+    until("all subscribers are counted", || {
+        (redis.say("PUBSUB NUMSUB news other") == format!("[news, :{count}, other, :0]"))
+            .then_some(())
+    });
+}
+
+#[test]
+fn messages_reach_every_node_once_and_in_order_also_after_a_restart() {
+    let mut cluster = Cluster::three();
+    let mut named: Vec<Redis> =
+        cluster.nodes.iter().map(|node| subscriber(node, "SUBSCRIBE news")).collect();
+    let mut by_pattern = subscriber(&cluster.nodes[1], "PSUBSCRIBE n?ws");
+    let mut publisher = Redis::connect(&cluster.nodes[0].resp);
+    await_count(&mut publisher, 3);
+    assert_eq!(publisher.say("PUBLISH other unheard"), ":0");
+
+    // On other lanes, small messages overtake large ones.
+    let size = |number| if number % 50 == 0 { MIB - 3 } else { 0 };
+    let message = |number: usize| format!("{number:03}{}", "x".repeat(size(number)));
+    for number in 0..200 {
+        publisher.send(&["PUBLISH", "news", &message(number)]);
+    }
+    for number in 0..200 {
+        assert_eq!(publisher.reply(), ":1");
+        let message = message(number);
+        for redis in &mut named {
+            assert!(redis.reply() == format!("[message, news, {message}]"), "{number}");
+        }
+        assert!(by_pattern.reply() == format!("[pmessage, n?ws, news, {message}]"), "{number}");
+    }
+
+    cluster.nodes[2].kill();
+    await_count(&mut publisher, 2);
+    assert_eq!(publisher.say("PUBLISH news missed"), ":1");
+    assert_eq!(named[1].reply(), "[message, news, missed]");
+    cluster.nodes[2].start(&[]);
+    cluster.nodes[2].wait_ready();
+    let mut returned = subscriber(&cluster.nodes[2], "SUBSCRIBE news");
+    await_count(&mut publisher, 3);
+    assert_eq!(publisher.say("PUBLISH news again"), ":1");
+    assert_eq!(returned.reply(), "[message, news, again]");
+    drop(named);
+    await_count(&mut publisher, 1);
+}
+
+#[test]
+fn forged_and_oversized_messages_are_refused_and_a_slow_subscriber_is_closed() {
+    let (_dir, node) = Node::alone(&[]);
+    let mut publisher = Redis::connect(&node.resp);
+    for channel in ["__keyspace@0__:k", "__keyevent@0__:expired", "+switch-master"] {
+        assert!(publisher.ask(&["PUBLISH", channel, "x"]).contains("reserved"), "{channel}");
+    }
+    assert!(publisher.ask(&["PUBLISH", "news", &"x".repeat(MIB + 1)]).contains("at most"));
+    assert!(publisher.ask(&["PUBLISH", &"x".repeat(1025), "x"]).contains("1 to 1024 bytes"));
+    assert!(publisher.ask(&["PUBLISH", "", "x"]).contains("1 to 1024 bytes"));
+
+    let (mut slow, message) = (subscriber(&node, "SUBSCRIBE news"), "x".repeat(MIB));
+    for _ in 0..64 {
+        assert_eq!(publisher.ask(&["PUBLISH", "news", &message]), ":1");
+    }
+    let error = (0..64).map(|_| slow.reply()).find(|reply| reply.starts_with('-'));
+    assert!(error.expect("it has missed messages").contains("reads too slowly"));
+}
+
+#[test]
+fn channels_need_the_permissions_of_keys_with_their_names() {
+    const SECRET: &str = "a secret that only this test of channels has";
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (config, secret) = (dir.path().join("stator.toml"), dir.path().join("secret"));
+    std::fs::write(&secret, SECRET).expect("writable");
+    std::fs::set_permissions(&secret, Permissions::from_mode(0o600)).expect("it is ours");
+    std::fs::write(&config, "secret_file = \"secret\"\n").expect("writable");
+    let mut node = Node::new(dir.path(), "n1");
+    node.start(&["--config", config.to_str().expect("plain")]);
+    node.wait_ready();
+    let admin = format!("Bearer {}", Secret::new(SECRET.as_bytes().to_vec()).admin_token());
+    let user = |name: &str, grant: &str| {
+        let add = Request::new("POST", format!("/v1/users/{name}"))
+            .header("Authorization", &admin)
+            .body(json!({ "grant": [grant], "token": true }).to_string());
+        let token = node.send(&add).json()["token"].as_str().expect("a token").to_owned();
+        let mut redis = Redis::connect(&node.resp);
+        assert_eq!(redis.ask(&["AUTH", &token]), "+OK");
+        redis
+    };
+    let mut publisher = user("publisher", "write:redis.channels");
+    let mut chat = user("chat", "read,write:redis.channels/chat:");
+    let mut keys = user("keys", "read,list,write:redis.0");
+    for command in ["PUBLISH pay x", "SUBSCRIBE chat:1 pay", "PUBSUB NUMSUB pay"] {
+        assert!(chat.say(command).starts_with("-NOPERM"), "{command}");
+    }
+    for command in ["PUBLISH chat:1 x", "SUBSCRIBE chat:1", "PSUBSCRIBE chat:*"] {
+        assert!(keys.say(command).starts_with("-NOPERM"), "{command}");
+    }
+    assert_eq!(publisher.say("PUBLISH chat:1 unheard"), ":0");
+    assert_eq!(chat.say("PSUBSCRIBE *"), "[psubscribe, *, :1]");
+    assert_eq!(keys.say("PSUBSCRIBE *"), "[psubscribe, *, :1]");
+    assert_eq!(keys.say("SUBSCRIBE +switch-master"), "[subscribe, +switch-master, :2]");
+    publisher.say("PUBLISH pay secret");
+    assert_eq!(publisher.say("PUBLISH chat:1 hello"), ":1");
+    assert_eq!(chat.reply(), "[pmessage, *, chat:1, hello]");
+    assert_eq!(keys.say("PING"), "[pong, ]");
+
+    let remove = Request::new("DELETE", "/v1/users/chat").header("Authorization", &admin);
+    assert!(node.send(&remove).status < 300);
+    publisher.say("PUBLISH chat:1 late");
+    assert!(chat.reply().starts_with("-NO"));
+}
