@@ -188,12 +188,10 @@ fn secret() -> impl Strategy<Value = Secret> {
 fn grant() -> impl Strategy<Value = Grant> {
     let keys = (bucket(), vec(any::<u8>(), 0..4));
     let keys = keys.prop_map(|(bucket, prefix)| Scope::Keys { bucket, prefix: prefix.into() });
-    (select(&Right::ALL[..]), prop_oneof![Just(Scope::Everything), keys]).prop_map(
-        |(right, scope)| match right {
-            Right::Backup => Grant { right, scope: Scope::Everything },
-            _ => Grant { right, scope },
-        },
-    )
+    // `backup` has no code and no scope of its own, and a test of its own.
+    let rights: Vec<_> = Right::ALL.into_iter().filter(|right| *right != Right::Backup).collect();
+    (select(rights), prop_oneof![Just(Scope::Everything), keys])
+        .prop_map(|(right, scope)| Grant { right, scope })
 }
 
 fn user() -> impl Strategy<Value = User> {
