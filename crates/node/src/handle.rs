@@ -32,6 +32,7 @@ use crate::mail::{ClientCall, MembershipMailbox, Stages};
 use crate::me::Me;
 use crate::membership::Gate;
 use crate::pubsub::{PubSub, Subscribers};
+use crate::pubsub_peers::PubSubPeers;
 use crate::shard::{Home, Shards, home, of_partition, sealer};
 use crate::slow::{Finished, SlowLog};
 use crate::stats::{
@@ -67,6 +68,7 @@ pub(crate) struct Shared {
     pub(crate) me: Arc<Me>,
     pub(crate) shards: Arc<Shards>,
     pub(crate) membership: MembershipMailbox,
+    pub(crate) pubsub_peers: Arc<PubSubPeers>,
     /// Weak, since client APIs may keep a handle for longer than the store is open.
     pub(crate) store: Weak<dyn Store>,
     pub(crate) gate: Gate,
@@ -112,8 +114,8 @@ impl NodeHandle {
     }
 
     /// Starts to exchange published messages with the other nodes. Call it once.
-    pub fn start_pubsub(&self, subscribers: Arc<dyn Subscribers>) -> std::io::Result<PubSub> {
-        PubSub::start(Arc::clone(&self.shared.me), subscribers)
+    pub fn start_pubsub(&self, subscribers: Arc<dyn Subscribers>) -> io::Result<PubSub> {
+        PubSub::start(&self.shared.me, &self.shared.pubsub_peers, subscribers)
     }
 
     /// Carries out a request, which is passed to its shard at once. The answer comes within `timeout_after`,

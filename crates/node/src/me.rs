@@ -21,7 +21,6 @@ use crate::clients::ClientListener;
 use crate::clock::Clock;
 use crate::failure::Failure;
 use crate::lock::lock;
-use crate::pubsub_peers::PubSubPeers;
 use crate::shutdown::Shutdown;
 use crate::span::Traces;
 use crate::watchdog::Watchdog;
@@ -51,7 +50,6 @@ pub(crate) struct Me {
     pub(crate) shutdown: Shutdown,
     /// Where connections of native clients go.
     pub(crate) clients: ClientListener,
-    pub(crate) pubsub_peers: PubSubPeers,
     /// Where the spans of traced requests go.
     pub(crate) traces: Traces,
     /// All nodes met since this start.

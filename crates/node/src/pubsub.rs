@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use self::relay::{Relay, Request};
 use crate::me::Me;
+use crate::pubsub_peers::PubSubPeers;
 
 /// With this many requests queued for the thread, publishers wait.
 const MAX_QUEUED: usize = 64;
@@ -36,7 +37,12 @@ pub trait Subscribers: Send + Sync {
 pub struct PubSub(mpsc::Sender<Request>);
 
 impl PubSub {
-    pub(crate) fn start(me: Arc<Me>, subscribers: Arc<dyn Subscribers>) -> io::Result<Self> {
+    pub(crate) fn start(
+        me: &Arc<Me>,
+        peers: &Arc<PubSubPeers>,
+        subscribers: Arc<dyn Subscribers>,
+    ) -> io::Result<Self> {
+        let (me, peers) = (Arc::clone(me), Arc::clone(peers));
         let (sender, requests) = mpsc::channel(MAX_QUEUED);
         let (started, result) = std::sync::mpsc::channel();
         std::thread::Builder::new().name("stator-pubsub".to_owned()).spawn(move || {
@@ -50,7 +56,7 @@ impl PubSub {
                 tokio::select! {
                     biased;
                     () = me.shutdown.begun() => {}
-                    () = Relay::run(Arc::clone(&me), subscribers, requests) => {}
+                    () = Relay::run(Arc::clone(&me), &peers, subscribers, requests) => {}
                 }
             });
         })?;

@@ -25,7 +25,6 @@ pub(crate) fn me(node: NodeId, secret: &[u8]) -> Me {
         apart: Apart::default(),
         failure: Failure::none(),
         watchdog: Watchdog::new(2),
-        pubsub_peers: PubSubPeers::default(),
         shutdown: Shutdown::new(),
         clients: ClientListener::default(),
         traces: Traces::default(),

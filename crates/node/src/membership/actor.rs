@@ -136,10 +136,10 @@ impl Actor {
     /// Handles a peer that has connected and proved that it has the secret.
     async fn arrived(&mut self, arrival: Arrival) {
         let introduction = arrival.hello.introduction();
-        self.setup.me.pubsub_peers.greeted_by(&arrival.hello);
+        self.setup.pubsub_peers.greeted_by(&arrival.hello);
         match arrival.into_lane() {
             Ok(crate::listener::Lanes::PubSub(accepted)) => {
-                self.setup.me.pubsub_peers.accept(accepted);
+                self.setup.pubsub_peers.accept(accepted);
             }
             Ok(crate::listener::Lanes::Membership { incoming, permit }) => {
                 self.peers.read(introduction.node, incoming, permit);
@@ -229,7 +229,7 @@ impl Actor {
         self.setup.me.clock.share(view.clock);
         self.setup.me.view.store(Arc::clone(&view));
         self.peers.publish(addresses);
-        self.setup.me.pubsub_peers.set_addresses(addresses);
+        self.setup.pubsub_peers.set_addresses(addresses);
         self.peers.send_away(&view);
         self.check_gate();
         self.show_shards(&view, addresses).await;

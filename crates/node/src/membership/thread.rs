@@ -13,6 +13,7 @@ use super::gate::Gate;
 use crate::identity::Saver;
 use crate::mail::MembershipMail;
 use crate::me::Me;
+use crate::pubsub_peers::PubSubPeers;
 use crate::shard::Shards;
 use crate::stats::Counters;
 use crate::store_writer::WriteQueue;
@@ -34,6 +35,7 @@ pub(crate) struct Setup {
     pub(crate) gate: Gate,
     pub(crate) counters: Arc<Counters>,
     pub(crate) listener: std::net::TcpListener,
+    pub(crate) pubsub_peers: Arc<PubSubPeers>,
     /// Dropped once the node knows again what it knew when it stopped.
     pub(crate) remembers: Option<std::sync::mpsc::Sender<()>>,
 }

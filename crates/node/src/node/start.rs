@@ -311,6 +311,7 @@ impl Parts {
                 .map_err(no_thread)?
         };
         let config = self.membership_config(peer_address);
+        let pubsub_peers = Arc::<PubSubPeers>::default();
         let (remembers, remembered) = std::sync::mpsc::channel();
         let membership = membership::spawn(membership::Setup {
             me: Arc::clone(&me),
@@ -324,6 +325,7 @@ impl Parts {
             gate: gate.clone(),
             counters: Arc::clone(&counters.membership),
             listener: self.listener,
+            pubsub_peers: Arc::clone(&pubsub_peers),
             remembers: Some(remembers),
         })
         .map_err(no_thread)?;
@@ -335,6 +337,7 @@ impl Parts {
             me,
             shards: Arc::clone(&shards),
             membership: mailbox,
+            pubsub_peers,
             store: Arc::downgrade(&self.store),
             gate,
             counters,
@@ -373,7 +376,6 @@ impl Parts {
             watchdog: Watchdog::new(config.shards),
             shutdown: Shutdown::new(),
             clients: ClientListener::default(),
-            pubsub_peers: PubSubPeers::default(),
             traces: config.traces.clone(),
             apart: Apart::default(),
             met: Mutex::default(),

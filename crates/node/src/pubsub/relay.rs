@@ -19,7 +19,7 @@ use crate::links::{Incoming, Links, NotQueued};
 use crate::log_limit::LogLimit;
 use crate::mail::AcceptedStream;
 use crate::me::{Me, is_expelled};
-use crate::pubsub_peers::Update;
+use crate::pubsub_peers::{PubSubPeers, Update};
 
 /// Takes one response from each peer, and closes after the last.
 type Responses = mpsc::UnboundedSender<Vec<u64>>;
@@ -47,6 +47,7 @@ pub(super) struct Relay {
 impl Relay {
     pub(super) async fn run(
         me: Arc<Me>,
+        peers: &PubSubPeers,
         subscribers: Arc<dyn Subscribers>,
         mut requests: mpsc::Receiver<Request>,
     ) {
@@ -66,7 +67,7 @@ impl Relay {
         loop {
             // Not biased, so that neither peers nor publishers can starve the others.
             tokio::select! {
-                update = relay.me.pubsub_peers.next() => relay.update(update),
+                update = peers.next() => relay.update(update),
                 Some(_) = relay.tasks.join_next() => relay.forget_departed(),
                 Some((from, message)) = received.recv() => {
                     relay.receive(from, message);
