@@ -20,13 +20,13 @@ async fn every_example_is_what_its_schema_says() {
     let description = Description::of(&Api::open(Fake::new()).await).await;
     let mut checked = 0;
     for (place, content) in description.contents() {
-        let Some(schema) = content.get("schema") else {
-            assert!(
-                place.ends_with("*~1*") || place.ends_with("multipart~1mixed"),
-                "{place}: bytes"
-            );
+        // Generators omit an operation whose body has no schema.
+        let schema = content.get("schema").unwrap_or_else(|| panic!("{place} has no schema"));
+        if schema["format"] == "binary" {
+            let types = ["*~1*", "multipart~1mixed", "application~1octet-stream"];
+            assert!(types.iter().any(|name| place.ends_with(name)), "{place}: bytes");
             continue;
-        };
+        }
         let Some(example) = content.get("example") else {
             assert!(place.starts_with("/~1openapi.json/"), "{place} has no example");
             continue;
@@ -80,6 +80,9 @@ async fn it_is_openapi_3_1_and_every_reference_leads_somewhere() {
         let pointer = reference.strip_prefix('#').expect("it leads into the document");
         assert!(description.whole.pointer(pointer).is_some(), "{reference}");
     }
+    let schemes = &description.whole["components"]["securitySchemes"];
+    assert_eq!([&schemes["token"]["scheme"], &schemes["password"]["scheme"]], ["bearer", "basic"]);
+    assert_eq!(description.whole["security"], json!([{ "token": [] }, { "password": [] }, {}]));
     let mut names: Vec<_> = description.operations().map(|(_, _, it)| &it["operationId"]).collect();
     let count = names.len();
     names.sort_by_key(|name| name.as_str());
@@ -180,6 +183,14 @@ async fn a_real_node_answers_as_described() {
         with(("If-Match", "\"9\""), ask("DELETE /v1/kv/strong.b/k", OBJECT, "", 412)),
         ask("POST /v1/kv/strong.b/k?add=2", OBJECT, "", 200),
         ask("POST /v1/kv/strong.b/k?add=two", OBJECT, "", 400),
+        ask("POST /v1/kv/b/counter", OBJECT, r#"{"add":1.5}"#, 200),
+        ask("POST /v1/kv/b/set", OBJECT, r#"{"insert":["a"],"remove":["b"]}"#, 200),
+        ask("POST /v1/kv/b/map", OBJECT, r#"{"fields":{"a":"x","n":{"add":1},"b":null}}"#, 200),
+        ask("POST /v1/kv/b/scores", OBJECT, r#"{"scores":{"ann":7}}"#, 200),
+        ask("POST /v1/kv/b/flag", OBJECT, r#"{"set":true}"#, 200),
+        ask("POST /v1/kv/b/min", OBJECT, r#"{"min":2}"#, 200),
+        ask("POST /v1/kv/b/max", OBJECT, r#"{"max":2}"#, 200),
+        ask("POST /v1/kv/b/distinct", OBJECT, r#"{"observe":["a"]}"#, 200),
         ask("GET /v1/kv/strong.b/k", OBJECT, "", 200),
         ask("GET /v1/kv/strong.b/k?r=1", OBJECT, "", 400),
         ask("GET /v1/kv/b?include=live,conflict,tombstone", "/v1/kv/{bucket}", "", 200),
@@ -243,6 +254,7 @@ async fn a_real_node_answers_as_described() {
         ask("PUT /v1/backup", BACKUP, r#"{"users":"?"}"#, 400),
         ask("PUT /v1/backup", BACKUP, r#"{"versions_above":18446744073709551615}"#, 400),
         ask("GET /v1/backup/0?round=18446744073709551615", REPLICA, "", 400),
+        ask("POST /v1/backup/complete", "/v1/backup/complete", "", 204),
         ask("GET /v1/backup/0", REPLICA, "", 200),
         ask("GET /v1/backup/0?leaves=0-63,70&from=00", REPLICA, "", 200),
         ask("GET /v1/backup/0?leaves=0-4095", REPLICA, "", 400),
@@ -272,6 +284,9 @@ async fn a_real_node_answers_as_described() {
         assert_eq!(answer.status, status, "{line}: {}", String::from_utf8_lossy(&answer.body));
         let method = line.split(' ').next().unwrap_or_default().to_lowercase();
         description.check_answer(path, &method, &line, &answer);
+        if status < 300 && !body.is_empty() && !headers.contains(&lines) {
+            description.check_request(path, &method, &line, body);
+        }
     }
 }
 

@@ -12,6 +12,7 @@ mod node;
 mod objects;
 mod parts;
 mod request_id;
+mod requests;
 mod stored;
 mod users;
 
@@ -24,6 +25,7 @@ use stator_client::{
 use utoipa::ToSchema;
 use utoipa::openapi::path::Paths;
 use utoipa::openapi::schema::{ObjectBuilder, Schema, SchemaType, Type};
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{ComponentsBuilder, InfoBuilder, OpenApi, OpenApiBuilder, PathItem, RefOr};
 
 /// The paths of a route, with their descriptions.
@@ -82,6 +84,7 @@ fn document() -> String {
         )
         .paths(paths)
         .components(Some(components().build()))
+        .security(Some(security()))
         .build();
     let mut text = Vec::new();
     let lines = PrettyFormatter::with_indent(b" ");
@@ -94,6 +97,15 @@ const ABOUT: &str = "A leaderless, always-writable, replicated key-value store. 
                      every request. Errors are problem documents (RFC 9457); on a write their \
                      `outcome` says whether nothing was written (`refused`) or it may appear later \
                      (`indeterminate`). An unknown query parameter is an error, never ignored.";
+
+const TOKEN: &str = "token";
+const PASSWORD: &str = "password";
+
+/// A token, a password, or nothing in a cluster without users.
+fn security() -> [SecurityRequirement; 3] {
+    let scheme = |name| SecurityRequirement::new(name, Vec::<String>::new());
+    [scheme(TOKEN), scheme(PASSWORD), SecurityRequirement::default()]
+}
 
 /// The types of all requests and answers.
 fn components() -> ComponentsBuilder {
@@ -128,7 +140,12 @@ fn components() -> ComponentsBuilder {
     parts.add_complete::<cluster::status::Document>();
     parts.add_complete::<node::Document>();
     parts.add_complete::<staleness::Document<'static>>();
-    ComponentsBuilder::new().schemas_from_iter(parts.0)
+    let sign_in = |scheme| SecurityScheme::Http(Http::new(scheme));
+    ComponentsBuilder::new()
+        .schemas_from_iter(parts.0)
+        .schemas_from_iter(requests::schemas())
+        .security_scheme(TOKEN, sign_in(HttpAuthScheme::Bearer))
+        .security_scheme(PASSWORD, sign_in(HttpAuthScheme::Basic))
 }
 
 /// Schemas by name.

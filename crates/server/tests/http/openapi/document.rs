@@ -74,6 +74,15 @@ impl Description {
         assert!(errors.is_empty(), "{place}: {errors:#?}\n{document:#}");
     }
 
+    /// Panics if the schema of an operation's JSON body refuses this one.
+    pub(super) fn check_request(&self, path: &str, method: &str, line: &str, body: &str) {
+        let contents = &self.whole["paths"][path][method]["requestBody"]["content"];
+        if contents.get("application/octet-stream").is_none() {
+            let schema = contents["application/json"].get("schema").expect("a JSON body");
+            self.check(line, schema, &serde_json::from_str(body).expect("JSON"));
+        }
+    }
+
     /// Panics if an answer is not one that the description has: its status, its type, its headers,
     /// and what its body says.
     pub(super) fn check_answer(&self, path: &str, method: &str, line: &str, answer: &Answer) {
@@ -103,7 +112,10 @@ impl Description {
         let bare = kind.split(';').next().unwrap_or_default();
         let content = contents.get(kind).or(contents.get(bare)).or(contents.get("*/*"));
         let content = content.unwrap_or_else(|| panic!("{line}: {kind} is not described"));
-        let Some(schema) = content.get("schema") else { return };
+        let schema = &content["schema"];
+        if schema["format"] == "binary" {
+            return;
+        }
         match bare {
             "application/x-ndjson" => {
                 for one in answer.text().lines() {

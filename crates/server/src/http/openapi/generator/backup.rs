@@ -34,12 +34,24 @@ pub(super) fn settings() -> Described {
     );
     let write = write
         .operation_id(Some("putBackupSettings"))
-        .request_body(Some(parts::body("What to set.", json!({ "versions_above": 1000 }))))
+        .request_body(Some(parts::body(
+            "What to set.",
+            "BackupChanges",
+            json!({ "versions_above": 1000 }),
+        )))
         .response("204", ResponseBuilder::new().description("It is done."));
     let more: &[Kind] = &[kind::OLD_NODES];
     let write = with_problems(write, Intent::Write, &[more, PARAMS, BODY, ADMINISTRATION]);
     item.merge_operations(PathItem::new(HttpMethod::Put, write));
-    vec![("/v1/backup", item)]
+    let complete = operation(
+        "backup",
+        "Reports that a backup is complete.",
+        "For `stator backup`. The node keeps the time for its metrics, and writes a line to its audit log.",
+    )
+    .operation_id(Some("recordBackup"))
+    .response("204", ResponseBuilder::new().description("It is recorded."));
+    let complete = with_problems(complete, Intent::Write, &[&[kind::INTERNAL], PARAMS]);
+    vec![("/v1/backup", item), ("/v1/backup/complete", PathItem::new(HttpMethod::Post, complete))]
 }
 
 /// `/v1/backup/{partition}`.
@@ -50,7 +62,8 @@ pub(super) fn replica() -> Described {
         "For `stator backup`: the sums of its Merkle tree's leaves, or all objects of some leaves, in the \
          format of messages between nodes.",
     );
-    let answer = ResponseBuilder::new().description("An encoded message.").content("*/*", bytes());
+    let answer =
+        ResponseBuilder::new().description("An encoded message.").content(parts::BYTES, bytes());
     let read = with_words(read, backup::PARAMS)
         .parameter(in_path("partition", "The number of the partition, from 0.", "0"))
         .response("200", answer);
@@ -67,7 +80,7 @@ pub(super) fn rescue() -> Described {
         "For `stator cluster rescue`. The name and the state are in the format of the store.",
     )
     .operation_id(Some("rescue"))
-    .request_body(Some(parts::body("The row.", example)))
+    .request_body(Some(parts::body("The row.", "RescueRequest", example)))
     .response("200", response);
     let more: &[Kind] = &[kind::BATCH_TOO_LARGE];
     let write =

@@ -58,6 +58,7 @@ fn set() -> OperationBuilder {
     let body = parts::body(
         "Only the properties in the document change; null restores the default. `n` and \
          `conflicts` can be set only when the bucket is created.",
+        "BucketChanges",
         json!({ "n": 3, "w": "quorum", "ttl": 86400 }),
     );
     let set =

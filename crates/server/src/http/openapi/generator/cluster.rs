@@ -84,6 +84,7 @@ pub(super) fn change() -> Described {
     .request_body(Some(body(
         "One change, or several as `changes`: `kind` is `join`, `leave`, `remove-dead`, `replace` \
          (`with`), `weight` (`weight`) or `zone` (`zone`); all name a `node`.",
+        "StageRequest",
         json!({ "kind": "weight", "node": "n2", "weight": 200 }),
     )))
     .response("200", document("All changes are staged.", "ChangesStaged", json!({ "staged": 1 })));
@@ -103,6 +104,7 @@ pub(super) fn commit() -> Described {
             "The version of the plan to commit. With the plan's `digest`, the commit is refused if \
              other changes are staged by now. If the plan loses data, `give_up` must list the names \
              of the nodes with which it is lost.",
+            "CommitRequest",
             json!({ "version": 2, "digest": "5f0c2e91" }),
         )))
         .response("202", committed());
@@ -132,7 +134,11 @@ pub(super) fn recover() -> Described {
         "Data that only those members have is lost, and if they are still running, there will be \
          two clusters.",
     )
-    .request_body(Some(body("`force` confirms the request.", json!({ "force": true }))))
+    .request_body(Some(body(
+        "`force` confirms the request.",
+        "RecoverRequest",
+        json!({ "force": true }),
+    )))
     .response("202", committed());
     let more: &[Kind] = &[kind::MAJORITY_LIVES, kind::COMMIT_UNDER_WAY];
     post("/v1/cluster/recover", "recoverCluster", recover, &[more, BODY])

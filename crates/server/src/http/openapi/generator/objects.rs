@@ -3,13 +3,13 @@
 use serde_json::json;
 use utoipa::openapi::path::{HttpMethod, OperationBuilder, PathItem};
 use utoipa::openapi::request_body::RequestBodyBuilder;
-use utoipa::openapi::schema::SchemaType;
+use utoipa::openapi::schema::{ObjectBuilder, SchemaType};
 use utoipa::openapi::{ContentBuilder, Object, Required, ResponseBuilder, Schema};
 
 use super::Described;
 use super::parts::{
-    self, NAME, PARAMS, READ, WRITE, bytes, document, header, in_header, integer, operation, text,
-    typed, with_problems, with_words,
+    self, BYTES, NAME, PARAMS, READ, WRITE, bytes, document, header, in_header, integer, operation,
+    text, typed, with_problems, with_words,
 };
 use crate::http::listing;
 use crate::http::problem::{Intent, Kind, kind};
@@ -60,6 +60,7 @@ fn get() -> OperationBuilder {
     let date = "Sun, 06 Nov 1994 08:49:37 GMT";
     let one = ResponseBuilder::new()
         .description("One value: its bytes, with the Content-Type that it was stored with.")
+        .content(BYTES, bytes())
         .content("*/*", bytes())
         .header("ETag", etag.clone())
         .header("Last-Modified", header("When it was written.", text(), json!(date)))
@@ -84,8 +85,8 @@ fn get() -> OperationBuilder {
     )
     .parameter(in_header(
         "Accept",
-        "`application/json` returns siblings as JSON instead of parts.",
-        text(),
+        "`application/json` returns siblings as JSON instead of parts. Generated clients send it by default.",
+        ObjectBuilder::from(text()).default(Some(json!("application/json"))).build(),
         json!("application/json"),
     ))
     .parameter(in_header(
@@ -168,10 +169,8 @@ fn add() -> OperationBuilder {
     )
     .request_body(Some(
         RequestBodyBuilder::new()
-            .description(Some(
-                "An update in JSON with `add`, `tally`, `insert` and `remove`, `fields`, `set`, `min`, `max` or `observe`.",
-            ))
-            .content("*/*", bytes())
+            .description(Some("An update of a typed object. Its Content-Type is not checked."))
+            .content("application/json", typed("TypedUpdate", json!({ "insert": ["alice"] })))
             .build(),
     ))
     .operation_id(Some("addToObject"));
@@ -203,8 +202,8 @@ fn add() -> OperationBuilder {
 
 fn put() -> OperationBuilder {
     let body = RequestBodyBuilder::new()
-        .description(Some("The value: any bytes, at most 8 MiB unless configured otherwise."))
-        .content("*/*", bytes())
+        .description(Some("The value: any bytes, at most 8 MiB unless configured otherwise. Any Content-Type is stored with it."))
+        .content(BYTES, bytes())
         .required(Some(Required::True))
         .build();
     let put = object(

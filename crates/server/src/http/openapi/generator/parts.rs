@@ -8,7 +8,9 @@ use utoipa::openapi::path::{
     HttpMethod, Operation, OperationBuilder, Parameter, ParameterBuilder, ParameterIn, PathItem,
 };
 use utoipa::openapi::request_body::{RequestBody, RequestBodyBuilder};
-use utoipa::openapi::schema::{Object, ObjectBuilder, OneOfBuilder, Schema, SchemaType, Type};
+use utoipa::openapi::schema::{
+    KnownFormat, Object, ObjectBuilder, OneOfBuilder, Schema, SchemaFormat, SchemaType, Type,
+};
 use utoipa::openapi::{Content, ContentBuilder, Header, Ref, RefOr, Required, ResponseBuilder};
 
 use super::{Described, request_id};
@@ -96,20 +98,21 @@ pub(super) fn typed(name: &str, example: Value) -> Content {
     ContentBuilder::new().schema(Some(reference(name))).example(Some(example)).build()
 }
 
-/// A request's JSON object.
-pub(super) fn body(description: &str, example: Value) -> RequestBody {
-    let object = ObjectBuilder::new().schema_type(SchemaType::Type(Type::Object)).build();
-    let content =
-        ContentBuilder::new().schema(Some(Schema::Object(object))).example(Some(example)).build();
+/// A request's JSON object, with the name of its schema.
+pub(super) fn body(description: &str, name: &str, example: Value) -> RequestBody {
     RequestBodyBuilder::new()
         .description(Some(description))
-        .content("application/json", content)
+        .content("application/json", typed(name, example))
         .required(Some(Required::True))
         .build()
 }
 
+/// Generators know this media type, and omit a body that has only `*/*`.
+pub(super) const BYTES: &str = "application/octet-stream";
+
 pub(super) fn bytes() -> Content {
-    Content::new(None::<RefOr<Schema>>)
+    let binary = SchemaFormat::KnownFormat(KnownFormat::Binary);
+    Content::new(Some(Schema::Object(ObjectBuilder::from(text()).format(Some(binary)).build())))
 }
 
 pub(super) fn reference(name: &str) -> RefOr<Schema> {
