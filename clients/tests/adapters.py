@@ -8,32 +8,72 @@ import os
 import shutil
 import subprocess
 import threading
+import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 import stator
+from nodes import TIMEOUT
+from stator import _lock, _route
 
 WORK = Path(os.environ["CLIENTS_DIR"])
 
 
-class Sync:
-    connect = stator.Client
+class Python:
+    def connect(self, endpoints=None, env=None, **options):
+        with mock.patch.dict(os.environ, env or {}):
+            return self.client(endpoints, **{"timeout": TIMEOUT} | options)
 
-    def add_concurrently(self, counter, times):
-        with ThreadPoolExecutor(100) as pool:
-            list(pool.map(counter.add, [1] * times))
+    def set_clock(self, step):
+        """Lets the clock for deadlines advance by `step` seconds per reading, or by real time if that is None."""
+        clock = SimpleNamespace(monotonic=itertools.count(time.monotonic(), step or 0).__next__)
+        _route.time = _lock.time = time if step is None else clock
+
+    def simulate(self, endpoints, script):
+        """Executes a write with the default timeout in virtual time, and returns its attempts and its outcome.
+
+        `script` has a list of [seconds, status] for each node, in the order of first contact. The last item repeats.
+        """
+        now, order, attempts, result = 0, [], [], None
+        route = stator.Client(endpoints, discover=False)._driver.route
+        steps = route.send(_route.Request("PUT", "/"))
+        with mock.patch.object(_route, "time", SimpleNamespace(monotonic=lambda: now)):
+            try:
+                while True:
+                    step, result = steps.send(result), None
+                    if isinstance(step, _route.Send):
+                        order += {step.node} - {*order}
+                        attempts.append(node := order.index(step.node))
+                        seconds, status = script[node][: attempts.count(node)][-1]
+                        now += min(seconds, step.timeout)
+                        result = _route.Response(status, {"stator-request-id": "1"}, b"")
+                        if seconds > step.timeout:
+                            result = _route.NoResponse("timed out", timed_out=True)
+            except StopIteration:
+                return [attempts, "written"]
+            except stator.StatorError as error:
+                return [attempts, type(error).__name__]
 
     def close(self):
         pass
 
 
-class Async:
+class Sync(Python):
+    client = stator.Client
+
+    def add_concurrently(self, counter, times):
+        with ThreadPoolExecutor(100) as pool:
+            list(pool.map(counter.add, [1] * times))
+
+
+class Async(Python):
     def __init__(self):
         self.loop = asyncio.new_event_loop()
         threading.Thread(target=self.loop.run_forever, daemon=True).start()
 
-    def connect(self, *args, **options):
+    def client(self, *args, **options):
         return Blocking(self, stator.AsyncClient(*args, **options))
 
     def add_concurrently(self, counter, times):
@@ -58,9 +98,6 @@ class Async:
         finally:
             asyncio.run_coroutine_threadsafe(events.aclose(), self.loop)
 
-    def close(self):
-        pass
-
 
 class Blocking:
     def __init__(self, adapter, inner):
@@ -80,11 +117,17 @@ class TypeScript:
         self.ids, self.pending, self.mutex = itertools.count(), {}, threading.Lock()
         threading.Thread(target=self.receive, daemon=True).start()
 
-    def connect(self, endpoints, **options):
-        return self.call(0, "connect", endpoints=endpoints, **options)
+    def connect(self, endpoints=None, env=None, **options):
+        return self.call(0, "connect", env or {}, endpoints=endpoints, **{"timeout": TIMEOUT} | options)
 
-    def add_concurrently(self, counter, times):
-        self.call(0, "addConcurrently", counter, times)
+    def set_clock(self, step):
+        self.call(0, "setClock", step)
+
+    def simulate(self, endpoints, script):
+        return self.call(0, "simulate", endpoints, script)
+
+    def add_concurrently(self, counter, times, *field):
+        self.call(0, "addConcurrently", counter, times, *field)
 
     def receive(self):
         for line in self.process.stdout:
@@ -106,7 +149,7 @@ class TypeScript:
         with self.mutex:
             self.process.stdin.write(message.encode() + b"\n")
             self.process.stdin.flush()
-        return self.decode(future.result(180))
+        return self.decode(future.result(TIMEOUT))
 
     def decode(self, reply):
         match reply:

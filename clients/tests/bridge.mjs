@@ -1,13 +1,48 @@
 // Executes the calls of adapters.py, one JSON document per line.
 
+import { Buffer } from "node:buffer";
+import console from "node:console";
+import { performance } from "node:perf_hooks";
+import process from "node:process";
 import { createInterface } from "node:readline";
 import * as stator from "stator-client";
 
+import { Route } from "./node_modules/stator-client/dist/route.js";
+import { NoResponse } from "./node_modules/stator-client/dist/transport.js";
+
 const handles = [
   {
-    connect: (options) => new stator.Client(options),
-    async addConcurrently(counter, times) {
-      await Promise.all(Array.from({ length: times }, () => counter.add(1)));
+    connect(env, options) {
+      Object.assign(process.env, env);
+      try {
+        return new stator.Client(options);
+      } finally {
+        for (const name in env) delete process.env[name];
+      }
+    },
+    setClock(step) {
+      delete performance.now;
+      let now = performance.now();
+      if (step !== undefined) performance.now = () => (now += step * 1000);
+    },
+    async simulate(endpoints, script) {
+      const [route, order, attempts] = [new Route({ endpoints, discover: false }), new Set(), []];
+      let now = 0;
+      route.transport.exchange = (url, _, timeoutMs) => {
+        const node = [...order.add(url)].indexOf(url);
+        attempts.push(node);
+        const [seconds, status] = script[node].slice(0, attempts.filter((other) => other === node).length).at(-1);
+        now += Math.min(seconds * 1000, timeoutMs);
+        if (seconds * 1000 > timeoutMs) return new NoResponse("timed out", true, true);
+        return { status, headers: { "stator-request-id": "1" }, body: Buffer.of() };
+      };
+      performance.now = () => now;
+      const outcome = await route.send({ method: "PUT", target: "/" }).then(() => "written", (error) => error.name);
+      delete performance.now;
+      return [attempts, outcome];
+    },
+    async addConcurrently(counter, times, ...field) {
+      await Promise.all(Array.from({ length: times }, () => counter.add(...field, 1)));
     },
   },
 ];

@@ -1,5 +1,6 @@
 import subprocess
 import uuid
+from types import SimpleNamespace
 
 import pytest
 
@@ -7,11 +8,37 @@ import adapters
 from nodes import BINARY, LossyProxy, cluster
 
 
-@pytest.fixture(scope="session", params=[adapters.Sync, adapters.Async, adapters.TypeScript])
-def language(request):
-    adapter = request.param()
-    yield adapter
-    adapter.close()
+def pytest_collection_modifyitems(items):
+    # The slowest tests start first.
+    items.sort(key=lambda item: ("nodes" not in item.fixturenames, item.path.name != "test_manual.py"))
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_itemcollected(item):
+    # Tests that share an expensive cluster run in the same worker, so that it is started once.
+    for fixture in {"nodes", "secure"} & set(item.fixturenames):
+        item.add_marker(pytest.mark.xdist_group(fixture))
+
+
+@pytest.fixture(scope="session")
+def languages():
+    started = {"sync": adapters.Sync(), "async": adapters.Async(), "typescript": adapters.TypeScript()}
+    yield started
+    for adapter in started.values():
+        adapter.close()
+
+
+@pytest.fixture(params=["sync", "async", "typescript"])
+def language(request, languages):
+    yield languages[request.param]
+    languages[request.param].set_clock(None)
+
+
+@pytest.fixture(scope="session")
+def node(tmp_path_factory):
+    """A cluster of one, in which no stall can look like a failed peer."""
+    with cluster(tmp_path_factory.mktemp("node"), 1) as (started,):
+        yield started
 
 
 @pytest.fixture(scope="session")
@@ -22,22 +49,30 @@ def nodes(tmp_path_factory):
 
 @pytest.fixture(scope="session")
 def secure(tmp_path_factory):
-    """A node that requires TLS and has users, with the options to sign in."""
+    """A node that requires TLS, a client certificate and a user, with the options of a client that has them."""
     directory = tmp_path_factory.mktemp("secure")
-    tls = directory / "tls"
-    subprocess.run([BINARY, "cert", "127.0.0.1", "--dir", tls], check=True, capture_output=True)
-    flags = ["--tls", "required", "--tls-cert", tls / "127.0.0.1.pem", "--tls-key", tls / "127.0.0.1-key.pem"]
-    cacert = str(tls / "ca.pem")
-    with cluster(directory, 1, *flags, scheme="https", env={"STATOR_CACERT": cacert}) as (node,):
+    for host in ("127.0.0.1", "shop"):
+        subprocess.run([BINARY, "cert", host, "--dir", directory], check=True, capture_output=True)
+    ca, cert, key = (str(directory / file) for file in ("ca.pem", "shop.pem", "shop-key.pem"))
+    flags = ["--tls", "required", "--tls-client-ca", ca]
+    flags += ["--tls-cert", directory / "127.0.0.1.pem", "--tls-key", directory / "127.0.0.1-key.pem"]
+    env = {"STATOR_CACERT": ca, "STATOR_CERT": cert, "STATOR_CERT_KEY": key}
+    password, file = " gr\u00fcn: open sesame ", directory / "password"
+    file.write_text(password, encoding="utf-8")
+    with cluster(directory, 1, *flags, scheme="https", env=dict(env)) as (node,):
         node.env["STATOR_TOKEN"] = node.cli("user", "add", "admin", "--token", "--grant", "all:*", "--grant", "cluster")
-        token = node.cli("user", "add", "shop", "--token", "--grant", "read,write:carts")
-        node.cli("user", "set", "shop", "--requests-per-second", "5")
-        yield node.url, cacert, token
+        node.cli("user", "add", "ann", "--password-file", file, "--grant", "read,write:carts", "--grant", "read:anns")
+        grants = ["--grant", "read,write:carts", "--grant", "write:inbox", "--grant", "read:strong.jobs"]
+        token = node.cli("user", "add", "shop", "--token", *grants)
+        tls = {"endpoints": node.url, "cacert": ca, "cert": cert, "cert_key": key}
+        yield SimpleNamespace(
+            node=node, tls=tls, env=env | {"STATOR_ENDPOINT": node.url}, token=token, password=password
+        )
 
 
 @pytest.fixture
-def db(language, nodes):
-    return language.connect(nodes[0].url, timeout=60)
+def db(language, node):
+    return language.connect(node.url)
 
 
 @pytest.fixture
@@ -47,7 +82,13 @@ def name():
 
 
 @pytest.fixture
-def proxy(nodes):
-    proxy = LossyProxy(nodes[0])
+def proxy(node):
+    proxy = LossyProxy(node)
     yield proxy
     proxy.close()
+
+
+@pytest.fixture
+def proxied(language, proxy):
+    """A client that knows only the proxy."""
+    return language.connect(proxy.url, discover=False)

@@ -10,13 +10,18 @@ import subprocess
 import threading
 import time
 
-BINARY = os.environ["STATOR_BIN"]
+BINARY = os.environ["CLIENTS_BINARY"]
 # No setting of the developer's own cluster may reach the tests.
 for name in [name for name in os.environ if name.startswith("STATOR_")]:
     del os.environ[name]
 
-# Below the ephemeral range, so that no connection takes the port of a killed node.
-PORTS = iter(range(random.randrange(20000, 31000), 32000))
+# Below the ephemeral range, so that no connection takes the port of a killed node. Each worker has its own ports.
+WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+WORKERS = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+PORTS = iter(range(random.randrange(20000, 30000) // WORKERS * WORKERS + WORKER, 32000, WORKERS))
+
+TIMEOUT = 600
+"""For everything that must succeed. No stall is that long, and a passing test doesn't wait for it."""
 
 
 def free_address():
@@ -27,16 +32,17 @@ def free_address():
     raise AssertionError("no free port")
 
 
-def eventually(condition, seconds=90):
+def eventually(condition, seconds=180):
     deadline = time.monotonic() + seconds
     while not (result := condition()):
         assert time.monotonic() < deadline, f"still false after {seconds} s: {condition}"
-        time.sleep(0.05)
+        time.sleep(0.1)
     return result
 
 
 class Node:
     def __init__(self, directory, name, *flags, scheme="http"):
+        self.name = name
         self.peer, http = free_address(), free_address()
         self.url = f"{scheme}://{http}"
         self.log = directory / f"{name}.log"
@@ -64,7 +70,7 @@ class Node:
 
     def cli(self, *args, check=True):
         env = os.environ | {"STATOR_ENDPOINT": self.url} | self.env
-        result = subprocess.run([BINARY, *args], env=env, capture_output=True, text=True, timeout=120)
+        result = subprocess.run([BINARY, *args], env=env, capture_output=True, text=True, timeout=TIMEOUT)
         assert result.returncode == 0 or not check, result.stderr
         return result.stdout.strip()
 
@@ -82,6 +88,9 @@ class Node:
 
 @contextlib.contextmanager
 def cluster(directory, size, *flags, scheme="http", env=None):
+    if size == 1:
+        # The maximum: a write that is never repeated must not time out in the node.
+        flags += ("--request-timeout", "10s")
     nodes = [Node(directory, "n1", "--init", "--partitions", "8", "--replicas", str(size), *flags, scheme=scheme)]
     try:
         first = nodes[0]
@@ -107,10 +116,11 @@ def is_settled(node):
 
 
 class LossyProxy:
-    """Forwards to a node, but cuts the connection instead of returning the responses to the next `lose` writes."""
+    """Forwards to a node, but cuts the connection instead of acknowledging the next `lose` writes."""
 
     def __init__(self, node):
         self.lose = 0
+        self.statuses = []
         self.stop_after_loss = False
         self.upstream = ("127.0.0.1", int(node.url.rpartition(":")[2]))
         self.listener = socket.create_server(("127.0.0.1", 0))
@@ -141,7 +151,9 @@ class LossyProxy:
         with contextlib.suppress(OSError), client, socket.create_connection(self.upstream) as server:
             threading.Thread(target=requests, daemon=True).start()
             while data := server.recv(65536):
-                if is_write and self.lose:
+                if data.startswith(b"HTTP/1.1 "):
+                    self.statuses.append(int(data.split()[1]))
+                if is_write and self.lose and self.statuses[-1] < 400:
                     self.lose -= 1
                     if self.stop_after_loss:
                         self.close()

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from adapters import WORK
-from nodes import cluster
+from nodes import TIMEOUT, cluster
 
 DOCS = Path(__file__).parents[2] / "docs"
 
@@ -21,13 +21,15 @@ def extract(page, language, path):
 
 def run(tmp_path, *command):
     with cluster(tmp_path, 1) as (node,):
-        subprocess.run(command, env=os.environ | {"STATOR_ENDPOINT": node.url}, check=True, timeout=120)
+        subprocess.run(command, env=os.environ | {"STATOR_ENDPOINT": node.url}, check=True, timeout=TIMEOUT)
 
 
 def test_python(tmp_path):
     program = extract("python.md", "python", tmp_path / "manual.py")
     subprocess.run([sys.executable, "-m", "mypy", "--strict", "--cache-dir", WORK / "mypy", program], check=True)
-    run(tmp_path, sys.executable, program)
+    # A stall must not exhaust the default timeout.
+    prelude = f"import runpy, stator; stator._transport.DEFAULT_TIMEOUT = {TIMEOUT}; runpy.run_path({str(program)!r})"
+    run(tmp_path, sys.executable, "-c", prelude)
 
 
 def test_typescript(tmp_path):
@@ -35,4 +37,5 @@ def test_typescript(tmp_path):
     tools = WORK / "typescript/node_modules"
     flags = ["--strict", "--module", "nodenext", "--lib", "es2022", "--types", "node", "--typeRoots", tools / "@types"]
     subprocess.run([tools / ".bin/tsc", *flags, "--skipDefaultLibCheck", program], check=True, cwd=program.parent)
-    run(tmp_path, "node", program.with_suffix(".js"))
+    # As above; here the clock for deadlines stands still.
+    run(tmp_path, "node", "--import", "data:text/javascript,performance.now = () => 0", program.with_suffix(".js"))

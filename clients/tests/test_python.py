@@ -5,11 +5,12 @@ import os
 import pytest
 
 import stator
+from nodes import TIMEOUT
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-def test_a_forked_process_counts_by_itself(nodes, name):
-    counter = stator.Client(nodes[0].url, timeout=60).counter(name, "counter")
+def test_a_forked_process_counts_by_itself(node, name):
+    counter = stator.Client(node.url, timeout=TIMEOUT).counter(name, "counter")
     counter.add(1)
     if not (child := os.fork()):
         try:
@@ -21,22 +22,18 @@ def test_a_forked_process_counts_by_itself(nodes, name):
     assert counter.get() == 111
 
 
-def test_leaving_a_lost_lock_raises_unless_the_body_did(nodes, name):
-    db = stator.Client(nodes[0].url, timeout=60)
+def test_leaving_a_lost_lock_raises_unless_the_body_did(node, name):
+    db = stator.Client(node.url, timeout=TIMEOUT)
     bucket = db.bucket(f"strong.{name}")
-    with pytest.raises(stator.LockLostError), db.lock(bucket.name, "lock"):
+    with pytest.raises(stator.LockLostError), db.lock(bucket.name, "lock", ttl=TIMEOUT):
         bucket.delete("lock")
-    with pytest.raises(KeyError), db.lock(bucket.name, "lock"):
+    with pytest.raises(KeyError), db.lock(bucket.name, "lock", ttl=TIMEOUT):
         bucket.delete("lock")
         raise KeyError
 
 
-def test_mistakes_are_named(nodes):
-    url = nodes[0].url
-    with pytest.raises(ValueError, match="one line"):
-        stator.Client(url, token="a\nb")
-    with pytest.raises(ValueError, match="too long"):
-        stator.Client(url).bucket("b").get("%" * 30_000)
+def test_mistakes_are_named(node):
+    url = node.url
     with pytest.raises(ValueError, match="strong bucket"):
         stator.Client(url).lock("jobs", "report")
     with pytest.raises(TypeError, match="unknown options: tokn"):

@@ -1,15 +1,25 @@
-"""The scenarios. Each runs with the sync and async Python clients and with the TypeScript client."""
+"""The scenarios. Each runs with the sync and async Python clients and with the TypeScript client.
 
+None depends on the machine's speed: timeouts are too long to expire, unless the scenario sets the client's clock.
+"""
+
+import contextlib
+import json
 import re
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
+import httpx
 import pytest
 
 import adapters
 import stator
-from nodes import cluster, eventually, free_address
+from nodes import TIMEOUT, cluster, eventually, free_address
+
+FAST = TIMEOUT / 20
+"""A step of the clock with which a client gives up after a few attempts, each of which has ample time."""
 
 
 def function(python, script):
@@ -52,14 +62,28 @@ def test_update_merges_siblings(db, name):
     assert carts.get("alice").values == [["eggs", "milk", "tea"]]
 
 
-def test_a_deleted_sibling_is_no_value(db, name):
-    carts = db.bucket(name, merge=union)
+@pytest.mark.parametrize("items", ["a", "ab"])
+def test_a_deleted_sibling_is_no_value(db, name, items):
+    carts, copy = db.bucket(name, merge=union), {}
     carts.put("bob", ["old"])
     context = carts.get("bob").context
+    for item in items:
+        carts.put("bob", [item], context=context)
     carts.delete("bob", context=context)
-    carts.put("bob", ["a"], context=context)
-    carts.put("bob", ["b"], context=context)
-    assert carts.get("bob").value == ["a", "b"]
+    assert sorted(carts.get("bob").values) == [[item] for item in items]
+    read_feed(carts.changes(follow=False), copy)
+    assert copy == {"bob": [*items]}
+    carts.update("bob", adding("tea"))
+    assert carts.get("bob").values == [[*items, "tea"]]
+
+
+def test_a_context_replaces_only_the_values_that_it_saw(db, name):
+    bucket = db.bucket(name)
+    bucket.put("key", "seen")
+    context = bucket.get("key").context
+    bucket.put("key", "unseen", context="")
+    bucket.put("key", "new", context=context)
+    assert sorted(bucket.get("key").values) == ["new", "unseen"]
 
 
 def test_overwrites_leave_one_value(db, name):
@@ -82,18 +106,71 @@ def test_update_keeps_the_expiry(db, name, prefix):
     assert bucket.get("key").expires > expires
 
 
-def test_any_key_and_any_bytes(db, name):
+def test_expired_objects_are_missing(db, name):
+    buckets = [db.bucket(name), db.bucket(f"strong.{name}")]
+    counter, members, fields = db.counter(name, "c"), db.set(name, "s"), db.map(name, "m")
+    counter.add(5)
+    members.add("a")
+    fields.add("a", 5)
+    for typed in (counter, members, fields):
+        typed.expire(1)
+    buckets[0].put("siblings", 1, context="")
+    buckets[0].put("siblings", 2, context="", ttl=1)
+    for bucket in buckets:
+        bucket.put("key", 5, ttl=1)
+    eventually(lambda: not any(bucket.get("key").values for bucket in buckets))
+    assert buckets[0].get("siblings").values == [1]
+    assert (counter.get(), members.get(), fields.get()) == (0, set(), {})
+    # The client's earlier tallies must not bring the old totals back.
+    assert (counter.add(1), fields.add("a", 1)) == (1, 1)
+    assert buckets[1].get("key").version == 0
+    for bucket in buckets:
+        assert bucket.update("key", increment) == 1
+        entry = bucket.get("key")
+        assert (entry.values, entry.expires) == ([1], None)
+
+
+def test_any_key_and_any_bytes(node, db, name):
     bucket = db.bucket(f"{name} /?", codec=stator.BYTES)
     bucket.put("key", bytes(range(256)))
     assert bucket.get("key").value == bytes(range(256))
-    keys = {key: key for key in [".", "..", "../other/x", "a+b &c=%2F#", "?key=x", "\u00e4\u2028\n"]}
+    dots = [".", "..", "...", "../other/x", "a/../b", "./", "%2e%2e"]
+    slashes = ["/", "a/b", "a//b", "a/b/", "a\\b", "a%2Fb"]
+    others = [
+        "%",
+        "%zz",
+        "100%25",
+        "a+b &c=#",
+        "?key=x",
+        " ",
+        "'\"",
+        "\0",
+        "\u00e4\u2028\n",
+        "a\u0308",
+        "\ufeff\U0001f6d2",
+    ]
+    keys = {key: key for key in dots + slashes + others}
     bucket = db.bucket(name)
     for key in keys:
         bucket.put(key, key)
     assert {key: bucket.get(key).value for key in keys} == keys
+    for prefix in ("", "..", "%", "a/"):
+        copy = {}
+        read_feed(bucket.changes(prefix=prefix, follow=False), copy)
+        assert copy == {key: key for key in keys if key.startswith(prefix)}
+    # The command line means the same keys.
+    for key in ("..", "a/../b", "100%25", "a+b &c=#", "\ufeff\U0001f6d2"):
+        assert json.loads(node.cli("get", name, key)) == key
+        bucket.delete(key)
+        del keys[key]
+        assert db.counter(f"strong.{name}", key).add(1) == 1
+        db.set(f"{name}-sets", key).add(key)
+        assert db.set(f"{name}-sets", key).has(key)
     copy = {}
     read_feed(bucket.changes(follow=False), copy)
     assert copy == keys
+    with pytest.raises(ValueError, match="too long"):
+        bucket.get("%" * 30_000)
     with pytest.raises(ValueError, match="must not be empty"):
         bucket.get("")
 
@@ -131,6 +208,27 @@ def test_more_increments_than_a_counter_has_ids(language, db, name):
     assert counter.get() == 1050
 
 
+def test_a_deleted_map_counts_from_zero(language, node, db, name):
+    fields = db.map(name, "map")
+    fields.add("visits", 5)
+    language.connect(node.url).map(name, "map").delete()
+    assert fields.add("visits", 1) == 1
+
+
+def test_more_increments_than_a_field_has_ids(languages, node, proxy, name):
+    # Filling the field is slow, so the quickest client does it for all.
+    fields = languages["typescript"].connect(node.url).map(name, "map")
+    languages["typescript"].add_concurrently(fields, 1000, "busy")
+    for language in languages.values():
+        before = fields.field("busy")
+        proxied = language.connect(proxy.url, discover=False).map(name, "map")
+        assert proxied.add("busy", 1) == before + 1
+        proxy.lose = 1
+        with pytest.raises(stator.IndeterminateError):
+            proxied.add("busy", 1)
+        assert fields.field("busy") == before + 2
+
+
 def test_compare_and_set(db, name):
     bucket = db.bucket(f"strong.{name}")
     version = bucket.put("key", 0, if_version=0)
@@ -150,15 +248,30 @@ def acquire(db, *args, **options):
     return lock if isinstance(lock, adapters.Remote) else lock.acquire()
 
 
-def test_a_lock_excludes_renews_and_fences(db, name):
+def test_a_lock_is_renewed(language, db, name):
+    language.set_clock(0)
     bucket = db.bucket(f"strong.{name}")
-    first = acquire(db, f"strong.{name}", "lock", ttl=6)
-    expires = bucket.get("lock").expires
+
+    def is_renewed_twice(ttl):
+        lock, expiries = acquire(db, f"strong.{name}", str(ttl), ttl=ttl), set()
+        while len(expiries) < 3 and (entry := bucket.get(str(ttl))).version == lock.token:
+            expiries.add(entry.expires)
+            time.sleep(0.1)
+        with contextlib.suppress(stator.LockLostError):
+            lock.release()
+        return len(expiries) == 3
+
+    # A stall rightly ends a short lease. Without renewals, all of them end.
+    assert any(is_renewed_twice(ttl) for ttl in (1, 3, 9, 27, 81))
+
+
+def test_a_lock_excludes_and_fences(db, name):
+    bucket = db.bucket(f"strong.{name}")
+    first = acquire(db, f"strong.{name}", "lock", ttl=TIMEOUT)
     with pytest.raises(stator.LockHeldError):
         acquire(db, f"strong.{name}", "lock")
-    eventually(lambda: bucket.get("lock").expires > expires)
     bucket.delete("lock")
-    second = acquire(db, f"strong.{name}", "lock", ttl=600)
+    second = acquire(db, f"strong.{name}", "lock", ttl=TIMEOUT)
     assert second.held and second.token > first.token
     bucket.put("report", 1, fence=second.token)
     with pytest.raises(stator.ConditionFailedError):
@@ -172,7 +285,7 @@ def test_a_lock_excludes_renews_and_fences(db, name):
 
 def test_a_feed_continues_from_its_position_until_that_expires(language, tmp_path):
     with cluster(tmp_path, 1) as (node,):
-        bucket, copy = language.connect(node.url, timeout=60).bucket("feed"), {}
+        bucket, copy = language.connect(node.url).bucket("feed"), {}
         for key in ("eu/a", "eu/b", "us/c"):
             bucket.put(key, 1)
         position = read_feed(bucket.changes(prefix="eu/", follow=False), copy)
@@ -187,15 +300,14 @@ def test_a_feed_continues_from_its_position_until_that_expires(language, tmp_pat
             read_feed(bucket.changes(prefix="eu/", since=position, follow=False), copy)
 
 
-def test_lost_responses_count_once(language, db, proxy, name):
-    lossy = language.connect(proxy.url, discover=False, timeout=60)
+def test_lost_responses_count_once(db, proxy, proxied, name):
     for write in (
-        lambda: lossy.counter(name, "counter").add(1),
-        lambda: lossy.map(name, "map").add("field", 1),
-        lambda: lossy.bucket(name).update("plain", increment),
-        lambda: lossy.counter(f"strong.{name}", "counter").add(1),
-        lambda: lossy.bucket(f"strong.{name}").update("plain", increment),
-        lambda: acquire(lossy, f"strong.{name}", "lock").release(),
+        lambda: proxied.counter(name, "counter").add(1),
+        lambda: proxied.map(name, "map").add("field", 1),
+        lambda: proxied.bucket(name).update("plain", increment),
+        lambda: proxied.counter(f"strong.{name}", "counter").add(1),
+        lambda: proxied.bucket(f"strong.{name}").update("plain", increment),
+        lambda: acquire(proxied, f"strong.{name}", "lock", ttl=TIMEOUT).release(),
     ):
         proxy.lose = 2
         write()
@@ -205,48 +317,169 @@ def test_lost_responses_count_once(language, db, proxy, name):
         assert (db.counter(bucket, "counter").get(), db.bucket(bucket).get("plain").values) == (1, [1])
 
 
-def test_an_unsafe_write_is_not_repeated(language, db, proxy, name):
-    proxy.lose = 1
-    with pytest.raises(stator.IndeterminateError):
-        language.connect(proxy.url, discover=False, timeout=60).map(f"strong.{name}", "map").add("field", 1)
+def test_an_unsafe_write_is_not_repeated(db, proxy, proxied, name):
+    for write in (
+        lambda: proxied.map(f"strong.{name}", "map").add("field", 1),
+        lambda: proxied.set(f"strong.{name}", "set").add("member"),
+        lambda: proxied.bucket(name).delete("key", context=""),
+        lambda: proxied.counter(name, "counter").delete(),
+    ):
+        proxy.lose = 1
+        with pytest.raises(stator.IndeterminateError):
+            write()
+    assert len(proxy.statuses) == 4
     assert db.map(f"strong.{name}", "map").get() == {"field": 1}
 
 
-def test_a_write_in_doubt_is_not_reported_as_refused(language, proxy, name):
+def test_a_write_in_doubt_is_not_reported_as_refused(language, proxy, proxied, name):
+    language.set_clock(FAST)
     proxy.lose, proxy.stop_after_loss = 1, True
     with pytest.raises(stator.IndeterminateError):
-        language.connect(proxy.url, discover=False, timeout=1).counter(name, "counter").add(1)
+        proxied.counter(name, "counter").add(1)
+    assert proxy.lose == 0
 
 
-def test_refusals(language, nodes, db, name):
-    with pytest.raises(stator.UnavailableError):
-        language.connect(free_address(), timeout=0.2).counter(name, "counter").add(1)
+def test_refusals(language, node, db, name):
     with pytest.raises(stator.RefusedError) as refusal:
         db.bucket(name, w=9).put("key", 1, context="")
     assert refusal.value.status == 422
-    language.connect([free_address(), nodes[1].url, free_address()], timeout=60).bucket(name).put("key", 1)
-
-
-def test_tls_tokens_and_rate_limits(language, secure, name):
-    url, cacert, token = secure
-    db = language.connect(url, cacert=cacert, token=token, timeout=60)
-    db.bucket("carts").put(name, 1)
-    # More than the user's rate limit allows at once.
-    assert [db.bucket("carts").get(name).value for _ in range(7)] == [1] * 7
-    for refused, status in ((db.bucket("other"), 403), (language.connect(url, cacert=cacert).bucket("carts"), 401)):
-        with pytest.raises(stator.AccessError) as refusal:
-            refused.get(name)
-        assert refusal.value.status == status
+    language.connect([free_address(), node.url, free_address()]).bucket(name).put("key", 1)
+    language.set_clock(FAST)
     with pytest.raises(stator.UnavailableError):
-        language.connect(url, token=token, timeout=0.3).bucket("carts").put(name, 2, context="")
+        language.connect(free_address()).counter(name, "counter").add(1)
 
 
-def test_failover(nodes, name):
+def test_a_rate_limit_is_waited_out(language, node, db, proxy, proxied, name):
+    bucket = f"strong.{name}"
+    node.cli("bucket", "set", bucket, "requests_per_second=1")
+    # Later requests pay for this batch, for 1,000 seconds.
+    batch = [{"op": "get", "bucket": bucket, "key": "key"}] * 1000
+
+    def retry_after():
+        response = httpx.post(f"{node.url}/v1/batch", json=batch, timeout=TIMEOUT, trust_env=False)
+        return int(response.headers.get("retry-after", 0))
+
+    eventually(lambda: retry_after() > 900)
+    fields = proxied.map(bucket, "map")
+    language.set_clock(FAST)
+    with pytest.raises(stator.UnavailableError) as refusal:
+        fields.add("field", 1)
+    assert (refusal.value.status, refusal.value.code) == (429, "too-fast")
+    language.set_clock(None)
+    proxy.statuses.clear()
+    with ThreadPoolExecutor() as pool:
+        # This write is never repeated after a lost response, but a refusal leaves no doubt.
+        total = pool.submit(fields.add, "field", 1)
+        eventually(lambda: total.done() or proxy.statuses.count(429) >= 2)
+        node.cli("bucket", "set", bucket, "requests_per_second=none")
+        assert total.result() == 1
+    assert db.map(bucket, "map").get() == {"field": 1}
+
+
+def test_another_429_is_not_retried(language, node, proxy, proxied, name):
+    node.cli("bucket", "set", name, "max_siblings=2")
+    language.set_clock(FAST)
+    with pytest.raises(stator.RefusedError) as refusal:
+        for number in range(3):
+            proxied.bucket(name).put("key", number, context="")
+    assert type(refusal.value) is stator.RefusedError
+    assert proxy.statuses.count(429) == 1
+
+
+def denied(call, *args):
+    with pytest.raises(stator.AccessError) as refusal:
+        call(*args)
+    return refusal.value.status
+
+
+def test_a_password(language, secure, name):
+    # Arguments override the variables.
+    env = {"STATOR_TOKEN": secure.token, "STATOR_PASSWORD": "wrong"}
+    db = language.connect(**secure.tls, env=env, user="ann", password=secure.password)
+    assert db.bucket("carts").update(name, increment) == 1
+    assert db.bucket("anns").get(name).value is None
+    for credentials in ({}, {"token": "wrong"}, {"user": f"nobody-{name}", "password": secure.password}):
+        assert denied(language.connect(**secure.tls, **credentials).bucket("carts").get, name) == 401
+
+
+def test_a_token_has_only_its_permissions(language, secure, name):
+    db = language.connect(**secure.tls, env={"STATOR_USER": "ann"}, token=secure.token)
+    carts, inbox = db.bucket("carts"), db.bucket("inbox")
+    carts.put(name, 1)
+    inbox.put(name, 1, context="")
+    assert denied(carts.delete, name) == 403
+    assert denied(inbox.get, name) == 403
+    assert denied(db.counter("other", name).add, 1) == 403
+    assert denied(acquire, db, "strong.jobs", name) == 403
+    assert denied(read_feed, carts.changes(follow=False), {}) == 403
+    assert carts.get(name).value == 1
+
+
+def test_certificates(language, secure, tmp_path, name):
+    options = secure.tls | {"token": secure.token}
+    both = tmp_path / "both.pem"
+    both.write_text(Path(options["cert"]).read_text() + Path(options["cert_key"]).read_text())
+    language.connect(**options | {"cert": str(both), "cert_key": None}).bucket("carts").put(name, 1)
+    language.set_clock(FAST)
+    with pytest.raises(stator.UnavailableError, match="certificate"):
+        language.connect(**options | {"cacert": None}).bucket("carts").put(name, 2, context="")
+    with pytest.raises(stator.UnavailableError):
+        language.connect(**options | {"cert": None, "cert_key": None}).bucket("carts").get(name)
+    assert secure.node.cli("get", "carts", name) == "1"
+
+
+def test_variables(language, secure, name):
+    token = {"STATOR_TOKEN": f"{secure.token}\n", "STATOR_TOKEN_FILE": "/missing", "STATOR_USER": ""}
+    shop = language.connect(env=secure.env | token)
+    shop.bucket("carts").put(name, 1)
+    assert denied(shop.bucket("anns").get, name) == 403
+    # As on the command line, a user goes before a token.
+    ann = language.connect(env=secure.env | token | {"STATOR_USER": "ann", "STATOR_PASSWORD": secure.password})
+    assert ann.bucket("anns").get(name).value is None
+
+
+def test_files_as_editors_save_them(language, secure, tmp_path, name):
+    texts = {variable: Path(secure.env[variable]).read_text() for variable in secure.env.keys() - {"STATOR_ENDPOINT"}}
+    texts |= {"STATOR_TOKEN_FILE": f"{secure.token}\n", "STATOR_PASSWORD_FILE": f"{secure.password}\nnote\n"}
+    env = secure.env | {variable: str(tmp_path / variable) for variable in texts}
+    for start, end, encoding in [
+        ("", "\n", "utf-8"),
+        ("", "\r\n", "utf-8"),
+        ("\ufeff", "\r\n", "utf-8"),
+        (" \r\r", "\r", "utf-8"),
+        ("\ufeff", "\r\n", "utf-16-le"),
+        ("\ufeff", "\n", "utf-16-be"),
+    ]:
+        for variable, text in texts.items():
+            (tmp_path / variable).write_bytes((start + text.replace("\n", end)).encode(encoding))
+        language.connect(env=env).bucket("inbox").put(name, 1, context="")
+        assert language.connect(env=env | {"STATOR_USER": "ann"}).bucket("anns").get(name).value is None
+
+
+def test_unusable_credentials_are_named(language, secure, tmp_path):
+    for variable, content, message in [
+        ("STATOR_TOKEN_FILE", None, "file.*can't be read"),
+        ("STATOR_TOKEN_FILE", b"\xef\xbb\xbf\r\n", "file.*is empty"),
+        ("STATOR_TOKEN_FILE", b"gr\xfcn", "file.*save it as UTF-8"),
+        ("STATOR_TOKEN_FILE", b"a" * (17 << 20), "file.*check the path"),
+        ("STATOR_TOKEN_FILE", b"a\tb", "one line of ASCII"),
+        ("STATOR_CACERT", b"text", "file.*PEM"),
+        ("STATOR_CACERT", b"", "file.*PEM"),
+        ("STATOR_CERT", b"text", "file.*PEM"),
+        ("STATOR_CERT", b"", "file.*PEM"),
+        ("STATOR_CERT_KEY", Path(secure.tls["cacert"]).with_name("ca-key.pem").read_bytes(), "file.*PEM"),
+    ]:
+        if content is not None:
+            (tmp_path / "file").write_bytes(content)
+        with pytest.raises(ValueError, match=message.replace("file", re.escape(str(tmp_path / "file")))):
+            language.connect(env=secure.env | {variable: str(tmp_path / "file")})
+
+
+def test_failover(languages, nodes, name):
     """All clients run a cart, a counter, a lock and a feed reader, while one node after another is killed."""
-    languages = [adapters.Sync(), adapters.Async(), adapters.TypeScript()]
     stop = threading.Event()
     # One endpoint each, so that a client survives only by discovery.
-    clients = [language.connect(node.url, timeout=20) for language, node in zip(languages, nodes, strict=True)]
+    clients = [language.connect(node.url) for language, node in zip(languages.values(), nodes, strict=True)]
     done = {(index, job): 0 for index in range(3) for job in ("cart", "counter", "lock")}
     copies = [{} for _ in clients]
     tokens = []
@@ -258,7 +491,7 @@ def test_failover(nodes, name):
         db.counter(f"{name}-likes", "post").add(1)
 
     def lock(db, _):
-        held = acquire(db, f"strong.{name}", "lock", ttl=120, wait=120)
+        held = acquire(db, f"strong.{name}", "lock", ttl=TIMEOUT, wait=TIMEOUT)
         tokens.append(held.token)
         # Not atomic, so only the lock keeps this count exact.
         bucket = db.bucket(f"strong.{name}")
@@ -322,21 +555,44 @@ def test_failover(nodes, name):
         print(f"\n3 nodes killed in turn; {len(errors)} errors; acknowledged, and found exactly once: {total}")
     finally:
         stop.set()
-        for language in languages:
-            language.close()
 
 
 def test_a_frozen_node_is_left(language, nodes, name):
+    # Attempts time out in real time, but the client never gives up: the next scenario is about its deadline.
+    language.set_clock(0)
+    db, bucket = language.connect([node.url for node in nodes], discover=False, timeout=4), f"strong.{name}"
+    with pytest.raises(stator.RefusedError) as refusal:
+        db.bucket(name, r=9).get("key")
+    (current,) = (node for node in nodes if node.url in str(refusal.value))
     # The other nodes pass a strong write to the key's first owner until they notice that it is frozen.
-    bucket = f"strong.{name}"
-    key = next(key for key in map(str, range(100)) if first_owner(nodes[0], bucket, key) == "n1")
-    counter = language.connect(nodes[0].url).counter(bucket, key)
-    counter.add(1)
-    with nodes[0].frozen():
-        assert counter.add(1) == 2
+    key = next(key for key in map(str, range(100)) if first_owner(current, bucket, key) == current.name)
+    language.connect(current.url).counter(bucket, key).add(1)
+    with current.frozen():
+        assert db.counter(bucket, key).add(1) == 2
     for node in nodes:
         node.await_members(3)
-    assert counter.get() == 2
+    assert db.counter(bucket, key).get() == 2
+
+
+SILENT = [[TIMEOUT, None]]
+NOTICES = [[2, 504], [0.1, 204]]
+"""A node that waits for a frozen one until its own default timeout, and avoids it from then on."""
+
+
+@pytest.mark.parametrize(
+    ("script", "attempts", "outcome"),
+    [
+        pytest.param([SILENT, NOTICES, NOTICES], [0, 1, 2, 1], "written", id="frozen"),
+        pytest.param([[[9, 204]]], [0], "written", id="slow-and-alone"),
+        pytest.param([[[3, 204]], [[3, 204]]], [0, 1], "written", id="all-slow"),
+        pytest.param([SILENT, SILENT], [0, 1, 0], "IndeterminateError", id="all-frozen"),
+        pytest.param([[[3.1, 504], [3.1, 503]]], [0, 0, 0], "IndeterminateError", id="doubt-remains"),
+        # A fourth attempt would be cut short, and turn a clear refusal into doubt.
+        pytest.param([[[3.1, 503]]], [0, 0, 0], "UnavailableError", id="no-hopeless-attempt"),
+    ],
+)
+def test_the_default_timeout_is_shared_among_attempts(language, script, attempts, outcome):
+    assert language.simulate([free_address() for _ in script], script) == [attempts, outcome]
 
 
 def first_owner(node, bucket, key):

@@ -21,6 +21,7 @@ const DISCOVERY_INTERVAL_MS = 30_000;
 const MIN_PAUSE_MS = 20;
 const MAX_PAUSE_MS = 500;
 const MAX_IN_FLIGHT = 64;
+const MAX_QUERY = 64_000;
 
 export type Query = Record<string, string | number | boolean | undefined>;
 
@@ -39,7 +40,11 @@ export function target(resource: string, bucket: string, query: Query): string {
   const parameters = Object.entries(query).flatMap(([name, value]) =>
     value === undefined ? [] : `${name}=${encodeURIComponent(value)}`,
   );
-  return `/v1/${resource}/${encodeURIComponent(bucket)}?${parameters.join("&")}`;
+  const text = parameters.join("&");
+  if (text.length > MAX_QUERY) {
+    throw new TypeError(`the key is too long for a URL: use at most ${MAX_QUERY} characters after percent-encoding`);
+  }
+  return `/v1/${resource}/${encodeURIComponent(bucket)}?${text}`;
 }
 
 /** Exponential backoff with jitter, in milliseconds. */
@@ -148,6 +153,8 @@ export class Route {
     const deadline = performance.now() + timeoutMs;
     // A frozen node keeps its connections open, so one attempt gets only a share of the time.
     let share = timeoutMs / 4;
+    // An attempt with less time would only turn a clear refusal into doubt.
+    const shortest = timeoutMs / 10;
     let doubt: StatorError | undefined;
     const silent = new Set<string>();
     for (let attempt = 0; ; attempt++) {
@@ -155,7 +162,7 @@ export class Route {
       while (silent.delete(this.node)) this.leave(this.node);
       await this.discover(timeoutMs / 4);
       const node = this.node;
-      const left = Math.max(deadline - performance.now(), MIN_PAUSE_MS);
+      const left = Math.max(deadline - performance.now(), shortest);
       const result = await this.transport.exchange(node, request, this.#nodes.length > 1 ? Math.min(share, left) : left);
       if (!(result instanceof NoResponse) && isAnswer(request, result)) return result;
       const error = failure(node, result, request.method !== "GET");
@@ -170,7 +177,7 @@ export class Route {
       }
       const wait = pause(Math.floor(attempt / this.#nodes.length));
       // A later refusal says nothing about the attempt in doubt.
-      if ((doubt && request.atMostOnce) || performance.now() + wait >= deadline) throw doubt ?? error;
+      if ((doubt && request.atMostOnce) || performance.now() + wait + shortest >= deadline) throw doubt ?? error;
       await sleep(wait);
     }
   }

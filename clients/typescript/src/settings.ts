@@ -1,6 +1,9 @@
 // Endpoints, credentials and certificates, from options or from the command line's variables.
 
-import { readFileSync } from "node:fs";
+import { X509Certificate } from "node:crypto";
+import { createSecureContext, type SecureContext } from "node:tls";
+
+import { firstLine, pem } from "./credential-file.js";
 
 const DEFAULT_ENDPOINT = "http://127.0.0.1:7411";
 
@@ -27,7 +30,7 @@ function variable(name: string): string | undefined {
 
 function secret(name: string): string | undefined {
   const file = variable(`${name}_FILE`);
-  return variable(name) ?? (file && readFileSync(file, "utf8").split(/\r?\n/)[0]);
+  return variable(name) ?? (file && firstLine(file));
 }
 
 function endpoint(text: string): URL {
@@ -49,18 +52,35 @@ export function endpoints(options: ClientOptions): string[] {
 }
 
 export function credentials(options: ClientOptions): Record<string, string> {
-  const user = options.user ?? (options.token ? undefined : variable("STATOR_USER"));
+  const user = options.user || (options.token ? undefined : variable("STATOR_USER"));
   if (user) {
-    const password = options.password ?? secret("STATOR_PASSWORD") ?? "";
+    const password = options.password || (secret("STATOR_PASSWORD") ?? "");
     return { authorization: `Basic ${Buffer.from(`${user}:${password}`).toString("base64")}` };
   }
-  const token = options.token ?? secret("STATOR_TOKEN");
-  return token ? { authorization: `Bearer ${token.trim()}` } : {};
+  const token = (options.token || (secret("STATOR_TOKEN") ?? "")).trim();
+  if (/[^ -~]/.test(token)) {
+    throw new TypeError("the token must be one line of ASCII, as printed by `stator user add --token`");
+  }
+  return token ? { authorization: `Bearer ${token}` } : {};
 }
 
-export function certificates(options: ClientOptions): Record<"ca" | "cert" | "key", string | undefined> {
-  const read = (path: string | undefined): string | undefined => path && readFileSync(path, "utf8");
-  const cert = read(options.cert ?? variable("STATOR_CERT"));
-  const key = read(options.certKey ?? variable("STATOR_CERT_KEY")) ?? cert;
-  return { ca: read(options.cacert ?? variable("STATOR_CACERT")), cert, key };
+export function secureContext(options: ClientOptions): SecureContext {
+  const caPath = options.cacert || variable("STATOR_CACERT");
+  const ca = caPath && pem(caPath);
+  try {
+    // Node.js would ignore anything but a certificate.
+    if (ca !== undefined) new X509Certificate(ca);
+  } catch (cause) {
+    throw new TypeError(`${caPath ?? ""} must hold the CA's certificate as PEM`, { cause });
+  }
+  const certPath = options.cert || variable("STATOR_CERT");
+  if (!certPath) return createSecureContext({ ca });
+  const keyPath = options.certKey || (variable("STATOR_CERT_KEY") ?? certPath);
+  // It would also ignore an empty file.
+  const [cert, key] = [certPath, keyPath].map((path) => `${pem(path)}\n`);
+  try {
+    return createSecureContext({ ca, cert, key });
+  } catch (cause) {
+    throw new TypeError(`${certPath} and ${keyPath} must hold a certificate and its unencrypted key as PEM`, { cause });
+  }
 }

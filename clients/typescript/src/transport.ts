@@ -3,7 +3,7 @@
 import http from "node:http";
 import https from "node:https";
 
-import { certificates, type ClientOptions, credentials } from "./settings.js";
+import { type ClientOptions, credentials, secureContext } from "./settings.js";
 
 export type Headers = Record<string, string>;
 
@@ -46,7 +46,7 @@ export class Transport {
 
   constructor(options: ClientOptions, encrypted: boolean) {
     this.#protocol = encrypted ? https : http;
-    this.#agent = new this.#protocol.Agent({ keepAlive: true, ...(encrypted && certificates(options)) });
+    this.#agent = new this.#protocol.Agent({ keepAlive: true, ...(encrypted && { secureContext: secureContext(options) }) });
     this.#credentials = credentials(options);
   }
 

@@ -51,6 +51,10 @@ interface Tally {
   since: number;
 }
 
+function firstTally(amount: number): Tally {
+  return { writer: randomUUID(), sequence: 1, total: amount, since: Date.now() };
+}
+
 /** The last acknowledged tallies of a client, by counter. Each is used by one increment at a time. */
 export class Writers {
   readonly #idle = new Map<string, Tally[]>();
@@ -60,11 +64,9 @@ export class Writers {
     const counter = JSON.stringify(names);
     return this.#inFlight.run(async () => {
       const now = Date.now();
-      let last = this.#idle.get(counter)?.pop();
-      if (!last || now - last.since > MAX_WRITER_IDLE_MS || !Number.isSafeInteger(last.total + amount)) {
-        last = { writer: randomUUID(), sequence: 0, total: 0, since: now };
-      }
-      const tally = { ...last, sequence: last.sequence + 1, total: last.total + amount };
+      const last = this.#idle.get(counter)?.pop();
+      const isUsable = last && now - last.since <= MAX_WRITER_IDLE_MS && Number.isSafeInteger(last.total + amount);
+      const tally = isUsable ? { ...last, sequence: last.sequence + 1, total: last.total + amount } : firstTally(amount);
       // After an error the total is in doubt, so the writer is dropped.
       const result = await send({ tally });
       const idle = this.#idle.get(counter) ?? [];
@@ -119,14 +121,14 @@ abstract class Typed {
   }
 
   /** @internal */
-  protected async post(update: object): Promise<Field | undefined> {
+  protected async post(update: object, { atMostOnce = false } = {}): Promise<Field | undefined> {
     const { body } = await this.route.send({
       method: "POST",
       target: this.target(),
       headers: { "content-type": "application/json" },
       body: JSON.stringify(update),
       // Strong buckets promise atomic updates, and these have no id there.
-      atMostOnce: isStrong(this.bucket),
+      atMostOnce: atMostOnce || isStrong(this.bucket),
     });
     return parse(body);
   }
@@ -197,18 +199,26 @@ export class StatorMap extends Typed {
     await this.#update(names.map((name) => [name, null]));
   }
 
-  /** Adds to a field exactly once, and returns the total that one replica knows. */
+  /** Adds to a field, never twice, and returns the total that one replica knows. */
   async add(name: string, amount = 1): Promise<number> {
     checkAmount(amount);
-    const send = (update: object): Promise<Field | undefined> => this.#update([[name, update]]);
-    const fields = await (isStrong(this.bucket)
-      ? send({ add: amount })
-      : this.writers.add([this.bucket, this.key, name], amount, send));
-    return isMap(fields) ? Number(fields[name] ?? 0) : 0;
+    const send = async (update: object, atMostOnce: boolean): Promise<number> => {
+      const fields = await this.post({ fields: { [escape(name)]: update } }, { atMostOnce });
+      return isMap(fields) ? Number(fields[name] ?? 0) : 0;
+    };
+    if (!isStrong(this.bucket)) {
+      try {
+        // A deleted or expired map forgets its ids, so a running tally would bring its old total back.
+        return await send({ tally: firstTally(amount) }, false);
+      } catch (error) {
+        if (!(error instanceof RefusedError && error.code === "too-many-entries")) throw error;
+      }
+    }
+    return send({ add: amount }, true);
   }
 
-  async #update(updates: [string, object | null][]): Promise<Field | undefined> {
-    if (updates.length === 0) return undefined;
-    return this.post({ fields: Object.fromEntries(updates.map(([name, update]) => [escape(name), update])) });
+  async #update(updates: [string, object | null][]): Promise<void> {
+    if (updates.length === 0) return;
+    await this.post({ fields: Object.fromEntries(updates.map(([name, update]) => [escape(name), update])) });
   }
 }

@@ -1,59 +1,42 @@
 """The asyncio client. It only does I/O; the decisions are in the `Steps` classes."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Callable, Coroutine
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, overload
 
 import httpx
 
+from ._client import BaseClient, Handle, LockHandle, TypedHandle
 from ._feed import Event, Feed
-from ._lock import LockSteps
+from ._lock import prefer_body_error
 from ._objects import BucketSteps, Quorums
-from ._route import NoResponse, Response, Sleep, Steps
-from ._settings import Options
-from ._transport import ENDED, MAX_IN_FLIGHT, ClientState, arguments, no_response, response
+from ._route import Sleep, Steps
+from ._transport import MAX_IN_FLIGHT, BaseDriver, Operation, arguments, on_failure
 from ._types import MAX_INCREMENTS_IN_FLIGHT, CounterSteps, MapSteps, SetSteps, TypedSteps
 from ._values import JSON, Codec, Merge
-from .errors import StatorError
 
 P = ParamSpec("P")
 S = TypeVar("S")
 T = TypeVar("T")
 
 
-class _Driver(ClientState):
-    def __init__(self, endpoints: str | Sequence[str] | None, options: Options) -> None:
-        super().__init__(endpoints, options)
+class _Driver(BaseDriver):
+    def _open(self) -> None:
         self.increments = asyncio.Semaphore(MAX_INCREMENTS_IN_FLIGHT)
         # Excess operations wait here, before their timeout starts.
         self.operations = asyncio.Semaphore(MAX_IN_FLIGHT)
         self.http = httpx.AsyncClient(**self.httpx_options)
 
     async def run(self, steps: Steps[T]) -> T:
-        result: Response | NoResponse | None = None
-        while True:
-            try:
-                step = steps.send(result)
-            except StopIteration as stop:
-                value: T = stop.value
-                return value
-            result = None
+        operation = Operation(steps)
+        for step in operation:
             if isinstance(step, Sleep):
                 await asyncio.sleep(step.seconds)
-                continue
-            try:
-                result = response(await self.http.request(**arguments(step)))
-            except httpx.TransportError as error:
-                result = no_response(error)
-
-
-class _Handle:
-    _driver: _Driver
-
-    def _bind(self, driver: _Driver) -> Self:
-        self._driver = driver
-        return self
+            else:
+                with on_failure(operation.fail):
+                    operation.receive(await self.http.request(**arguments(step)))
+        return operation.value
 
 
 def _awaitable(
@@ -61,14 +44,15 @@ def _awaitable(
 ) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T]]:
     @wraps(steps)
     async def method(self: S, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        assert isinstance(self, _Handle)
-        async with self._driver.increments if counts else self._driver.operations:
-            return await self._driver.run(steps(self, *args, **kwargs))
+        assert isinstance(self, Handle)
+        driver: _Driver = self._driver
+        async with driver.increments if counts else driver.operations:
+            return await driver.run(steps(self, *args, **kwargs))
 
     return method
 
 
-class AsyncBucket(BucketSteps[T], _Handle):
+class AsyncBucket(BucketSteps[T], Handle[_Driver]):
     """The keys of a bucket, with values of one type."""
 
     get = _awaitable(BucketSteps._get)
@@ -82,23 +66,18 @@ class AsyncBucket(BucketSteps[T], _Handle):
         """Yields all objects, or the changes `since` a position or "now", and continues if a node fails."""
         feed = Feed(self._route, self.name, self._codec, self._merge, prefix, since, follow)
         while not feed.has_ended:
-            result: Response | NoResponse = ENDED
-            try:
-                async with self._driver.http.stream(**arguments(await self._driver.run(feed.connect()))) as stream:
-                    if stream.status_code == 200:
-                        async for chunk in stream.aiter_bytes():
-                            for event in feed.receive(chunk):
-                                yield event
-                            await self._driver.run(feed.discover())
-                    else:
-                        await stream.aread()
-                        result = response(stream)
-            except httpx.TransportError as error:
-                result = no_response(error)
-            await self._driver.run(feed.recover(result))
+            request = arguments(await self._driver.run(feed.connect()))
+            with on_failure(feed.fail):
+                async with self._driver.http.stream(**request) as stream:
+                    feed.begin(stream.status_code)
+                    async for chunk in stream.aiter_bytes():
+                        for event in feed.receive(chunk):
+                            yield event
+                        await self._driver.run(feed.discover())
+            await self._driver.run(feed.recover())
 
 
-class _Typed(TypedSteps, _Handle):
+class _Typed(TypedHandle[_Driver]):
     delete = _awaitable(TypedSteps._delete)
     expire = _awaitable(TypedSteps._expire)
 
@@ -126,10 +105,10 @@ class AsyncMap(MapSteps, _Typed):
     field = _awaitable(MapSteps._field)
     set = _awaitable(MapSteps._set)
     remove = _awaitable(MapSteps._remove)
-    add = _awaitable(MapSteps._add, counts=True)
+    add = _awaitable(MapSteps._add)
 
 
-class AsyncLock(LockSteps, _Handle):
+class AsyncLock(LockHandle[_Driver]):
     """A lock for one holder, renewed by a task. Use it in an `async with` statement."""
 
     _renewal: asyncio.Task[None] | None = None
@@ -156,19 +135,15 @@ class AsyncLock(LockSteps, _Handle):
         return await self.acquire()
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        try:
+        with prefer_body_error(kind):
             await self.release()
-        except StatorError:
-            # The body's own exception matters more.
-            if kind is None:
-                raise
 
 
-class AsyncClient:
+class AsyncClient(BaseClient[_Driver, AsyncCounter, AsyncSet, AsyncMap, AsyncLock]):
     """A cluster. The tasks of an event loop can share one client. It takes the same arguments as `Client`."""
 
-    def __init__(self, endpoints: str | Sequence[str] | None = None, **options: Unpack[Options]) -> None:
-        self._driver = _Driver(endpoints, options)
+    _driver_class, _lock_class = _Driver, AsyncLock
+    _counter_class, _set_class, _map_class = AsyncCounter, AsyncSet, AsyncMap
 
     @overload
     def bucket(self, name: str, *, merge: Merge[Any] | None = None, **quorums: Unpack[Quorums]) -> AsyncBucket[Any]: ...
@@ -181,19 +156,6 @@ class AsyncClient:
     ) -> AsyncBucket[Any]:
         """A bucket of JSON values, or of those of `codec`. `merge` turns siblings into one value."""
         return AsyncBucket(self._driver.route, name, codec, merge, quorums)._bind(self._driver)
-
-    def counter(self, bucket: str, key: str) -> AsyncCounter:
-        return AsyncCounter(self._driver.route, self._driver.writers, bucket, key)._bind(self._driver)
-
-    def set(self, bucket: str, key: str) -> AsyncSet:
-        return AsyncSet(self._driver.route, self._driver.writers, bucket, key)._bind(self._driver)
-
-    def map(self, bucket: str, key: str) -> AsyncMap:
-        return AsyncMap(self._driver.route, self._driver.writers, bucket, key)._bind(self._driver)
-
-    def lock(self, bucket: str, key: str, *, ttl: int = 30, wait: float = 0) -> AsyncLock:
-        """A lock that outlives a dead holder by up to `ttl` seconds. Acquiring it waits up to `wait` seconds."""
-        return AsyncLock(self._driver.route, bucket, key, ttl, wait)._bind(self._driver)
 
     async def close(self) -> None:
         await self._driver.http.aclose()

@@ -3,7 +3,7 @@
 import json
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Generic, TypeAlias, TypeVar
 from urllib.parse import unquote
 
@@ -16,6 +16,7 @@ T = TypeVar("T")
 MAX_SILENCE = 15.0
 """Nodes send a position at least every 10 s."""
 MIN_HEALTHY = 1.0
+ENDED = NoResponse("the feed has ended")
 
 
 @dataclass(frozen=True)
@@ -57,6 +58,7 @@ class Feed(Generic[T]):
         self._follow = follow
         self._node = route.node
         self._partial = bytearray()
+        self._result: Response | NoResponse = ENDED
         self._failures = 0
         self._deadline = 0.0
         self._connected = 0.0
@@ -66,12 +68,23 @@ class Feed(Generic[T]):
         yield from self.discover()
         self._node, self._connected = self._route.node, time.monotonic()
         self._partial.clear()
+        self._result = ENDED
         return Send(self._node, Request("GET", target("changes", self._bucket, self._query)), MAX_SILENCE)
 
     def discover(self) -> Steps[None]:
         return self._route.discover(self._route.timeout / 4)
 
+    def begin(self, status: int) -> None:
+        if status != 200:
+            self._result = Response(status, {}, b"")
+
+    def fail(self, result: NoResponse) -> None:
+        self._result = result
+
     def receive(self, chunk: bytes) -> Iterator[Event[T]]:
+        if isinstance(self._result, Response):
+            self._result = replace(self._result, body=self._result.body + chunk)
+            return
         self._partial += chunk
         if b"\n" not in chunk:
             return
@@ -100,13 +113,13 @@ class Feed(Generic[T]):
                     if not isinstance(error, UnavailableError):
                         raise error
 
-    def recover(self, result: Response | NoResponse) -> Steps[None]:
+    def recover(self) -> Steps[None]:
         """Moves on to the next node, or raises if that won't help or nothing has helped for the client's timeout."""
         if self.has_ended:
             return
         if not self._failures:
             self._deadline = time.monotonic() + self._route.timeout
-        error = failure(self._node, result)
+        error = failure(self._node, self._result)
         self._route.leave(self._node)
         if not isinstance(error, UnavailableError) or time.monotonic() >= self._deadline:
             raise error

@@ -1,11 +1,17 @@
 """Locks: strong keys that expire unless their holder renews them. Without I/O."""
 
 import time
+from contextlib import AbstractContextManager, nullcontext, suppress
 from itertools import count
 
 from ._objects import conditions, idempotency_key, is_strong, version_of
 from ._route import Request, Response, Route, Sleep, Steps, pause, target
 from .errors import ConditionFailedError, LockHeldError, LockLostError, StatorError
+
+
+def prefer_body_error(body_error: type[BaseException] | None) -> AbstractContextManager[None]:
+    """Ignores a failed release if the body of the `with` statement has raised, since that matters more."""
+    return suppress(StatorError) if body_error else nullcontext()
 
 
 class LockSteps:

@@ -168,6 +168,8 @@ class Route:
         deadline = time.monotonic() + timeout
         # A frozen node keeps its connections open, so one attempt gets only a share of the time.
         share = timeout / 4
+        # An attempt with less time would only turn a clear refusal into doubt.
+        shortest = timeout / 10
         doubt: StatorError | None = None
         silent: set[str] = set()
         attempt = 0
@@ -177,7 +179,7 @@ class Route:
                 silent.remove(skipped)
                 self.leave(skipped)
             yield from self.discover(timeout / 4)
-            node, left = self.node, max(deadline - time.monotonic(), MIN_PAUSE)
+            node, left = self.node, max(deadline - time.monotonic(), shortest)
             result = yield Send(node, request, min(share, left) if len(self._nodes) > 1 else left)
             assert result is not None
             if isinstance(result, Response) and _is_answer(request, result):
@@ -195,7 +197,7 @@ class Route:
                 silent.add(node)
                 share *= 1.5
             wait = pause(attempt // len(self._nodes))
-            if (doubt and not request.repeatable) or time.monotonic() + wait >= deadline:
+            if (doubt and not request.repeatable) or time.monotonic() + wait + shortest >= deadline:
                 # A later refusal says nothing about the attempt in doubt.
                 raise doubt or error
             yield Sleep(wait)

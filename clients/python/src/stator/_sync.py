@@ -3,30 +3,29 @@
 import os
 import threading
 import time
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator
+from contextlib import nullcontext
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, overload
 
 import httpx
 
+from ._client import BaseClient, Handle, LockHandle, TypedHandle
 from ._feed import Event, Feed
-from ._lock import LockSteps
+from ._lock import prefer_body_error
 from ._objects import BucketSteps, Quorums
-from ._route import NoResponse, Response, Sleep, Steps
-from ._settings import Options
-from ._transport import ENDED, ClientState, arguments, no_response, response
+from ._route import Sleep, Steps
+from ._transport import BaseDriver, Operation, arguments, on_failure
 from ._types import MAX_INCREMENTS_IN_FLIGHT, CounterSteps, MapSteps, SetSteps, TypedSteps
 from ._values import JSON, Codec, Merge
-from .errors import StatorError
 
 P = ParamSpec("P")
 S = TypeVar("S")
 T = TypeVar("T")
 
 
-class _Driver(ClientState):
-    def __init__(self, endpoints: str | Sequence[str] | None, options: Options) -> None:
-        super().__init__(endpoints, options)
+class _Driver(BaseDriver):
+    def _open(self) -> None:
         self.increments = threading.Semaphore(MAX_INCREMENTS_IN_FLIGHT)
         self._http = httpx.Client(**self.httpx_options)
         self._pid = os.getpid()
@@ -39,44 +38,28 @@ class _Driver(ClientState):
         return self._http
 
     def run(self, steps: Steps[T]) -> T:
-        result: Response | NoResponse | None = None
-        while True:
-            try:
-                step = steps.send(result)
-            except StopIteration as stop:
-                value: T = stop.value
-                return value
-            result = None
+        operation = Operation(steps)
+        for step in operation:
             if isinstance(step, Sleep):
                 time.sleep(step.seconds)
-                continue
-            try:
-                result = response(self.http.request(**arguments(step)))
-            except httpx.TransportError as error:
-                result = no_response(error)
-
-
-class _Handle:
-    _driver: _Driver
-
-    def _bind(self, driver: _Driver) -> Self:
-        self._driver = driver
-        return self
+            else:
+                with on_failure(operation.fail):
+                    operation.receive(self.http.request(**arguments(step)))
+        return operation.value
 
 
 def _blocking(steps: Callable[Concatenate[S, P], Steps[T]], *, counts: bool = False) -> Callable[Concatenate[S, P], T]:
     @wraps(steps)
     def method(self: S, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        assert isinstance(self, _Handle)
-        if not counts:
-            return self._driver.run(steps(self, *args, **kwargs))
-        with self._driver.increments:
-            return self._driver.run(steps(self, *args, **kwargs))
+        assert isinstance(self, Handle)
+        driver: _Driver = self._driver
+        with driver.increments if counts else nullcontext():
+            return driver.run(steps(self, *args, **kwargs))
 
     return method
 
 
-class Bucket(BucketSteps[T], _Handle):
+class Bucket(BucketSteps[T], Handle[_Driver]):
     """The keys of a bucket, with values of one type."""
 
     get = _blocking(BucketSteps._get)
@@ -88,22 +71,16 @@ class Bucket(BucketSteps[T], _Handle):
         """Yields all objects, or the changes `since` a position or "now", and continues if a node fails."""
         feed = Feed(self._route, self.name, self._codec, self._merge, prefix, since, follow)
         while not feed.has_ended:
-            result: Response | NoResponse = ENDED
-            try:
-                with self._driver.http.stream(**arguments(self._driver.run(feed.connect()))) as stream:
-                    if stream.status_code == 200:
-                        for chunk in stream.iter_bytes():
-                            yield from feed.receive(chunk)
-                            self._driver.run(feed.discover())
-                    else:
-                        stream.read()
-                        result = response(stream)
-            except httpx.TransportError as error:
-                result = no_response(error)
-            self._driver.run(feed.recover(result))
+            request = arguments(self._driver.run(feed.connect()))
+            with on_failure(feed.fail), self._driver.http.stream(**request) as stream:
+                feed.begin(stream.status_code)
+                for chunk in stream.iter_bytes():
+                    yield from feed.receive(chunk)
+                    self._driver.run(feed.discover())
+            self._driver.run(feed.recover())
 
 
-class _Typed(TypedSteps, _Handle):
+class _Typed(TypedHandle[_Driver]):
     delete = _blocking(TypedSteps._delete)
     expire = _blocking(TypedSteps._expire)
 
@@ -131,10 +108,10 @@ class Map(MapSteps, _Typed):
     field = _blocking(MapSteps._field)
     set = _blocking(MapSteps._set)
     remove = _blocking(MapSteps._remove)
-    add = _blocking(MapSteps._add, counts=True)
+    add = _blocking(MapSteps._add)
 
 
-class Lock(LockSteps, _Handle):
+class Lock(LockHandle[_Driver]):
     """A lock for one holder, renewed by a thread. Use it in a `with` statement."""
 
     _renewal: tuple[threading.Thread, threading.Event] | None = None
@@ -164,19 +141,15 @@ class Lock(LockSteps, _Handle):
         return self.acquire()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        try:
+        with prefer_body_error(kind):
             self.release()
-        except StatorError:
-            # The body's own exception matters more.
-            if kind is None:
-                raise
 
 
-class Client:
+class Client(BaseClient[_Driver, Counter, Set, Map, Lock]):
     """A cluster. Threads can share one client. Without arguments, it uses the variables of the command line."""
 
-    def __init__(self, endpoints: str | Sequence[str] | None = None, **options: Unpack[Options]) -> None:
-        self._driver = _Driver(endpoints, options)
+    _driver_class, _lock_class = _Driver, Lock
+    _counter_class, _set_class, _map_class = Counter, Set, Map
 
     @overload
     def bucket(self, name: str, *, merge: Merge[Any] | None = None, **quorums: Unpack[Quorums]) -> Bucket[Any]: ...
@@ -189,19 +162,6 @@ class Client:
     ) -> Bucket[Any]:
         """A bucket of JSON values, or of those of `codec`. `merge` turns siblings into one value."""
         return Bucket(self._driver.route, name, codec, merge, quorums)._bind(self._driver)
-
-    def counter(self, bucket: str, key: str) -> Counter:
-        return Counter(self._driver.route, self._driver.writers, bucket, key)._bind(self._driver)
-
-    def set(self, bucket: str, key: str) -> Set:
-        return Set(self._driver.route, self._driver.writers, bucket, key)._bind(self._driver)
-
-    def map(self, bucket: str, key: str) -> Map:
-        return Map(self._driver.route, self._driver.writers, bucket, key)._bind(self._driver)
-
-    def lock(self, bucket: str, key: str, *, ttl: int = 30, wait: float = 0) -> Lock:
-        """A lock that outlives a dead holder by up to `ttl` seconds. Acquiring it waits up to `wait` seconds."""
-        return Lock(self._driver.route, bucket, key, ttl, wait)._bind(self._driver)
 
     def close(self) -> None:
         self._driver.http.close()

@@ -1,20 +1,23 @@
 """The use of httpx that the sync and async clients share."""
 
-from collections.abc import Sequence
-from typing import Any
+import ssl
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, Generic, TypeVar
 
 import httpx
 
 from . import _settings
-from ._route import DEFAULT_TIMEOUT, NoResponse, Response, Route, Send
+from ._route import DEFAULT_TIMEOUT, NoResponse, Response, Route, Send, Sleep, Steps
 from ._types import Writers
 
-ENDED = NoResponse("the feed has ended")
+T = TypeVar("T")
+
 MAX_IN_FLIGHT = 16
 """With more connections, the bookkeeping of httpx's pool costs more than concurrency gains."""
 
 
-class ClientState:
+class BaseDriver:
     def __init__(self, endpoints: str | Sequence[str] | None, options: _settings.Options) -> None:
         if unknown := options.keys() - _settings.Options.__annotations__.keys():
             raise TypeError(f"unknown options: {', '.join(sorted(unknown))}")
@@ -28,6 +31,35 @@ class ClientState:
             "limits": httpx.Limits(max_connections=None, max_keepalive_connections=MAX_IN_FLIGHT),
             "trust_env": False,
         }
+        self._open()
+
+    def _open(self) -> None:
+        """Creates the pool of connections and its limits."""
+        raise NotImplementedError
+
+
+class Operation(Generic[T]):
+    """Iterates over steps. The driver reports the result of each `Send`, and finds the `value` here at the end."""
+
+    value: T
+
+    def __init__(self, steps: Steps[T]) -> None:
+        self._steps = steps
+        self._result: Response | NoResponse | None = None
+
+    def __iter__(self) -> Iterator[Send | Sleep]:
+        try:
+            while True:
+                result, self._result = self._result, None
+                yield self._steps.send(result)
+        except StopIteration as stop:
+            self.value = stop.value
+
+    def receive(self, response: httpx.Response) -> None:
+        self._result = Response(response.status_code, response.headers, response.content)
+
+    def fail(self, failure: NoResponse) -> None:
+        self._result = failure
 
 
 def arguments(send: Send) -> dict[str, Any]:
@@ -41,13 +73,12 @@ def arguments(send: Send) -> dict[str, Any]:
     }
 
 
-def response(received: httpx.Response) -> Response:
-    return Response(received.status_code, received.headers, received.content)
-
-
-def no_response(error: httpx.TransportError) -> NoResponse:
-    return NoResponse(
-        str(error) or type(error).__name__,
-        maybe_sent=not isinstance(error, httpx.ConnectError | httpx.ConnectTimeout),
-        timed_out=isinstance(error, httpx.TimeoutException),
-    )
+@contextmanager
+def on_failure(report: Callable[[NoResponse], None]) -> Iterator[None]:
+    """Reports a failed connection instead of raising its error."""
+    try:
+        yield
+    # With asyncio, httpx doesn't wrap the TLS errors that follow the handshake.
+    except (httpx.TransportError, ssl.SSLError) as error:
+        maybe_sent = not isinstance(error, httpx.ConnectError | httpx.ConnectTimeout)
+        report(NoResponse(str(error) or type(error).__name__, maybe_sent, isinstance(error, httpx.TimeoutException)))

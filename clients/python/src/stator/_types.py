@@ -8,7 +8,7 @@ import time
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any, Self, TypeAlias
 
 from ._objects import idempotency_key, is_strong
 from ._route import Request, Route, Steps, target
@@ -51,6 +51,10 @@ class Tally:
     total: int
     since: int
 
+    @classmethod
+    def first(cls, amount: int) -> Self:
+        return cls(secrets.token_hex(16), 1, amount, time.time_ns() // 1_000_000)
+
 
 class Writers:
     """The last acknowledged tallies of a client, by counter. Each is used by one increment at a time."""
@@ -67,8 +71,9 @@ class Writers:
             idle = self._idle.get(counter)
             last = idle.pop() if idle else None
         if last is None or now - last.since > MAX_WRITER_IDLE_MS:
-            last = Tally(secrets.token_hex(16), 0, 0, now)
-        tally = Tally(last.writer, last.sequence + 1, last.total + amount, last.since)
+            tally = Tally.first(amount)
+        else:
+            tally = Tally(last.writer, last.sequence + 1, last.total + amount, last.since)
         # After an error the total is in doubt, so the writer is dropped.
         result = yield from send({"tally": vars(tally)})
         with self._mutex:
@@ -107,10 +112,10 @@ class TypedSteps:
                 return value
         raise RefusedError(f"{self._bucket}/{self._key} is not a {kind}: use another key", code="wrong-type")
 
-    def _post(self, update: object) -> Steps[Any]:
+    def _post(self, update: object, *, repeatable: bool = True) -> Steps[Any]:
         body = json.dumps(update, allow_nan=False).encode()
         # Strong buckets promise atomic updates, and these have no id there.
-        repeatable = not is_strong(self._bucket)
+        repeatable = repeatable and not is_strong(self._bucket)
         request = Request("POST", self._target(), {"content-type": "application/json"}, body, repeatable)
         return _convert(json.loads((yield from self._route.send(request)).body), _unescape)
 
@@ -175,15 +180,19 @@ class MapSteps(TypedSteps):
             yield from self._post({"fields": {_escape(name): None for name in names}})
 
     def _add(self, name: str, amount: int = 1) -> Steps[int]:
-        """Adds to a field exactly once, and returns the total that one replica knows."""
+        """Adds to a field, never twice, and returns the total that one replica knows."""
         _check_amount(amount)
 
-        def send(update: object) -> Steps[Any]:
-            return self._post({"fields": {_escape(name): update}})
+        def send(update: object, *, repeatable: bool) -> Steps[int]:
+            fields = yield from self._post({"fields": {_escape(name): update}}, repeatable=repeatable)
+            total: int = (fields or {}).get(name, 0)
+            return total
 
-        if is_strong(self._bucket):
-            fields = yield from send({"add": amount})
-        else:
-            fields = yield from self._writers.add((self._bucket, self._key, name), amount, send)
-        total: int = (fields or {}).get(name, 0)
-        return total
+        if not is_strong(self._bucket):
+            try:
+                # A deleted or expired map forgets its ids, so a running tally would bring its old total back.
+                return (yield from send({"tally": vars(Tally.first(amount))}, repeatable=True))
+            except RefusedError as error:
+                if error.code != "too-many-entries":
+                    raise
+        return (yield from send({"add": amount}, repeatable=False))
