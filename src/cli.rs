@@ -241,6 +241,9 @@ pub(crate) struct Connection {
     pub(crate) user: Option<String>,
     #[command(flatten)]
     pub(crate) certificates: Certificates,
+    /// Kept, so that a password is asked for only once.
+    #[arg(skip)]
+    pub(crate) resolved: tokio::sync::OnceCell<Vec<stator_client::Endpoint>>,
 }
 
 /// Files for endpoints that begin with `https://`.

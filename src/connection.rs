@@ -32,15 +32,33 @@ pub(crate) fn warn_of_outer_spaces(password: &str) {
     }
 }
 
+/// Otherwise whoever tries a new token in an administrator's shell would test the administrator's permissions.
+fn warn_of_ignored_token(user: &str) {
+    let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    if let Some(name) = ["STATOR_TOKEN", "STATOR_TOKEN_FILE"].into_iter().find(is_set) {
+        eprintln!("warning: {name} is ignored, since --user or STATOR_USER names {user}");
+    }
+}
+
 impl Connection {
     /// A client for one of the nodes.
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
-        choose(&self.endpoints()?).await
+        choose(&self.endpoints().await?).await
     }
 
-    /// The endpoints for this user; at least one. Without a user, the environment's secret or client key proves who the
-    /// client is if a node asks.
-    pub(crate) fn endpoints(&self) -> Result<Vec<Endpoint>, Failure> {
+    /// Lets a long command continue on the other nodes when this client's node fails.
+    pub(crate) async fn with_failover(&self, client: Client) -> Result<Client, Failure> {
+        Ok(client.with_failover(self.endpoints().await?))
+    }
+
+    /// At least one endpoint, and one for each node behind a shared name.
+    pub(crate) async fn endpoints(&self) -> Result<Vec<Endpoint>, Failure> {
+        let resolve = async || Ok(probe::resolve(self.named_endpoints()?).await);
+        self.resolved.get_or_try_init(resolve).await.cloned()
+    }
+
+    /// Without a user, the environment's secret or client key proves who the client is if a node asks.
+    fn named_endpoints(&self) -> Result<Vec<Endpoint>, Failure> {
         let named = self.endpoint.iter().flat_map(|Endpoints(list)| list);
         let named = named.map(|endpoint| self.certificates.on(endpoint.clone()));
         let named: Vec<Endpoint> = named.collect::<Result<_, _>>()?;
@@ -63,6 +81,7 @@ impl Connection {
         let Some(user) = &self.user else {
             return Credentials::from_environment().map_err(Failure::usage);
         };
+        warn_of_ignored_token(user);
         if user == OPERATOR {
             let token = admin_token_of_environment()?.ok_or_else(|| {
                 Failure::usage("the operator signs in with the cluster's secret, which is not set")
@@ -85,7 +104,7 @@ impl Connection {
     /// A client for the cluster: native if the environment has the client key, otherwise over HTTP.
     pub(crate) async fn ring_client(&self) -> Result<RingClient, Failure> {
         let key = client_key_of_environment()?;
-        let endpoints = self.endpoints()?;
+        let endpoints = self.endpoints().await?;
         let first = choose(&endpoints).await?.endpoint().clone();
         let others = endpoints.into_iter().filter(|endpoint| *endpoint != first);
         let options = others.fold(RingOptions::new(first.clone()), RingOptions::and_endpoint);

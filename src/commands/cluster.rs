@@ -69,7 +69,7 @@ async fn commit(
     wait: Option<Duration>,
     connection: Connection,
 ) -> Ended {
-    let endpoints = connection.endpoints()?;
+    let endpoints = connection.endpoints().await?;
     let client = as_administrator(choose(&endpoints).await?)?;
     let committed = match (digest, give_up) {
         (Some(digest), nodes) => client.commit_reviewed(version, &digest, nodes).await?,

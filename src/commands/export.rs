@@ -34,7 +34,7 @@ pub(super) async fn run(args: ExportArgs) -> Ended {
     let defaults = properties::defaults(&client).await?;
     let list = if args.all { Some(client.buckets().await?) } else { None };
     let mut export = Export {
-        client,
+        client: args.connection.with_failover(client).await?,
         owners,
         defaults,
         jobs: args.jobs.get(),

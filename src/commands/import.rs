@@ -59,6 +59,7 @@ pub(super) async fn run(args: ImportArgs) -> Ended {
         }
         _ => return Err(Failure::usage("the bucket is missing")),
     };
+    let client = args.connection.with_failover(client).await?;
     let (totals, read) = import::run(client, args.jobs.get(), stream, Bar::new(None)).await;
     if read.is_ok() || totals.read > 0 {
         totals::report(&totals, args.connection.json)?;

@@ -27,6 +27,7 @@ pub(super) async fn run(args: RestoreArgs) -> Ended {
     let client = args.connection.administrator().await?;
     client.ready().await?;
     prepare(&client, &backup, &parts).await?;
+    let client = args.connection.with_failover(client).await?;
     let restore = Arc::new(Restore {
         client: client.clone(),
         ring: args.connection.ring_client().await?,

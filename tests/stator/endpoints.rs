@@ -69,6 +69,29 @@ fn commands_skip_nodes_that_are_dead_silent_or_not_ready() {
 }
 
 #[test]
+fn an_import_continues_on_another_node_when_its_node_dies() {
+    let (dir, node) = Node::alone(&["--partitions", "8"]);
+    let rows = dir.path().join("rows.csv");
+    std::fs::write(&rows, "id,item\na,milk\nb,tea\n").expect("writable");
+    let import = ["import", "carts", rows.to_str().expect("plain"), "--key-field", "id"];
+    // On a stalling machine, the real node may be chosen at once.
+    until("the dying node was chosen first", || {
+        let (dying, requests) = mock(empty_response("200 OK"));
+        succeeds(&with_endpoints(&[&dying, &node.http], &import));
+        requests.try_recv().ok()
+    });
+    assert_eq!(succeeds(&node.cli(&["keys", "carts"])).lines().count(), 2);
+}
+
+#[test]
+fn a_token_that_a_user_name_overrides_gets_a_warning() {
+    let mut command = stator(&["keys", "carts", "--user", "ann", "--endpoint", &dead_address()]);
+    command.env("STATOR_PASSWORD", "secret").env("STATOR_TOKEN", "token");
+    let warning = "STATOR_TOKEN is ignored, since --user or STATOR_USER names ann";
+    assert!(stderr(&run(command)).contains(warning));
+}
+
+#[test]
 fn an_indeterminate_write_is_not_repeated_on_another_node() {
     let [(first, to_first), (second, to_second)] = [(); 2].map(|()| mock(empty_response("200 OK")));
     let put = with_endpoints(&[&first, &second], &["put", "carts", "a", "milk"]);

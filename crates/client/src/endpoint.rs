@@ -1,6 +1,7 @@
 //! The address of a node's HTTP API: `http://host:port`, or `https://host:port`. It may name a user: `http://user:password@host:port`.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::str::FromStr;
 
 use http::uri::{Authority, Scheme};
@@ -13,6 +14,8 @@ use crate::tls::Tls;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     authority: Authority,
+    /// The only address of the host to connect to; none for whichever accepts first.
+    address: Option<SocketAddr>,
     /// None for connections that are not encrypted.
     tls: Option<Tls>,
     credentials: Option<Credentials>,
@@ -55,6 +58,15 @@ impl Endpoint {
     pub fn of_member(&self, address: &str) -> Result<Self, InvalidEndpoint> {
         let Self { tls, credentials, spare, .. } = self.clone();
         Ok(Self { tls, credentials, spare, ..address.parse()? })
+    }
+
+    /// The same endpoint at one of its host's addresses. The certificate must still have the host's name.
+    pub fn at_address(self, address: SocketAddr) -> Self {
+        Self { address: Some(address), ..self }
+    }
+
+    pub(crate) const fn address(&self) -> Option<SocketAddr> {
+        self.address
     }
 
     /// The same endpoint for a user of the cluster.
@@ -122,7 +134,7 @@ impl FromStr for Endpoint {
             return Err(invalid("the port is missing"));
         }
         let tls = is_encrypted.then(Tls::system);
-        Ok(Self { authority, tls, credentials, spare: None })
+        Ok(Self { authority, address: None, tls, credentials, spare: None })
     }
 }
 
@@ -140,7 +152,8 @@ fn credentials(text: &str) -> Credentials {
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}://{}", self.scheme(), self.authority)
+        write!(f, "{}://{}", self.scheme(), self.authority)?;
+        self.address.map_or(Ok(()), |address| write!(f, " ({})", address.ip()))
     }
 }
 

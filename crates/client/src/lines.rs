@@ -28,7 +28,9 @@ impl Lines {
         path: String,
         longest: usize,
     ) -> Result<Self, ClientError> {
+        let node = client.current().clone();
         let (head, body) = client.send(Call::get(path)).await?.into_parts();
+        let client = node;
         client.check_node(head.status, &head.headers, Effect::Read)?;
         if head.status.is_success() {
             return Ok(Self { client, body, unread: BytesMut::new(), searched: 0, longest });

@@ -93,8 +93,8 @@ impl Problem {
             (_, "not-signed-in") => "name a user with --user or STATOR_USER and its password in \
                  STATOR_PASSWORD, or set STATOR_TOKEN; operators can set STATOR_SECRET"
                 .to_owned(),
-            (_, "wrong-password") => "check STATOR_USER and STATOR_PASSWORD, or STATOR_TOKEN; \
-                 administrators see all users with `stator user list`"
+            (_, "wrong-password") => "check STATOR_USER and STATOR_PASSWORD, or STATOR_TOKEN, or \
+                 the operator's STATOR_SECRET; administrators see all users with `stator user list`"
                 .to_owned(),
             (503 | 429, _) => match self.retry_after {
                 Some(wait) => format!("try again in {} s, or ask another node", wait.as_secs()),

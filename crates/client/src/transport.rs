@@ -1,5 +1,7 @@
 //! Requests over pooled HTTP/1.1 connections, and what a failure means for a write.
 
+mod failover;
+
 use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,18 +9,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
 use serde::de::DeserializeOwned;
 
+use self::failover::Failover;
 use crate::credentials::Credentials;
 use crate::endpoint::Endpoint;
 use crate::error::ClientError;
@@ -96,6 +100,7 @@ pub struct Client {
     admin_token: Option<String>,
     /// Whether a node has asked who the client is.
     is_asked: Arc<AtomicBool>,
+    failover: Option<Arc<Failover>>,
 }
 
 impl Client {
@@ -109,16 +114,35 @@ impl Client {
         connector.set_keepalive_retries(Some(PROBES));
         connector.enforce_http(false);
         let tls = endpoint.tls().cloned().unwrap_or_else(Tls::nobody);
-        let connector = HttpsConnectorBuilder::new()
+        let mut builder = HttpsConnectorBuilder::new()
             .with_tls_config(ClientConfig::clone(&tls.to_rustls()))
-            .https_or_http()
-            .enable_http1()
-            .wrap_connector(connector);
+            .https_or_http();
+        if endpoint.address().is_some()
+            && let Ok(name) = ServerName::try_from(endpoint.as_authority().host().to_owned())
+        {
+            builder = builder.with_server_name_resolver(FixedServerNameResolver::new(name));
+        }
+        let connector = builder.enable_http1().wrap_connector(connector);
         let http = legacy::Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(Duration::from_secs(20))
             .build(connector);
-        Self { http, endpoint, admin_token: None, is_asked: Arc::default() }
+        Self { http, endpoint, admin_token: None, is_asked: Arc::default(), failover: None }
+    }
+
+    /// The same client, but when its node is unreachable or silent, later requests go to these endpoints in turn. The
+    /// failed request is not repeated. Set tokens before this, and ask for a node's own state with a plain client.
+    pub fn with_failover(self, endpoints: impl IntoIterator<Item = Endpoint>) -> Self {
+        let others = endpoints.into_iter().filter(|endpoint| *endpoint != self.endpoint);
+        let others = others
+            .map(|endpoint| Self { admin_token: self.admin_token.clone(), ..Self::new(endpoint) });
+        let failover = Failover::new(Self { failover: None, ..self.clone() }, others);
+        Self { failover: Some(Arc::new(failover)), ..self }
+    }
+
+    /// A client of the node that gets the next request.
+    pub(crate) fn current(&self) -> &Self {
+        self.failover.as_ref().map_or(self, |failover| failover.current().1)
     }
 
     /// The same client with an admin token. Administration requires one through listeners that are
@@ -163,6 +187,9 @@ impl Client {
         &self,
         call: Call,
     ) -> BoxFuture<'_, Result<Response<Incoming>, ClientError>> {
+        if let Some(failover) = &self.failover {
+            return Box::pin(failover.execute(move |client| client.send(call)));
+        }
         Box::pin(async move {
             let mut call = call;
             let spare = self.prove_identity(&mut call.headers)?;
@@ -207,6 +234,13 @@ impl Client {
 
     /// Sends a request and reads the whole answer, whatever its status.
     pub(crate) async fn whole(&self, call: Call) -> Result<Response<Bytes>, ClientError> {
+        match &self.failover {
+            Some(failover) => failover.execute(|client| Box::pin(client.collect(call))).await,
+            None => self.collect(call).await,
+        }
+    }
+
+    async fn collect(&self, call: Call) -> Result<Response<Bytes>, ClientError> {
         let effect = call.effect;
         let patience = call.server_timeout + GRACE;
         let (head, body) = self.send(call).await?.into_parts();
@@ -306,16 +340,20 @@ impl Client {
         let path: PathAndQuery = call.path.parse().map_err(|error: http::uri::InvalidUri| {
             ClientError::Invalid(format!("bucket and key do not fit into a URL: {error}"))
         })?;
-        let uri = Uri::builder()
-            .scheme(self.endpoint.scheme())
-            .authority(self.endpoint.as_authority().clone())
-            .path_and_query(path)
-            .build()
-            .map_err(|error| ClientError::Invalid(error.to_string()))?;
+        let invalid = |error: http::Error| ClientError::Invalid(error.to_string());
+        let (uri, mut headers) = (Uri::builder().scheme(self.endpoint.scheme()), call.headers);
+        let uri = if let Some(address) = self.endpoint.address() {
+            let host = HeaderValue::from_str(self.endpoint.authority());
+            headers.insert(HOST, host.map_err(|error| invalid(error.into()))?);
+            uri.authority(address.to_string())
+        } else {
+            uri.authority(self.endpoint.as_authority().clone())
+        };
+        let uri = uri.path_and_query(path).build().map_err(invalid)?;
         let mut request = Request::new(Full::new(call.body));
         *request.method_mut() = call.method;
         *request.uri_mut() = uri;
-        *request.headers_mut() = call.headers;
+        *request.headers_mut() = headers;
         Ok(request)
     }
 }

@@ -26,7 +26,7 @@ const GROUPS: usize = 4;
 
 /// Shows the members and their state; with `watch`, repeatedly.
 pub(super) async fn run(watch: bool, connection: Connection) -> Ended {
-    let endpoints = connection.endpoints()?;
+    let endpoints = connection.endpoints().await?;
     loop {
         let client = choose(&endpoints).await?;
         let (survey, legacy) = tokio::join!(machines::survey(&client), legacy::find(&client));

@@ -45,7 +45,7 @@ pub(super) async fn run(args: ExportArgs) -> Ended {
         buckets.push((KeyFormat::Percent.read(OsStr::new(shown))?, properties.clone()));
     }
     let mut export = Export {
-        client,
+        client: args.connection.with_failover(client).await?,
         jobs: args.jobs.get(),
         target: Target::open(&args.target)?,
         stop: StopSignals::listen()?.first(),

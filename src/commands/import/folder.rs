@@ -28,6 +28,7 @@ pub(super) async fn run(args: ImportArgs, bucket: Bytes) -> Ended {
         || as_administrator(client.clone()),
     )
     .await?;
+    let client = connection.with_failover(client).await?;
     let bar = Bar::new(Some(folder.files()));
     let Imported { mut totals, failures, stopped_by } =
         folder.store(client, bucket, args.jobs.get(), bar).await;

@@ -168,8 +168,11 @@ impl Store {
 pub(super) fn fatal(error: &ClientError, bucket: &[u8]) -> Option<Failure> {
     const AGAIN: &str = "run the same import again: objects already stored are skipped";
     let advice = match error {
-        ClientError::Unreachable { .. } => AGAIN.to_owned(),
+        // A read has timed out on every attempt.
+        ClientError::Unreachable { .. }
+        | ClientError::TimedOut { outcome: Outcome::Refused, .. } => AGAIN.to_owned(),
         ClientError::Problem(problem) if problem.status == 401 => error.advice()?,
+        ClientError::Problem(problem) if problem.slug == "foreign-host" => AGAIN.to_owned(),
         _ if is_full(error) => format!("{}, and {AGAIN}", make_room(bucket)),
         _ => return None,
     };

@@ -131,3 +131,27 @@ async fn an_absent_object_may_have_a_context() {
     let fetched = client.get(NAME, &RequestOptions::default()).await.expect("an answer");
     assert_eq!(fetched, Fetched::NotFound { context: Some(Context("grave".to_owned())) });
 }
+
+const FOUND: &[u8] = b"HTTP/1.1 200 OK\r\nStator-Context: AQ\r\nContent-Length: 0\r\n\r\n";
+
+#[tokio::test]
+async fn after_a_failure_the_next_request_goes_to_the_next_node_and_none_is_repeated() {
+    let (first, _served) = answering(b"").await;
+    let (second, served) = answering(FOUND).await;
+    let client = first.clone().with_failover([&first, &second].map(|it| it.endpoint().clone()));
+    let error = put(&client).await.expect_err("no answer came");
+    assert!(error.to_string().contains(first.endpoint().authority()), "{error}");
+    client.ready().await.expect("the second node answers");
+    assert!(served.await.expect("no panic").starts_with("GET /readyz "));
+}
+
+#[tokio::test]
+async fn an_endpoint_at_an_address_keeps_its_name() {
+    let (server, served) = answering(FOUND).await;
+    let address = server.endpoint().authority().parse().expect("an address");
+    let named: Endpoint = "stator.invalid:7411".parse().expect("an endpoint");
+    let named = named.at_address(address);
+    assert_eq!(named.to_string(), "http://stator.invalid:7411 (127.0.0.1)");
+    Client::new(named).ready().await.expect("the name is not resolved");
+    assert!(served.await.expect("no panic").contains("host: stator.invalid:7411\r\n"));
+}

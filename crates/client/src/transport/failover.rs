@@ -1,0 +1,45 @@
+//! Moves a client's requests to another node when its node fails.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures_util::future::BoxFuture;
+
+use super::Client;
+use crate::error::ClientError;
+
+pub(super) struct Failover {
+    /// At least one, and none with a failover of its own.
+    clients: Vec<Client>,
+    /// How often the node was changed.
+    switches: AtomicUsize,
+}
+
+impl Failover {
+    pub(super) fn new(first: Client, others: impl Iterator<Item = Client>) -> Self {
+        Self { clients: [first].into_iter().chain(others).collect(), switches: AtomicUsize::new(0) }
+    }
+
+    /// The number of switches so far, and the client in use.
+    pub(super) fn current(&self) -> (usize, &Client) {
+        let switches = self.switches.load(Ordering::Relaxed);
+        (switches, &self.clients[switches % self.clients.len()])
+    }
+
+    pub(super) async fn execute<'a, T>(
+        &'a self,
+        request: impl FnOnce(&'a Client) -> BoxFuture<'a, Result<T, ClientError>>,
+    ) -> Result<T, ClientError> {
+        let (switches, client) = self.current();
+        let result = request(client).await;
+        if let Err(
+            ClientError::Unreachable { .. }
+            | ClientError::Broken { .. }
+            | ClientError::TimedOut { .. },
+        ) = result
+        {
+            // Requests that fail together switch only once.
+            self.switches.fetch_max(switches + 1, Ordering::Relaxed);
+        }
+        result
+    }
+}
