@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use serde_json::json;
 use stator_wire::secret::Secret;
 
-use crate::harness::{Cluster, Node, Redis, Request, until};
+use crate::harness::{Cluster, Node, Redis, Request, succeeds, until};
 
 const MIB: usize = 1 << 20;
 
@@ -80,6 +80,32 @@ fn forged_and_oversized_messages_are_refused_and_a_slow_subscriber_is_closed() {
     }
     let error = (0..64).map(|_| slow.reply()).find(|reply| reply.starts_with('-'));
     assert!(error.expect("it has missed messages").contains("reads too slowly"));
+    until("it is logged", || node.logged().contains("reads too slowly").then_some(()));
+
+    succeeds(&node.cli(&["bucket", "set", "redis.channels", "max_object_bytes=4"]));
+    until("the limit applies", || {
+        publisher.say("PUBLISH news 12345").starts_with("-ERR").then_some(())
+    });
+    assert!(publisher.say("PUBLISH news 1234").starts_with(':'));
+}
+
+#[test]
+fn a_message_beyond_the_rate_limit_is_refused_and_not_delivered() {
+    let (_dir, node) = Node::alone(&[]);
+    let (mut publisher, mut reader) =
+        (Redis::connect(&node.resp), subscriber(&node, "SUBSCRIBE news"));
+    succeeds(&node.cli(&["bucket", "set", "redis.channels", "requests_per_second=1"]));
+    let mut admitted = 0;
+    until("a message is refused", || {
+        let reply = publisher.say("PUBLISH news early");
+        admitted += usize::from(reply == ":1");
+        reply.starts_with("-TRYAGAIN").then_some(())
+    });
+    until("a message is admitted", || (publisher.say("PUBLISH news late") == ":1").then_some(()));
+    for _ in 0..admitted {
+        assert_eq!(reader.reply(), "[message, news, early]");
+    }
+    assert_eq!(reader.reply(), "[message, news, late]");
 }
 
 #[test]
@@ -112,6 +138,7 @@ fn channels_need_the_permissions_of_keys_with_their_names() {
     for command in ["PUBLISH chat:1 x", "SUBSCRIBE chat:1", "PSUBSCRIBE chat:*"] {
         assert!(keys.say(command).starts_with("-NOPERM"), "{command}");
     }
+    assert!(publisher.say("PSUBSCRIBE *").contains("read:redis.channels"));
     assert_eq!(publisher.say("PUBLISH chat:1 unheard"), ":0");
     assert_eq!(chat.say("PSUBSCRIBE *"), "[psubscribe, *, :1]");
     assert_eq!(keys.say("PSUBSCRIBE *"), "[psubscribe, *, :1]");

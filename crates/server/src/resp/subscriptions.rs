@@ -215,5 +215,6 @@ async fn next_messages(
 }
 
 fn lagged() -> Failure {
+    tracing::warn!("closing a Redis subscriber that reads too slowly");
     Failure::err("this subscriber reads too slowly and has missed messages: subscribe again")
 }

@@ -34,6 +34,7 @@ pub(super) async fn publish(front: &Front, client: &Client, arguments: &[Bytes])
             "a message may have at most {MAX_MESSAGE_BYTES} bytes: store it under a key, and publish the key"
         )));
     }
+    client.node.check_value(&channels::bucket(), payload.len() as u64)?;
     front.backend.view().ring_as_coordinator().ok_or(RequestError::NotMember)?;
     if let Some(peers) = &front.pubsub {
         peers.publish(channel, payload).await;

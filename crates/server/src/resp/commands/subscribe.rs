@@ -39,6 +39,10 @@ pub(super) fn subscribe(front: &Front, client: &mut Client, arguments: &[Bytes])
         }
     }
     if wants_keys && followers.is_empty() {
+        // `PSUBSCRIBE *` would be allowed with either permission, and that for channels grants less.
+        if !names.iter().any(|name| name.starts_with(b"__key")) {
+            client.node.may_all(&[Right::Read], On::Some(&channels::bucket()))?;
+        }
         client.node.may_all(WATCH, On::Some(&database::bucket(front.database(client.database))))?;
     }
     client.subscriptions.listen(&front.notifier, followers);
