@@ -1,22 +1,19 @@
 //! Every shell sample that a newcomer meets first is run: `sh` blocks by the test of the examples,
 //! and the `console` blocks of "Get started" here.
 
+use std::io::ErrorKind;
 use std::process::{Child, Command, Stdio};
 
 use super::markdown::Page;
 use super::session::Session;
 use crate::harness::{
-    Cluster, free_ports, read, run, stator, stdout, succeeds, undisturbed, until,
+    Cluster, Node, free_ports, read, run, stator, stdout, succeeds, undisturbed, until,
 };
 
 const GET_STARTED: &str = "docs/get-started.md";
 
-/// The samples that no test can run as they are written, and why.
-const NOT_RUN: [(&str, &str); 3] = [
-    ("cargo run --release -- demo", "needs a release build; the module `demo` takes the tour"),
-    ("cargo test --workspace", "would run this test again"),
-    ("alias stator=", "names the release build"),
-];
+/// The samples that start a build, so `.ci/run` runs them instead.
+const RUN_BY_CI: [&str; 2] = ["cargo run --release -- demo", "cargo test --workspace"];
 
 /// The `console` lines of a page that have to be run.
 fn console_lines(file: &str) -> Vec<String> {
@@ -24,7 +21,7 @@ fn console_lines(file: &str) -> Vec<String> {
     for line in &mut lines {
         *line = line.trim_start_matches("$ ").to_owned();
     }
-    lines.retain(|line| !NOT_RUN.iter().any(|(start, _)| line.starts_with(start)));
+    lines.retain(|line| !RUN_BY_CI.iter().any(|start| line.starts_with(start)));
     lines
 }
 
@@ -46,6 +43,10 @@ fn no_sample_escapes_the_tests() {
         let lines = console_lines(file);
         assert!(file == GET_STARTED || lines.is_empty(), "{file}: no test runs {lines:?}");
     }
+    let ci = read(".ci/run");
+    for sample in RUN_BY_CI {
+        assert!(ci.lines().any(|line| line.trim_start().starts_with(sample)), "{sample}");
+    }
 }
 
 #[test]
@@ -53,8 +54,10 @@ fn writes_continue_after_a_node_is_killed() {
     undisturbed(|| {
         let mut cluster = Cluster::three();
         for line in halves().0 {
-            // The sample finds n2 by its command line; a test ends only its own process.
-            if line.starts_with("kill -9 ") {
+            if line.starts_with("alias ") {
+                assert!(version_through(&line).starts_with("stator "));
+            } else if line.starts_with("kill -9 ") {
+                assert_finds_only(&line, &cluster.nodes[1]);
                 cluster.nodes[1].kill();
                 cluster.wait_down(0, "n2");
             } else {
@@ -62,6 +65,30 @@ fn writes_continue_after_a_node_is_killed() {
             }
         }
     });
+}
+
+/// Runs `stator --version` after the alias, in a folder whose release build is the binary under test.
+fn version_through(alias: &str) -> String {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let release = dir.path().join("target/release");
+    std::fs::create_dir_all(&release).expect("writable");
+    std::os::unix::fs::symlink(stator(&[]).get_program(), release.join("stator"))
+        .expect("writable");
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(format!("{alias}\ncd /\nstator --version")).current_dir(&dir);
+    succeeds(&run(shell))
+}
+
+/// Runs the sample's `pgrep` without its `kill`, so that a wrong pattern ends no other process.
+fn assert_finds_only(kill: &str, node: &Node) {
+    let pattern = kill.split('\'').nth(1).expect("a quoted pattern");
+    assert_eq!(kill, format!("kill -9 \"$(pgrep -f '{pattern}')\""));
+    let pattern = pattern.replace("127.0.0.1:7421", &node.http);
+    match Command::new("pgrep").args(["-f", &pattern]).output() {
+        Ok(found) => assert_eq!(stdout(&found).trim(), node.pid().to_string()),
+        // The tests need only Rust.
+        Err(error) => assert_eq!(error.kind(), ErrorKind::NotFound),
+    }
 }
 
 /// A process that a sample has started with `&`.

@@ -67,3 +67,22 @@ fn the_page_shows_these_samples() {
         assert!(source.any(|ours| ours == line), "this file lacks, in the page's order: {line}");
     }
 }
+
+#[test]
+fn the_dependencies_on_the_page_are_those_that_the_samples_are_built_with() {
+    let manifest = |text: &str| text.parse::<toml::Table>().expect("TOML");
+    let shown = manifest(&Page::parse(&read("docs/rust.md")).lines_in("toml").join("\n"));
+    let workspace = manifest(&read("Cargo.toml"));
+    let dependencies = shown["dependencies"].as_table().expect("a table");
+    assert_eq!(dependencies.keys().collect::<Vec<_>>(), ["serde", "stator-client", "tokio"]);
+    for (name, shown) in dependencies {
+        let ours = &workspace["workspace"]["dependencies"][name];
+        let text = |entry: &toml::Value, key| Some(entry.get(key)?.as_str()?.to_owned());
+        if let Some(path) = text(shown, "path") {
+            assert_eq!(path.strip_prefix("../stator/"), text(ours, "path").as_deref());
+        } else {
+            let version = text(ours, "version").expect("a version");
+            assert_eq!(text(shown, "version").as_deref(), version.split('.').next());
+        }
+    }
+}

@@ -12,7 +12,7 @@ pub(super) fn write(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     disk(reading, page)?;
     page.gauge(
         "stator_backup_completed_timestamp_seconds",
-        "When the last complete backup ended, in seconds since 1970; 0 if this node was told of none.",
+        "When the last complete backup ended, in seconds since 1970; 0 if no backup was reported to this node.",
         reading.stats.last_backup.map_or(0, |time| time.as_millis() / 1000) as f64,
     )?;
     queues(reading, page)
