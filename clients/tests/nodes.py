@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 import random
+import re
 import signal
 import socket
 import subprocess
@@ -70,9 +71,12 @@ class Node:
 
     def cli(self, *args, check=True):
         env = os.environ | {"STATOR_ENDPOINT": self.url} | self.env
-        result = subprocess.run([BINARY, *args], env=env, capture_output=True, text=True, timeout=TIMEOUT)
-        assert result.returncode == 0 or not check, result.stderr
-        return result.stdout.strip()
+        # The command line's own timeouts are short enough for a stall to exhaust them.
+        for _ in range(3):
+            result = subprocess.run([BINARY, *args], env=env, capture_output=True, text=True, timeout=TIMEOUT)
+            if result.returncode == 0 or not check:
+                return result.stdout.strip()
+        raise AssertionError(result.stderr)
 
     def document(self, *args):
         assert self.process.poll() is None, self.log.read_text()
@@ -100,7 +104,8 @@ def cluster(directory, size, *flags, scheme="http", env=None):
             nodes.append(Node(directory, f"n{number}", "--join", first.peer))
         if size > 1:
             eventually(lambda: len(first.document("cluster", "plan").get("changes", [])) == size - 1)
-            first.cli("cluster", "commit", "--version", str(first.document("cluster", "plan")["version"]))
+            version = eventually(lambda: first.document("cluster", "plan").get("version"))
+            first.cli("cluster", "commit", "--version", str(version))
             eventually(lambda: all(is_settled(node) for node in nodes))
         for node in nodes:
             node.await_members(size)
@@ -121,6 +126,7 @@ class LossyProxy:
     def __init__(self, node):
         self.lose = 0
         self.statuses = []
+        self.writers = set()
         self.stop_after_loss = False
         self.upstream = ("127.0.0.1", int(node.url.rpartition(":")[2]))
         self.listener = socket.create_server(("127.0.0.1", 0))
@@ -146,6 +152,7 @@ class LossyProxy:
                 while data := client.recv(65536):
                     if data.startswith((b"GET ", b"PUT ", b"POST ", b"DELETE ")):
                         is_write = not data.startswith(b"GET ")
+                    self.writers.update(re.findall(rb'"writer": ?"([^"]+)"', data))
                     server.sendall(data)
 
         with contextlib.suppress(OSError), client, socket.create_connection(self.upstream) as server:

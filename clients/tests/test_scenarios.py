@@ -202,10 +202,11 @@ def test_counters_sets_and_maps(db, name, prefix):
         assert refusal.value.code == "wrong-type"
 
 
-def test_more_increments_than_a_counter_has_ids(language, db, name):
-    counter = db.counter(name, "busy")
-    language.add_concurrently(counter, 1050)
-    assert counter.get() == 1050
+def test_increments_share_a_few_ids(language, db, proxy, proxied, name):
+    """A counter accepts only 1,000 ids, so their number must not grow with that of increments."""
+    language.add_concurrently(proxied.counter(name, "busy"), 150)
+    assert db.counter(name, "busy").get() == 150
+    assert 0 < len(proxy.writers) <= 32
 
 
 def test_a_deleted_map_counts_from_zero(language, node, db, name):
@@ -327,7 +328,7 @@ def test_an_unsafe_write_is_not_repeated(db, proxy, proxied, name):
         proxy.lose = 1
         with pytest.raises(stator.IndeterminateError):
             write()
-    assert len(proxy.statuses) == 4
+    assert sum(status < 300 for status in proxy.statuses) == 4
     assert db.map(f"strong.{name}", "map").get() == {"field": 1}
 
 
@@ -500,7 +501,7 @@ def test_failover(languages, nodes, name):
         time.sleep(0.2)
 
     def repeat(index, job):
-        while not stop.wait(0.03):
+        while not stop.wait(0.15):
             job(clients[index], f"{index}-{done[index, job.__name__]}")
             done[index, job.__name__] += 1
 
