@@ -62,6 +62,12 @@ def test_update_merges_siblings(db, name):
     assert carts.get("alice").values == [["eggs", "milk", "tea"]]
 
 
+def test_a_value_of_another_codec_names_its_key(db, name):
+    db.bucket(name, codec=stator.BYTES).put("mia", b"apple")
+    with pytest.raises(stator.DecodeError, match=r"'mia'.*another codec"):
+        _ = db.bucket(name).get("mia").value
+
+
 @pytest.mark.parametrize("items", ["a", "ab"])
 def test_a_deleted_sibling_is_no_value(db, name, items):
     carts, copy = db.bucket(name, merge=union), {}

@@ -117,9 +117,12 @@ export class Bucket<T> {
     const response = await this.#read(key);
     const { status, headers, body } = response;
     const context = headers["stator-context"] ?? "";
-    if (status === 300) return entryOf(format, (JSON.parse(body.toString()) as { siblings: Sibling[] }).siblings, context);
-    if (status === 404) return entryOf(format, [], context);
-    return new Entry(format, [body], context, isStrong(this.name) ? versionOf(response) : 0, headers["stator-expires"]);
+    if (status === 300) {
+      return entryOf(format, key, (JSON.parse(body.toString()) as { siblings: Sibling[] }).siblings, context);
+    }
+    if (status === 404) return entryOf(format, key, [], context);
+    const version = isStrong(this.name) ? versionOf(response) : 0;
+    return new Entry(format, key, [body], context, version, headers["stator-expires"]);
   }
 
   async #store(key: string, value: T, context: string | undefined, headers: Headers): Promise<number> {

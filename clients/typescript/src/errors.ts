@@ -39,3 +39,6 @@ export class LockLostError extends StatorError {}
 
 /** The key has concurrent values, and no merge function was given. */
 export class SiblingsError extends StatorError {}
+
+/** A stored value doesn't fit the bucket's codec. */
+export class DecodeError extends StatorError {}

@@ -51,7 +51,7 @@ function eventOf<T>(format: Format<T>, line: Line): ChangeEvent<T> | undefined {
   const key = "key" in line ? unescape(line.key.replace(/^\?key=/, "")) : "";
   switch (line.event) {
     case "put":
-      return { type: "put", key, entry: entryOf(format, line.values, line.context ?? "") };
+      return { type: "put", key, entry: entryOf(format, key, line.values, line.context ?? "") };
     case "delete":
       return { type: "delete", key };
     case "position":

@@ -1,6 +1,6 @@
 // Values, their encodings and their siblings.
 
-import { SiblingsError } from "./errors.js";
+import { DecodeError, SiblingsError } from "./errors.js";
 
 /** Turns siblings, oldest first, into one value. */
 export type Merge<T> = (values: T[]) => T;
@@ -61,6 +61,7 @@ export class Entry<T> {
 
   constructor(
     format: Format<T>,
+    readonly key: string,
     readonly raw: Uint8Array[],
     /** A write with this context replaces these values. */
     readonly context: string,
@@ -74,7 +75,12 @@ export class Entry<T> {
 
   /** All siblings, oldest first. Empty if the key has no value. */
   get values(): T[] {
-    return (this.#values ??= this.raw.map((bytes) => this.#format.codec.decode(bytes)));
+    try {
+      return (this.#values ??= this.raw.map((bytes) => this.#format.codec.decode(bytes)));
+    } catch (error) {
+      const advice = "open its bucket with another codec, such as TEXT, or use .raw";
+      throw new DecodeError(`the value of '${this.key}' can't be decoded (${String(error)}): ${advice}`);
+    }
   }
 
   /** The value, merged if there are siblings. */
@@ -85,10 +91,10 @@ export class Entry<T> {
   }
 }
 
-export function entryOf<T>(format: Format<T>, siblings: Sibling[], context: string): Entry<T> {
+export function entryOf<T>(format: Format<T>, key: string, siblings: Sibling[], context: string): Entry<T> {
   const live = siblings.filter(({ deleted }) => !deleted);
   live.sort((a, b) => Date.parse(a.written_at) - Date.parse(b.written_at));
   const expiries = live.map((sibling) => sibling.expires_at);
   const raw = live.map(({ value }) => Buffer.from(value ?? "", "base64"));
-  return new Entry(format, raw, context, 0, expiries.every(Boolean) ? expiries.sort().at(-1) : undefined);
+  return new Entry(format, key, raw, context, 0, expiries.every(Boolean) ? expiries.sort().at(-1) : undefined);
 }

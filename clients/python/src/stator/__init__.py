@@ -9,6 +9,7 @@ from ._values import BYTES, JSON, TEXT, Codec, Entry, latest
 from .errors import (
     AccessError,
     ConditionFailedError,
+    DecodeError,
     IndeterminateError,
     LockHeldError,
     LockLostError,
@@ -21,7 +22,8 @@ from .errors import (
 
 __all__ = [
     "BYTES", "JSON", "TEXT", "AccessError", "AsyncBucket", "AsyncClient", "AsyncCounter", "AsyncLock", "AsyncMap",
-    "AsyncSet", "Bucket", "Client", "Codec", "ConditionFailedError", "Counter", "Delete", "Entry", "Event", "Field",
-    "IndeterminateError", "Lock", "LockHeldError", "LockLostError", "Map", "Position", "PositionExpiredError", "Put",
-    "Quorums", "RefusedError", "Set", "SiblingsError", "StatorError", "UnavailableError", "latest",
+    "AsyncSet", "Bucket", "Client", "Codec", "ConditionFailedError", "Counter", "DecodeError", "Delete", "Entry",
+    "Event", "Field", "IndeterminateError", "Lock", "LockHeldError", "LockLostError", "Map", "Position",
+    "PositionExpiredError", "Put", "Quorums", "RefusedError", "Set", "SiblingsError", "StatorError", "UnavailableError",
+    "latest",
 ]  # fmt: skip

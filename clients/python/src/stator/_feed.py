@@ -96,7 +96,7 @@ class Feed(Generic[T]):
             match event["event"]:
                 case "put":
                     self._failures = 0
-                    yield Put(key, siblings(event["values"], event.get("context", ""), self._codec, self._merge))
+                    yield Put(key, siblings(key, event["values"], event.get("context", ""), self._codec, self._merge))
                 case "delete":
                     self._failures = 0
                     yield Delete(key)

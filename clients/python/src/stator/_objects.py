@@ -59,10 +59,10 @@ class BucketSteps(Generic[T]):
         response = yield from self._read(key)
         context = response.headers.get("stator-context", "")
         if response.status == 300:
-            return siblings(json.loads(response.body)["siblings"], context, self._codec, self._merge)
+            return siblings(key, json.loads(response.body)["siblings"], context, self._codec, self._merge)
         raw = [] if response.status == 404 else [response.body]
         version = version_of(response) if raw and is_strong(self.name) else 0
-        return Entry(raw, context, version, response.headers.get("stator-expires"), self._codec, self._merge)
+        return Entry(key, raw, context, version, response.headers.get("stator-expires"), self._codec, self._merge)
 
     def _put(
         self,

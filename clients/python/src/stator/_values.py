@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Generic, TypeAlias, TypeVar
 
-from .errors import SiblingsError
+from .errors import DecodeError, SiblingsError
 
 T = TypeVar("T")
 Merge: TypeAlias = Callable[[list[T]], T]
@@ -36,6 +36,7 @@ def latest(values: list[T]) -> T:
 class Entry(Generic[T]):
     """The state of a key, as one read saw it. Values are decoded on first use."""
 
+    key: str
     raw: list[bytes]
     context: str
     """A write with this context replaces these values."""
@@ -49,7 +50,11 @@ class Entry(Generic[T]):
     @cached_property
     def values(self) -> list[T]:
         """All siblings, oldest first. Empty if the key has no value."""
-        return [self._codec.decode(value) for value in self.raw]
+        try:
+            return [self._codec.decode(value) for value in self.raw]
+        except Exception as error:
+            advice = "open its bucket with another codec, such as stator.TEXT, or use .raw"
+            raise DecodeError(f"the value of {self.key!r} can't be decoded ({error}): {advice}") from error
 
     @cached_property
     def value(self) -> T | None:
@@ -61,8 +66,10 @@ class Entry(Generic[T]):
         return self._merge(self.values)
 
 
-def siblings(documents: Iterable[Mapping[str, Any]], context: str, codec: Codec[T], merge: Merge[T] | None) -> Entry[T]:
+def siblings(
+    key: str, documents: Iterable[Mapping[str, Any]], context: str, codec: Codec[T], merge: Merge[T] | None
+) -> Entry[T]:
     live = sorted((sibling for sibling in documents if not sibling.get("deleted")), key=lambda s: s["written_at"])
     expiries = [sibling.get("expires_at", "") for sibling in live]
     expires = max(expiries, default=None) if all(expiries) else None
-    return Entry([b64decode(sibling["value"]) for sibling in live], context, 0, expires, codec, merge)
+    return Entry(key, [b64decode(sibling["value"]) for sibling in live], context, 0, expires, codec, merge)

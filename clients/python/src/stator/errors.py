@@ -47,3 +47,7 @@ class LockLostError(StatorError):
 
 class SiblingsError(StatorError):
     """The key has concurrent values, and no merge function was given."""
+
+
+class DecodeError(StatorError):
+    """A stored value doesn't fit the bucket's codec."""
