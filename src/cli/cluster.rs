@@ -13,6 +13,9 @@ pub(crate) struct StatusArgs {
     /// Repeat every two seconds
     #[arg(long)]
     pub(crate) watch: bool,
+    /// List every node, also in a cluster of more than 12, which is otherwise summarised by zone
+    #[arg(long)]
+    pub(crate) all: bool,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }

@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use stator_client::human::name_list;
 use stator_client::{
     BucketDocument, BucketSettings, ClientError, StoredBucketDocument, StoredBucketsDocument, human,
 };
@@ -126,7 +127,7 @@ pub(super) fn note_empty(bucket: &OsStr) {
 
 /// The error for a list that may lack buckets.
 pub(super) fn incomplete(not_asked: &[String]) -> Failure {
-    let names = not_asked.join(", ");
+    let names = name_list(not_asked);
     Failure::new(format!("some buckets may be missing: {names} could not be queried"))
         .try_next("try again when `stator cluster status` shows all members as up")
 }

@@ -8,10 +8,12 @@ mod safe_to_stop;
 mod staleness;
 mod status;
 mod wait;
+mod zones;
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use stator_client::human::name_list;
 use stator_client::{Committed, StageRequest, StalenessQuery};
 
 use crate::cli::{ClusterCommand, Connection, Endpoints};
@@ -24,7 +26,7 @@ const STAGED: &str = "staged; review it with `stator cluster plan`, which shows 
 /// Runs a subcommand: shows the cluster, or stages or commits a change.
 pub(super) async fn run(command: ClusterCommand) -> Ended {
     match command {
-        ClusterCommand::Status(args) => status::run(args.watch, args.connection).await,
+        ClusterCommand::Status(args) => status::run(args).await,
         ClusterCommand::SafeToStop { node, timeout, connection } => {
             safe_to_stop::run(&node, timeout, connection).await
         }
@@ -126,7 +128,7 @@ fn said(version: u64, committed: &Committed) -> String {
     format!(
         "the change in progress no longer waits for {}. Nothing else was committed: commit the \
          same version again once the change is settled",
-        names.join(", ")
+        name_list(names)
     )
 }
 
@@ -142,7 +144,7 @@ async fn discard(connection: Connection) -> Ended {
     }
     let text = format!(
         "discarded all staged changes; nodes that were to join ask again when they are restarted: {}",
-        waiting.join(", ")
+        name_list(waiting)
     );
     done(&connection, &text)
 }

@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 use comfy_table::{Cell, CellAlignment, Table};
+use stator_client::human::name_list;
 use stator_client::{Client, StoredBucketsDocument, StoredDocument, StoredLevelDocument};
 
 use crate::cli::DuArgs;
@@ -83,7 +84,7 @@ pub(super) fn note_missing(all: &StoredBucketsDocument) {
     if all.buckets.iter().any(|bucket| !bucket.exact) {
         let silent = match &all.not_asked[..] {
             [] => String::new(),
-            names => format!("; no answer from {}", names.join(", ")),
+            names => format!("; no answer from {}", name_list(names)),
         };
         anstream::eprintln!(
             "note: figures with a ~ are estimated from the partitions that were counted{silent}"

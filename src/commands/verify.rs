@@ -1,7 +1,7 @@
 //! `stator verify`: checks whether the cluster has converged, and if not, says why.
 
 use serde_json::{Value, json};
-use stator_client::human::counted;
+use stator_client::human::{counted, natural_order};
 use stator_tool::survey::Surveyed;
 
 use crate::cli::VerifyArgs;
@@ -58,7 +58,9 @@ fn node(node: &Surveyed) -> Value {
 fn print(verdict: &Verdict) -> Result<(), Failure> {
     let mut table =
         output::table(["name", "state", "replicas", "hints", "trees", "damaged", "in reads"]);
-    for node in &verdict.nodes {
+    let mut nodes: Vec<&Surveyed> = verdict.nodes.iter().collect();
+    nodes.sort_by(|one, other| natural_order(&one.member.name, &other.member.name));
+    for node in nodes {
         table.add_row(row(node));
     }
     output::print_table(&table)?;

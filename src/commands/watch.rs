@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use stator_backup::line::{self, WrittenLine};
+use stator_client::human::name_list;
 use stator_client::{
     ChangeEvent, ChangesQuery, ClientError, ObjectName, Since, StoredObject, StoredValue,
 };
@@ -91,7 +92,7 @@ impl Notices {
     fn continues_without(&mut self, unreachable: Vec<String>) {
         let was_interrupted = std::mem::take(&mut self.is_interrupted);
         if was_interrupted || unreachable != self.unreachable {
-            match &unreachable.join(", ")[..] {
+            match &name_list(&unreachable)[..] {
                 "" => anstream::eprintln!("note: all members answer again"),
                 names => anstream::eprintln!(
                     "note: no answer from {names}; changes that no other member has will follow later"

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use stator_client::human::natural_order;
 use stator_client::{Client, Detail, PlanDocument, TransitionDocument};
 use tokio::time::Instant;
 
@@ -196,6 +197,6 @@ fn after(plan: &PlanDocument) -> Vec<(String, f64)> {
 
 /// Sorts the shares by name from n1 on, since a plan lists members by id.
 fn in_order(mut shares: Vec<(String, f64)>) -> Vec<(String, f64)> {
-    shares.sort_by_key(|(name, _)| (name.len(), name.clone()));
+    shares.sort_by(|(one, _), (other, _)| natural_order(one, other));
     shares
 }

@@ -6,7 +6,7 @@ use std::fmt;
 use serde::Serialize;
 
 use crate::output;
-use stator_client::human::counted;
+use stator_client::human::{counted, name_list};
 
 /// A problem that prevents convergence. Nodes are given by name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -117,7 +117,7 @@ fn alike(roots: &BTreeMap<String, String>) -> String {
     }
     let groups = nodes.into_iter().map(|(root, nodes)| {
         let beginning: String = root.chars().take(8).collect();
-        format!("{} at {beginning}", nodes.join(", "))
+        format!("{} at {beginning}", name_list(nodes))
     });
     groups.collect::<Vec<_>>().join("; ")
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use stator_client::human::name_list;
 use stator_client::{Client, ClientError, Detail, NodeDocument};
 use stator_core::backup::{HintsReport, Survey};
 use stator_core::identity::NodeId;
@@ -186,9 +187,7 @@ impl Look {
     pub(crate) fn named(&self, nodes: &BTreeSet<NodeId>) -> String {
         let name =
             |node: &NodeId| self.names.get(node).cloned().unwrap_or_else(|| node.to_string());
-        let mut names: Vec<String> = nodes.iter().map(name).collect();
-        names.sort();
-        names.join(", ")
+        name_list(nodes.iter().map(name))
     }
 
     /// Says why these nodes could not be read. There are none if no owner of a partition has answered.

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use stator_client::Client;
+use stator_client::human::name_list;
 use stator_tool::failure::Failure;
 
 use crate::properties;
@@ -35,7 +36,7 @@ pub(crate) async fn read(client: &Client) -> Result<Settings, Failure> {
     // A majority knows all properties that were ever set.
     let members = client.members().await?.len();
     if list.not_asked.len() * 2 >= members.max(1) {
-        let nodes = list.not_asked.join(", ");
+        let nodes = name_list(&list.not_asked);
         let gap = format!("{nodes} could not be asked for buckets: properties may be missing");
         settings.gaps.push(gap);
     }

@@ -1,6 +1,7 @@
 //! The members of a cluster and staged changes of its ring. Only an operator's explicit commit
 //! changes the ring (the paper, 4.8.1).
 
+mod attention;
 mod health;
 
 use std::time::Duration;
@@ -12,6 +13,7 @@ use serde_json::{Value, json};
 use crate::error::ClientError;
 use crate::transport::{Call, Client, SERVER_TIMEOUT};
 
+pub use attention::needing_attention;
 pub use health::{Health, HealthState};
 
 /// A commit needs a majority of the members and every node whose data would move.

@@ -1,6 +1,7 @@
 //! Times, sizes and names as people write them. The command line, settings and servers all parse them
 //! with these functions.
 
+use std::cmp::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The last second that RFC 3339 and HTTP dates can express: the end of the year 9999.
@@ -73,9 +74,63 @@ pub fn counted(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
+/// Compares names as people do, with numbers by their value: `n2` comes before `n10`.
+pub fn natural_order(one: &str, other: &str) -> Ordering {
+    natural_key(one).cmp(natural_key(other)).then_with(|| one.cmp(other))
+}
+
+/// Each character, or each run of digits. A number with more digits is larger, so none has to be parsed.
+fn natural_key(name: &str) -> impl Iterator<Item = (u8, usize, &[u8])> {
+    let runs = name.as_bytes().chunk_by(|one, next| one.is_ascii_digit() && next.is_ascii_digit());
+    runs.map(|run| {
+        if !run[0].is_ascii_digit() {
+            return (run[0], 0, run);
+        }
+        let digits = &run[run.iter().take_while(|digit| **digit == b'0').count()..];
+        (b'0', digits.len(), digits)
+    })
+}
+
+/// Names in [natural order](natural_order), separated by commas.
+pub fn name_list(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    let names: Vec<_> = names.into_iter().collect();
+    let mut names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();
+    names.sort_by(|one, other| natural_order(one, other));
+    names.join(", ")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn numbers_in_names_sort_by_their_value() {
+        let sorted = [
+            "",
+            "10.0.0.9",
+            "10.0.0.10",
+            "db-2-b",
+            "db-10-a",
+            "n",
+            "n0",
+            "n01",
+            "n1",
+            "n1a",
+            "n2",
+            "n10",
+            "n99999999999999999999998",
+            "n100000000000000000000000",
+            "na",
+            "nö2",
+            "nö10",
+        ];
+        for (at, one) in sorted.iter().enumerate() {
+            for (other_at, other) in sorted.iter().enumerate() {
+                assert_eq!(natural_order(one, other), at.cmp(&other_at), "{one} and {other}");
+            }
+        }
+        assert_eq!(name_list(["n10", "n2", "n1"]), "n1, n2, n10");
+    }
 
     #[test]
     fn times_beyond_rfc_3339_become_the_nearest_one() {

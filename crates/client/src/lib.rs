@@ -55,6 +55,7 @@ mod typed;
 pub mod types;
 mod user;
 mod whole;
+pub mod zones;
 
 pub use backup::BackupSettings;
 pub use bucket::{BucketDocument, BucketList, BucketSettings};
@@ -62,7 +63,7 @@ pub use changes::{ChangeEvent, ChangeStream, ChangesQuery, Since};
 pub use cluster::{
     ClusterDocument, Committed, EnduresDocument, Health, HealthState, LossesDocument,
     MemberDocument, PlanChange, PlanDocument, PlanMember, PlanMove, StageRequest,
-    TransitionDocument,
+    TransitionDocument, needing_attention,
 };
 pub use credentials::Credentials;
 pub use endpoint::{Endpoint, InvalidEndpoint};
@@ -73,8 +74,8 @@ pub use keys::{KeyEntry, KeyStream, KeysQuery};
 pub use locate::{LocateDocument, LocatedNode};
 pub use native::order::Coordinators;
 pub use node::{
-    Detail, HintsDocument, NodeDocument, NodeReport, PartitionDocument, SinceStartDocument,
-    UnderReplicatedDocument,
+    Detail, DiskDocument, HintsDocument, NodeCapacity, NodeDocument, NodeReport, PartitionDocument,
+    SinceStartDocument, UnderReplicatedDocument,
 };
 pub use object::{
     Change, Context, Fetched, Head, NewObject, Object, ObjectName, ReplicaCounts, RequestOptions,

@@ -118,6 +118,31 @@ pub struct NodeReport {
     pub disk_stalled: bool,
 }
 
+/// A node's condition, and the space on its disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct NodeCapacity {
+    /// The node itself.
+    #[serde(flatten)]
+    pub node: NodeDocument,
+    /// None if the node stores in memory, or is too old to report it.
+    #[serde(default)]
+    pub disk: Option<DiskDocument>,
+}
+
+/// The file system of a node's store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = Disk))]
+#[non_exhaustive]
+pub struct DiskDocument {
+    /// Its free space.
+    pub free_bytes: u64,
+    /// Its size.
+    pub size_bytes: u64,
+    /// With less free space than this, new values are refused.
+    pub reserve_bytes: u64,
+}
+
 /// A partition that has fewer copies in sync than it should, as one of its owners sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema), schema(as = UnderReplicated))]
@@ -221,6 +246,16 @@ pub enum Detail {
     Partitions,
 }
 
+impl Detail {
+    fn call(self) -> Call {
+        let path = match self {
+            Self::Sums => "/v1/node?partitions=no",
+            Self::Partitions => "/v1/node",
+        };
+        Call::get(path.to_owned())
+    }
+}
+
 impl Client {
     /// The condition of this node.
     pub async fn node(&self, detail: Detail) -> Result<NodeDocument, ClientError> {
@@ -229,10 +264,11 @@ impl Client {
 
     /// The condition of this node, its clock and its disk.
     pub async fn node_report(&self, detail: Detail) -> Result<NodeReport, ClientError> {
-        let path = match detail {
-            Detail::Sums => "/v1/node?partitions=no",
-            Detail::Partitions => "/v1/node",
-        };
-        self.document(Call::get(path.to_owned())).await
+        self.document(detail.call()).await
+    }
+
+    /// The condition of this node, and the space on its disk.
+    pub async fn node_capacity(&self) -> Result<NodeCapacity, ClientError> {
+        self.document(Detail::Sums.call()).await
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use stator_client::human::counted;
+use stator_client::human::{counted, name_list, natural_order};
 use stator_client::{PlanChange, PlanDocument};
 
 use crate::cli::Connection;
@@ -12,7 +12,7 @@ use crate::failure::{Ended, Exit};
 use crate::output;
 
 pub(super) async fn run(connection: Connection) -> Ended {
-    let plan = connection.client().await?.plan().await?;
+    let mut plan = connection.client().await?.plan().await?;
     if connection.json {
         output::json(&plan)?;
         return Ok(Exit::Done);
@@ -36,6 +36,7 @@ pub(super) async fn run(connection: Connection) -> Ended {
     }
     output::line("")?;
     let mut table = output::table(["name", "share before", "share after"]);
+    plan.members.sort_by(|one, other| natural_order(&one.name, &other.name));
     for member in &plan.members {
         let (before, after) = (member.share_before, member.share_after);
         table.add_row([member.name.clone(), output::percent(before), output::percent(after)]);
@@ -97,7 +98,6 @@ fn moves(plan: &PlanDocument) -> String {
     for moved in &plan.moves {
         *gained.entry(&moved.to).or_default() += 1;
     }
-    let gained: Vec<String> =
-        gained.into_iter().map(|(node, count)| format!("{node} gets {count}")).collect();
-    format!("{} partition replicas move: {}", plan.moves.len(), gained.join(", "))
+    let gained = gained.into_iter().map(|(node, count)| format!("{node} gets {count}"));
+    format!("{} partition replicas move: {}", plan.moves.len(), name_list(gained))
 }

@@ -1,6 +1,7 @@
 //! `stator cluster staleness`: how stale reads may be, by the members' joint estimate.
 
 use serde_json::{Value, json};
+use stator_client::human::natural_order;
 use stator_client::{Client, EstimateDocument, SpreadDocument, StalenessDocument, StalenessQuery};
 use stator_tool::survey::{Survey, Surveyed, ask_each};
 
@@ -14,11 +15,12 @@ pub(super) async fn run(query: StalenessQuery, connection: Connection) -> Ended 
     // An invalid query is reported once here, not as a fault of every node.
     client.staleness(&query).await?;
     let question = async |client: Client| client.staleness(&query).await;
-    let survey = ask_each(&client, question, |said| (&said.id, &said.node)).await?;
+    let mut survey = ask_each(&client, question, |said| (&said.id, &said.node)).await?;
     let estimates = EstimateDocument::together(survey.answers());
     if connection.json {
         output::json(&document(&survey, &estimates))?;
     } else {
+        survey.nodes.sort_by(|one, other| natural_order(&one.member.name, &other.member.name));
         print(&survey, &estimates)?;
     }
     Ok(Exit::Done)

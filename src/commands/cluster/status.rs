@@ -6,16 +6,18 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use stator_client::human::counted;
+use stator_client::human::{counted, name_list, natural_order};
+use stator_client::zones::is_large;
 use stator_client::{
-    ClusterDocument, EnduresDocument, Health, HintsDocument, LossesDocument, MemberDocument,
-    NodeDocument, UnderReplicatedDocument,
+    Client, ClusterDocument, EnduresDocument, Health, HintsDocument, LossesDocument,
+    MemberDocument, NodeDocument, PlanChange, UnderReplicatedDocument,
 };
 use stator_tool::survey::{Survey, Surveyed};
 
 use super::legacy::{self, LegacyBucket};
 use super::machines::{self, MachineFault};
-use crate::cli::Connection;
+use super::zones;
+use crate::cli::StatusArgs;
 use crate::connection::choose;
 use crate::failure::{Ended, Exit, Failure};
 use crate::output;
@@ -24,20 +26,33 @@ const AGAIN: Duration = Duration::from_secs(2);
 /// How many groups of under-replicated partitions are shown to people.
 const GROUPS: usize = 4;
 
+/// What the rows of the tables stand for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Layout {
+    Nodes,
+    Zones,
+}
+
 /// Shows the members and their state; with `watch`, repeatedly.
-pub(super) async fn run(watch: bool, connection: Connection) -> Ended {
+pub(super) async fn run(StatusArgs { watch, all, connection }: StatusArgs) -> Ended {
     let endpoints = connection.endpoints().await?;
     loop {
         let client = choose(&endpoints).await?;
         let (survey, legacy) = tokio::join!(machines::survey(&client), legacy::find(&client));
         let (survey, faults) = survey?;
+        let departing =
+            if connection.json { Vec::new() } else { departing(&client, &survey.cluster).await };
         if watch && !connection.json && std::io::stdout().is_terminal() {
             output::bytes(b"\x1b[2J\x1b[H")?;
         }
         if connection.json {
             output::json(&document(&survey, &faults, &legacy))?;
         } else {
-            print(&survey, &faults, &legacy)?;
+            let health = Health::summary(&survey.cluster, reports(&survey), &departing);
+            print_health(&health, &faults)?;
+            let layout =
+                if all || !is_large(survey.nodes.len()) { Layout::Nodes } else { Layout::Zones };
+            print_members(survey, layout, &legacy)?;
         }
         if !watch {
             return Ok(Exit::Done);
@@ -63,7 +78,7 @@ fn document(survey: &Survey, faults: &[MachineFault], legacy: &[LegacyBucket]) -
         members.push(told);
     }
     document["members"] = members.into();
-    let health = health(survey);
+    let health = Health::of(&survey.cluster, reports(survey));
     // The owners' joint knowledge replaces that of a single node.
     document["endures"] = json!(health.endures);
     document["health"] = json!(health);
@@ -72,13 +87,27 @@ fn document(survey: &Survey, faults: &[MachineFault], legacy: &[LegacyBucket]) -
     document
 }
 
-fn health(survey: &Survey) -> Health {
-    let said = survey.nodes.iter().map(|node| node.said.as_ref().map_err(String::as_str));
-    Health::of(&survey.cluster, said)
+fn reports(survey: &Survey) -> impl Iterator<Item = Result<&NodeDocument, &str>> {
+    survey.nodes.iter().map(|node| node.said.as_ref().map_err(String::as_str))
 }
 
-fn print(survey: &Survey, faults: &[MachineFault], legacy: &[LegacyBucket]) -> Result<(), Failure> {
-    let health = health(survey);
+/// The ids of the members whose replacement or removal is staged. That matters only while one is down, and the status
+/// is of use without it.
+async fn departing(client: &Client, cluster: &ClusterDocument) -> Vec<String> {
+    if cluster.members.iter().all(|member| member.state != "down") {
+        return Vec::new();
+    }
+    let changes = client.plan().await.map(|plan| plan.changes).unwrap_or_default();
+    let departs =
+        |change: &&PlanChange| matches!(&*change.kind, "replace" | "remove-dead" | "leave");
+    changes
+        .iter()
+        .filter(departs)
+        .filter_map(|change| Some(change.more.get("id")?.as_str()?.to_owned()))
+        .collect()
+}
+
+fn print_health(health: &Health, faults: &[MachineFault]) -> Result<(), Failure> {
     output::line(&health.to_string())?;
     for fault in faults {
         output::line(&fault.advice())?;
@@ -89,7 +118,10 @@ fn print(survey: &Survey, faults: &[MachineFault], legacy: &[LegacyBucket]) -> R
     if let Some(found) = &health.endures {
         output::line(&endures(found))?;
     }
-    output::line("")?;
+    output::line("")
+}
+
+fn print_nodes(survey: &Survey) -> Result<(), Failure> {
     let mut table = output::table([
         "name", "id", "address", "zone", "weight", "state", "phi", "share", "hints",
     ]);
@@ -121,9 +153,22 @@ fn print(survey: &Survey, faults: &[MachineFault], legacy: &[LegacyBucket]) -> R
             output::line(&format!("{} can't be queried: {cause}", node.member.name))?;
         }
     }
+    Ok(())
+}
+
+fn print_members(
+    mut survey: Survey,
+    layout: Layout,
+    legacy: &[LegacyBucket],
+) -> Result<(), Failure> {
+    survey.nodes.sort_by(|one, other| natural_order(&one.member.name, &other.member.name));
+    match layout {
+        Layout::Nodes => print_nodes(&survey)?,
+        Layout::Zones => output::line(&zones::summary(&survey.nodes))?,
+    }
     for node in &survey.nodes {
         let (name, Ok(said)) = (&node.member.name, &node.said) else { continue };
-        if said.disk_reserved {
+        if said.disk_reserved && layout == Layout::Nodes {
             output::line(&format!("{name} takes no new values: its disk is nearly full"))?;
         }
         if let Some(percent) = said.store_moved_percent {
@@ -132,7 +177,11 @@ fn print(survey: &Survey, faults: &[MachineFault], legacy: &[LegacyBucket]) -> R
     }
     let those = |is_open: fn(&NodeDocument) -> bool| {
         let nodes = survey.nodes.iter().filter(|node| node.said.as_ref().is_ok_and(is_open));
-        nodes.map(|node| &*node.member.name).collect::<Vec<_>>().join(", ")
+        let names: Vec<&str> = nodes.map(|node| &*node.member.name).collect();
+        if layout == Layout::Zones && names.len() == survey.answers().count() && !names.is_empty() {
+            return "every node that answered".to_owned();
+        }
+        name_list(names)
     };
     let open = those(|said| !said.open_to_all.is_empty());
     if !open.is_empty() {
@@ -162,7 +211,7 @@ fn under_replicated(lacking: &[UnderReplicatedDocument]) -> Vec<String> {
     }
     let line = |((copies, wanted, nodes), partitions): ((usize, u64, &[String]), Vec<u32>)| {
         let at =
-            if nodes.is_empty() { String::new() } else { format!(", at {}", nodes.join(", ")) };
+            if nodes.is_empty() { String::new() } else { format!(", at {}", name_list(nodes)) };
         let plural = if partitions.len() == 1 { "" } else { "s" };
         let named = output::ranges(&partitions);
         format!("{copies} of {wanted} copies in sync{at}: partition{plural} {named}")
@@ -187,7 +236,7 @@ fn ring(cluster: &ClusterDocument) -> String {
             output::size(transition.bytes_left),
             match &transition.waits_for[..] {
                 [] => String::new(),
-                names => format!("; waiting for {}", names.join(", ")),
+                names => format!("; waiting for {}", name_list(names)),
             }
         ),
     }
@@ -212,6 +261,7 @@ fn row(node: &Surveyed) -> [String; 9] {
 fn work(member: &MemberDocument, said: &NodeDocument) -> [String; 9] {
     let done = &said.since_start;
     let mut hints: Vec<String> = said.hints.iter().map(|held| hints_for(held, now())).collect();
+    hints.sort_by(|one, other| natural_order(one, other));
     if said.counting_hints {
         hints.push("still counting".to_owned());
     }
@@ -260,26 +310,35 @@ fn within(seconds: u64) -> String {
 
 /// Describes how many nodes or zones the cluster can lose, and what it keeps then.
 fn endures(found: &EnduresDocument) -> String {
-    let of = |losses: &LossesDocument, kept: &str, missing: &str| match losses.partitions_short {
-        0 => format!(
-            "the cluster can lose {}, or {}, and keep {kept}",
-            any(losses.nodes, "node"),
-            any(losses.zones, "zone"),
-        ),
-        short => format!("{} without {missing}", counted(u64::from(short), "partition")),
+    let of = |losses: &LossesDocument, kept: &str, missing: &str| match *losses {
+        LossesDocument { partitions_short: short @ 1.., .. } => {
+            format!("{} without {missing}", counted(u64::from(short), "partition"))
+        }
+        LossesDocument { nodes: 0, .. } => {
+            format!("losing a node could leave partitions without {missing}")
+        }
+        LossesDocument { nodes, zones: 0, .. } => {
+            format!(
+                "the cluster can lose {}, but not a whole zone, and keep {kept}",
+                any(nodes, "node")
+            )
+        }
+        LossesDocument { nodes, zones, .. } => {
+            format!(
+                "the cluster can lose {} or {} and keep {kept}",
+                any(nodes, "node"),
+                any(zones, "zone")
+            )
+        }
     };
     let data = of(&found.data, "a copy of everything", "a copy that is in sync");
     let quorum =
         of(&found.quorum, "a majority of each partition's copies", "a majority of their copies");
-    format!("{data}; {quorum}")
+    format!("{data}\n{quorum}")
 }
 
 fn any(number: u32, noun: &str) -> String {
-    match number {
-        0 => format!("no {noun}"),
-        1 => format!("any 1 {noun}"),
-        _ => format!("any {number} {noun}s"),
-    }
+    format!("any {}", counted(number.into(), noun))
 }
 
 /// Describes how many objects were found damaged, and how many of them are still quarantined.
@@ -348,15 +407,15 @@ mod tests {
         let well = EnduresDocument { data: losses(2, 1, 0), quorum: losses(1, 0, 0) };
         assert_eq!(
             endures(&well),
-            "the cluster can lose any 2 nodes, or any 1 zone, and keep a copy of everything; the \
-             cluster can lose any 1 node, or no zone, and keep a majority of each partition's \
-             copies"
+            "the cluster can lose any 2 nodes or any 1 zone and keep a copy of everything\n\
+             the cluster can lose any 1 node, but not a whole zone, and keep a majority of each \
+             partition's copies"
         );
         let short = EnduresDocument { data: losses(0, 0, 0), quorum: losses(0, 0, 7) };
-        assert!(
-            endures(&short).ends_with("7 partitions without a majority of their copies"),
-            "{}",
-            endures(&short)
+        assert_eq!(
+            endures(&short),
+            "losing a node could leave partitions without a copy that is in sync\n\
+             7 partitions without a majority of their copies"
         );
     }
 }

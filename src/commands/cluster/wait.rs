@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use stator_client::human::name_list;
 use stator_client::{Client, ClientError, ClusterDocument, Endpoint, TransitionDocument};
 use tokio::time::{Instant, sleep};
 
@@ -90,6 +91,6 @@ fn progress(transition: &TransitionDocument) -> String {
     if waits_for.is_empty() {
         left
     } else {
-        format!("{left}; waiting for {}", waits_for.join(", "))
+        format!("{left}; waiting for {}", name_list(waits_for))
     }
 }

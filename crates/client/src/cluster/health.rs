@@ -1,7 +1,7 @@
 //! A cluster's health in words, for the person on call: whether it is healthy, which nodes are down
 //! and for how long, what still works, and what to do.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -9,10 +9,14 @@ use serde::Serialize;
 use stator_core::ring::{Copies, tolerance};
 
 use super::{ClusterDocument, EnduresDocument, LossesDocument, MemberDocument};
+use crate::human::natural_order;
 use crate::node::{NodeDocument, UnderReplicatedDocument};
+use crate::zones;
 
 /// How many replicas must answer a request by default.
 const QUORUM: usize = 2;
+/// In a large cluster, more nodes than this with one problem are counted instead of named.
+const MAX_NAMED: usize = 2;
 
 /// A cluster's health. Its `Display` is one line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -50,6 +54,28 @@ impl Health {
         cluster: &ClusterDocument,
         said: impl IntoIterator<Item = Result<&'a NodeDocument, &'a str>>,
     ) -> Self {
+        Self::judge(cluster, said, Wording::default())
+    }
+
+    /// Like [`Health::of`], worded for people: outages of a large cluster are told by zone. `departing` has the ids
+    /// of the members whose replacement or removal is staged.
+    pub fn summary<'a>(
+        cluster: &ClusterDocument,
+        said: impl IntoIterator<Item = Result<&'a NodeDocument, &'a str>>,
+        departing: &[String],
+    ) -> Self {
+        Self::judge(
+            cluster,
+            said,
+            Wording { by_zone: zones::is_large(cluster.members.len()), departing },
+        )
+    }
+
+    fn judge<'a>(
+        cluster: &ClusterDocument,
+        said: impl IntoIterator<Item = Result<&'a NodeDocument, &'a str>>,
+        wording: Wording<'_>,
+    ) -> Self {
         let mut members: Vec<Seen<'_>> =
             cluster.members.iter().zip(said).map(|(member, said)| Seen { member, said }).collect();
         let queried = members.iter().find(|seen| seen.member.hints.is_some());
@@ -61,7 +87,7 @@ impl Health {
         let under_replicated: Vec<_> = lacking.iter().map(|it| it.reported.clone()).collect();
         let endures = cluster.endures.map(|seen| lessened(seen, &members, &under_replicated));
         let is_moving = cluster.transition.is_some();
-        let found = Found { members, lacking, is_moving, endures };
+        let found = Found { members, lacking, is_moving, endures, wording };
         let (state, works) = found.works();
         let (what, to_do) = found.matters(state);
         Self { state, what, works, to_do, under_replicated, endures }
@@ -100,6 +126,13 @@ struct Seen<'a> {
     said: Result<&'a NodeDocument, &'a str>,
 }
 
+#[derive(Clone, Copy, Default)]
+struct Wording<'a> {
+    by_zone: bool,
+    /// The ids of the members whose replacement or removal is staged.
+    departing: &'a [String],
+}
+
 struct Found<'a> {
     members: Vec<Seen<'a>>,
     /// Partitions that have too few copies in sync.
@@ -107,6 +140,7 @@ struct Found<'a> {
     /// Whether partitions move. Reads then go to the old owners, which the new ring doesn't show.
     is_moving: bool,
     endures: Option<EnduresDocument>,
+    wording: Wording<'a>,
 }
 
 impl Found<'_> {
@@ -182,37 +216,13 @@ impl Found<'_> {
         let mut to_do = Vec::new();
         let down: Vec<&Seen<'_>> = self.down().collect();
         if !down.is_empty() {
-            let each = down.iter().map(|seen| {
-                let since = seen.member.silent_ms.map(lasted);
-                let name = &seen.member.name;
-                since.map_or_else(
-                    || format!("{name} is down"),
-                    |since| format!("{name} has been down for {since}"),
-                )
-            });
-            what.push(listed(each));
-            // A node that answers this client is running: only its peers can't reach it.
-            let (cut_off, dead): (Vec<&Seen<'_>>, _) =
-                down.iter().copied().partition(|seen| seen.said.is_ok());
-            if !dead.is_empty() {
-                let names = listed(dead.iter().map(|seen| seen.member.name.clone()));
-                // Members are removed by a majority of all.
-                let way = if 2 * dead.len() < self.members.len() { "remove" } else { "recover" };
-                to_do.push(format!(
-                    "Start {names} again on the same data; if that is lost for good, see `stator \
-                     cluster {way} --help`"
-                ));
-            }
-            if !cut_off.is_empty() {
-                let names = listed(cut_off.iter().map(|seen| seen.member.name.clone()));
-                to_do.push(format!(
-                    "{names} can be reached from here, so check the network between the nodes' \
-                     peer ports"
-                ));
-            }
+            what.push(self.outage(&down));
+            to_do.extend(self.remedies(&down));
         }
         let silent: Vec<String> = self.silent().collect();
-        if !silent.is_empty() {
+        if self.wording.by_zone && silent.len() > MAX_NAMED {
+            what.push(format!("{} nodes can't be queried from here", silent.len()));
+        } else if !silent.is_empty() {
             what.push(format!("{} can't be queried from here", listed(silent)));
         }
         let full: Vec<String> = self.full().collect();
@@ -248,6 +258,93 @@ impl Found<'_> {
             what.push("some partitions have no complete copy".to_owned());
         }
         (what.join("; "), to_do.join(". "))
+    }
+
+    /// Which nodes are down, and for how long.
+    fn outage(&self, down: &[&Seen<'_>]) -> String {
+        if !self.wording.by_zone || down.len() <= MAX_NAMED {
+            return listed(down.iter().map(|seen| {
+                let since = seen.member.silent_ms.map(lasted);
+                let name = &seen.member.name;
+                since.map_or_else(
+                    || format!("{name} is down"),
+                    |since| format!("{name} has been down for {since}"),
+                )
+            }));
+        }
+        let count = format!("{} of {} nodes", down.len(), self.members.len());
+        let mut text = match down.iter().filter_map(|seen| seen.member.silent_ms).max() {
+            Some(longest) => format!("{count} have been down for up to {}", lasted(longest)),
+            None => format!("{count} are down"),
+        };
+        let groups = zones::by_zone(down.iter().map(|seen| (&*seen.member.zone, seen)));
+        if self.members.iter().any(|seen| seen.member.zone != down[0].member.zone) {
+            let each = groups.iter().map(|(zone, nodes)| {
+                let amount = if self.is_whole(zone, nodes.len()) {
+                    "all of".to_owned()
+                } else {
+                    format!("{} in", nodes.len())
+                };
+                format!("{amount} zone {zone}")
+            });
+            text = format!("{text} ({})", each.collect::<Vec<_>>().join(", "));
+        }
+        text
+    }
+
+    /// What to do about nodes that are down.
+    fn remedies(&self, down: &[&Seen<'_>]) -> Vec<String> {
+        // A node that answers this client is running: only its peers can't reach it.
+        let (cut_off, dead): (Vec<&Seen<'_>>, _) =
+            down.iter().copied().partition(|seen| seen.said.is_ok());
+        // Members are removed by a majority of all.
+        let has_majority = 2 * dead.len() < self.members.len();
+        let (departing, dead): (Vec<&Seen<'_>>, _) = dead
+            .into_iter()
+            .partition(|seen| has_majority && self.wording.departing.contains(&seen.member.id));
+        let mut to_do = Vec::new();
+        if !departing.is_empty() {
+            to_do.push(format!(
+                "A change that takes {} out of the ring is staged: review it with `stator cluster plan`, and \
+                 commit it",
+                self.names(&departing)
+            ));
+        }
+        if !dead.is_empty() {
+            let way = if has_majority { "remove" } else { "recover" };
+            to_do.push(format!(
+                "Start {} again on the same data; if that is lost for good, see `stator cluster {way} --help`",
+                self.names(&dead)
+            ));
+        }
+        if !cut_off.is_empty() {
+            let names = self.names(&cut_off);
+            let names = names
+                .strip_prefix("the ")
+                .map_or_else(|| names.clone(), |rest| format!("The {rest}"));
+            to_do.push(format!(
+                "{names} can be reached from here, so check the network between the nodes' peer ports"
+            ));
+        }
+        to_do
+    }
+
+    /// The names of nodes. In a large cluster, a zone stands for all of its nodes.
+    fn names(&self, nodes: &[&Seen<'_>]) -> String {
+        let groups =
+            zones::by_zone(nodes.iter().map(|seen| (&*seen.member.zone, &seen.member.name)));
+        listed(groups.into_iter().flat_map(|(zone, names)| {
+            if self.wording.by_zone && names.len() > MAX_NAMED && self.is_whole(zone, names.len()) {
+                vec![format!("the nodes of zone {zone}")]
+            } else {
+                names.into_iter().cloned().collect()
+            }
+        }))
+    }
+
+    /// Whether a zone has no more than this many nodes.
+    fn is_whole(&self, zone: &str, nodes: usize) -> bool {
+        self.members.iter().filter(|seen| seen.member.zone == zone).count() == nodes
     }
 
     fn partitions(&self) -> u64 {
@@ -345,7 +442,9 @@ fn lessened(
 
 /// `n1`, `n1 and n2`, `n1, n2 and n3`, without duplicates.
 fn listed(names: impl IntoIterator<Item = String>) -> String {
-    let mut names: Vec<String> = names.into_iter().collect::<BTreeSet<_>>().into_iter().collect();
+    let mut names: Vec<String> = names.into_iter().collect();
+    names.sort_by(|one, other| natural_order(one, other));
+    names.dedup();
     let Some(last) = names.pop() else { return String::new() };
     if names.is_empty() { last } else { format!("{} and {last}", names.join(", ")) }
 }

@@ -196,3 +196,50 @@ fn old_nodes_say_nothing_of_their_copies() {
     let health = Health::of(&cluster, [Ok(&old), Ok(&old)]);
     assert_eq!((health.state, health.endures), (HealthState::Healthy, None));
 }
+
+/// The summary of sixty nodes, of which n1, n4, … are in zone a. `answer` is whether those that are down can be queried.
+fn sixty(is_down: fn(usize) -> bool, answer: bool) -> Health {
+    let states: Vec<&str> =
+        (1..=60).map(|number| if is_down(number) { "down" } else { "up" }).collect();
+    let (mut cluster, node) = (cluster(&states, (1, 0), 0), node());
+    for (member, zone) in cluster.members.iter_mut().zip(["a", "b", "c"].into_iter().cycle()) {
+        zone.clone_into(&mut member.zone);
+    }
+    let said = states
+        .iter()
+        .map(|state| if answer || *state == "up" { Ok(&node) } else { Err("refused") });
+    Health::summary(&cluster, said, &[])
+}
+
+#[test]
+fn a_large_cluster_names_the_zone_that_is_down() {
+    let health = sixty(|number| number % 3 == 2, false);
+    assert_eq!(health.what, "20 of 60 nodes have been down for up to 5m 12s (all of zone b)");
+    assert!(health.to_do.starts_with("Start the nodes of zone b again"), "{health}");
+    let health = sixty(|number| number % 3 == 2, true);
+    assert!(health.to_do.starts_with("The nodes of zone b can be reached from here"), "{health}");
+}
+
+#[test]
+fn a_large_cluster_names_each_node_that_is_down_once() {
+    let health = sixty(|number| [2, 10, 11].contains(&number), false);
+    assert_eq!(
+        health.what,
+        "3 of 60 nodes have been down for up to 5m 12s (1 in zone a, 2 in zone b)"
+    );
+    assert!(health.to_do.starts_with("Start n2, n10 and n11 again"), "{health}");
+    assert_eq!(sixty(|number| number == 7, false).what, "n7 has been down for 5m 12s");
+}
+
+#[test]
+fn a_staged_replacement_is_to_be_committed_if_a_majority_can() {
+    let (node, refused, departing) = (node(), Err("refused"), ["n3".to_owned()]);
+    let one_down = cluster(&["up", "up", "down"], (1, 0), 0);
+    assert_eq!(
+        Health::summary(&one_down, [Ok(&node), Ok(&node), refused], &departing).to_do,
+        "A change that takes n3 out of the ring is staged: review it with `stator cluster plan`, and commit it"
+    );
+    let two_down = cluster(&["up", "down", "down"], (0, 0), 0);
+    let health = Health::summary(&two_down, [Ok(&node), refused, refused], &departing);
+    assert!(health.to_do.starts_with("Start n2 and n3 again"), "{health}");
+}

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
+use stator_client::human::name_list;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminRequest, ClusterStatus, MemberState, MemberStatus};
 use stator_core::ring::{StagedChange, Weight};
@@ -132,8 +133,8 @@ fn find<'a>(
         _ => 1,
     });
     by_id.or(by_name.first().copied()).ok_or_else(|| {
-        let names: Vec<&str> = known.members.iter().map(|member| member.name.as_str()).collect();
-        let detail = format!("there is no node {named}; known nodes: {}", names.join(", "));
+        let names = name_list(known.members.iter().map(|member| &member.name));
+        let detail = format!("there is no node {named}; known nodes: {names}");
         Problem::new(kind::NODE_UNKNOWN, detail)
     })
 }

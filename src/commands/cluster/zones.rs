@@ -1,0 +1,79 @@
+//! The members of a large cluster in `stator cluster status`: a row for each zone, and the nodes that need attention.
+
+use stator_client::zones::by_zone;
+use stator_client::{NodeDocument, needing_attention};
+use stator_tool::survey::Surveyed;
+
+use crate::output;
+
+pub(super) fn summary(nodes: &[Surveyed]) -> String {
+    let mut table = output::table(["zone", "nodes", "up", "down", "share", "on disk", "hints"]);
+    for (zone, nodes) in by_zone(nodes.iter().map(|node| (&*node.member.zone, node))) {
+        table.add_row(row(zone, &nodes));
+    }
+    let mut lines = vec![table.trim_fmt(), String::new()];
+    let reports =
+        nodes.iter().map(|node| (&node.member, node.said.as_ref().map_err(String::as_str)));
+    for (problem, names) in needing_attention(reports) {
+        lines.push(format!("{problem}: {}", names.join(", ")));
+    }
+    lines.push(format!("--all lists each of the {} nodes", nodes.len()));
+    lines.join("\n")
+}
+
+fn row(zone: &str, nodes: &[&Surveyed]) -> [String; 7] {
+    let in_state = |state: &str| nodes.iter().filter(|node| node.member.state == state).count();
+    let total = |of: fn(&NodeDocument) -> u64, show: fn(u64) -> String| {
+        let known = nodes.iter().filter_map(|node| node.said.as_ref().ok()).map(of);
+        known.reduce(u64::saturating_add).map_or_else(|| "?".to_owned(), show)
+    };
+    [
+        zone.to_owned(),
+        nodes.len().to_string(),
+        in_state("up").to_string(),
+        in_state("down").to_string(),
+        output::percent(nodes.iter().map(|node| node.member.share).sum()),
+        total(|node| node.disk_bytes, output::size),
+        total(|node| node.hints.iter().map(|hints| hints.objects).sum(), |hints| hints.to_string()),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn zones_are_added_up_and_nodes_that_need_attention_are_named() {
+        let node = |number: usize| {
+            let zone = ["c", "a", "b"][number % 3];
+            let is_down = zone == "b" || number == 10;
+            let member = json!({
+                "name": format!("n{number}"), "id": number.to_string(), "zone": zone, "share": 1.0 / 15.0,
+                "state": if is_down { "down" } else { "up" },
+            });
+            let report = NodeDocument {
+                disk_bytes: 100,
+                disk_reserved: number == 3,
+                ..NodeDocument::default()
+            };
+            let said = if is_down { Err("refused".to_owned()) } else { Ok(report) };
+            Surveyed { member: serde_json::from_value(member).expect("a member"), said }
+        };
+        let nodes: Vec<Surveyed> = (1..=15).map(node).collect();
+        assert_eq!(
+            summary(&nodes).lines().collect::<Vec<_>>(),
+            [
+                "ZONE  NODES  UP  DOWN  SHARE   ON DISK  HINTS",
+                "a     5      4   1     33.3 %  400 B    0",
+                "b     5      0   5     33.3 %  ?        ?",
+                "c     5      5   0     33.3 %  500 B    0",
+                "",
+                "down: n2, n5, n8, n10, n11, n14",
+                "disk nearly full: n3",
+                "--all lists each of the 15 nodes",
+            ]
+        );
+    }
+}
