@@ -37,6 +37,7 @@ fn tour(program: &Path) {
     hinted(&cluster, victim);
     let name = cluster.nodes[victim].name.clone();
 
+    scene.overview(&name);
     scene.one_partition_by_keyboard();
     scene.nodes(&name);
     scene.buckets_are_counted();
@@ -139,7 +140,7 @@ impl Scene {
 
     /// A node dies while the ring is on the screen: it is seen there, and nobody reloads.
     fn ring_goes_live(&mut self, cluster: &mut Cluster, victim: usize) {
-        self.open("");
+        self.open("/ring");
         self.browser.until_says("5 nodes");
         assert_eq!(self.browser.number("document.querySelectorAll('.wheel a').length"), 256);
         assert_eq!(self.browser.number("document.querySelectorAll('.band').length"), 768);
@@ -147,15 +148,26 @@ impl Scene {
             .until("the stream is open", "document.querySelector('#live').innerText === 'live'");
         cluster.nodes[victim].kill();
         self.browser.until_says("5 nodes, 1 down");
-        self.browser.until_says(&format!("{} is down", cluster.nodes[victim].name));
         self.browser
             .until("its bands are pale", "document.querySelectorAll('.band.down').length > 100");
         self.looks_right("ring");
     }
 
+    /// Every node that is up tells its free disk space, and the load is drawn.
+    fn overview(&mut self, dead: &str) {
+        self.open("");
+        self.browser.until_says(&format!("{dead} has been down for"));
+        self.browser.until_says(&format!("{dead} is down"));
+        self.browser
+            .until("four disks", "document.querySelectorAll('.capacity .bar').length === 4");
+        self.browser
+            .until("load and latency", "document.querySelectorAll('.overview .curve').length >= 5");
+        self.looks_right("overview");
+    }
+
     /// The keyboard reaches a partition: skip link first, then the field, a number, Enter.
     fn one_partition_by_keyboard(&mut self) {
-        self.open("");
+        self.open("/ring");
         self.browser.press("Tab");
         let first = self.browser.string("document.activeElement.innerText");
         assert_eq!(first, "Skip to the content");
@@ -203,7 +215,7 @@ impl Scene {
     fn follow_to_all_keys(&mut self, script: &str) {
         self.browser.follow(script);
         until("the page has all keys", || {
-            let is_cut = self.browser.string("document.body.innerText").contains("Search on");
+            let is_cut = self.browser.string("document.body.innerText").contains("Continue search");
             if is_cut {
                 self.browser.follow("location.reload()");
             }
@@ -249,7 +261,7 @@ impl Scene {
         self.browser.until_says("3 siblings");
         self.browser.until_says("no data: it is down");
         self.looks_right("key");
-        self.browser.follow("[...document.querySelectorAll('a')].find(a => a.innerText.startsWith('Read, put')).click()");
+        self.browser.follow("[...document.querySelectorAll('a')].find(a => a.innerText.startsWith('Read and edit')).click()");
         self.browser.until_says("3 siblings: keep one of them");
         let suggested = self.browser.string("document.querySelector('#value').value");
         // In which order depends on who minted what, under which id.
@@ -305,7 +317,8 @@ impl Scene {
     fn without_script(&mut self) {
         self.browser.without_script(true);
         for (place, says) in [
-            ("", "5 nodes, 1 down"),
+            ("", "Capacity"),
+            ("/ring", "5 nodes, 1 down"),
             ("/nodes", "considered down"),
             ("/buckets", "carts"),
             ("/traffic", "Staleness"),

@@ -138,4 +138,15 @@ fn status_tells_what_each_node_holds_and_which_can_not_be_asked() {
     assert_eq!((&of("n3")["hints"], &of("n3")["node"]["replicas"]), (&0.into(), &256.into()));
     assert_eq!(of("n2")["hints"], Value::Null, "nobody can know");
     assert!(of("n2")["node"]["error"].is_string());
+
+    cluster.wait_down(0, "n2");
+    let first = &cluster.nodes[0];
+    succeeds(&first.cli(&["cluster", "remove", "--dead", "n2"]));
+    let advice = "A change that takes n2 out of the ring is staged";
+    until("the status and the console advise the commit", || {
+        let status = succeeds(&first.cli(&["cluster", "status", "--all"]));
+        let console = first.send(&Request::get("/console")).body;
+        (status.contains(advice) && String::from_utf8_lossy(&console).contains(advice))
+            .then_some(())
+    });
 }

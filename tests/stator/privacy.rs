@@ -151,7 +151,7 @@ fn searching_on_names_no_foreign_key_and_misses_no_own() {
             other.go_on();
             page.join().expect("it is answered")
         });
-        page.contains("Search on").then_some(page)
+        page.contains("Continue search").then_some(page)
     });
     let mut pages = page.clone();
     while let Some(after) = cursor(&page) {

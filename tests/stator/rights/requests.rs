@@ -343,22 +343,23 @@ pub(super) fn console() -> Vec<Asked> {
         })
     };
     vec![
-        page("Ring", "/console"),
+        page("Overview", "/console"),
+        page("Ring", "/console/ring"),
         page("Nodes", "/console/nodes"),
-        page("Changes", "/console/changes"),
+        page("Ring changes", "/console/changes"),
         page("Traffic", "/console/traffic"),
         page("Buckets", "/console/buckets"),
         page("Buckets: keys", "/console/buckets?bucket=carts"),
         page("Key", "/console/key?bucket=carts&key=KEY"),
         page("Key: edit", "/console/key?bucket=carts&key=KEY&edit=1"),
-        events("Ring: live", "/console/events/"),
+        events("Overview: live", "/console/events/"),
         events("Buckets: live", "/console/events/buckets"),
         events("Key: live", "/console/events/key?bucket=carts&key=KEY"),
         form("Key: save", "/console/key", "bucket=carts&key=KEY&action=put&value=2"),
         form("Key: delete", "/console/key", "bucket=carts&key=KEY&action=delete"),
-        form("Changes: stage", "/console/changes", "action=stage&kind=none"),
-        form("Changes: commit", "/console/changes", "action=commit"),
-        form("Changes: discard", "/console/changes", "action=discard"),
+        form("Ring changes: stage", "/console/changes", "action=stage&kind=none"),
+        form("Ring changes: commit", "/console/changes", "action=commit"),
+        form("Ring changes: discard", "/console/changes", "action=discard"),
         page("Sign in", "/console/sign-in"),
     ]
 }

@@ -9,9 +9,10 @@
 //! form      the parameters of a page, or a form; `origin` checks that a form came from the console
 //! budget    limits the size of lists
 //! session   the page on which people sign in
-//! overview  the cluster's health in words
-//! ring, nodes, buckets, key, changes, traffic   the pages
-//! ring_diagram, plot, show             draw the ring, series, numbers and values
+//! health    the cluster's health in words
+//! steps     rates and latencies from the nodes' histories
+//! overview, nodes, traffic, buckets, key, ring, changes   the pages
+//! capacity, ring_diagram, plot, show   draw the table of disks, the ring, series, numbers and values
 //! ```
 //!
 //! Pages are complete without the script, which only fetches what has changed. A page reads only what
@@ -22,10 +23,12 @@
 mod asset;
 mod buckets;
 mod budget;
+mod capacity;
 mod changes;
 mod content;
 mod events;
 mod form;
+mod health;
 mod key;
 mod layout;
 mod nodes;
@@ -37,6 +40,7 @@ mod ring;
 mod ring_diagram;
 mod session;
 mod show;
+mod steps;
 mod survey;
 mod traffic;
 
@@ -51,7 +55,7 @@ use crate::http::path::Target;
 use crate::http::problem::{Answer, Problem, kind};
 use crate::memory::Reservation;
 
-pub(super) use overview::home;
+pub(super) use health::home;
 
 /// A form has a field for each entry of a value's metadata, and a few more.
 const MAX_FORM_FIELDS: usize = 10_000;
@@ -70,9 +74,7 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
     }
     if let Some(of) = place.strip_prefix("events/") {
         Problem::unless_read(request.method())?;
-        // A page that keeps itself up to date must never cause quorum reads.
-        let asked = asked(&request).without("edit");
-        let page = Page::read(of, &asked)?;
+        let page = Page::read(of, &asked(&request))?.for_updates();
         page.check(&front)?;
         if page.events().is_none() {
             let detail = "this page does not keep itself up to date: open it without /events";

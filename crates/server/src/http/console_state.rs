@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use stator_client::{
-    Client, ClusterDocument, Endpoint, HistoryDocument, InvalidEndpoint, NodeDocument,
-    StalenessDocument,
+    Client, ClusterDocument, DiskDocument, Endpoint, HistoryDocument, InvalidEndpoint,
+    NodeDocument, StalenessDocument,
 };
 use stator_core::membership::admin::MemberStatus;
 use tokio::sync::watch;
@@ -42,8 +42,10 @@ pub(super) struct Survey {
     pub(super) asked: Instant,
     /// The cluster as this node sees it.
     pub(super) cluster: ClusterDocument,
-    /// Sorted by name, as in the cluster's status.
+    /// In the order of the cluster's members.
     pub(super) nodes: Vec<Surveyed>,
+    /// The ids of the members whose replacement or removal is staged. Known only while a member is down.
+    pub(super) departing: Vec<String>,
 }
 
 pub(super) struct Surveyed {
@@ -55,6 +57,8 @@ pub(super) struct Surveyed {
 /// A node's own report.
 pub(super) struct Said {
     pub(super) node: NodeDocument,
+    /// None if the node stores in memory, or its version does not report it.
+    pub(super) disk: Option<DiskDocument>,
     pub(super) history: HistoryDocument,
     /// None if the node's version does not estimate staleness.
     pub(super) staleness: Option<StalenessDocument>,

@@ -9,7 +9,8 @@ use axum::extract::Request;
 use http::{Method, StatusCode};
 use serde::Serialize;
 use stator_client::{
-    HintsDocument, NodeDocument, PartitionDocument, SinceStartDocument, UnderReplicatedDocument,
+    DiskDocument, HintsDocument, NodeDocument, PartitionDocument, SinceStartDocument,
+    UnderReplicatedDocument,
 };
 use stator_core::identity::NodeId;
 use stator_core::protocol::status::{
@@ -51,7 +52,7 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
     let (clock_offset_ms, disk_stalled) = (stats.clock_offset_millis, stats.is_disk_stalled);
     Ok(json::response(
         StatusCode::OK,
-        &Document { node, clock_offset_ms, disk_stalled, partitions },
+        &Document { node, clock_offset_ms, disk_stalled, disk: disk(&front), partitions },
     ))
 }
 
@@ -59,6 +60,16 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
 pub(super) async fn told(front: &Front, listed: Listed) -> NodeDocument {
     let status = front.backend.inspect().await;
     document(front, &status, listed)
+}
+
+/// The space on this node's disk; none if the store is in memory.
+pub(super) fn disk(front: &Front) -> Option<DiskDocument> {
+    let space = front.backend.stats().disk?;
+    let mut disk = DiskDocument::default();
+    disk.free_bytes = space.free_bytes;
+    disk.size_bytes = space.total_bytes;
+    disk.reserve_bytes = space.reserve_bytes;
+    Some(disk)
 }
 
 /// Whether each partition is listed, or only their number.
@@ -80,6 +91,9 @@ pub(super) struct Document {
     clock_offset_ms: i64,
     /// Whether its disk has not answered for several seconds.
     disk_stalled: bool,
+    /// The file system of its store; missing if the store is in memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    disk: Option<DiskDocument>,
     /// Each replica; missing with `partitions=no`.
     #[serde(skip_serializing_if = "Option::is_none")]
     partitions: Option<Vec<Replica>>,

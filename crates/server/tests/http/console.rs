@@ -3,13 +3,16 @@
 
 use std::time::Duration;
 
+use stator_core::identity::NodeId;
 use stator_core::membership::admin::{
     AdminDone, AdminReply, AdminRequest, MemberState, MemberStatus,
 };
 use stator_core::membership::facts::Addresses;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Content, Metadata, Value};
+use stator_core::protocol::message::EncodedState;
 use stator_core::protocol::request::{ClientReply, Done, NewValue, Operation, PutRequest};
+use stator_core::protocol::status::OwnCopy;
 use stator_core::quorum::Level;
 use stator_core::ring::{RingVersion, StagedChange, Weight};
 use stator_core::time::WallTime;
@@ -74,8 +77,10 @@ async fn every_page_is_whole_without_script_and_lets_nothing_foreign_in() {
     fake.set_own_copy(copy(value(b"milk")));
     let api = Api::open(fake).await;
     for (page, says) in [
-        ("", "4 partitions"),
-        ("/", "4 partitions"),
+        ("", "Capacity"),
+        ("/", "Capacity"),
+        ("/ring", "4 partitions"),
+        ("/ring?partition=3", "Partition 3"),
         ("?partition=3", "Partition 3"),
         ("?partition=4", "There is no partition 4"),
         ("/nodes", "this node"),
@@ -117,6 +122,7 @@ async fn what_users_have_stored_or_ask_for_is_text_and_nothing_else() {
         format!("/console/traffic?node={key}"),
         format!("/console/changes?done={key}"),
         format!("/console/key?key=x&acked={key}&primaries=1&fallbacks=1&durable=1"),
+        format!("/console/nodes?zone={key}&node={key}"),
         "/console/nodes".to_owned(),
     ] {
         let answer = api.get(&page).await;
@@ -140,6 +146,109 @@ async fn looking_at_a_key_reads_nothing_by_quorum() {
     let edited = api.get("/console/key?bucket=carts&key=alice&edit=yes").await;
     assert!(edited.text().contains(SEALED), "the form carries the context of what is shown");
     assert!(matches!(fake.operations()[..], [Operation::Get { .. }]));
+}
+
+#[track_caller]
+fn assert_in_order(page: &str, pieces: &[&str]) {
+    let mut rest = page;
+    for piece in pieces {
+        rest = rest
+            .split_once(piece)
+            .unwrap_or_else(|| panic!("{piece} is missing or too early: {page}"))
+            .1;
+    }
+}
+
+#[tokio::test]
+async fn the_first_page_tells_health_capacity_load_and_latency() {
+    let api = Api::open(having(Vec::new())).await;
+    let page = api.get("/console").await;
+    let pieces =
+        [">Ring changes<", "\"Health\"", ">Capacity<", ">Load<", "y-axis", ">Latency<", "y-axis"];
+    assert_in_order(page.text(), &pieces);
+    assert!(!page.text().contains("wheel"), "the ring has a page of its own");
+}
+
+#[tokio::test]
+async fn a_key_leads_with_its_value() {
+    let fake = having(vec![value(b"milk")]);
+    fake.set_own_copy(copy(value(b"milk")));
+    let api = Api::open(fake.clone()).await;
+    let address = "/console/key?bucket=carts&key=alice";
+    assert_in_order(
+        api.get(address).await.text(),
+        &[">Value", ">milk<", "Read and edit", ">Replicas"],
+    );
+    let edited = api.get(&format!("{address}&edit=yes")).await;
+    assert_in_order(edited.text(), &[">Value", ">milk<", "<textarea", ">Replicas"]);
+
+    fake.set_own_copy(copy(fake::expired(b"milk")));
+    let page = api.get(address).await;
+    let (top, _) = page.text().split_once(">Replicas").expect("replicas");
+    assert!(top.contains("has expired") && !top.contains("milk"), "{top}");
+}
+
+#[tokio::test]
+async fn a_value_that_equal_copies_do_not_show_is_read_but_not_by_updates() {
+    let versions = vec![value(b"milk"), value(b"tea")];
+    let fake = having(versions.clone());
+    let state = Ok(Some(EncodedState::of(&fake::state(versions))));
+    fake.set_own_copy(OwnCopy { state, ..copy(value(b"milk")) });
+    let api = Api::open(fake.clone()).await;
+    first_event(&api, "/console/events/key?bucket=carts&key=alice").await;
+    assert!(fake.operations().is_empty());
+    let page = api.get("/console/key?bucket=carts&key=alice").await;
+    assert_in_order(page.text(), &["2 siblings: keep one", ">Replicas"]);
+}
+
+/// Nodes n1 to n`count` in zones a, b and c, of which n2 and n10 are down.
+async fn cluster_of(count: u64) -> Api {
+    let member = |number: u64| MemberStatus {
+        id: if number == 1 { ME } else { NodeId::new(number) },
+        name: format!("n{number}"),
+        zone: ["c", "a", "b"][number as usize % 3].to_owned(),
+        state: if [2, 10].contains(&number) { MemberState::Down } else { MemberState::Up },
+        ..members().remove(0)
+    };
+    let mut members: Vec<MemberStatus> = (1..=count).map(member).collect();
+    members.sort_by(|one, other| one.name.cmp(&other.name));
+    let answer = move |request: &AdminRequest| match request {
+        AdminRequest::Status => Ok(fake::status(members.clone())),
+        other => administered(other),
+    };
+    Api::open(Fake::administered(answer)).await
+}
+
+#[tokio::test]
+async fn a_dozen_nodes_are_listed_in_natural_order() {
+    let api = cluster_of(12).await;
+    for page in ["", "/nodes", "/traffic", "/ring", "/changes"] {
+        let page = api.get(&format!("/console{page}")).await;
+        assert_in_order(page.text(), &[">n1", ">n2", ">n9", ">n10", ">n12"]);
+        assert!(!page.text().contains("zone=a") && !page.text().contains('`'), "{}", page.text());
+    }
+    assert!(api.get("/console").await.text().contains("<code>stator cluster remove --help</code>"));
+}
+
+#[tokio::test]
+async fn more_nodes_are_shown_by_zone_and_those_that_are_down_by_name() {
+    let api = cluster_of(60).await;
+    for page in ["", "/nodes", "/ring"] {
+        let page = api.get(&format!("/console{page}")).await;
+        let rows = ["zone=a", "19 up", "1 down", "zone=b", "19 up", "1 down", "zone=c", "20 up"];
+        assert_in_order(page.text(), &rows);
+    }
+    assert_in_order(
+        api.get("/console").await.text(),
+        &["57 nodes can't be queried", ">down:<", ">n2<", ">n10<", "Show all 60 nodes"],
+    );
+    // Only n1 can be queried and is well.
+    for (query, cards) in
+        [("", 59), ("?all=yes", 60), ("?zone=b", 20), ("?node=n1", 1), ("?zone=x", 0)]
+    {
+        let page = api.get(&format!("/console/nodes{query}")).await;
+        assert_eq!(page.text().matches("class=\"card ").count(), cards, "{query}");
+    }
 }
 
 #[tokio::test]
@@ -338,7 +447,7 @@ async fn first_event(api: &Api, path: &str) -> String {
 #[tokio::test]
 async fn a_stream_carries_the_blocks_of_its_page_and_ends_with_the_api() {
     let mut api = Api::open(having(Vec::new())).await;
-    let text = first_event(&api, "/console/events/").await;
+    let text = first_event(&api, "/console/events/ring").await;
     assert!(text.contains("text/event-stream"), "{text}");
     assert!(text.contains("event: part\ndata: {\"id\":\"ring\",\"html\":\"<div"), "{text}");
     let mut open = api.connect().await;

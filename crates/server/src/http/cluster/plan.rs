@@ -137,7 +137,7 @@ fn staged(plan: &Plan, view: &View, change: &Change) -> Staged {
     }
 }
 
-const fn is_departure(change: &StagedChange) -> bool {
+pub(in crate::http) const fn is_departure(change: &StagedChange) -> bool {
     matches!(change, StagedChange::Leave | StagedChange::RemoveDead | StagedChange::ReplaceBy(_))
 }
 

@@ -6,6 +6,7 @@ mod keys;
 
 use bytes::Bytes;
 use maud::{Markup, html};
+use stator_client::human::name_list;
 use stator_client::{StoredBucketDocument, StoredBucketsDocument, StoredDocument};
 use stator_core::access::Right;
 use stator_core::object::BucketName;
@@ -99,7 +100,7 @@ fn table(all: &StoredBucketsDocument) -> Markup {
         @if all.buckets.iter().any(|bucket| !bucket.exact) {
             p class="quiet" {
                 "~ is an estimate from the partitions that were counted."
-                @if !all.not_asked.is_empty() { " No answer from " (all.not_asked.join(", ")) "." }
+                @if !all.not_asked.is_empty() { " No answer from " (name_list(&all.not_asked)) "." }
             }
         }
         p class="quiet" {

@@ -6,6 +6,7 @@ mod send;
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
+use stator_client::human::name_list;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{
     AdminDone, AdminError, AdminRequest, ChangeStatus, ClusterStatus, MemberState, MemberStatus,
@@ -15,9 +16,8 @@ use stator_core::ring::{Change, Plan, StagedChange};
 
 use super::content::Content;
 use super::form::Form;
-use super::{plot, show};
+use super::{plot, show, survey};
 use crate::http::front::Front;
-use crate::http::peer;
 use crate::http::problem::{Intent, Problem};
 use crate::http::query::ADMIN_TIMEOUT;
 
@@ -42,7 +42,7 @@ impl Asked {
 }
 
 pub(super) async fn content(front: &Front, asked: &Asked) -> Result<Content, Problem> {
-    let cluster = peer::cluster(front).await?;
+    let cluster = survey::cluster(front).await?;
     let plan = plan(front).await;
     Ok(Content::new("Ring changes")
         .fixed(html! {
@@ -90,7 +90,7 @@ fn progress(cluster: &ClusterStatus, change: &ChangeStatus) -> Markup {
         p { "Change to ring " (change.version.0) ": " strong { (done) " of " (change.partitions) } " partitions are settled, "
             (change.replicas_left) " replicas are still to be copied." }
         (plot::bar(done as f64 / change.partitions.max(1) as f64, "good"))
-        @if !waits.is_empty() { p class="quiet" { "Waiting for " (waits.join(", ")) "." } }
+        @if !waits.is_empty() { p class="quiet" { "Waiting for " (name_list(&waits)) "." } }
     }
 }
 
@@ -99,17 +99,17 @@ fn planned(cluster: &ClusterStatus, plan: &Result<Option<Plan>, String>) -> Mark
         section class="panel" {
             h2 { "Plan" }
             @match plan {
-                Err(why) => p class="notice" { (why) },
+                Err(why) => p class="notice" { (show::prose(why)) },
                 Ok(None) => p { "Nothing is staged. " span class="quiet" { "A node that is started with --join stages its own join." } },
                 Ok(Some(plan)) if plan.changes.is_empty() => {
                     p { "Nothing is staged." }
-                    @for warning in &plan.warnings { p class="warn" { (warning) } }
+                    @for warning in &plan.warnings { p class="warn" { (show::prose(warning)) } }
                 },
                 Ok(Some(plan)) => {
-                    @for danger in dangers(plan) { p class="warn" role="alert" { strong { (danger) } } }
+                    @for danger in dangers(plan) { p class="warn" role="alert" { strong { (show::prose(danger)) } } }
                     ul class="plain" { @for change in &plan.changes { li { (in_words(cluster, plan, change)) } } }
                     p { "Ring " (plan.version().0) " would move " strong { (plan.moves.len()) } " replicas." }
-                    @for warning in plan.warnings.iter().skip(dangers(plan).count()) { p class="warn" { (warning) } }
+                    @for warning in plan.warnings.iter().skip(dangers(plan).count()) { p class="warn" { (show::prose(warning)) } }
                     (shares(cluster, plan))
                 },
             }

@@ -17,12 +17,6 @@ impl Form {
         Self(parse(bytes).into_owned().collect())
     }
 
-    /// The same without the values of one name.
-    pub(super) fn without(mut self, name: &str) -> Self {
-        self.0.retain(|(given, _)| given != name);
-        self
-    }
-
     /// A value; none if it is missing or empty.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         let found = self.0.iter().find(|(given, _)| given == name);

@@ -1,14 +1,14 @@
-//! One object: where it is stored, and the copies of its nodes side by side. On demand, also the
-//! result of a read, with forms to put, merge and delete.
+//! One object: its value and forms to put, merge and delete, and below them the copies of its nodes side by side.
 //!
-//! Looking at an object must not change it. So each node is asked for its own copy
-//! ([`crate::http::replica`]), which repairs nothing. A quorum read, which may repair replicas,
-//! happens only when somebody opens the forms, never because a page keeps itself up to date.
+//! Looking at an object must not hide that its replicas differ. So each node is asked for its own copy
+//! ([`crate::http::replica`]), which repairs nothing. A quorum read, which may repair replicas, happens when somebody
+//! opens the forms, or when the copies agree but don't show the value; never because a page keeps itself up to date.
 
 mod edit;
 mod read;
 mod send;
 mod side;
+mod value;
 
 use maud::{Markup, html};
 use stator_core::access::Right;
@@ -16,6 +16,7 @@ use stator_core::object::ObjectKey;
 
 use super::content::Content;
 use super::form::{self, Form, KeyForm};
+use super::layout;
 use crate::access::Needs;
 use crate::http::front::Front;
 use crate::http::problem::Problem;
@@ -25,11 +26,16 @@ pub(super) use send::posted;
 /// The requested object, if any, whether to edit it, and the result of the last change.
 pub(super) struct Asked {
     form: Form,
+    may_read: bool,
 }
 
 impl Asked {
     pub(super) fn read(form: &Form) -> Self {
-        Self { form: form.clone() }
+        Self { form: form.clone(), may_read: true }
+    }
+
+    pub(super) fn without_reads(self) -> Self {
+        Self { may_read: false, ..self }
     }
 
     fn key(&self, front: &Front) -> Result<Option<ObjectKey>, Problem> {
@@ -56,17 +62,20 @@ pub(super) async fn content(front: &Front, asked: &Asked) -> Result<Content, Pro
     let key = asked.key(front)?;
     let content = Content::new("Key").fixed(search(asked));
     let Some(key) = key else { return Ok(content.fixed(nothing_asked(front))) };
-    let content = content.fixed(done(asked)).live("replicas", side::by_side(front, &key).await?);
-    if asked.form.get("edit").is_some() {
-        return Ok(content.fixed(edit::forms(front, &key).await?));
-    }
-    let address = form::key_address(key.bucket().as_bytes(), key.key().as_bytes());
-    Ok(content.fixed(html! {
-        p class="actions" {
-            a class="button strong" href={ (address) "&edit=yes#edit" } { "Read, put, merge or delete" }
-            span class="quiet" { "A quorum read may repair replicas that are behind." }
-        }
-    }))
+    let copies = side::Copies::of(front, &key).await?;
+    let content = content.fixed(done(asked));
+    let wants_read = asked.form.get("edit").is_some();
+    let content = if asked.may_read && wants_read {
+        content.fixed(edit::forms(front, &key).await?)
+    } else if asked.may_read && copies.agreed().is_some_and(value::needs_read) {
+        content.fixed(
+            edit::forms(front, &key).await.unwrap_or_else(|problem| layout::refusal(&problem)),
+        )
+    } else {
+        let address = form::key_address(key.bucket().as_bytes(), key.key().as_bytes());
+        content.live("stored", value::panel(&copies, &address))
+    };
+    Ok(content.live("replicas", copies.side_by_side()))
 }
 
 fn search(asked: &Asked) -> Markup {
@@ -88,7 +97,7 @@ fn search(asked: &Asked) -> Markup {
                     option value="text" selected[form == KeyForm::Text] { "text" }
                     option value="hex" selected[form == KeyForm::Hex] { "hex" }
                 }
-                button { "Locate" }
+                button { "Show" }
             }
         }
     }
@@ -98,7 +107,7 @@ fn search(asked: &Asked) -> Markup {
 fn nothing_asked(front: &Front) -> Markup {
     let top = front.backend.top(8);
     html! {
-        p { "Enter a key to see where the object is stored and what each node has. The object need not exist. "
+        p { "Enter a key to see its value, where it is stored and what each node has. The object need not exist. "
             a href="/console/buckets" { "Buckets" } " shows what is stored." }
         @if !top.reads.is_empty() || !top.writes.is_empty() {
             h2 { "Busy keys on this node" }

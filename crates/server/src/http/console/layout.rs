@@ -79,10 +79,11 @@ pub(super) fn trouble(front: &Front, page: &Page, problem: &Problem) -> Response
 }
 
 pub(super) fn refusal(problem: &Problem) -> Markup {
+    let detail = show::start(problem.detail(), MAX_DETAIL_CHARS);
     html! {
         div class="notice bad" role="alert" {
             strong { (problem.title()) }
-            p { (show::shortened(problem.detail(), MAX_DETAIL_CHARS)) }
+            p { (show::prose(detail)) @if detail.len() < problem.detail().len() { "…" } }
             @if problem.outcome() == Outcome::Indeterminate {
                 p { "Indeterminate: the write may appear later, completely or not at all." }
             }

@@ -4,12 +4,14 @@
 use std::time::Duration;
 
 use maud::{Markup, html};
+use stator_client::human::natural_order;
+use stator_client::zones::is_large;
 use stator_client::{HintsDocument, NodeDocument, StepDocument};
 use stator_core::membership::admin::{MemberState, MemberStatus};
 
 use super::content::Content;
-use super::survey;
-use super::{plot, show};
+use super::form::{self, Form};
+use super::{capacity, plot, show, steps, survey};
 use crate::http::console_state::{Said, Survey, Surveyed};
 use crate::http::front::Front;
 use crate::http::history;
@@ -19,12 +21,49 @@ use crate::http::problem::Problem;
 /// ends at twice this value.
 const PHI_DOWN: f64 = stator_core::membership::MembershipConfig::PHI_THRESHOLD;
 
-pub(super) async fn content(front: &Front) -> Result<Content, Problem> {
+/// The nodes to show. Without a choice, a large cluster shows its zones and the nodes that need attention.
+pub(super) struct Asked {
+    zone: Option<String>,
+    node: Option<String>,
+    all: bool,
+}
+
+impl Asked {
+    pub(super) fn read(form: &Form) -> Self {
+        let text = |name| form.get(name).map(str::to_owned);
+        Self { zone: text("zone"), node: text("node"), all: form.get("all").is_some() }
+    }
+
+    pub(super) fn query(&self) -> String {
+        let all = self.all.then_some("yes");
+        form::query(&[("zone", self.zone.as_deref()), ("node", self.node.as_deref()), ("all", all)])
+    }
+
+    fn nodes<'a>(&self, survey: &'a Survey) -> Vec<&'a Surveyed> {
+        let shows_all = self.all || !is_large(survey.nodes.len());
+        let troubled: Vec<&str> =
+            survey.problems().into_iter().flat_map(|(_, names)| names).collect();
+        let is_shown = |member: &MemberStatus| match (&self.node, &self.zone) {
+            (Some(name), _) => member.name == *name,
+            (None, Some(zone)) => member.zone == *zone,
+            (None, None) => shows_all || troubled.contains(&&*member.name),
+        };
+        survey.nodes.iter().filter(|node| is_shown(&node.member)).collect()
+    }
+}
+
+pub(super) async fn content(front: &Front, asked: &Asked) -> Result<Content, Problem> {
     let survey = survey::all(front).await?;
     let members: Vec<MemberStatus> = survey.nodes.iter().map(|node| node.member.clone()).collect();
+    let (nodes, is_chosen) = (asked.nodes(&survey), !asked.query().is_empty());
     let content = html! {
+        @if is_chosen {
+            p { (nodes.len()) " of " (members.len()) " nodes. " a href="/console/nodes" { "Back to the whole cluster" } }
+        } @else if is_large(members.len()) {
+            section class="panel zones" { (capacity::table(&survey)) }
+        }
         div class="cards" {
-            @for node in &survey.nodes { (card(front, &survey, &members, node)) }
+            @for node in nodes { (card(front, &survey, &members, node)) }
         }
         p class="quiet" {
             "State, phi and silence are as seen by " (front.backend.name()) "; each node reports \
@@ -82,7 +121,7 @@ fn suspicion(front: &Front, member: &MemberStatus) -> Markup {
         dd {
             strong class=[(member.state == MemberState::Down).then_some("bad")] { (now) } " "
             span class="quiet" { (silent.unwrap_or_else(|| "never heard".to_owned())) }
-            (plot::spark(&phi, history::KEPT, 2.0 * PHI_DOWN, Some(PHI_DOWN)))
+            (plot::spark(&phi, history::KEPT, (2.0 * PHI_DOWN, "phi"), Some(PHI_DOWN)))
         }
     }
 }
@@ -90,24 +129,25 @@ fn suspicion(front: &Front, member: &MemberStatus) -> Markup {
 /// A node's own report.
 fn told(said: &Said, kept_for: &Markup) -> Markup {
     let node = &said.node;
-    let steps = &said.history.steps;
     let seconds = said.history.step_seconds.max(1) as f64;
-    let rate = |step: &StepDocument| operations(step) as f64 / seconds;
-    let rates: Vec<f64> = steps.iter().map(rate).collect();
-    let most = rates.iter().copied().fold(1.0, f64::max);
+    let rate = |step: &StepDocument| steps::requests(step) as f64 / seconds;
+    let rates: Vec<f64> = said.history.steps.iter().map(rate).collect();
+    let top = plot::ceiling(rates.iter());
+    let mut hints: Vec<&HintsDocument> = node.hints.iter().collect();
+    hints.sort_by(|one, other| natural_order(&one.owner, &other.owner));
     html! {
         dt { "load" }
         dd {
             strong { (show::figure(rates.last().copied().unwrap_or(0.0))) } " requests/s "
             span class="quiet" { "coordinated" }
-            (plot::spark(&rates, history::KEPT / history::STEP - 1, most, None))
+            (plot::spark(&rates, steps::STEPS, (top, "requests/s"), None))
         }
         dt { "holds" }
-        dd { (show::bytes(node.disk_bytes)) " on disk, " (node.replicas) " partition replicas" (complaints(node)) }
+        dd { (show::bytes(node.disk_bytes)) " on disk, " @if let Some(disk) = said.disk { (show::bytes(disk.free_bytes)) " free, " } (node.replicas) " partition replicas" (complaints(node)) }
         dt { "hints it keeps" }
         dd {
             @if node.hints.is_empty() { "none" @if node.counting_hints { " (still counting)" } }
-            @for (place, hints) in node.hints.iter().enumerate() {
+            @for (place, hints) in hints.iter().enumerate() {
                 @if place > 0 { ", " }
                 (show::count(hints.objects)) " for " strong { (hints.owner) } " (" (show::bytes(hints.bytes)) ")"
             }
@@ -119,10 +159,6 @@ fn told(said: &Said, kept_for: &Markup) -> Markup {
             ", ring " (node.ring_version) ", " (node.shards) @if node.shards == 1 { " shard" } @else { " shards" }
         }
     }
-}
-
-fn operations(step: &StepDocument) -> u64 {
-    step.gets + step.gets_failed + step.puts + step.puts_refused + step.puts_indeterminate
 }
 
 fn complaints(node: &NodeDocument) -> Markup {

@@ -1,115 +1,112 @@
-//! The cluster's health, in the words of `stator cluster status`: for the top of the console, and for
-//! clients other than browsers that request `/`.
+//! The first page: the cluster's health, capacity, load and latency, and recent events.
 
-use axum::body::Body;
-use axum::extract::Request;
-use axum::response::Response;
-use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, VARY};
-use http::{HeaderMap, HeaderValue, Method};
 use maud::{Markup, html};
-use stator_client::{Health, HealthState};
-use stator_core::access::Right;
+use stator_client::StepDocument;
 
-use super::layout;
-use super::survey;
-use crate::access::Needs;
+use super::capacity::{self, Disks};
+use super::content::Content;
+use super::plot::Plot;
+use super::steps::{self, LastMinute, STEPS, latency, quantiles, rates};
+use super::{health, show, survey};
 use crate::http::console_state::{Survey, Surveyed};
-use crate::http::front::{Front, Shared};
-use crate::http::problem::{Answer, Problem, kind};
+use crate::http::front::Front;
+use crate::http::history;
+use crate::http::problem::Problem;
 
-impl Survey {
-    /// The cluster's health, based on the reports of all nodes.
-    pub(super) fn health(&self) -> Health {
-        let said = self.nodes.iter().map(|node| match &node.said {
-            Ok(said) => Ok(&said.node),
-            Err(cause) => Err(cause.as_str()),
-        });
-        Health::of(&self.cluster, said)
-    }
-}
+/// How many of the last events are shown.
+const EVENTS: usize = 12;
 
-/// The first block of the console.
-pub(super) async fn block(front: &Front) -> Markup {
-    match survey::all(front).await {
-        Ok(survey) => {
-            let open = |node: &&Surveyed| {
-                node.said.as_ref().is_ok_and(|said| !said.node.open_to_all.is_empty())
-            };
-            let open = survey.nodes.iter().filter(open).map(|node| &*node.member.name);
-            html! { (shown(&survey.health())) (warning(&open.collect::<Vec<_>>())) }
+pub(super) async fn content(front: &Front) -> Result<Content, Problem> {
+    let survey = survey::all(front).await?;
+    let nodes: Vec<&Surveyed> = survey.nodes.iter().collect();
+    let steps = steps::together(&nodes);
+    let unknown = nodes.iter().filter(|node| node.said.is_err()).count();
+    let panels = html! {
+        div class="overview" { (disk_space(&survey, &nodes)) (load(&steps)) (latencies(&steps)) }
+        p class="quiet" {
+            "Load and latency: the large figures cover the last minute, the legends the last " (history::STEP) " s. "
+            @if unknown > 0 { "All figures lack " (unknown) " of " (nodes.len()) " nodes, which can’t be asked. " }
+            a href="/console/traffic" { "Traffic" } " has more."
         }
-        Err(problem) => layout::refusal(&problem),
-    }
-}
-
-fn shown(health: &Health) -> Markup {
-    let (class, word) = match health.state {
-        HealthState::Healthy => ("notice good", "Healthy"),
-        HealthState::Degraded => ("notice warn", "Degraded"),
-        HealthState::Failing => ("notice bad", "Failing"),
     };
+    Ok(Content::new("Overview")
+        .live("health", health::banner(&survey))
+        .live("overview", panels)
+        .live("events", lately(front)))
+}
+
+fn headline(figures: &[(String, &str)]) -> Markup {
     html! {
-        section class=(class) aria-label="Overview" {
-            strong { (word) ": " (health.what) "." }
-            p { (health.works) "." @if !health.to_do.is_empty() { " " (health.to_do) "." } }
+        p class="headline" { @for (figure, label) in figures { span { strong { (figure) } " " (label) } " " } }
+    }
+}
+
+fn disk_space(survey: &Survey, nodes: &[&Surveyed]) -> Markup {
+    let disks = Disks::of(nodes);
+    html! {
+        section class="panel tall" {
+            h2 { "Capacity" }
+            (headline(&[(capacity::size(disks.used), "used"), (capacity::size(disks.free), "free")]))
+            (capacity::table(survey))
         }
     }
 }
 
-/// Names the nodes on which anybody may do everything.
-fn warning(open: &[&str]) -> Markup {
+fn load(steps: &[StepDocument]) -> Markup {
+    let minute = LastMinute::of(steps);
+    let series = vec![
+        rates(steps, "gets", "first", |step| step.gets),
+        rates(steps, "puts", "second", |step| step.puts),
+        rates(steps, "failed", "bad", steps::failures),
+    ];
     html! {
-        @if !open.is_empty() {
-            section class="notice warn" aria-label="Users" {
-                p {
-                    "Anybody on other machines may do everything on " (open.join(", ")) ", since there are no "
-                    "users. Create one with " code { "stator user add" } "."
+        section class="panel" {
+            h2 { "Load" }
+            (headline(&[
+                (minute.per_second(steps::requests(&minute.sum)), "requests/s"),
+                (show::count(steps::failures(&minute.sum)), "failed"),
+            ]))
+            (Plot { title: "Load", unit: "requests/s", places: STEPS, series }.chart())
+        }
+    }
+}
+
+fn latencies(steps: &[StepDocument]) -> Markup {
+    let minute = LastMinute::of(steps).sum;
+    let series = vec![
+        quantiles(steps, "get p50", "first faint", |step| &step.get_micros, 0.5),
+        quantiles(steps, "get p99", "first", |step| &step.get_micros, 0.99),
+        quantiles(steps, "put p50", "second faint", |step| &step.put_micros, 0.5),
+        quantiles(steps, "put p99", "second", |step| &step.put_micros, 0.99),
+    ];
+    html! {
+        section class="panel" {
+            h2 { "Latency" }
+            (headline(&[
+                (latency(&minute.get_micros, 0.99), "get p99"),
+                (latency(&minute.put_micros, 0.99), "put p99"),
+            ]))
+            (Plot { title: "Latency", unit: "ms", places: STEPS, series }.chart())
+        }
+    }
+}
+
+/// Recent events, as this node saw them.
+fn lately(front: &Front) -> Markup {
+    let events = front.history.events(EVENTS);
+    html! {
+        section {
+            h2 { "Recent events" }
+            @if events.is_empty() {
+                p class="quiet" { "Nothing has happened since this node started." }
+            } @else {
+                ol class="events" {
+                    @for event in &events {
+                        li { time { (show::time_of_day(event.at)) } " " (event.text) }
+                    }
                 }
+                p class="quiet" { "Times are in UTC, by this node’s clock. Newest first." }
             }
         }
     }
-}
-
-/// `/`: redirects browsers to the console. Other clients get the cluster's health and a list of
-/// paths.
-pub(in crate::http) async fn home(front: Shared, request: Request) -> Answer {
-    if !matches!(*request.method(), Method::GET | Method::HEAD) {
-        let detail = "nothing is stored at /: objects are at /v1/kv/BUCKET/KEY";
-        return Err(Problem::new(kind::NO_SUCH_PATH, detail));
-    }
-    let mut response = if wants_page(request.headers()) {
-        layout::see_other("/console")
-    } else {
-        let needs = Needs::Cluster(Right::Monitor);
-        front.client.may(needs).map_err(|denied| Problem::from(&denied))?;
-        let mut response = Response::new(Body::from(text(&front).await));
-        let plain = HeaderValue::from_static("text/plain; charset=utf-8");
-        response.headers_mut().insert(CONTENT_TYPE, plain);
-        response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        response
-    };
-    response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
-    Ok(response)
-}
-
-fn wants_page(headers: &HeaderMap) -> bool {
-    let accepts = |value: &HeaderValue| value.to_str().is_ok_and(|text| text.contains("text/html"));
-    headers.get_all(ACCEPT).iter().any(accepts)
-}
-
-async fn text(front: &Front) -> String {
-    let health = match survey::all(front).await {
-        Ok(survey) => survey.health().to_string(),
-        Err(problem) => format!("The state of the cluster is unknown: {}", problem.detail()),
-    };
-    format!(
-        "Stator {}, node {}\n{health}\n\n\
-         /v1/kv/BUCKET/KEY   an object: PUT, GET, DELETE\n\
-         /v1/cluster         the cluster as this node sees it\n\
-         /metrics            metrics for Prometheus\n\
-         /openapi.json       a description of the API\n\
-         /console            the console, for browsers\n",
-        env!("CARGO_PKG_VERSION"),
-        front.backend.name(),
-    )
 }

@@ -4,14 +4,15 @@ use stator_core::access::Right;
 
 use super::content::Content;
 use super::form::Form;
-use super::{buckets, changes, key, nodes, ring, traffic};
+use super::{buckets, changes, key, nodes, overview, ring, traffic};
 use crate::access::Needs;
 use crate::http::front::Front;
 use crate::http::problem::{Problem, kind};
 
 pub(super) enum Page {
+    Overview,
     Ring(ring::Asked),
-    Nodes,
+    Nodes(nodes::Asked),
     Buckets(buckets::Asked),
     Key(key::Asked),
     Changes(changes::Asked),
@@ -19,21 +20,24 @@ pub(super) enum Page {
 }
 
 /// The path of each page below `/console`, and its title.
-pub(super) const TABS: [(&str, &str); 6] = [
-    ("", "Ring"),
+pub(super) const TABS: [(&str, &str); 7] = [
+    ("", "Overview"),
     ("nodes", "Nodes"),
+    ("traffic", "Traffic"),
     ("buckets", "Buckets"),
     ("key", "Key"),
-    ("changes", "Changes"),
-    ("traffic", "Traffic"),
+    ("ring", "Ring"),
+    ("changes", "Ring changes"),
 ];
 
 impl Page {
     /// The page at a path below `/console`, with the parameters of its query.
     pub(super) fn read(place: &str, form: &Form) -> Result<Self, Problem> {
         match place {
-            "" => Ok(Self::Ring(ring::Asked::read(form)?)),
-            "nodes" => Ok(Self::Nodes),
+            "" if form.get("partition").is_none() => Ok(Self::Overview),
+            // Bookmarks of a partition may lack the path.
+            "" | "ring" => Ok(Self::Ring(ring::Asked::read(form)?)),
+            "nodes" => Ok(Self::Nodes(nodes::Asked::read(form))),
             "buckets" => Ok(Self::Buckets(buckets::Asked::read(form))),
             "key" => Ok(Self::Key(key::Asked::read(form))),
             "changes" => Ok(Self::Changes(changes::Asked::read(form))),
@@ -45,11 +49,20 @@ impl Page {
         }
     }
 
+    /// The page as its stream makes it again and again, which must never cause quorum reads.
+    pub(super) fn for_updates(self) -> Self {
+        match self {
+            Self::Key(asked) => Self::Key(asked.without_reads()),
+            other => other,
+        }
+    }
+
     /// Its path below `/console`.
     pub(super) fn place(&self) -> &'static str {
         match self {
-            Self::Ring(_) => "",
-            Self::Nodes => "nodes",
+            Self::Overview => "",
+            Self::Ring(_) => "ring",
+            Self::Nodes(_) => "nodes",
             Self::Buckets(_) => "buckets",
             Self::Key(_) => "key",
             Self::Changes(_) => "changes",
@@ -62,7 +75,8 @@ impl Page {
             Self::Ring(asked) => asked.query(),
             Self::Key(asked) => asked.query(),
             Self::Traffic(asked) => asked.query(),
-            Self::Nodes | Self::Buckets(_) | Self::Changes(_) => String::new(),
+            Self::Nodes(asked) => asked.query(),
+            Self::Overview | Self::Buckets(_) | Self::Changes(_) => String::new(),
         }
     }
 
@@ -75,7 +89,11 @@ impl Page {
     pub(super) fn methods(&self) -> &'static str {
         match self {
             Self::Key(_) | Self::Changes(_) => "GET, HEAD, POST",
-            Self::Ring(_) | Self::Nodes | Self::Buckets(_) | Self::Traffic(_) => "GET, HEAD",
+            Self::Overview
+            | Self::Ring(_)
+            | Self::Nodes(_)
+            | Self::Buckets(_)
+            | Self::Traffic(_) => "GET, HEAD",
         }
     }
 
@@ -84,9 +102,11 @@ impl Page {
         let needs = match self {
             Self::Buckets(asked) => return buckets::check(front, asked),
             Self::Key(asked) => return key::check(front, asked),
-            Self::Ring(_) | Self::Nodes | Self::Changes(_) | Self::Traffic(_) => {
-                Needs::Cluster(Right::Monitor)
-            }
+            Self::Overview
+            | Self::Ring(_)
+            | Self::Nodes(_)
+            | Self::Changes(_)
+            | Self::Traffic(_) => Needs::Cluster(Right::Monitor),
         };
         front.client.may(needs).map_err(|denied| Problem::from(&denied))
     }
@@ -96,7 +116,8 @@ impl Page {
         self.check(front)?;
         match self {
             Self::Ring(asked) => ring::content(front, asked).await,
-            Self::Nodes => nodes::content(front).await,
+            Self::Overview => overview::content(front).await,
+            Self::Nodes(asked) => nodes::content(front, asked).await,
             Self::Buckets(asked) => buckets::content(front, asked).await,
             Self::Key(asked) => key::content(front, asked).await,
             Self::Changes(asked) => changes::content(front, asked).await,

@@ -4,9 +4,12 @@
 use maud::{Markup, html};
 
 use super::show;
+use crate::http::history;
 
 const WIDTH: f64 = 320.0;
 const HEIGHT: f64 = 96.0;
+/// The time that the width of a plot stands for.
+const MINUTES: usize = history::KEPT / 60;
 
 pub(super) struct Series {
     pub(super) name: &'static str,
@@ -21,44 +24,38 @@ pub(super) struct Plot {
     pub(super) unit: &'static str,
     /// How many values fit into the whole width.
     pub(super) places: usize,
-    /// How much time that is.
-    pub(super) span: &'static str,
     pub(super) series: Vec<Series>,
 }
 
 impl Plot {
+    /// The chart in a frame of its own, under its title.
     pub(super) fn draw(&self) -> Markup {
+        html! { figure class="plot" { figcaption { strong { (self.title) } } (self.chart()) } }
+    }
+
+    /// The curves with their axes, and a legend with the newest values.
+    pub(super) fn chart(&self) -> Markup {
         let top = ceiling(self.series.iter().flat_map(|series| &series.values).flatten());
         let last = |series: &Series| series.values.last().copied().flatten();
+        let curves = html! {
+            svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } preserveAspectRatio="none" role="img"
+                aria-label={ (self.title) " over the last " (MINUTES) " minutes" } {
+                (rules(HEIGHT))
+                @for series in &self.series {
+                    @for run in runs(&series.values, self.places, top, HEIGHT) {
+                        polyline class={ "curve " (series.class) } points=(run) {}
+                    }
+                }
+            }
+        };
         html! {
-            figure class="plot" {
-                figcaption {
-                    strong { (self.title) } " " span class="quiet" { (self.unit) }
-                }
-                svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } preserveAspectRatio="none" role="img"
-                    aria-label={ (self.title) " over the last " (self.span) } {
-                    @for line in 0..=2 {
-                        @let y = HEIGHT * f64::from(line) / 2.0;
-                        line class="rule" x1="0" x2=(WIDTH) y1=(y) y2=(y) {}
-                    }
-                    @for series in &self.series {
-                        @for run in runs(&series.values, self.places, top, HEIGHT) {
-                            polyline class={ "curve " (series.class) } points=(run) {}
-                        }
-                    }
-                }
-                div class="scale quiet" {
-                    span { "−" (self.span) } span { "top " (show::figure(top)) } span { "now" }
-                }
-                ul class="key" {
-                    @for series in &self.series {
-                        li {
-                            span class={ "swatch " (series.class) } {}
-                            (series.name) " "
-                            strong {
-                                @match last(series) { Some(now) => (show::figure(now)), None => "–" }
-                            }
-                        }
+            (with_axes(self.unit, top, &curves))
+            ul class="key" {
+                @for series in &self.series {
+                    li {
+                        span class={ "swatch " (series.class) } {}
+                        (series.name) " "
+                        strong { @match last(series) { Some(now) => (show::figure(now)), None => "–" } }
                     }
                 }
             }
@@ -67,20 +64,53 @@ impl Plot {
 }
 
 /// A small plot of one line, up to `top`, with a horizontal line at `mark`.
-pub(super) fn spark(values: &[f64], places: usize, top: f64, mark: Option<f64>) -> Markup {
+pub(super) fn spark(
+    values: &[f64],
+    places: usize,
+    (top, unit): (f64, &str),
+    mark: Option<f64>,
+) -> Markup {
     let values: Vec<Option<f64>> = values.iter().map(|value| Some(value.min(top))).collect();
-    html! {
-        svg class="spark" viewBox={ "0 0 " (WIDTH) " 40" } preserveAspectRatio="none" aria-hidden="true" {
-            line class="rule" x1="0" x2=(WIDTH) y1="40" y2="40" {}
-            @if let Some(mark) = mark {
-                @let y = 40.0 - 40.0 * mark / top;
-                line class="mark" x1="0" x2=(WIDTH) y1=(y) y2=(y) {}
+    with_axes(
+        unit,
+        top,
+        &html! {
+            svg class="spark" viewBox={ "0 0 " (WIDTH) " 40" } preserveAspectRatio="none" aria-hidden="true" {
+                (rules(40.0))
+                @if let Some(mark) = mark {
+                    @let y = 40.0 - 40.0 * mark / top;
+                    line class="mark" x1="0" x2=(WIDTH) y1=(y) y2=(y) {}
+                }
+                @for run in runs(&values, places, top, 40.0) {
+                    polyline class="curve" points=(run) {}
+                }
             }
-            @for run in runs(&values, places, top, 40.0) {
-                polyline class="curve" points=(run) {}
+        },
+    )
+}
+
+/// Labels the axes of a drawing. The labels are HTML, since text in the drawing would be stretched with it.
+fn with_axes(unit: &str, top: f64, drawing: &Markup) -> Markup {
+    html! {
+        div class="chart" {
+            div class="unit" { (unit) }
+            div class="y-axis" { @for value in [top, top / 2.0, 0.0] { span { (tick(value)) } } }
+            (drawing)
+            div class="time-axis" {
+                span { (MINUTES) " min ago" } span { (MINUTES / 2) " min ago" } span { "now" }
             }
         }
     }
+}
+
+/// A line at the height of each label of the y axis.
+fn rules(height: f64) -> Markup {
+    html! { @for y in [0.0, height / 2.0, height] { line class="rule" x1="0" x2=(WIDTH) y1=(y) y2=(y) {} } }
+}
+
+/// A label of the y axis, with all its digits.
+fn tick(value: f64) -> String {
+    if value >= 1000.0 { show::figure(value) } else { ((value * 1e6).round() / 1e6).to_string() }
 }
 
 pub(super) fn bar(fraction: f64, class: &str) -> Markup {
@@ -114,7 +144,7 @@ fn runs(values: &[Option<f64>], places: usize, top: f64, height: f64) -> Vec<Str
 }
 
 /// A round number that no value exceeds: 1, 2 or 5 times a power of ten.
-fn ceiling<'a>(values: impl Iterator<Item = &'a f64>) -> f64 {
+pub(super) fn ceiling<'a>(values: impl Iterator<Item = &'a f64>) -> f64 {
     let most = values.copied().filter(|value| value.is_finite()).fold(0.0, f64::max);
     if most <= 0.0 {
         return 1.0;
@@ -137,6 +167,19 @@ mod tests {
         assert_eq!(runs(&values, 2, 2.0, 10.0), ["0.0,0.0 320.0,0.0"], "only what has a place");
         assert_eq!(runs(&[Some(1.0)], 5, 1.0, 10.0), ["320.0,0.0 320.0,0.0"], "a dot");
         assert!(runs(&[], 5, 1.0, 10.0).is_empty());
+    }
+
+    #[test]
+    fn values_label_the_y_axis_and_only_times_the_time_axis() {
+        let series = vec![Series { name: "p50", class: "first", values: vec![Some(0.04)] }];
+        let drawn = Plot { title: "Gets", unit: "ms", places: 5, series }.draw().0;
+        for axis in [
+            r#""unit">ms</div>"#,
+            r#""y-axis"><span>0.05</span><span>0.025</span><span>0</span></div>"#,
+            r#""time-axis"><span>10 min ago</span><span>5 min ago</span><span>now</span></div>"#,
+        ] {
+            assert!(drawn.contains(axis), "{axis}: {drawn}");
+        }
     }
 
     #[test]

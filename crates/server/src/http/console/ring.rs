@@ -1,8 +1,11 @@
-//! The ring: its owners, recent events, and the replicas of one partition side by side.
+//! The ring: its owners, and the replicas of one partition side by side.
+
+use std::ops::Range;
 
 use futures_util::future::join_all;
 use maud::{Markup, html};
 use stator_client::PartitionDocument;
+use stator_client::zones::{by_zone, is_large};
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{ClusterStatus, MemberState, MemberStatus};
 use stator_core::ring::Ring;
@@ -13,13 +16,9 @@ use stator_core::token::Partition;
 use super::content::Content;
 use super::form::{self, Form};
 use super::ring_diagram::RingDiagram;
-use super::{overview, plot, show, survey};
+use super::{capacity, plot, show, survey};
 use crate::http::front::Front;
-use crate::http::peer;
 use crate::http::problem::Problem;
-
-/// How many of the last events are shown.
-const EVENTS: usize = 12;
 
 pub(super) struct Asked {
     partition: Option<u32>,
@@ -37,9 +36,9 @@ impl Asked {
 }
 
 pub(super) async fn content(front: &Front, asked: &Asked) -> Result<Content, Problem> {
-    let cluster = peer::cluster(front).await?;
+    let cluster = survey::cluster(front).await?;
     let view = front.backend.view();
-    let content = Content::new("Ring").live("overview", overview::block(front).await);
+    let content = Content::new("Ring");
     let Some(ring) = view.ring.as_deref() else {
         return Ok(content.live("ring", no_ring(&cluster)));
     };
@@ -54,7 +53,7 @@ pub(super) async fn content(front: &Front, asked: &Asked) -> Result<Content, Pro
             },
         )
         .fixed(choose(ring, asked));
-    let content = match (selected, asked.partition) {
+    Ok(match (selected, asked.partition) {
         (Some(partition), _) => {
             content.live("partition", one_partition(front, &view, ring, &cluster, partition).await)
         }
@@ -62,15 +61,14 @@ pub(super) async fn content(front: &Front, asked: &Asked) -> Result<Content, Pro
             p class="notice" { "There is no partition " (number) " in this ring." }
         }),
         (None, None) => content,
-    };
-    Ok(content.live("events", lately(front)))
+    })
 }
 
 fn no_ring(cluster: &ClusterStatus) -> Markup {
     html! {
         p class="notice" {
             "This node does not know the ring yet. If it was started to join a cluster, commit its \
-             join on a member: " code { "stator cluster plan" } ", or use the page Changes there."
+             join on a member: " code { "stator cluster plan" } ", or use the page Ring changes there."
         }
         @if !cluster.members.is_empty() {
             ul { @for member in &cluster.members { li { (member.name) " " (show::badge(show::state(member.state))) } } }
@@ -78,9 +76,23 @@ fn no_ring(cluster: &ClusterStatus) -> Markup {
     }
 }
 
-/// The nodes, and the share of the ring that each one owns.
+/// The nodes or, in a large cluster, the zones, and the share of the ring that each one owns.
 fn owners(ring: &Ring, cluster: &ClusterStatus) -> Markup {
-    let most = cluster.members.iter().map(|member| member.share).fold(0.0, f64::max);
+    let members = &cluster.members;
+    let is_by_zone = is_large(members.len());
+    let rows: Vec<Vec<&MemberStatus>> = if is_by_zone {
+        by_zone(members.iter().map(|member| (&*member.zone, member)))
+            .into_iter()
+            .map(|(_, nodes)| nodes)
+            .collect()
+    } else {
+        members.iter().map(|member| vec![member]).collect()
+    };
+    let share = |row: &[&MemberStatus]| row.iter().map(|member| member.share).sum::<f64>();
+    let replicas = |row: &[&MemberStatus], places: Range<usize>| {
+        row.iter().map(|member| owned(ring, member.id, places.clone())).sum::<usize>()
+    };
+    let most = rows.iter().map(|row| share(row)).fold(f64::MIN_POSITIVE, f64::max);
     html! {
         div class="owners" {
             table {
@@ -88,25 +100,30 @@ fn owners(ring: &Ring, cluster: &ClusterStatus) -> Markup {
                     "Bands from the outside in: first, second, third replica. Pale: the node is down."
                 }
                 thead { tr {
-                    th scope="col" { "node" } th scope="col" { "state" }
+                    th scope="col" { @if is_by_zone { "zone" } @else { "node" } } th scope="col" { "state" }
                     th scope="col" class="number" { "replicas" }
                     th scope="col" class="number" { "first" }
                     th scope="col" colspan="2" { "share" }
                 } }
                 tbody {
-                    @for member in &cluster.members {
-                        @let colour = show::colour(&cluster.members, member.id);
+                    @for row in &rows {
+                        @let (member, colour) = (row[0], show::colour(members, row[0].id));
                         tr {
-                            th scope="row" {
-                                span class={ "swatch " (colour) } {}
-                                a href={ "/console/nodes#" (member.id) } { (member.name) }
-                                " " span class="quiet" { (member.zone) }
+                            @if is_by_zone {
+                                th scope="row" { (capacity::zone_link(members, member)) }
+                                td { (capacity::states(row.iter().copied())) }
+                            } @else {
+                                th scope="row" {
+                                    span class={ "swatch " (colour) } {}
+                                    a href={ "/console/nodes#" (member.id) } { (member.name) }
+                                    " " span class="quiet" { (member.zone) }
+                                }
+                                td { (show::badge(show::state(member.state))) }
                             }
-                            td { (show::badge(show::state(member.state))) }
-                            td class="number" { (owned(ring, member.id, 0..usize::MAX)) }
-                            td class="number" { (owned(ring, member.id, 0..1)) }
-                            td class="number" { (show::percent(member.share)) }
-                            td class="wide" { (plot::bar(member.share / most.max(f64::MIN_POSITIVE), &colour)) }
+                            td class="number" { (replicas(row, 0..usize::MAX)) }
+                            td class="number" { (replicas(row, 0..1)) }
+                            td class="number" { (show::percent(share(row))) }
+                            td class="wide" { (plot::bar(share(row) / most, &colour)) }
                         }
                     }
                 }
@@ -116,7 +133,7 @@ fn owners(ring: &Ring, cluster: &ClusterStatus) -> Markup {
 }
 
 /// The number of partitions whose preference list has the node at one of these places.
-fn owned(ring: &Ring, node: NodeId, places: std::ops::Range<usize>) -> usize {
+fn owned(ring: &Ring, node: NodeId, places: Range<usize>) -> usize {
     let at = |owners: &Vec<NodeId>| owners.iter().position(|owner| *owner == node);
     ring.table.iter().filter_map(at).filter(|place| places.contains(place)).count()
 }
@@ -125,14 +142,14 @@ fn owned(ring: &Ring, node: NodeId, places: std::ops::Range<usize>) -> usize {
 fn choose(ring: &Ring, asked: &Asked) -> Markup {
     let last = ring.partitions.get() - 1;
     html! {
-        form class="line" action="/console" method="get" {
+        form class="line" action="/console/ring" method="get" {
             label for="choose" { "Partition" }
             input id="choose" name="partition" type="number" min="0" max=(last) required
                 value=[asked.partition];
             button { "Show" }
             @if let Some(number) = asked.partition {
-                a class="button" href={ "/console?partition=" (number.checked_sub(1).unwrap_or(last)) } { "Before" }
-                a class="button" href={ "/console?partition=" (if number >= last { 0 } else { number + 1 }) } { "Next" }
+                a class="button" href={ "/console/ring?partition=" (number.checked_sub(1).unwrap_or(last)) } { "Before" }
+                a class="button" href={ "/console/ring?partition=" (if number >= last { 0 } else { number + 1 }) } { "Next" }
             } @else {
                 span class="quiet" { "or click the ring; to find the partition of a key, use the page " a href="/console/key" { "Key" } "." }
             }
@@ -253,26 +270,6 @@ const fn moving(level: MoveLevel) -> &'static str {
         MoveLevel::ReadNew => "writes go to old and new owners, reads to the new ones.",
         MoveLevel::New => {
             "reads and writes go to the new owners; the old ones hand over what is left."
-        }
-    }
-}
-
-/// Recent events, as this node saw them.
-fn lately(front: &Front) -> Markup {
-    let events = front.history.events(EVENTS);
-    html! {
-        section {
-            h2 { "Lately" }
-            @if events.is_empty() {
-                p class="quiet" { "Nothing has happened since this node started." }
-            } @else {
-                ol class="events" {
-                    @for event in &events {
-                        li { time { (show::time_of_day(event.at)) } " " (event.text) }
-                    }
-                }
-                p class="quiet" { "Times are in UTC, by this node’s clock. Newest first." }
-            }
         }
     }
 }

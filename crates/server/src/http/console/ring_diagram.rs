@@ -1,6 +1,7 @@
 //! Draws the ring: partitions clockwise from the top in token order, each with a band for every
 //! replica, the first one on the outside.
 
+use std::collections::BTreeMap;
 use std::f64::consts::TAU;
 use std::fmt::Write as _;
 
@@ -41,11 +42,14 @@ impl RingDiagram<'_> {
                 p class="notice" { "The ring has " (partitions) " partitions: too many to draw." }
             };
         }
+        let members = &self.cluster.members;
+        let colours =
+            members.iter().map(|member| (member.id, show::colour(members, member.id))).collect();
         let down = self.cluster.members.iter().filter(|m| m.state == MemberState::Down).count();
         html! {
             svg class="wheel" viewBox={ "0 0 " (SIZE) " " (SIZE) } {
                 title { "Owners of the partitions: one band for each replica, the first on the outside" }
-                @for partition in self.ring.partitions.all() { (self.partition(partition)) }
+                @for partition in self.ring.partitions.all() { (self.partition(partition, &colours)) }
                 @if let Some(selected) = self.selected { (self.outline(selected)) }
                 text class="wheel-title" x=(CENTRE) y="188" { "ring " (self.ring.version.0) }
                 text x=(CENTRE) y="208" { (partitions) " partitions" }
@@ -57,7 +61,7 @@ impl RingDiagram<'_> {
         }
     }
 
-    fn partition(&self, partition: Partition) -> Markup {
+    fn partition(&self, partition: Partition, colours: &BTreeMap<NodeId, String>) -> Markup {
         let owners = &self.ring.table[partition.index()];
         let names: Vec<&str> = owners.iter().map(|owner| self.name(*owner)).collect();
         let bands = if self.ring.partitions.get() > ALL_BANDS { 1 } else { owners.len() };
@@ -66,13 +70,13 @@ impl RingDiagram<'_> {
         // With the keyboard, a partition is chosen by its number: a tab stop for each would be too
         // many.
         html! {
-            a href={ "/console?partition=" (partition.get()) } tabindex="-1" {
+            a href={ "/console/ring?partition=" (partition.get()) } tabindex="-1" {
                 title {
                     "partition " (partition.get()) ": " (names.join(", "))
                     @if moves { ", moving" }
                 }
                 @for (band, owner) in owners.iter().take(bands).enumerate() {
-                    path class={ "band w" (bands) " " (self.colour(*owner)) @if self.is_gone(*owner) { " down" } }
+                    path class={ "band w" (bands) " " (colours.get(owner).map_or("c-none", String::as_str)) @if self.is_gone(*owner) { " down" } }
                         stroke-width=(round(width - GAP))
                         d=(self.arc(partition, OUTER - width * band as f64)) {}
                 }
@@ -125,10 +129,6 @@ impl RingDiagram<'_> {
             matches!(member.state, MemberState::Down | MemberState::Removed)
         };
         self.member(node).is_none_or(is_gone)
-    }
-
-    fn colour(&self, node: NodeId) -> String {
-        show::colour(&self.cluster.members, node)
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use maud::{Markup, PreEscaped, html};
 use stator_client::types::{Document, json};
+use stator_client::zones::{by_zone, is_large};
 use stator_core::membership::admin::{MemberState, MemberStatus};
 use stator_core::time::WallTime;
 
@@ -25,10 +26,28 @@ const MAX_MEMBER_CHARS: usize = 200;
 /// The number of colours for nodes; with more nodes, colours repeat.
 const COLOURS: usize = 12;
 
-/// The class that determines a node's colour: by its place among all nodes, sorted by name.
+/// The class that determines a node's colour: by its place among all nodes. In a large cluster with several zones,
+/// nodes have the colour of their zone.
 pub(super) fn colour(members: &[MemberStatus], id: stator_core::identity::NodeId) -> String {
-    let place = members.iter().position(|member| member.id == id);
+    let zones = by_zone(members.iter().map(|member| (&*member.zone, member.id)));
+    let place = if is_large(members.len()) && zones.len() > 1 {
+        zones.iter().position(|(_, nodes)| nodes.contains(&id))
+    } else {
+        members.iter().position(|member| member.id == id)
+    };
     place.map_or_else(|| "c-none".to_owned(), |place| format!("c{}", place % COLOURS))
+}
+
+/// A message that is also written for terminals, with `code` between backticks.
+pub(super) fn prose(text: &str) -> Markup {
+    let pieces: Vec<&str> = text.split('`').collect();
+    html! {
+        @for (place, piece) in pieces.iter().enumerate() {
+            @if place % 2 == 0 { (piece) }
+            @else if place + 1 < pieces.len() { code { (piece) } }
+            @else { "`" (piece) }
+        }
+    }
 }
 
 pub(super) const fn state(state: MemberState) -> &'static str {
@@ -276,6 +295,12 @@ mod tests {
         let long = vec![b'x'; 5000];
         assert!(value(&long, 5000).0.contains("2\u{202f}952 bytes more"));
         assert!(value(&[0; 1024], 1024).0.contains("768 bytes more"));
+    }
+
+    #[test]
+    fn text_between_backticks_is_code() {
+        assert_eq!(prose("run `a <b>` or `c`").0, "run <code>a &lt;b&gt;</code> or <code>c</code>");
+        assert_eq!(prose("`a` and a lone ` stays").0, "<code>a</code> and a lone ` stays");
     }
 
     #[test]

@@ -8,21 +8,38 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream;
-use stator_client::{Detail, NodeDocument, ObjectName, ReplicaDocument, StalenessQuery};
-use stator_core::membership::admin::MemberStatus;
+use stator_client::human::natural_order;
+use stator_client::{
+    Detail, NodeCapacity, NodeDocument, ObjectName, ReplicaDocument, StalenessQuery,
+};
+use stator_core::membership::admin::{
+    AdminDone, AdminRequest, ClusterStatus, MemberState, MemberStatus,
+};
 use stator_core::object::ObjectKey;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::access::Shown;
+use crate::http::cluster::plan::is_departure;
 use crate::http::cluster::status as told;
 use crate::http::console_state::{Said, Survey, Surveyed};
 use crate::http::front::Front;
-use crate::http::peer::{AT_ONCE, ask, cluster};
+use crate::http::peer::{self, AT_ONCE, ask};
 use crate::http::problem::Problem;
 use crate::http::{node, replica, staleness};
 
 /// How long an answer is used.
 const GOOD_FOR: Duration = Duration::from_millis(900);
+/// The estimate of staleness takes a busy node a while, which must not make it count as silent.
+const STALENESS_TIMEOUT: Duration = Duration::from_millis(700);
+/// How long a page waits for the staged changes, which only refine its advice.
+const PLAN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The cluster as this node sees it, with the members in the natural order of their names.
+pub(super) async fn cluster(front: &Front) -> Result<ClusterStatus, Problem> {
+    let mut cluster = peer::cluster(front).await?;
+    cluster.members.sort_by(|one, other| natural_order(&one.name, &other.name));
+    Ok(cluster)
+}
 
 /// Asks all nodes for their reports, unless that has just been done.
 pub(super) async fn all(front: &Front) -> Result<Arc<Survey>, Problem> {
@@ -35,6 +52,7 @@ pub(super) async fn all(front: &Front) -> Result<Arc<Survey>, Problem> {
     let own = told::Own::of(&front.backend.view(), &shards);
     let cluster = told::document(&status, &own);
     let members = status.members;
+    let departing = departing(front, &members).await;
     front
         .console
         .keep_clients(|address| members.iter().any(|member| member.addresses.http == address));
@@ -43,21 +61,41 @@ pub(super) async fn all(front: &Front) -> Result<Arc<Survey>, Problem> {
         Surveyed { member, said }
     });
     let nodes = asked.buffered(AT_ONCE).collect().await;
-    let survey = Arc::new(Survey { asked: Instant::now(), cluster, nodes });
+    let survey = Arc::new(Survey { asked: Instant::now(), cluster, nodes, departing });
     *last = Some(Arc::clone(&survey));
     Ok(survey)
+}
+
+async fn departing(front: &Front, members: &[MemberStatus]) -> Vec<String> {
+    if members.iter().any(|member| member.state == MemberState::Down)
+        && let Ok(AdminDone::Plan(plan)) =
+            front.unguarded.admin(AdminRequest::Plan, PLAN_TIMEOUT).await
+    {
+        let departures = plan.changes.iter().filter(|staged| is_departure(&staged.change));
+        return departures.map(|staged| staged.node.to_string()).collect();
+    }
+    Vec::new()
 }
 
 async fn condition(front: &Front, member: &MemberStatus) -> Result<Said, String> {
     if member.id == front.backend.me() {
         let node = node::told(front, node::Listed::No).await;
         let staleness = Some(Arc::unwrap_or_clone(staleness::told(front).await));
-        return Ok(Said { node, history: node::history::told(front), staleness });
+        return Ok(Said {
+            node,
+            disk: node::disk(front),
+            history: node::history::told(front),
+            staleness,
+        });
     }
     ask(front, member, Shown::Condition, async |client| {
-        let (node, history) = tokio::try_join!(client.node(Detail::Sums), client.history())?;
-        let staleness = client.staleness(&StalenessQuery::default()).await.ok();
-        Ok((node.id.clone(), Said { node, history, staleness }))
+        let deadline = Instant::now() + STALENESS_TIMEOUT;
+        let (NodeCapacity { node, disk, .. }, history) =
+            tokio::try_join!(client.node_capacity(), client.history())?;
+        let query = StalenessQuery::default();
+        let staleness =
+            timeout_at(deadline, client.staleness(&query)).await.ok().and_then(Result::ok);
+        Ok((node.id.clone(), Said { node, disk, history, staleness }))
     })
     .await
 }

@@ -253,7 +253,7 @@ fn stopped(read: &Read<'_>, text: &str) -> Markup {
         @if let Some(next) = next {
             p class="actions" {
                 a class="button" href=(address(bucket, prefix, &[("text", text), ("after", Some(&cursor::write(&next)))])) {
-                    @if read.keys.next.is_some() { "More keys" } @else { "Search on" }
+                    @if read.keys.next.is_some() { "More keys" } @else { "Continue search" }
                 }
                 span class="quiet" { "Keys come in the order of their hashes, and each page is sorted by itself." }
             }

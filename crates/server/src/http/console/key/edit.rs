@@ -48,11 +48,7 @@ pub(super) async fn forms(front: &Front, key: &ObjectKey) -> Result<Markup, Prob
         .collect();
     Ok(html! {
         section id="edit" class="panel" {
-            h2 { "Result of a read" }
-            p class="quiet" {
-                (answered.primaries) " primaries and " (answered.fallbacks) " fallbacks answered. A change made \
-                 here replaces only the versions shown here, except that a new counter or register replaces all."
-            }
+            h2 { "Value" }
             @if found.state.is_unwritten() { p { "The object was never written." } }
             @else if live.is_empty() { p { "The object was deleted or has expired." } }
             @else if live.len() > 1 {
@@ -68,6 +64,10 @@ pub(super) async fn forms(front: &Front, key: &ObjectKey) -> Result<Markup, Prob
                     (names.hidden()) button name="action" value="delete" class="danger" { "Delete" }
                     span class="quiet" { "leaves a tombstone that replaces the versions shown" }
                 }
+            }
+            p class="quiet" {
+                "Read from " (answered.primaries) " primaries and " (answered.fallbacks) " fallbacks. A change made \
+                 here replaces only the versions shown here, except that a new counter or register replaces all."
             }
         }
     })

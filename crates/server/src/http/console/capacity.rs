@@ -1,0 +1,132 @@
+//! The table of disk space and load: a row for each node or, in a large cluster, for each zone.
+
+use maud::{Markup, html};
+use stator_client::DiskDocument;
+use stator_client::zones::{by_zone, is_large};
+use stator_core::membership::admin::{MemberState, MemberStatus};
+
+use super::steps::{self, LastMinute};
+use super::{form, plot, show};
+use crate::http::console_state::{Survey, Surveyed};
+
+/// The disks of those nodes that could be asked.
+pub(super) struct Disks<'a> {
+    /// The size of their stores; none if no node could be asked.
+    pub(super) used: Option<u64>,
+    /// None if no node reports its disk.
+    pub(super) free: Option<u64>,
+    /// The node whose file system is the fullest, and the fraction of it that is in use.
+    pub(super) fullest: Option<(&'a Surveyed, f64)>,
+}
+
+impl<'a> Disks<'a> {
+    pub(super) fn of(nodes: &[&'a Surveyed]) -> Self {
+        let reports = || nodes.iter().filter_map(|&node| Some((node, node.said.as_ref().ok()?)));
+        let disks = || reports().filter_map(|(node, said)| Some((node, said.disk?)));
+        let fill =
+            |disk: DiskDocument| 1.0 - disk.free_bytes as f64 / disk.size_bytes.max(1) as f64;
+        Self {
+            used: reports().map(|(_, said)| said.node.disk_bytes).reduce(u64::saturating_add),
+            free: disks().map(|(_, disk)| disk.free_bytes).reduce(u64::saturating_add),
+            fullest: disks()
+                .map(|(node, disk)| (node, fill(disk)))
+                .min_by(|(_, one), (_, other)| other.total_cmp(one)),
+        }
+    }
+}
+
+/// A size that may be unknown.
+pub(super) fn size(bytes: Option<u64>) -> String {
+    bytes.map_or_else(|| "–".to_owned(), show::bytes)
+}
+
+pub(super) fn table(survey: &Survey) -> Markup {
+    let members: Vec<MemberStatus> = survey.nodes.iter().map(|node| node.member.clone()).collect();
+    let is_by_zone = is_large(members.len());
+    html! {
+        div class="scroll" { table class="capacity" {
+            thead { tr {
+                th scope="col" { @if is_by_zone { "zone" } @else { "node" } } th scope="col" { "state" }
+                th scope="col" class="number" { "used" } th scope="col" class="number" { "free" }
+                th scope="col" class="fill" { @if is_by_zone { "fullest disk" } @else { "disk usage" } }
+                th scope="col" class="number optional" { "requests/s" }
+            } }
+            tbody {
+                @if is_by_zone {
+                    @for (_, nodes) in by_zone(survey.nodes.iter().map(|node| (&*node.member.zone, node))) {
+                        tr {
+                            th scope="row" { (zone_link(&members, &nodes[0].member)) }
+                            td { (states(nodes.iter().map(|node| &node.member))) }
+                            (figures(&nodes))
+                        }
+                    }
+                } @else {
+                    @for node in &survey.nodes {
+                        tr {
+                            th scope="row" {
+                                span class={ "swatch " (show::colour(&members, node.member.id)) } {}
+                                a href={ "/console/nodes#" (node.member.id) } { (node.member.name) }
+                            }
+                            td { (show::badge(show::state(node.member.state))) }
+                            (figures(&[node]))
+                        }
+                    }
+                }
+            }
+        } }
+        @if is_by_zone { (attention(survey)) }
+    }
+}
+
+/// The zone of a member, leading to its nodes.
+pub(super) fn zone_link(members: &[MemberStatus], member: &MemberStatus) -> Markup {
+    html! {
+        span class={ "swatch " (show::colour(members, member.id)) } {}
+        a href={ "/console/nodes?" (form::query(&[("zone", Some(&member.zone))])) } { (member.zone) }
+    }
+}
+
+/// How many of these nodes are in each state.
+pub(super) fn states<'a>(members: impl Iterator<Item = &'a MemberStatus> + Clone) -> Markup {
+    use MemberState::{Down, Joining, Leaving, Removed, Up};
+    html! {
+        @for state in [Up, Down, Joining, Leaving, Removed] {
+            @let (count, name) = (members.clone().filter(|member| member.state == state).count(), show::state(state));
+            @if count > 0 { span class={ "badge " (name) } { (count) " " (name) } " " }
+        }
+    }
+}
+
+fn figures(nodes: &[&Surveyed]) -> Markup {
+    let (disks, minute) = (Disks::of(nodes), LastMinute::of(&steps::together(nodes)));
+    html! {
+        td class="number" { (size(disks.used)) }
+        td class="number" { (size(disks.free)) }
+        td class="fill" {
+            @if let Some((node, fill)) = disks.fullest {
+                (format!("{:.0}\u{a0}%", fill * 100.0))
+                @if nodes.len() > 1 { " " span class="quiet" { (node.member.name) } }
+                (plot::bar(fill, if node.is_low_on_disk() { "bad" } else { "first" }))
+            } @else { "–" }
+        }
+        td class="number optional" {
+            @if disks.used.is_some() { (minute.per_second(steps::requests(&minute.sum))) } @else { "–" }
+        }
+    }
+}
+
+/// Names the nodes that a table of zones must not hide.
+fn attention(survey: &Survey) -> Markup {
+    html! {
+        @for (problem, names) in survey.problems() {
+            p class="attention" {
+                strong { (problem) ":" }
+                @for (place, name) in names.into_iter().enumerate() {
+                    @if place > 0 { "," } " "
+                    a href={ "/console/nodes?" (form::query(&[("node", Some(name))])) } { (name) }
+                }
+            }
+        }
+        p { a href="/console/nodes?all=yes" { "Show all " (survey.nodes.len()) " nodes" } }
+    }
+}

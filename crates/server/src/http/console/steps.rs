@@ -1,0 +1,152 @@
+//! Adds up the nodes' histories, and derives rates and latencies from them.
+
+use std::collections::BTreeMap;
+
+use stator_client::StepDocument;
+
+use super::plot::Series;
+use super::show;
+use crate::http::console_state::Surveyed;
+use crate::http::history;
+
+/// The number of steps in ten minutes.
+pub(super) const STEPS: usize = history::KEPT / history::STEP - 1;
+const MINUTE: usize = 60 / history::STEP;
+
+/// Counts of operations by the end of their class of durations, in microseconds.
+pub(super) type Latencies = BTreeMap<u64, u64>;
+
+/// The last minute as one step, or as much of it as was recorded.
+pub(super) struct LastMinute {
+    pub(super) sum: StepDocument,
+    seconds: f64,
+}
+
+impl LastMinute {
+    pub(super) fn of(steps: &[StepDocument]) -> Self {
+        let mut sum = StepDocument::default();
+        let last = &steps[steps.len().saturating_sub(MINUTE)..];
+        for step in last {
+            add(&mut sum, step);
+        }
+        Self { sum, seconds: (last.len() * history::STEP).max(1) as f64 }
+    }
+
+    pub(super) fn per_second(&self, count: u64) -> String {
+        show::figure(count as f64 / self.seconds)
+    }
+}
+
+pub(super) const fn requests(step: &StepDocument) -> u64 {
+    step.gets + step.puts + failures(step)
+}
+
+pub(super) const fn failures(step: &StepDocument) -> u64 {
+    step.gets_failed + step.puts_refused + step.puts_indeterminate
+}
+
+/// A count in each step, per second.
+pub(super) fn rates(
+    steps: &[StepDocument],
+    name: &'static str,
+    class: &'static str,
+    count: fn(&StepDocument) -> u64,
+) -> Series {
+    let values = steps.iter().map(|step| Some(count(step) as f64 / history::STEP as f64)).collect();
+    Series { name, class, values }
+}
+
+/// A quantile of the latencies in each step, in milliseconds.
+pub(super) fn quantiles(
+    steps: &[StepDocument],
+    name: &'static str,
+    class: &'static str,
+    latencies: fn(&StepDocument) -> &Latencies,
+    fraction: f64,
+) -> Series {
+    Series {
+        name,
+        class,
+        values: steps.iter().map(|step| quantile(latencies(step), fraction)).collect(),
+    }
+}
+
+/// A quantile with its unit.
+pub(super) fn latency(micros: &Latencies, fraction: f64) -> String {
+    quantile(micros, fraction)
+        .map_or_else(|| "–".to_owned(), |ms| format!("{} ms", show::figure(ms)))
+}
+
+/// The sum of several nodes' steps, aligned at the newest one.
+pub(super) fn together(nodes: &[&Surveyed]) -> Vec<StepDocument> {
+    let told: Vec<&[StepDocument]> =
+        nodes.iter().filter_map(|node| Some(&node.said.as_ref().ok()?.history.steps[..])).collect();
+    let longest = told.iter().map(|steps| steps.len()).max().unwrap_or(0);
+    let mut sums = vec![StepDocument::default(); longest];
+    for steps in told {
+        let aligned = sums.iter_mut().skip(longest - steps.len());
+        aligned.zip(steps).for_each(|(sum, step)| add(sum, step));
+    }
+    sums
+}
+
+fn add(sum: &mut StepDocument, step: &StepDocument) {
+    sum.gets += step.gets;
+    sum.gets_failed += step.gets_failed;
+    sum.puts += step.puts;
+    sum.puts_refused += step.puts_refused;
+    sum.puts_indeterminate += step.puts_indeterminate;
+    sum.read_repairs += step.read_repairs;
+    sum.hedged += step.hedged;
+    sum.hints_stored += step.hints_stored;
+    sum.hints_delivered += step.hints_delivered;
+    sum.hints_held += step.hints_held;
+    sum.exchanged_objects += step.exchanged_objects;
+    for (end, count) in &step.get_micros {
+        *sum.get_micros.entry(*end).or_default() += count;
+    }
+    for (end, count) in &step.put_micros {
+        *sum.put_micros.entry(*end).or_default() += count;
+    }
+}
+
+/// The time in milliseconds within which this fraction of the operations ended; none if there were
+/// none.
+fn quantile(micros: &Latencies, fraction: f64) -> Option<f64> {
+    let all: u64 = micros.values().sum();
+    let wanted = (all as f64 * fraction).ceil().max(1.0) as u64;
+    let mut seen = 0;
+    let found = micros.iter().find(|(_, count)| {
+        seen += *count;
+        seen >= wanted
+    });
+    found.map(|(end, _)| *end as f64 / 1000.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quantile_is_the_end_of_the_class_that_reaches_it() {
+        let micros = BTreeMap::from([(1000, 98), (4000, 1), (9000, 1)]);
+        assert_eq!(quantile(&micros, 0.5), Some(1.0));
+        assert_eq!(quantile(&micros, 0.98), Some(1.0));
+        assert_eq!(quantile(&micros, 0.99), Some(4.0));
+        assert_eq!(quantile(&micros, 0.999), Some(9.0));
+        assert_eq!(quantile(&BTreeMap::new(), 0.5), None);
+    }
+
+    #[test]
+    fn rates_are_those_of_the_last_minute_or_of_the_time_since_the_start() {
+        let step =
+            |gets| StepDocument { gets, puts: 5, puts_refused: 5, ..StepDocument::default() };
+        let rate = |steps: &[StepDocument]| {
+            let minute = LastMinute::of(steps);
+            minute.per_second(requests(&minute.sum))
+        };
+        assert_eq!(rate(&[vec![step(9000)], vec![step(40); MINUTE]].concat()), "10");
+        assert_eq!(rate(&[step(90)]), "20");
+        assert_eq!(rate(&[]), "0");
+    }
+}
