@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, Node, Redis, Request, read, run, stderr, succeeds, until};
+use crate::harness::{
+    Cluster, Node, Redis, Request, read, run, stderr, succeeds, undisturbed, until,
+};
 use crate::native;
 use crate::tls::{Certificate, plain};
 
@@ -246,6 +248,23 @@ fn a_slow_request_is_logged_with_the_clients_id_and_where_the_time_went() {
     assert!(ms("took_ms") >= ms("at_shard_ms") && ms("took_ms") >= 1, "{line}");
     let page = Page::of(&node);
     assert!(page.value("stator_slow_requests_total", &[("door", "http")]) >= 1.0);
+}
+
+#[test]
+fn a_forwarded_put_is_counted_once() {
+    undisturbed(|| {
+        let cluster = Cluster::founded_with(2, &["--init", "--partitions", "8"]);
+        let node = &cluster.nodes[0];
+        Cluster::wait_settled(node);
+        succeeds(&node.cli(&["bucket", "set", "single", "n=1"]));
+        for key in 0..20 {
+            assert_eq!(node.send(&Request::put(format!("/v1/kv/single/{key}"), "x")).status, 204);
+        }
+        let done = [("operation", "put"), ("outcome", "done")];
+        let count = |node| Page::of(node).count("stator_coordinated_total", &done);
+        let counts: Vec<u64> = cluster.nodes.iter().map(count).collect();
+        assert!(counts[1] > 0 && counts[0] + counts[1] == 20, "{counts:?}");
+    });
 }
 
 #[test]

@@ -22,6 +22,7 @@ use super::RequestInfo;
 use super::postponed::PostponedRequest;
 use super::put::Put;
 use super::tally::Needs;
+use crate::peers::budget::Foreground;
 use crate::peers::{RequestKind, TieBreak};
 use crate::turn::{Event, Turn};
 
@@ -208,7 +209,13 @@ impl Forward {
                 turn.peers.probes.demote(from);
                 ForwardProgress::Postponed(RequestError::Expired)
             }
-            ended => self.finish(ended, turn),
+            // The replica has counted the put in its metrics.
+            minted @ (Ok(_) | Err(RequestError::Indeterminate { .. })) => {
+                turn.tell_budget(Foreground::Put, self.info.took(now), minted.as_ref().err());
+                self.origin.reply(minted, turn);
+                ForwardProgress::Finished
+            }
+            refused => self.finish(refused, turn),
         }
     }
 

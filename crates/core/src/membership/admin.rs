@@ -228,6 +228,9 @@ fn stale(asked: RingVersion, current: &Plan) -> String {
     if asked == now {
         return "other changes are staged now than in the plan that the commit names".to_owned();
     }
+    if asked > now {
+        return format!("there is no version {asked} yet, the plan has version {now}");
+    }
     format!("version {asked} is out of date, the plan now has version {now}")
 }
 
