@@ -123,13 +123,13 @@ fn key(number: usize) -> ObjectKey {
 }
 
 fn put(key: ObjectKey, number: usize) -> Operation {
-    Operation::Put(PutRequest {
+    Operation::Put(Box::new(PutRequest {
         key,
         context: None,
         value: Content::Value(Value { bytes: value(number), metadata: Metadata::default() }).into(),
         quorum: QuorumOptions::default(),
         precedence: Precedence::Newest,
-    })
+    }))
 }
 
 fn get(key: ObjectKey, _: usize) -> Operation {

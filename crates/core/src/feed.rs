@@ -182,7 +182,7 @@ impl Reader {
             (Asked::Page(source @ Source::Log(node, shard)), Ok(Done::Changes(page))) => {
                 let bucket = &self.watched.bucket;
                 if let Some((keys, partitions)) =
-                    self.logs.answered(now, (node, shard), bucket, page)
+                    self.logs.answered(now, (node, shard), bucket, *page)
                 {
                     // Redis subscribers can't resume, and a scan would announce unchanged keys to them.
                     if self.watched.may_resume {
@@ -201,7 +201,7 @@ impl Reader {
             (Asked::Page(Source::Scan), _) => self.scan.failed(now),
             (Asked::Get(key), Ok(Done::Got(reply))) => {
                 if self.gets.answered(&key, Some(&reply)) {
-                    self.events.push_back(FeedEvent::Changed(key, reply));
+                    self.events.push_back(FeedEvent::Changed(key, *reply));
                 }
             }
             (Asked::Get(key), _) => _ = self.gets.answered(&key, None),

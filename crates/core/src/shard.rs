@@ -390,7 +390,7 @@ impl Shard {
             && asked.node == self.config.me
         {
             let page = self.serve_changes(asked, env).map_err(|denied| Box::new(denied).into());
-            let reply = page.and_then(page_reply);
+            let reply = page.and_then(|page| page_reply(page.map(Box::new)));
             return env.out.push(Effect::Reply { request: client, reply });
         }
         // The request is copied only if it may have to be postponed.
@@ -398,13 +398,13 @@ impl Shard {
         let (wall, sealer) = (env.now.wall, &self.config.sealer);
         let started = match request.operation {
             Operation::Strong(asked) => {
-                return self.begin_strong(info, client, Parsed::strong(asked, sealer), env);
+                return self.begin_strong(info, client, Parsed::strong(*asked, sealer), env);
             }
             Operation::Get { key, quorum } if key.bucket().is_strong() => {
                 return self.begin_strong(info, client, Parsed::get(key, &quorum), env);
             }
             Operation::Put(put) if put.key.bucket().is_strong() => {
-                return self.begin_strong(info, client, Parsed::put(put, wall, sealer), env);
+                return self.begin_strong(info, client, Parsed::put(*put, wall, sealer), env);
             }
             Operation::Delete { key, quorum } if key.bucket().is_strong() => {
                 return self.begin_strong(info, client, Parsed::delete(key, &quorum, wall), env);
@@ -413,16 +413,16 @@ impl Shard {
                 start_get(info, client, key, &quorum, ring, turn)
             }),
             Operation::Put(put) => self.start(info.id, env, |ring, turn| {
-                start_put(info, PutOrigin::Client(client), put, ring, turn)
+                start_put(info, PutOrigin::Client(client), *put, ring, turn)
             }),
             Operation::Delete { key, quorum } => self.start(info.id, env, |ring, turn| {
                 start_delete(info, client, key, quorum, ring, turn)
             }),
             Operation::List(asked) => {
-                self.start(info.id, env, |ring, turn| start_list(info, client, asked, ring, turn))
+                self.start(info.id, env, |ring, turn| start_list(info, client, *asked, ring, turn))
             }
             Operation::Changes(asked) => {
-                self.start(info.id, env, |_, turn| start_changes(info, client, asked, turn))
+                self.start(info.id, env, |_, turn| start_changes(info, client, *asked, turn))
             }
         };
         let Err(obstacle) = started else { return };

@@ -172,13 +172,13 @@ impl<'a> Db<'a> {
     /// Reads an object as it is stored. Of a set or a map, that is only the head.
     pub async fn get_row(&self, key: ObjectKey) -> Result<GetReply, Error> {
         match self.read(|| Operation::Get { key: key.clone(), quorum: self.quorum }).await? {
-            Done::Got(reply) => Ok(reply),
+            Done::Got(reply) => Ok(*reply),
             _ => Err(Error::Mismatched),
         }
     }
 
     pub(crate) async fn list(&self, request: ListRequest) -> Result<ListPage, Error> {
-        let done = self.read(|| Operation::List(request.clone())).await?;
+        let done = self.read(|| Operation::List(Box::new(request.clone()))).await?;
         self.budget.spend(response_bytes(&done)).await;
         if let Done::Listed(page) = done { Ok(page) } else { Err(Error::Mismatched) }
     }
@@ -212,7 +212,13 @@ impl<'a> Db<'a> {
         precedence: Precedence,
     ) -> impl Future<Output = Result<PutReply, Error>> + 'a {
         let quorum = self.quorum;
-        self.write_row(Operation::Put(PutRequest { key, context, value, quorum, precedence }))
+        self.write_row(Operation::Put(Box::new(PutRequest {
+            key,
+            context,
+            value,
+            quorum,
+            precedence,
+        })))
     }
 
     pub(crate) fn write_row(
@@ -229,8 +235,8 @@ impl<'a> Db<'a> {
         &self,
         request: StrongRequest,
     ) -> impl Future<Output = Result<StrongDone, Error>> + 'a {
-        self.request(Operation::Strong(request), |done| match done {
-            Done::Strong(done) => Some(done),
+        self.request(Operation::Strong(Box::new(request)), |done| match done {
+            Done::Strong(done) => Some(*done),
             _ => None,
         })
     }
@@ -253,7 +259,7 @@ pub fn response_bytes(done: &Done) -> usize {
             let rows = page.entries.iter();
             rows.map(|row| 2 * row.position.0.len() + state_bytes(&row.outline)).sum()
         }
-        Done::Strong(StrongDone { reply: StrongReply::State(state), .. }) => state.bytes(),
+        Done::Strong(done) if let StrongReply::State(state) = &done.reply => state.bytes(),
         _ => 0,
     }
 }

@@ -96,10 +96,12 @@ impl Db<'_> {
     pub(crate) async fn read_strong(&self, key: &ObjectKey) -> Result<StrongState, Error> {
         self.check_majority(key)?;
         let request = || StrongRequest { key: key.clone(), work: Work::Read, context: None };
-        match self.read(|| Operation::Strong(request())).await? {
-            Done::Strong(StrongDone { reply: StrongReply::State(state), .. }) => Ok(state),
-            _ => Err(Error::Mismatched),
+        if let Done::Strong(done) = self.read(|| Operation::Strong(Box::new(request()))).await?
+            && let StrongReply::State(state) = done.reply
+        {
+            return Ok(state);
         }
+        Err(Error::Mismatched)
     }
 
     /// Changes a strong key if a condition holds, and returns whether it did.
@@ -245,11 +247,11 @@ impl Node for Draft {
     fn request(&self, operation: Operation, _timeout: Duration) -> BoxFuture<'_, ClientReply> {
         let reply = match operation {
             Operation::Strong(request) if Some(&request.key) == self.0.key.as_ref() => {
-                Ok(Done::Strong(StrongDone {
+                Ok(Done::Strong(Box::new(StrongDone {
                     reply: self.execute(&request.work),
                     context: SealedContext(bytes::Bytes::new()),
                     answered: Answered::default(),
-                }))
+                })))
             }
             _ => Err(TypeError::Invalid("an atomic step can use only one key".to_owned()).into()),
         };

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use stator_core::object::{Content, ObjectKey};
-use stator_core::protocol::request::{Done, Operation, StrongRequest};
+use stator_core::protocol::request::{Done, Operation};
 use stator_core::strong::Work;
 use stator_core::time::Instant;
 use stator_core::token::Token;
@@ -106,9 +106,9 @@ impl Request {
             Operation::Delete { key, .. } => (key, Some(0)),
             Operation::Put(request) => (&request.key, Some(request.value.bytes() as u64)),
             Operation::List(_) | Operation::Changes(_) => return None,
-            Operation::Strong(StrongRequest { key, work, .. }) => match work {
-                Work::Read | Work::Repair => (key, None),
-                Work::Write(write) => (key, Some(write.change.bytes())),
+            Operation::Strong(request) => match &request.work {
+                Work::Read | Work::Repair => (&request.key, None),
+                Work::Write(write) => (&request.key, Some(write.change.bytes())),
             },
         };
         Some(Self { key: key.clone(), writes })

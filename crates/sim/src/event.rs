@@ -323,7 +323,7 @@ pub(crate) fn show_message(message: &ShardMessage, f: &mut fmt::Formatter<'_>) -
         }
         ShardMessage::AskStrong { request, number, key, question, .. } => {
             write!(f, "AskStrong {:x}.{number} {} ", request.to_bits(), Short(key))?;
-            match question {
+            match &**question {
                 Question::Accept { state, next } => write!(f, "Accept {}, {next:?}", Strong(state)),
                 Question::Copy(state) => write!(f, "Copy {}", Strong(state)),
                 other => write!(f, "{other:?}"),
@@ -331,7 +331,7 @@ pub(crate) fn show_message(message: &ShardMessage, f: &mut fmt::Formatter<'_>) -
         }
         ShardMessage::StrongAnswered { request, number, answer, .. } => {
             write!(f, "StrongAnswered {:x}.{number} ", request.to_bits())?;
-            match answer {
+            match &**answer {
                 Ok(Answer::Has { state, is_durable: true }) => write!(f, "{}", Strong(state)),
                 Ok(Answer::Has { state, .. }) => write!(f, "{} in memory", Strong(state)),
                 other => write!(f, "{other:?}"),
@@ -339,7 +339,7 @@ pub(crate) fn show_message(message: &ShardMessage, f: &mut fmt::Formatter<'_>) -
         }
         ShardMessage::StrongReplied { request, result } => {
             write!(f, "StrongReplied {:x} ", request.to_bits())?;
-            match result {
+            match &**result {
                 Ok(reply) => show_strong(reply, f),
                 Err(error) => write!(f, "{error}"),
             }

@@ -26,7 +26,7 @@ impl FetchChanges {
         if !turn.peers.reachable(turn.view, from) {
             return Err(RequestError::NotEnoughReplicas { needed: 1, reachable: 0 });
         }
-        turn.send(from, ShardMessage::Changes { request: info.id, asked });
+        turn.send(from, ShardMessage::Changes { request: info.id, asked: Box::new(asked) });
         turn.set_timer(info.deadline.at(), Timer::Deadline(info.id));
         Ok(Self { client, from })
     }
@@ -44,6 +44,6 @@ impl FetchChanges {
     }
 }
 
-pub fn page_reply(page: Option<ChangesPage>) -> ClientReply {
+pub fn page_reply(page: Option<Box<ChangesPage>>) -> ClientReply {
     page.map(Done::Changes).ok_or(UNANSWERED)
 }

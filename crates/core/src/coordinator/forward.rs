@@ -83,7 +83,7 @@ impl Forward {
         let message = ShardMessage::ForwardPut {
             request: self.info.id,
             ring: ring.version,
-            asked: self.request.clone(),
+            asked: Box::new(self.request.clone()),
             remaining: self.info.deadline.remaining(turn.now.instant),
             expires: turn.peers.probes.deadline_at(self.at, self.info.deadline),
         };

@@ -76,7 +76,10 @@ impl List {
         if node != turn.view.me {
             let (request, asked) = (self.info.id, self.request.clone());
             self.asked.push((node, turn.now.instant));
-            turn.send(node, ShardMessage::List { request, epoch: self.epoch, asked });
+            turn.send(
+                node,
+                ShardMessage::List { request, epoch: self.epoch, asked: Box::new(asked) },
+            );
             return;
         }
         if let Some(members) = &self.request.members {

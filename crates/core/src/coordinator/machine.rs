@@ -162,7 +162,7 @@ pub(super) fn end_get(
         (GetOrigin::Client(client), Err(error)) => (*client, Err(error)),
         (GetOrigin::Client(client), Ok(found)) => {
             let repair = get.repair(&found, turn);
-            let reply = Ok(Done::Got(found));
+            let reply = Ok(Done::Got(Box::new(found)));
             turn.out.push(Effect::Reply { request: *client, reply });
             let still = repair.and_then(|repair| repair.begin(turn));
             // After the deadline, late answers are no longer waited for.
@@ -187,7 +187,7 @@ pub(super) fn end_list(
             let (info, asked) = list.asked();
             return postponed(
                 *info,
-                PostponedRequest::Read(request, Operation::List(asked)),
+                PostponedRequest::Read(request, Operation::List(Box::new(asked))),
                 obstacle,
             );
         }

@@ -51,7 +51,7 @@ impl PostponedRequest {
     /// A client's request.
     pub fn by_client(request: ClientRequest) -> Self {
         match request.operation {
-            Operation::Put(asked) => Self::Put(PutOrigin::Client(request.id), asked),
+            Operation::Put(asked) => Self::Put(PutOrigin::Client(request.id), *asked),
             read => Self::Read(request.id, read),
         }
     }

@@ -247,7 +247,10 @@ impl Logs {
                         checkpoint,
                         may_resume,
                     };
-                    asks.push((Asked::Page(Source::Log(id, shard)), Operation::Changes(request)));
+                    asks.push((
+                        Asked::Page(Source::Log(id, shard)),
+                        Operation::Changes(Box::new(request)),
+                    ));
                 }
             }
         }

@@ -90,7 +90,7 @@ impl Scan {
             limit: PAGE,
             quorum: QuorumOptions::default(),
         };
-        Some((Asked::Page(Source::Scan), Operation::List(request)))
+        Some((Asked::Page(Source::Scan), Operation::List(Box::new(request))))
     }
 
     /// The keys of a page that the client is to get.

@@ -78,7 +78,7 @@ impl Cluster {
                 is_current: true,
             });
         let (entries, may_lack_deletions) = (unread.into_iter().collect(), self.gaps.remove(&node));
-        Ok(Done::Changes(ChangesPage {
+        Ok(Done::Changes(Box::new(ChangesPage {
             shards: 1,
             entries,
             reached,
@@ -86,7 +86,7 @@ impl Cluster {
             checkpoint: Some(Checkpoint { offset: reached, written: WallTime::from_millis(node) }),
             is_rolled_back: request.checkpoint.is_some_and(|it| it.offset > reached),
             ..ChangesPage::default()
-        }))
+        })))
     }
 
     /// Runs a new reader from the last position for 15 s, and returns the versions that it delivers.
@@ -113,13 +113,13 @@ impl Cluster {
                         }))
                     }
                     _ if self.version == 0 => Err(RequestError::Expired),
-                    _ => Ok(Done::Got(GetReply {
+                    _ => Ok(Done::Got(Box::new(GetReply {
                         state: state(self.version),
                         context: None,
                         digest: ObjectDigest::new([0; 16]),
                         answered: Answered::default(),
                         round: crate::protocol::collect::CollectRound(0),
-                    })),
+                    }))),
                 };
                 reader.answered(now, asked, reply);
             }

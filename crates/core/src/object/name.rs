@@ -139,13 +139,17 @@ pub enum Container {
 }
 
 /// The full name of an object, or of the row of one of its members, with its token, which is computed only once.
+/// It is one pointer, since every request, message and observation has a clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ObjectKey {
+pub struct ObjectKey(Arc<Name>);
+
+#[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Name {
     token: Token,
     bucket: BucketName,
     key: Key,
-    /// For a member, the second part of its [spelling](Self::spelling). Behind a pointer, since most names have none.
-    member: Option<Arc<Bytes>>,
+    /// For a member, the second part of its [spelling](ObjectKey::spelling).
+    member: Option<Bytes>,
 }
 
 impl ObjectKey {
@@ -154,31 +158,32 @@ impl ObjectKey {
 
     pub fn new(bucket: BucketName, key: Key) -> Self {
         let token = Token::of(bucket.as_bytes(), key.as_bytes());
-        Self { token, bucket, key, member: None }
+        Self(Arc::new(Name { token, bucket, key, member: None }))
     }
 
     /// The name of the row of a member of this object.
     pub fn of_member(&self, container: Container, name: &[u8]) -> Self {
         let mut spelled =
-            BytesMut::with_capacity(9 + self.bucket.0.len() + self.key.0.len() + name.len());
-        for part in [&self.bucket.0, &self.key.0] {
+            BytesMut::with_capacity(9 + self.0.bucket.0.len() + self.0.key.0.len() + name.len());
+        for part in [&self.0.bucket.0, &self.0.key.0] {
             spelled.put_u32(part.len() as u32);
             spelled.put_slice(part);
         }
         spelled.put_u8(container as u8);
         spelled.put_slice(name);
-        self.clone().with_member(spelled.freeze())
+        self.with_member(spelled.freeze())
     }
 
-    fn with_member(self, spelled: Bytes) -> Self {
-        Self { token: self.token.beside(&spelled), member: Some(Arc::new(spelled)), ..self }
+    fn with_member(&self, spelled: Bytes) -> Self {
+        let (token, bucket, key) = (self.0.token.beside(&spelled), self.0.bucket.clone(), self.0.key.clone());
+        Self(Arc::new(Name { token, bucket, key, member: Some(spelled) }))
     }
 
     /// The two parts by which the name is stored, hashed and sent: bucket and key. For a member the first is empty, as
     /// no bucket is, and the second has bucket, key, type and name.
     pub fn spelling(&self) -> (&Bytes, &Bytes) {
         static EMPTY: Bytes = Bytes::new();
-        self.member.as_deref().map_or((&self.bucket.0, &self.key.0), |spelled| (&EMPTY, spelled))
+        self.0.member.as_ref().map_or((&self.0.bucket.0, &self.0.key.0), |spelled| (&EMPTY, spelled))
     }
 
     /// The name with this [spelling](Self::spelling).
@@ -196,13 +201,13 @@ impl ObjectKey {
         }
     }
 
-    pub const fn is_member(&self) -> bool {
-        self.member.is_some()
+    pub fn is_member(&self) -> bool {
+        self.0.member.is_some()
     }
 
     /// For a member, what it is a member of, and its name.
     pub fn member(&self) -> Option<(Container, Bytes)> {
-        let mut rest = self.member.as_ref()?.slice(8 + self.bucket.0.len() + self.key.0.len()..);
+        let mut rest = self.0.member.as_ref()?.slice(8 + self.0.bucket.0.len() + self.0.key.0.len()..);
         let container =
             *[Container::Set, Container::Map, Container::Sorted].get(usize::from(rest.get_u8()))?;
         Some((container, rest))
@@ -210,13 +215,13 @@ impl ObjectKey {
 
     /// What the name adds to the size of its bucket: the key, and for a member also the member's name.
     pub fn counted_bytes(&self) -> u64 {
-        let of_member = |spelled: &Arc<Bytes>| spelled.len() - 9 - self.bucket.0.len();
-        self.member.as_ref().map_or(self.key.0.len(), of_member) as u64
+        let of_member = |spelled: &Bytes| spelled.len() - 9 - self.0.bucket.0.len();
+        self.0.member.as_ref().map_or(self.0.key.0.len(), of_member) as u64
     }
 
     /// For a member, the name of its object.
     pub fn head(&self) -> Self {
-        Self::new(self.bucket.clone(), self.key.clone())
+        Self::new(self.0.bucket.clone(), self.0.key.clone())
     }
 
     pub fn named(bucket: impl Into<Bytes>, key: impl Into<Bytes>) -> Result<Self, NameError> {
@@ -233,21 +238,21 @@ impl ObjectKey {
     }
 
     pub fn bucket(&self) -> &BucketName {
-        &self.bucket
+        &self.0.bucket
     }
 
     pub fn key(&self) -> &Key {
-        &self.key
+        &self.0.key
     }
 
     pub fn token(&self) -> Token {
-        self.token
+        self.0.token
     }
 }
 
 impl fmt::Display for ObjectKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.bucket, self.key)?;
+        write!(f, "{}/{}", self.0.bucket, self.0.key)?;
         let Some((_, name)) = self.member() else { return Ok(()) };
         f.write_str(", member ")?;
         show(&name, f)

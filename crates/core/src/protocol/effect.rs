@@ -184,3 +184,6 @@ impl Effects {
         &self.0
     }
 }
+
+// Each is moved several times for a request, and larger moves call `memcpy`. So large variants are boxed.
+const _: () = assert!(size_of::<Input>() <= 128 && size_of::<Effect>() <= 128);

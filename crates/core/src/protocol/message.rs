@@ -309,7 +309,7 @@ pub enum ShardMessage {
         request: RequestId,
         /// That node's ring.
         ring: RingVersion,
-        asked: PutRequest,
+        asked: Box<PutRequest>,
         /// The time that was left until the deadline when the message was sent.
         remaining: Duration,
         /// The deadline on the receiver's clock, after which the put is not minted (rule 2). Older releases send none.
@@ -326,7 +326,7 @@ pub enum ShardMessage {
         request: RequestId,
         /// The coordinator's epoch. Its level counts only for members.
         epoch: Epoch,
-        asked: ListRequest,
+        asked: Box<ListRequest>,
     },
     /// The keys that a replica has.
     Listed {
@@ -335,12 +335,12 @@ pub enum ShardMessage {
         page: Option<ListPage>,
     },
     /// Read your change log. Answered by [`Self::ChangesAnswered`].
-    Changes { request: RequestId, asked: ChangesRequest },
+    Changes { request: RequestId, asked: Box<ChangesRequest> },
     /// A page of a change log.
     ChangesAnswered {
         request: RequestId,
         /// None if the shard can't keep or read the log now.
-        page: Option<ChangesPage>,
+        page: Option<Box<ChangesPage>>,
     },
     /// One step of an exchange. Answered by [`Self::ExchangeAnswered`].
     Exchange {
@@ -381,7 +381,7 @@ pub enum ShardMessage {
         /// The sender's collection round for the partition.
         round: CollectRound,
         key: ObjectKey,
-        question: strong::Question,
+        question: Box<strong::Question>,
     },
     /// An owner's answer to a proposer.
     StrongAnswered {
@@ -390,7 +390,7 @@ pub enum ShardMessage {
         /// From [`Self::AskStrong`].
         number: u64,
         /// The answer, or the epoch that the owner requires, if the proposer's is too old.
-        answer: Result<strong::Answer, Epoch>,
+        answer: Box<Result<strong::Answer, Epoch>>,
         /// How far the owner's store has synced (rule 19).
         mark: Mark,
     },
@@ -399,7 +399,7 @@ pub enum ShardMessage {
         request: RequestId,
         /// The sender's ring.
         ring: RingVersion,
-        asked: StrongRequest,
+        asked: Box<StrongRequest>,
         /// As in [`Self::ForwardPut`].
         remaining: Duration,
         expires: Option<ProcessTime>,
@@ -408,7 +408,7 @@ pub enum ShardMessage {
     StrongReplied {
         /// From [`Self::ForwardStrong`].
         request: RequestId,
-        result: Result<StrongReply, RequestError>,
+        result: Box<Result<StrongReply, RequestError>>,
     },
     /// The answer to one step of a collection round.
     Collected {

@@ -42,7 +42,7 @@ pub enum Operation {
         quorum: QuorumOptions,
     },
     /// Store a value, or a tombstone.
-    Put(PutRequest),
+    Put(Box<PutRequest>),
     /// Delete the object without a context: the coordinator reads it first, and deletes what it has read.
     Delete {
         key: ObjectKey,
@@ -50,11 +50,11 @@ pub enum Operation {
         quorum: QuorumOptions,
     },
     /// List a bucket's keys in one partition, in token order.
-    List(ListRequest),
+    List(Box<ListRequest>),
     /// Read a page of one shard's change log, on any node.
-    Changes(ChangesRequest),
+    Changes(Box<ChangesRequest>),
     /// Read or change a strong key. Gets, puts and deletes of strong keys are allowed too.
-    Strong(StrongRequest),
+    Strong(Box<StrongRequest>),
 }
 
 /// A request for a strong key, which any of the key's owners can carry out.
@@ -200,15 +200,15 @@ pub type ClientReply = Result<Done, RequestError>;
 #[derive(Clone, Debug, PartialEq)]
 pub enum Done {
     /// The answer to a get.
-    Got(GetReply),
+    Got(Box<GetReply>),
     /// The answer to a put or a delete.
     Written(PutReply),
     /// The answer to a listing.
     Listed(ListPage),
     /// The answer to [`Operation::Changes`].
-    Changes(ChangesPage),
+    Changes(Box<ChangesPage>),
     /// The answer to [`Operation::Strong`].
-    Strong(StrongDone),
+    Strong(Box<StrongDone>),
 }
 
 /// What a get has found.

@@ -81,18 +81,18 @@ impl Shard {
             }
             ShardMessage::Changes { request, asked } => {
                 // Readers ask every member, so their own node tells them of the limit.
-                let page = self.serve_changes(&asked, env).unwrap_or_default();
+                let page = self.serve_changes(&asked, env).unwrap_or_default().map(Box::new);
                 let message = ShardMessage::ChangesAnswered { request, page };
                 env.out.push(Effect::Send { to: from, message });
             }
             ShardMessage::ForwardPut { request, ring, asked, remaining, expires } => {
                 let deadline = Deadline::after(env.now.instant, remaining);
                 let deadlines = (deadline, self.senders_deadline(deadline, expires));
-                self.on_forwarded((from, request, ring), asked, deadlines, env);
+                self.on_forwarded((from, request, ring), *asked, deadlines, env);
             }
             ShardMessage::AskStrong { request, number, epoch, round, key, question } => {
                 let asker = Asker { node: from, request, number };
-                let question = Question { asker, epoch, round, key, question };
+                let question = Question { asker, epoch, round, key, question: *question };
                 Host::run(self, env, |strong, host| strong.on_question(question, host));
             }
             ShardMessage::ForwardStrong { request, asked, remaining, expires, .. } => {
@@ -100,7 +100,7 @@ impl Shard {
                 let deadline =
                     self.senders_deadline(deadline, expires.filter(|_| asked.work != Work::Read));
                 let origin = Origin::Forwarded { node: from, request };
-                self.on_forwarded_strong((from, request), origin, asked, deadline, env);
+                self.on_forwarded_strong((from, request), origin, *asked, deadline, env);
             }
             ShardMessage::Exchange { request, ring, partition, round, ask } => {
                 // The sender accepts nothing that was read at an earlier round than its own.

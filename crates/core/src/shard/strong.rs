@@ -149,10 +149,10 @@ impl StrongKeys {
     pub(super) fn on(&mut self, id: RequestId, event: Event, host: &mut Host<'_, '_>) {
         match event {
             Event::Answered(from, ShardMessage::StrongAnswered { number, answer, .. }) => {
-                self.on_answer(id, from, number, answer, host);
+                self.on_answer(id, from, number, *answer, host);
             }
             Event::Answered(from, ShardMessage::StrongReplied { result, .. }) => {
-                self.on_reply(id, from, result, host);
+                self.on_reply(id, from, *result, host);
             }
             Event::NotSent(to) => self.reroute(id, to, host),
             Event::Again => self.on_again(id, host),
@@ -277,7 +277,7 @@ impl StrongKeys {
                 self.on_question(Question { asker, epoch, round, key, question }, host);
             } else {
                 let message =
-                    ShardMessage::AskStrong { request, number, epoch, round, key, question };
+                    ShardMessage::AskStrong { request, number, epoch, round, key, question: Box::new(question) };
                 host.turn().send(node, message);
             }
         }

@@ -44,8 +44,14 @@ fn bytes_of(answer: &ShardMessage) -> usize {
         ShardMessage::ReadAnswered { answer: ReadAnswer::State(Some(state)), .. } => {
             state.as_bytes().len()
         }
-        ShardMessage::StrongAnswered { answer: Ok(Answer::Has { state, .. }), .. }
-        | ShardMessage::StrongReplied { result: Ok(StrongReply::State(state)), .. } => {
+        ShardMessage::StrongAnswered { answer, .. }
+            if let Ok(Answer::Has { state, .. }) = &**answer =>
+        {
+            state.bytes()
+        }
+        ShardMessage::StrongReplied { result, .. }
+            if let Ok(StrongReply::State(state)) = &**result =>
+        {
             state.bytes()
         }
         ShardMessage::ChangesAnswered { page: Some(page), .. } => {

@@ -315,7 +315,7 @@ pub(super) fn refusal(message: &ShardMessage) -> Option<ShardMessage> {
             ShardMessage::PutAnswered { request, result: Err(error(expires.is_some())) }
         }
         ShardMessage::ForwardStrong { request, expires, .. } => {
-            ShardMessage::StrongReplied { request, result: Err(error(expires.is_some())) }
+            ShardMessage::StrongReplied { request, result: Box::new(Err(error(expires.is_some()))) }
         }
         _ => return None,
     })

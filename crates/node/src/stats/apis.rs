@@ -4,9 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use stator_core::object::ObjectState;
-use stator_core::protocol::request::{
-    ClientReply, Done, Operation, RequestError, StrongDone, StrongReply,
-};
+use stator_core::protocol::request::{ClientReply, Done, Operation, RequestError, StrongReply};
 use stator_core::strong::Work;
 use stator_core::time::WallTime;
 
@@ -104,7 +102,9 @@ impl RequestOutcome {
     pub(crate) fn of(reply: &ClientReply, at: WallTime) -> Self {
         match reply {
             Ok(Done::Got(got)) => Self::found(&got.state, at),
-            Ok(Done::Strong(StrongDone { reply: StrongReply::Refused(..), .. })) => Self::Invalid,
+            Ok(Done::Strong(done)) if matches!(done.reply, StrongReply::Refused(..)) => {
+                Self::Invalid
+            }
             Ok(_) => Self::Done,
             Err(RequestError::Forgotten) => Self::Indeterminate,
             Err(error) if error.came_too_late() => Self::Indeterminate,

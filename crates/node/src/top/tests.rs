@@ -11,13 +11,13 @@ fn get(name: &str) -> Operation {
 
 fn put(name: &str, value: &'static [u8]) -> Operation {
     let (bytes, metadata) = (Bytes::from_static(value), Metadata::default());
-    Operation::Put(PutRequest {
+    Operation::Put(Box::new(PutRequest {
         key: key(name),
         context: None,
         value: Content::Value(Value { bytes, metadata }).into(),
         quorum: QuorumOptions::default(),
         precedence: Precedence::Newest,
-    })
+    }))
 }
 
 const REFUSED: ClientReply = Err(RequestError::Overloaded);

@@ -134,7 +134,11 @@ async fn no_write_counts_as_refused_because_its_shard_hangs() {
     let bucket = BucketName::new("strong.locks".into()).expect("a name");
     let lock = ObjectKey::new(bucket, Key::new("lock".into()).expect("a name"));
     for operation in [
-        Operation::Strong(StrongRequest { key: lock, work: Work::Write(write), context: None }),
+        Operation::Strong(Box::new(StrongRequest {
+            key: lock,
+            work: Work::Write(write),
+            context: None,
+        })),
         Operation::Delete { key: key("cart"), quorum: QuorumOptions::default() },
     ] {
         let reply = handle.request(operation.clone(), Duration::from_millis(1)).await;

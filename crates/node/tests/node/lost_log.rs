@@ -67,7 +67,7 @@ async fn write_strong(
     };
     let key = ObjectKey::named("strong.locks", "job").expect("short names");
     let request = StrongRequest { key, work: Work::Write(write), context: None };
-    match node.request(Operation::Strong(request), TIMEOUT).await? {
+    match node.request(Operation::Strong(Box::new(request)), TIMEOUT).await? {
         Done::Strong(done) => match done.reply {
             StrongReply::State(state) => Ok(state.version),
             other => panic!("the write was answered with {other:?}"),

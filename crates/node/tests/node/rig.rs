@@ -182,7 +182,7 @@ pub(crate) async fn put_with(
         quorum,
         precedence: Precedence::Newest,
     };
-    match node.request(Operation::Put(request), TIMEOUT).await? {
+    match node.request(Operation::Put(Box::new(request)), TIMEOUT).await? {
         Done::Written(reply) => Ok(reply),
         other => panic!("a put was answered with {other:?}"),
     }
@@ -191,7 +191,7 @@ pub(crate) async fn put_with(
 pub(crate) async fn get(node: &NodeHandle, name: &str) -> Result<GetReply, RequestError> {
     let operation = Operation::Get { key: key(name), quorum: QuorumOptions::default() };
     match node.request(operation, TIMEOUT).await? {
-        Done::Got(reply) => Ok(reply),
+        Done::Got(reply) => Ok(*reply),
         other => panic!("a get was answered with {other:?}"),
     }
 }

@@ -13,9 +13,7 @@ use stator_core::membership::admin::{AdminDone, AdminError, AdminReply, AdminReq
 use stator_core::object::context::{ContextError, SealedContext};
 use stator_core::object::{BucketName, Key, ObjectKey};
 use stator_core::protocol::query::{Answer, Answers, Query};
-use stator_core::protocol::request::{
-    ClientReply, Done, ListRequest, NewValue, Operation, StrongRequest,
-};
+use stator_core::protocol::request::{ClientReply, Done, NewValue, Operation};
 use stator_core::ring::view::View;
 use stator_core::strong::{Change, Condition, Work};
 use stator_db::KeyLock;
@@ -49,12 +47,12 @@ fn rights(operation: &Operation) -> &'static [Right] {
         Operation::Delete { .. } => &[Right::Delete],
         Operation::List(_) => &[Right::List],
         Operation::Changes(_) => WATCH,
-        Operation::Strong(StrongRequest { work, context, .. }) => match work {
+        Operation::Strong(request) => match &request.work {
             Work::Write(write) => {
                 // Whether a condition holds says something about the value.
                 let asks = write.condition != Condition::None
                     || write.fence.is_some()
-                    || context.is_some();
+                    || request.context.is_some();
                 match (&write.change, asks) {
                     // The last member of a set goes with its key. Commands that delete have checked that right before.
                     (Change::Delete, _) if matches!(write.condition, Condition::Unchanged(_)) => {
@@ -196,8 +194,8 @@ impl Guarded {
         match (object(operation), operation) {
             (Some(key), _) => self.may_all(rights(operation), On::Key(key)),
             (None, Operation::Changes(request)) => self.may_watch(&request.bucket, &request.prefix),
-            (None, Operation::List(ListRequest { bucket, members: Some(members), .. })) => {
-                let key = ObjectKey::new(bucket.clone(), members.key.clone());
+            (None, Operation::List(request)) if let Some(members) = &request.members => {
+                let key = ObjectKey::new(request.bucket.clone(), members.key.clone());
                 self.may_all(&[Right::Read], On::Key(&key))
             }
             (None, _) => self.may_all(rights(operation), On::Some(bucket(operation))),
@@ -213,8 +211,9 @@ impl Guarded {
         if let Some(audit) = self.control.audit() {
             audit.operation(&self.caller.load(), self.from, &operation);
         }
-        let Operation::List(request @ ListRequest { members: None, .. }) = &operation else {
-            return self.node.request(operation, timeout);
+        let request = match &operation {
+            Operation::List(request) if request.members.is_none() => request,
+            _ => return self.node.request(operation, timeout),
         };
         let Some(access) = self.enforced() else { return self.node.request(operation, timeout) };
         let caller = self.caller();

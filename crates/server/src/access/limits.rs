@@ -8,9 +8,7 @@ use std::time::{Duration, Instant};
 
 use stator_core::access::{Denied, Limits, UserName};
 use stator_core::object::BucketName;
-use stator_core::protocol::request::{
-    ClientReply, Done, NewValue, Operation, StrongDone, StrongReply, StrongRequest,
-};
+use stator_core::protocol::request::{ClientReply, Done, NewValue, Operation, StrongReply};
 use stator_core::strong::{Change, Condition, Work};
 
 use super::Guarded;
@@ -70,7 +68,9 @@ impl Admission {
         let _permit = throttle.enter(throttle.cost(&operation)).await?;
         self.client.execute(operation, timeout).await.inspect(|done| {
             throttle.record(done);
-            if let Done::Strong(StrongDone { reply: StrongReply::State(state), .. }) = done {
+            if let Done::Strong(done) = done
+                && let StrongReply::State(state) = &done.reply
+            {
                 let bytes = state.value().map_or(0, |value| value.bytes.len() as u64);
                 self.read_bytes.store(bytes, Ordering::Relaxed);
             }
@@ -79,7 +79,8 @@ impl Admission {
 
     /// Whether a write makes the strong key smaller that the request has read, as `SREM` does. A full bucket allows that.
     fn shrinks(&self, operation: &Operation) -> bool {
-        matches!(operation, Operation::Strong(StrongRequest { work: Work::Write(write), .. })
+        let Operation::Strong(request) = operation else { return false };
+        matches!(&request.work, Work::Write(write)
             if matches!(write.condition, Condition::Unchanged(_))
                 && matches!(&write.change, Change::Put(value)
                     if (value.bytes.len() as u64) < self.read_bytes.load(Ordering::Relaxed)))
@@ -111,7 +112,7 @@ fn stored_bytes(operation: &Operation) -> Option<u64> {
     match operation {
         Operation::Put(put) => Some(put.value.bytes() as u64)
             .filter(|bytes| *bytes > 0 || matches!(put.value, NewValue::Value(_))),
-        Operation::Strong(StrongRequest { work: Work::Write(write), .. }) => {
+        Operation::Strong(request) if let Work::Write(write) = &request.work => {
             Some(write.change.bytes()).filter(|bytes| {
                 *bytes > 0 || matches!(write.change, Change::Put(_) | Change::Add { .. })
             })

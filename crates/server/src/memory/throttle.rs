@@ -97,7 +97,7 @@ mod tests {
 
     fn put(bytes: usize) -> Operation {
         let bucket = BucketName::new("carts".into()).expect("a name");
-        Operation::Put(PutRequest {
+        Operation::Put(Box::new(PutRequest {
             key: ObjectKey::new(bucket, Key::new("7".into()).expect("a key")),
             context: None,
             value: NewValue::Value(Value {
@@ -106,7 +106,7 @@ mod tests {
             }),
             quorum: QuorumOptions::default(),
             precedence: Precedence::Newest,
-        })
+        }))
     }
 
     #[tokio::test(start_paused = true)]

@@ -52,7 +52,9 @@ fn having(versions: Vec<Content>) -> std::sync::Arc<Fake> {
     let fake = Fake::administered(administered);
     fake.set_answers(move |operation: &Operation| -> ClientReply {
         match operation {
-            Operation::Get { .. } => Ok(Done::Got(fake::found(fake::state(versions.clone())))),
+            Operation::Get { .. } => {
+                Ok(Done::Got(Box::new(fake::found(fake::state(versions.clone())))))
+            }
             other => Ok(acknowledged(other)),
         }
     });
@@ -68,7 +70,7 @@ async fn send(api: &Api, page: &str, form: &str) -> Answer {
 fn put_request(fake: &Fake) -> PutRequest {
     let last = fake.operations().pop().expect("something was asked");
     let Operation::Put(request) = last else { panic!("{last:?}") };
-    request
+    *request
 }
 
 #[tokio::test]

@@ -13,7 +13,6 @@ use stator_core::object::{
     BucketName, ConflictRule, Content, Key, Metadata, ObjectDigest, ObjectKey, ObjectState,
     Sibling, Value,
 };
-use stator_core::protocol::changes::ChangesPage;
 use stator_core::protocol::query::{self, Answer, Query};
 use stator_core::protocol::request::{
     Answered, ClientReply, Done, GetReply, ListPage, Operation, PutReply, RequestError,
@@ -86,7 +85,7 @@ impl Fake {
     }
 
     pub(crate) fn having(state: ObjectState) -> Arc<Self> {
-        Self::answering(move |_| Ok(Done::Got(found(state.clone()))))
+        Self::answering(move |_| Ok(Done::Got(Box::new(found(state.clone())))))
     }
 
     pub(crate) fn administered(
@@ -253,14 +252,14 @@ pub(crate) const SEALED: &str = "__5jb250ZXh0";
 pub(crate) fn acknowledged(operation: &Operation) -> Done {
     let answered = Answered { primaries: 2, fallbacks: 1, durable: 3, wanted: 3, existing: 3 };
     match operation {
-        Operation::Get { .. } => Done::Got(GetReply {
+        Operation::Get { .. } => Done::Got(Box::new(GetReply {
             state: ObjectState::default(),
             context: None,
             digest: ObjectDigest::new([0; 16]),
             answered: Answered { durable: 0, ..answered },
             round: stator_core::protocol::collect::CollectRound(0),
-        }),
-        Operation::Changes(_) => Done::Changes(ChangesPage::default()),
+        })),
+        Operation::Changes(_) => Done::Changes(Box::default()),
         Operation::List(_) => Done::Listed(ListPage::default()),
         _ => Done::Written(PutReply { context: sealed(), answered, versions: None, row: None }),
     }

@@ -67,7 +67,7 @@ async fn fewer_replicas_than_wanted_are_told() {
     let fake = Fake::answering(|_| {
         let mut reply = found(state([value(b"v")]));
         reply.answered = Answered { primaries: 1, wanted: 3, existing: 1, ..Answered::default() };
-        Ok(Done::Got(reply))
+        Ok(Done::Got(Box::new(reply)))
     });
     let answer = Api::open(fake).await.get("/v1/kv/b/k").await;
     let told = "answered=1; primaries=1; fallbacks=0; n=1; wanted=3";

@@ -15,7 +15,7 @@ use crate::fake::{Fake, ME, SEALED, key, sealed, state};
 
 fn only_put(fake: &Fake) -> PutRequest {
     match &fake.operations()[..] {
-        [Operation::Put(request)] => request.clone(),
+        [Operation::Put(request)] => *request.clone(),
         other => panic!("one put was expected: {other:?}"),
     }
 }

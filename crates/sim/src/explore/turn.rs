@@ -146,13 +146,13 @@ impl Cluster {
         let operation = match step {
             Step::Get(_) => Operation::Get { key, quorum },
             Step::Delete(_) => Operation::Delete { key, quorum },
-            Step::PutBlindly(_) | Step::PutOver(_) => Operation::Put(PutRequest {
+            Step::PutBlindly(_) | Step::PutOver(_) => Operation::Put(Box::new(PutRequest {
                 key,
                 context: held.as_ref().map(|held| held.context.clone()),
                 value: payload(call, VALUE_LEN),
                 quorum,
                 precedence: Precedence::Newest,
-            }),
+            })),
         };
         let seen = held.map_or_else(Seen::default, |held| held.seen);
         self.note(|| format!("client {client} calls n{}: #{} {step:?}", node + 1, call.0));

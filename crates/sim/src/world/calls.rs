@@ -100,13 +100,13 @@ impl World {
         };
         (
             call,
-            Operation::Put(PutRequest {
+            Operation::Put(Box::new(PutRequest {
                 key,
                 context,
                 value,
                 quorum,
                 precedence: Precedence::Newest,
-            }),
+            })),
         )
     }
 

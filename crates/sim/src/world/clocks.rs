@@ -81,7 +81,7 @@ impl World {
     pub(super) fn judge_proposals(&mut self, node: usize, effects: &[Effect]) {
         for effect in effects {
             if let Effect::Send { message: ShardMessage::AskStrong { question, .. }, .. } = effect
-                && let Question::Accept { state, .. } = question
+                && let Question::Accept { state, .. } = &**question
             {
                 self.judge_time(node, state.written);
             }

@@ -79,9 +79,9 @@ impl World {
     }
 }
 
-const fn page_in(message: &ShardMessage) -> Option<&ChangesPage> {
+fn page_in(message: &ShardMessage) -> Option<&ChangesPage> {
     let ShardMessage::ChangesAnswered { page, .. } = message else { return None };
-    page.as_ref()
+    page.as_deref()
 }
 
 /// The row of the entry that a change of the store adds to a log.

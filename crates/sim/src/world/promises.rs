@@ -44,7 +44,7 @@ impl World {
                 continue;
             };
             let proposal = self.promises.in_flight.remove(&(at, *request, *number));
-            let (Some(proposal), Ok(Answer::Has { .. } | Answer::Accepted)) = (proposal, answer)
+            let (Some(proposal), Ok(Answer::Has { .. } | Answer::Accepted)) = (proposal, &**answer)
             else {
                 continue;
             };
@@ -52,7 +52,7 @@ impl World {
                 self.amiss(at.node, "agreed to a ballot below one that it had promised");
             }
             let (_, _, key) = &proposal.owner;
-            if *answer == Ok(Answer::Accepted)
+            if **answer == Ok(Answer::Accepted)
                 && durable_strong(&self.nodes[at.node].disk, key)
                     .is_none_or(|state| state.ballot < proposal.ballot)
             {
@@ -88,7 +88,7 @@ impl Promises {
         let ShardMessage::AskStrong { request, number, epoch, key, question, .. } = message else {
             return;
         };
-        let (ballot, next) = match question {
+        let (ballot, next) = match &**question {
             Question::Prepare(ballot) => (*ballot, *ballot),
             Question::Accept { state, next } => (state.ballot, *next),
             Question::Read | Question::ReadBallot | Question::Copy(_) => return,

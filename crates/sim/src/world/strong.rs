@@ -223,8 +223,11 @@ impl World {
             let key = self.strong.keys[self.history.strong.calls[request.call].key].clone();
             let shard = self.layout.shard_of(node, &key);
             let deadline = Deadline::after(self.nodes[node].now(self.now).instant, request.timeout);
-            let operation =
-                Operation::Strong(StrongRequest { key, work: request.work.clone(), context: None });
+            let operation = Operation::Strong(Box::new(StrongRequest {
+                key,
+                work: request.work.clone(),
+                context: None,
+            }));
             let id = ClientRequestId(FIRST + number);
             let input = Input::Client(ClientRequest { id, operation, deadline });
             let at = self.nodes[node].process();

@@ -166,7 +166,7 @@ impl Run<'_> {
         };
         let call = number * 2;
         self.trials.insert(call, Trial { cell, writer });
-        cluster.call(writer, at, call, Operation::Put(order));
+        cluster.call(writer, at, call, Operation::Put(Box::new(order)));
     }
 
     fn pass(&mut self, until: Instant, cluster: &mut Cluster) {

@@ -68,7 +68,7 @@ impl TryFrom<Changes> for ShardMessage {
             checkpoint: message.checkpoint.map(Into::into),
             may_resume: message.may_resume,
         };
-        Ok(Self::Changes { request: RequestId::from_bits(message.request), asked })
+        Ok(Self::Changes { request: RequestId::from_bits(message.request), asked: Box::new(asked) })
     }
 }
 
@@ -99,7 +99,10 @@ impl TryFrom<ChangesAnswered> for ShardMessage {
 
     fn try_from(message: ChangesAnswered) -> Result<Self, WireError> {
         let page = message.page.map(page).transpose()?;
-        Ok(Self::ChangesAnswered { request: RequestId::from_bits(message.request), page })
+        Ok(Self::ChangesAnswered {
+            request: RequestId::from_bits(message.request),
+            page: page.map(Box::new),
+        })
     }
 }
 

@@ -56,7 +56,7 @@ impl StrongKeys {
             epoch,
             round,
             key: key.clone(),
-            question: strong::Question::ReadBallot,
+            question: Box::new(strong::Question::ReadBallot),
         };
         turn.send(other, message);
         let at = turn.peers.all_slow_at((turn.now.instant, RequestKind::Read), [other].into_iter());

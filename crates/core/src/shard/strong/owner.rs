@@ -114,7 +114,10 @@ impl StrongKeys {
             return self.on_answer(request, node, number, answer, host);
         }
         let mark = host.mark_for(node);
-        host.turn().send(node, ShardMessage::StrongAnswered { request, number, answer, mark });
+        host.turn().send(
+            node,
+            ShardMessage::StrongAnswered { request, number, answer: Box::new(answer), mark },
+        );
     }
 
     /// Writes a higher ceiling. Until it is on disk, nothing above the present one is promised.

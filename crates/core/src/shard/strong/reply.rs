@@ -59,7 +59,8 @@ impl Call {
             Origin::Client(request, form) => (request, form),
             Origin::Task(task) => return host.tell_task(task, Event::Decided(result.is_ok())),
             Origin::Forwarded { node, request } => {
-                return turn.send(node, ShardMessage::StrongReplied { request, result });
+                return turn
+                    .send(node, ShardMessage::StrongReplied { request, result: Box::new(result) });
             }
             Origin::ForwardedPut { node, request } => {
                 let answered = answered(turn.view, &key);
@@ -73,9 +74,9 @@ impl Call {
         let reply: ClientReply = result.and_then(|reply| match form {
             Form::StrongRead | Form::StrongWrite => {
                 let context = seal_version(&key, version_of(&reply), &turn);
-                Ok(Done::Strong(StrongDone { reply, context, answered }))
+                Ok(Done::Strong(Box::new(StrongDone { reply, context, answered })))
             }
-            Form::Get => Ok(Done::Got(get_reply(&key, reply, answered, &turn))),
+            Form::Get => Ok(Done::Got(Box::new(get_reply(&key, reply, answered, &turn)))),
             Form::Put => put_reply(&key, &reply, answered, &turn).map(Done::Written),
         });
         let is_read = matches!(form, Form::Get | Form::StrongRead);

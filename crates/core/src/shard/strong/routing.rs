@@ -68,7 +68,7 @@ impl StrongKeys {
             let message = ShardMessage::ForwardStrong {
                 request: info.id,
                 ring: turn.view.epoch(partition_of(turn.view, key)).ring,
-                asked: StrongRequest { key: key.clone(), work: work.clone(), context: None },
+                asked: Box::new(StrongRequest { key: key.clone(), work: work.clone(), context: None }),
                 remaining: info.deadline.remaining(now),
                 expires: turn.peers.probes.deadline_at(to, info.deadline),
             };

@@ -154,7 +154,7 @@ impl Rig {
                     quorum: quorum(options),
                     members: None,
                 };
-                self.ask(node(at), Operation::List(asked), options);
+                self.ask(node(at), Operation::List(Box::new(asked)), options);
             }
             ["deliver", link @ ..] => self.deliver(link.first().copied()),
             ["drop", link] => {
@@ -319,7 +319,7 @@ impl Rig {
             quorum: quorum(options),
             precedence: Precedence::Newest,
         };
-        self.ask(at, Operation::Put(request), options);
+        self.ask(at, Operation::Put(Box::new(request)), options);
     }
 
     fn ask(&mut self, at: NodeId, operation: Operation, options: &[&str]) {
@@ -626,7 +626,7 @@ fn brief(message: &ShardMessage) -> String {
         ShardMessage::Listed { page, .. } => {
             format!("{} keys", page.as_ref().map_or(0, |page| page.entries.len()))
         }
-        ShardMessage::AskStrong { question, .. } => match question {
+        ShardMessage::AskStrong { question, .. } => match &**question {
             Question::Read => "what do you have on disk?".to_owned(),
             Question::ReadBallot => "which ballot do you have on disk?".to_owned(),
             Question::Prepare(ballot) => format!("prepare {}", ballot.round),
@@ -635,7 +635,7 @@ fn brief(message: &ShardMessage) -> String {
             }
             Question::Copy(state) => format!("copy {}", strong(state)),
         },
-        ShardMessage::StrongAnswered { answer, .. } => match answer {
+        ShardMessage::StrongAnswered { answer, .. } => match &**answer {
             Ok(Answer::Has { state, is_durable: true }) => format!("{} on disk", strong(state)),
             Ok(Answer::Has { state, is_durable: false }) => strong(state),
             Ok(Answer::At(ballot)) => format!("ballot {}", ballot.round),
@@ -644,7 +644,7 @@ fn brief(message: &ShardMessage) -> String {
             Err(at) => format!("you are behind: {:?} of ring {}", at.level, at.ring.0),
         },
         ShardMessage::ForwardStrong { .. } => "propose this".to_owned(),
-        ShardMessage::StrongReplied { result, .. } => match result {
+        ShardMessage::StrongReplied { result, .. } => match &**result {
             Ok(StrongReply::State(state)) => format!("it is {}", strong(state)),
             other => format!("{other:?}"),
         },

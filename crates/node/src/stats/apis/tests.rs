@@ -37,16 +37,23 @@ fn got(versions: impl IntoIterator<Item = Content>) -> GetReply {
 #[test]
 fn what_a_get_found_is_told_as_clients_see_it() {
     let of = |reply| RequestOutcome::of(&Ok(Done::Got(reply)), NOW);
-    assert_eq!(of(got([])), RequestOutcome::NotFound);
-    assert_eq!(of(got([Content::Tombstone])), RequestOutcome::NotFound);
-    assert_eq!(of(got([value("milk", Some(NOW))])), RequestOutcome::NotFound, "it has expired");
-    assert_eq!(of(got([value("milk", None), Content::Tombstone])), RequestOutcome::Done);
+    assert_eq!(of(Box::new(got([]))), RequestOutcome::NotFound);
+    assert_eq!(of(Box::new(got([Content::Tombstone]))), RequestOutcome::NotFound);
     assert_eq!(
-        of(got([value("milk", None), value("milk", None)])),
+        of(Box::new(got([value("milk", Some(NOW))]))),
+        RequestOutcome::NotFound,
+        "it has expired"
+    );
+    assert_eq!(of(Box::new(got([value("milk", None), Content::Tombstone]))), RequestOutcome::Done);
+    assert_eq!(
+        of(Box::new(got([value("milk", None), value("milk", None)]))),
         RequestOutcome::Done,
         "a repeated put"
     );
-    assert_eq!(of(got([value("milk", None), value("eggs", None)])), RequestOutcome::Conflict);
+    assert_eq!(
+        of(Box::new(got([value("milk", None), value("eggs", None)]))),
+        RequestOutcome::Conflict
+    );
 }
 
 #[test]

@@ -37,7 +37,7 @@ pub(super) async fn measure(
     let (mut bytes, timeout) = (0, front.config.request_timeout);
     // A client that may list the key learns its size, even without the right to read the members.
     while let Ok(Done::Listed(page)) =
-        front.unguarded.request(Operation::List(request.clone()), timeout).await
+        front.unguarded.request(Operation::List(Box::new(request.clone())), timeout).await
     {
         bytes += page.entries.iter().map(|row| row.key.counted_bytes() + row.bytes).sum::<u64>();
         request.after = page.next;

@@ -85,15 +85,14 @@ async fn writes_come_to_the_node_as_they_are_and_values_expire_as_they_should() 
 
     let operations = fake.operations();
     assert!(
-        matches!(&operations[0], Operation::Put(put) if *put == request("alice", value(b"apple")))
+        matches!(&operations[0], Operation::Put(put) if **put == request("alice", value(b"apple")))
     );
     assert!(
         matches!(&operations[1], Operation::Put(put) if put.value == Content::Tombstone.into())
     );
     assert!(matches!(&operations[2], Operation::Delete { key, .. } if *key == name));
-    let Operation::Put(PutRequest { value: NewValue::Value(pear), .. }) = &operations[3] else {
-        panic!("{operations:?}")
-    };
+    let Operation::Put(put) = &operations[3] else { panic!("{operations:?}") };
+    let NewValue::Value(pear) = &put.value else { panic!("{operations:?}") };
     assert!(pear.metadata.expires_at.is_some(), "its time to live became a moment");
     api.close().await;
 }

@@ -29,8 +29,8 @@ fn behind(at_all: Result<GetReply, RequestError>) -> (Arc<Fake>, Arc<AtomicUsize
         let Operation::Get { quorum, .. } = operation else { panic!("{operation:?}") };
         counted.fetch_add(1, Ordering::Relaxed);
         match quorum.r {
-            Some(Level::All) => at_all.clone().map(Done::Got),
-            _ => Ok(Done::Got(found(state([value(b"old")])))),
+            Some(Level::All) => at_all.clone().map(|reply| Done::Got(Box::new(reply))),
+            _ => Ok(Done::Got(Box::new(found(state([value(b"old")]))))),
         }
     });
     (fake, reads)

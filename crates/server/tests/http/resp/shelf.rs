@@ -48,13 +48,13 @@ impl Shelf {
         match operation {
             Operation::Get { key, .. } => {
                 let state = self.objects.get(key).cloned().unwrap_or_default();
-                Done::Got(GetReply {
+                Done::Got(Box::new(GetReply {
                     context: (!state.is_unwritten()).then(sealed),
                     state,
                     digest: ObjectDigest::new([0; 16]),
                     answered: Answered::default(),
                     round: stator_core::protocol::collect::CollectRound(0),
-                })
+                }))
             }
             Operation::Put(request) => match &request.value {
                 NewValue::Value(value) => self.write(&request.key, Content::Value(value.clone())),

@@ -69,7 +69,7 @@ impl TryFrom<ShardFrame> for ShardMessage {
             ShardKind::ForwardPut(message) => Self::ForwardPut {
                 request: RequestId::from_bits(message.request),
                 ring: RingVersion(message.ring),
-                asked: required("forward_put.asked", message.asked)?.try_into()?,
+                asked: Box::new(required("forward_put.asked", message.asked)?.try_into()?),
                 remaining: required("forward_put.remaining", message.remaining)?
                     .duration("forward_put.remaining")?,
                 expires: message.expires.map(Into::into),
@@ -84,7 +84,7 @@ impl TryFrom<ShardFrame> for ShardMessage {
             ShardKind::List(message) => Self::List {
                 request: RequestId::from_bits(message.request),
                 epoch: epoch(message.ring, message.level)?,
-                asked: required("list.asked", message.asked)?.try_into()?,
+                asked: Box::new(required("list.asked", message.asked)?.try_into()?),
             },
             ShardKind::Listed(message) => Self::Listed {
                 request: RequestId::from_bits(message.request),

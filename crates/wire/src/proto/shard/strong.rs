@@ -148,10 +148,10 @@ impl TryFrom<AskStrong> for ShardMessage {
             epoch: epoch(message.ring, message.level)?,
             round: CollectRound(message.round),
             key: object_key("ask_strong.key", (message.bucket, message.key))?,
-            question: question(
+            question: Box::new(question(
                 known("ask_strong.question", message.question)?,
                 message.legacy.as_ref(),
-            )?,
+            )?),
         })
     }
 }
@@ -203,14 +203,14 @@ impl TryFrom<StrongAnswered> for ShardMessage {
             request: RequestId::from_bits(message.request),
             number: message.number,
             mark: mark(message.mark),
-            answer: match known("strong_answered.answer", message.answer)? {
+            answer: Box::new(match known("strong_answered.answer", message.answer)? {
                 AnswerKind::Durable(bytes) => Ok(has(&bytes, true)?),
                 AnswerKind::Received(bytes) => Ok(has(&bytes, false)?),
                 AnswerKind::At(ballot) => Ok(Answer::At(ballot.into())),
                 AnswerKind::Accepted(()) => Ok(Answer::Accepted),
                 AnswerKind::Outbid(ballot) => Ok(Answer::Outbid(ballot.into())),
                 AnswerKind::Behind(behind) => Err(epoch(behind.ring, behind.level)?),
-            },
+            }),
         })
     }
 }
@@ -326,11 +326,11 @@ impl TryFrom<ForwardStrong> for ShardMessage {
         Ok(Self::ForwardStrong {
             request: RequestId::from_bits(message.request),
             ring: RingVersion(message.ring),
-            asked: StrongRequest {
+            asked: Box::new(StrongRequest {
                 key,
                 work: write.map_or(Work::Read, Work::Write),
                 context: None,
-            },
+            }),
             remaining: required("forward_strong.remaining", message.remaining)?
                 .duration("forward_strong.remaining")?,
             expires: message.expires.map(Into::into),
@@ -393,6 +393,6 @@ impl TryFrom<StrongReplied> for ShardMessage {
             }
             ResultKind::Failed(error) => Err(error.try_into()?),
         };
-        Ok(Self::StrongReplied { request, result })
+        Ok(Self::StrongReplied { request, result: Box::new(result) })
     }
 }

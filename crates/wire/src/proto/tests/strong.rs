@@ -144,12 +144,19 @@ pub(super) fn message() -> BoxedStrategy<ShardMessage> {
         (heading, values::object_key(), question()).prop_map(
             |((request, number, epoch, round), key, question)| {
                 let round = CollectRound(round);
-                ShardMessage::AskStrong { request, number, epoch, round, key, question }
+                ShardMessage::AskStrong {
+                    request,
+                    number,
+                    epoch,
+                    round,
+                    key,
+                    question: Box::new(question),
+                }
             }
         ),
         (request(), any::<u64>(), answered, values::mark()).prop_map(
             |(request, number, answer, mark)| {
-                ShardMessage::StrongAnswered { request, number, answer, mark }
+                ShardMessage::StrongAnswered { request, number, answer: Box::new(answer), mark }
             }
         ),
         (
@@ -162,10 +169,18 @@ pub(super) fn message() -> BoxedStrategy<ShardMessage> {
         )
             .prop_map(|(request, ring, key, work, remaining, expires)| {
                 let asked = StrongRequest { key, work, context: None };
-                ShardMessage::ForwardStrong { request, ring, asked, remaining, expires }
+                ShardMessage::ForwardStrong {
+                    request,
+                    ring,
+                    asked: Box::new(asked),
+                    remaining,
+                    expires,
+                }
             }),
-        (request(), result)
-            .prop_map(|(request, result)| ShardMessage::StrongReplied { request, result }),
+        (request(), result).prop_map(|(request, result)| ShardMessage::StrongReplied {
+            request,
+            result: Box::new(result)
+        }),
     ]
     .boxed()
 }

@@ -456,14 +456,15 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
                 expires,
                 request,
                 ring,
-                asked,
+                asked: Box::new(asked),
                 remaining,
             }
         ),
         (request(), put_result)
             .prop_map(|(request, result)| ShardMessage::PutAnswered { request, result }),
-        (request(), epoch(), list_request())
-            .prop_map(|(request, epoch, asked)| ShardMessage::List { request, epoch, asked }),
+        (request(), epoch(), list_request()).prop_map(|(request, epoch, asked)| {
+            ShardMessage::List { request, epoch, asked: Box::new(asked) }
+        }),
         (request(), option::of(list_page()))
             .prop_map(|(request, page)| ShardMessage::Listed { request, page }),
         super::strong::message(),
@@ -522,9 +523,12 @@ fn changes_message() -> BoxedStrategy<ShardMessage> {
             }
         });
     prop_oneof![
-        (request(), asked).prop_map(|(request, asked)| ShardMessage::Changes { request, asked }),
-        (request(), option::of(page))
-            .prop_map(|(request, page)| ShardMessage::ChangesAnswered { request, page }),
+        (request(), asked)
+            .prop_map(|(request, asked)| ShardMessage::Changes { request, asked: Box::new(asked) }),
+        (request(), option::of(page)).prop_map(|(request, page)| ShardMessage::ChangesAnswered {
+            request,
+            page: page.map(Box::new)
+        }),
     ]
     .boxed()
 }
