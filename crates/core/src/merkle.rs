@@ -12,7 +12,7 @@
 
 use std::fmt;
 
-use crate::object::{ObjectDigest, ObjectKey};
+use crate::object::{ObjectDigest, ObjectKey, hash_with_name};
 use crate::token::{PartitionCount, Token};
 
 /// The number of branches under the root, and of leaves under each branch.
@@ -29,17 +29,8 @@ pub struct TreeSum(u128);
 impl TreeSum {
     /// What one object adds to the sum.
     pub fn of(key: &ObjectKey, digest: ObjectDigest) -> Self {
-        let (bucket, name) = key.spelling();
-        let mut hasher = blake3::Hasher::new();
-        hasher.update(&(bucket.len() as u64).to_be_bytes()).update(bucket);
-        hasher.update(&(name.len() as u64).to_be_bytes()).update(name);
-        hasher.update(digest.as_bytes());
-        let (cut, _) = hasher
-            .finalize()
-            .as_bytes()
-            .split_first_chunk::<16>()
-            .map(|(cut, rest)| (*cut, rest.len()))
-            .expect("a BLAKE3 hash has 32 bytes");
+        let mut cut = [0; 16];
+        cut.copy_from_slice(&hash_with_name(None, key, digest.as_bytes()).as_bytes()[..16]);
         Self(u128::from_be_bytes(cut))
     }
 

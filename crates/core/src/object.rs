@@ -20,6 +20,7 @@ mod strong;
 pub use amount::Amount;
 pub use codec::FORMAT;
 pub use digest::ObjectDigest;
+pub(crate) use digest::hash_with_name;
 pub use entry::{Cell, Entry, Slot, Step, Writer};
 pub use fields::DecodeError;
 pub use name::{BucketName, Container, Key, NameError, ObjectKey};

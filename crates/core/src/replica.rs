@@ -140,6 +140,7 @@ impl Replica {
         let mut batch = Batch::new();
         let digest = after.map(|(encoded, _)| encoded.digest());
         let place = self.trees.place_of(key);
+        let mut sum = None;
         if let Some((partition, leaf)) = place {
             self.unsave_tree(partition, &mut batch);
             let counted = Counts::before(key, before);
@@ -148,6 +149,7 @@ impl Replica {
                     let bytes = encoded.as_bytes().len() as u64;
                     Counts::of(key, digest, Stored::object(state.count_different_values(), bytes))
                 });
+            sum = Some(counts.sum);
             let bucket = self.trees.buckets.number_of(key.bucket());
             let kept = self.trees.kept.get_mut(&partition);
             for kept in kept.into_iter().chain(self.scrub.tree_with(partition, &at)) {
@@ -157,7 +159,7 @@ impl Replica {
         if let Some(((encoded, state), digest)) = after.zip(digest) {
             let record = encode_record(&at, key, encoded);
             batch.put(Keyspace::Objects, at.as_bytes().clone(), record);
-            self.cache.insert(&at, encoded, digest, || Some(state.clone().outline()));
+            self.cache.insert(&at, encoded, (digest, sum), || Some(state.clone().outline()));
             self.quarantine.written(&at, state);
         } else {
             batch.delete(Keyspace::Objects, at.as_bytes().clone());

@@ -23,6 +23,7 @@ use crate::replica::Replica;
 use crate::replica::readable::Readable;
 use crate::ring::view::View;
 use crate::time::{Deadline, Instant, Now};
+use crate::token::Partition;
 
 /// A node that notices a deadline this much late was suspended or starved of CPU time.
 pub(crate) const STOOD_STILL: Duration = Duration::from_millis(250);
@@ -90,17 +91,34 @@ impl Turn<'_> {
         self.stored_state(key)
     }
 
+    /// [`Self::readable_state`] with its digest, which the cache usually knows.
+    pub fn readable_with_digest(
+        &mut self,
+        key: &ObjectKey,
+    ) -> Result<(Option<(ObjectDigest, EncodedState)>, CollectRound), CantTell> {
+        let Some(partition) = self.readable_partition(key) else {
+            let (state, round) = self.readable_state(key)?;
+            return Ok((state.map(|state| (state.digest(), state)), round));
+        };
+        let found = self.replica.read_with_digest(key, self.store, self.out);
+        Ok((found.map_err(|_| CantTell)?, self.replica.rounds.of(partition)))
+    }
+
+    /// The key's partition, if this node has a readable replica of it.
+    fn readable_partition(&self, key: &ObjectKey) -> Option<Partition> {
+        let partition = self.view.ring.as_ref()?.partition_of(key.token());
+        (self.view.is_replica(partition) && self.readable.contains(partition)).then_some(partition)
+    }
+
     /// The digest of [`Self::readable_state`], if possible without reading the state.
     pub fn readable_digest(
         &mut self,
         key: &ObjectKey,
     ) -> Result<(Option<ObjectDigest>, CollectRound), CantTell> {
-        let Some(ring) = &self.view.ring else { return Err(CantTell) };
-        let partition = ring.partition_of(key.token());
-        if !self.view.is_replica(partition) || !self.readable.contains(partition) {
+        let Some(partition) = self.readable_partition(key) else {
             let (state, round) = self.readable_state(key)?;
             return Ok((state.as_ref().map(EncodedState::digest), round));
-        }
+        };
         let digest = self.replica.read_digest(key, self.store, self.out).map_err(|_| CantTell)?;
         Ok((digest, self.replica.rounds.of(partition)))
     }
@@ -238,7 +256,6 @@ impl Turn<'_> {
 pub struct CantTell;
 
 /// Something that happened to a request or to a background task. Each handles the events that concern it.
-#[expect(clippy::large_enum_variant, reason = "an event lives for one step and is never stored")]
 #[derive(Clone, Debug)]
 pub enum Event {
     /// A peer has answered.

@@ -172,10 +172,10 @@ impl Get {
 
     fn read_here(&mut self, turn: &mut Turn<'_>) {
         turn.advance_round(&self.key, self.at_least);
-        match turn.readable_state(&self.key) {
+        match turn.readable_with_digest(&self.key) {
             Ok((state, round)) => {
                 self.note_round(round);
-                self.hear(turn.view.me, (round, ReadAnswer::State(state)));
+                self.replies.hear(turn.view.me, round, Heard::State(state));
             }
             Err(CantTell) => self.tally.failed(turn.view.me),
         }

@@ -12,6 +12,7 @@ use std::fmt;
 
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::name::ObjectKey;
 use super::strong::StrongState;
 
 /// A 128-bit digest of a state's canonical encoding: equal digests mean equal states.
@@ -46,6 +47,29 @@ impl ObjectDigest {
     pub const fn as_bytes(&self) -> &[u8; 16] {
         &self.0
     }
+}
+
+/// BLAKE3 over both parts of a name, each after its length, and then `rest`. With a key, this is a MAC.
+pub(crate) fn hash_with_name(
+    key: Option<&[u8; 32]>,
+    name: &ObjectKey,
+    rest: &[u8],
+) -> blake3::Hash {
+    let hash = |input: &[u8]| match key {
+        Some(key) => blake3::keyed_hash(key, input),
+        None => blake3::hash(input),
+    };
+    let (first, second) = name.spelling();
+    let [first_len, second_len] = [first, second].map(|part| (part.len() as u64).to_be_bytes());
+    let parts: [&[u8]; 5] = [&first_len, first, &second_len, second, rest];
+    // For a short input, a `Hasher` costs as much again as the hash itself.
+    let (mut input, mut len) = ([0; 128], 0);
+    for part in parts {
+        let Some(room) = input.get_mut(len..len + part.len()) else { return hash(&parts.concat()) };
+        room.copy_from_slice(part);
+        len += part.len();
+    }
+    hash(&input[..len])
 }
 
 /// An encoding in which hashes replace the bytes of values. None if its structure is wrong, or that of a strong key.

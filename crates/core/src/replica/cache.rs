@@ -16,6 +16,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::StoreKey;
+use crate::merkle::TreeSum;
 use crate::object::{ObjectDigest, ObjectState};
 use crate::protocol::message::EncodedState;
 use crate::protocol::status::CacheCounts;
@@ -33,13 +34,28 @@ const MOST_PARTS: u64 = 256;
 /// What the cache knows of an object before a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Cached {
+    pub(super) summary: Summary,
+    /// The state without the contents of its siblings.
+    pub(super) versions: ObjectState,
+}
+
+/// Enough of a state to take it out of its tree and its bucket's size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Summary {
     pub(super) digest: ObjectDigest,
+    /// What the object adds to its tree, if a write has computed that.
+    pub(super) sum: Option<TreeSum>,
     /// The size of the encoded state.
     pub(super) len: u64,
     /// How many different values the state has.
     pub(super) values: u32,
-    /// The state without the contents of its siblings.
-    pub(super) versions: ObjectState,
+}
+
+impl Summary {
+    fn of(Header { digest, sum, len }: Header, kept: &[u8]) -> Option<Self> {
+        let sum = (sum != TreeSum::default()).then_some(sum);
+        Some(Self { digest, sum, len: len.into(), values: ObjectState::values_in(kept).ok()? })
+    }
 }
 
 /// The cache of one shard. Each row keeps a whole encoded state or, if that is large, only its encoded
@@ -62,21 +78,25 @@ impl ObjectCache {
 
     /// What a write needs of the object's state; none if it is not cached or can't be decoded.
     pub(super) fn versions(&mut self, at: &StoreKey) -> Option<Cached> {
-        let (Header { digest, len }, kept) = self.get(at)?;
+        let (header, kept) = self.get(at)?;
         let versions = ObjectState::decode_versions(kept).ok()?;
-        let values = ObjectState::values_in(kept).ok()?;
-        Some(Cached { digest, len: len.into(), values, versions })
+        Some(Cached { summary: Summary::of(header, kept)?, versions })
+    }
+
+    pub(super) fn summary(&mut self, at: &StoreKey) -> Option<Summary> {
+        let (header, kept) = self.get(at)?;
+        Summary::of(header, kept)
     }
 
     pub(super) fn digest(&mut self, at: &StoreKey) -> Option<ObjectDigest> {
         Some(self.get(at)?.0.digest)
     }
 
-    /// The whole state; none if at most its outline is cached.
-    pub(super) fn state(&mut self, at: &StoreKey) -> Option<EncodedState> {
+    /// The whole state and its digest; none if at most its outline is cached.
+    pub(super) fn state(&mut self, at: &StoreKey) -> Option<(EncodedState, ObjectDigest)> {
         let (header, kept) = self.get(at)?;
         let is_whole = header.len as usize <= WHOLE_BYTES;
-        is_whole.then(|| EncodedState::from_bytes(Bytes::copy_from_slice(kept)))
+        is_whole.then(|| (EncodedState::from_bytes(Bytes::copy_from_slice(kept)), header.digest))
     }
 
     fn get(&mut self, at: &StoreKey) -> Option<(Header, &[u8])> {
@@ -91,12 +111,12 @@ impl ObjectCache {
         &mut self,
         at: &StoreKey,
         encoded: &EncodedState,
-        digest: ObjectDigest,
+        (digest, sum): (ObjectDigest, Option<TreeSum>),
         outline: impl FnOnce() -> Option<ObjectState>,
     ) {
         let (part, hash) = self.place(at);
         let (part, whole) = (&mut self.parts[part], encoded.as_bytes());
-        let header = Header { digest, len: whole.len() as u32 };
+        let header = Header { digest, sum: sum.unwrap_or_default(), len: whole.len() as u32 };
         if whole.len() <= WHOLE_BYTES {
             part.insert(hash, at.as_bytes(), header, whole);
         } else if let Some(outline) = outline() {

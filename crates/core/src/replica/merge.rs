@@ -133,6 +133,7 @@ fn merged(
             let encoded = EncodedState::of(&state);
             Ok(if encoded == *ours { Merged::Ours } else { Merged::Both(encoded, state) })
         }
+        Before::Replaced(_) => Ok(Merged::Unclear),
         Before::Cached(cached) => {
             let ours = &cached.versions;
             Ok(if ours.supersedes(their_state) {

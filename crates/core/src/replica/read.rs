@@ -21,6 +21,27 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Option<EncodedState>, Unreadable> {
+        Ok(self.find(key, store, out)?.map(|(state, _)| state))
+    }
+
+    /// The same with the state's digest.
+    pub fn read_with_digest(
+        &mut self,
+        key: &ObjectKey,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Result<Option<(ObjectDigest, EncodedState)>, Unreadable> {
+        let found = self.find(key, store, out)?;
+        Ok(found.map(|(state, digest)| (digest.unwrap_or_else(|| state.digest()), state)))
+    }
+
+    /// A state, and its digest if that is known without hashing it again.
+    fn find(
+        &mut self,
+        key: &ObjectKey,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Result<Option<(EncodedState, Option<ObjectDigest>)>, Unreadable> {
         let at = StoreKey::of(key);
         if self.quarantine.holds(&at) {
             self.learn_name(&at, key, out);
@@ -29,18 +50,16 @@ impl Replica {
             ));
         }
         if let Some((_, pending)) = self.buffer.get(at.as_bytes()) {
-            return Ok(pending.clone());
+            return Ok(pending.clone().map(|state| (state, None)));
         }
-        if let Some(state) = self.cache.state(&at) {
-            return Ok(Some(state));
+        if let Some((state, digest)) = self.cache.state(&at) {
+            return Ok(Some((state, Some(digest))));
         }
         match self.stored(&at, store) {
-            Ok(state) => {
-                if let Some(state) = &state {
-                    self.remember(&at, key, state);
-                }
-                Ok(state)
-            }
+            Ok(state) => Ok(state.map(|state| {
+                let digest = self.remember(&at, key, &state);
+                (state, digest)
+            })),
             Err(Failed::Engine(unreadable)) => Err(unreadable),
             Err(Failed::Damaged(damaged)) => {
                 self.set_aside(&at, key, &damaged, out);
@@ -49,14 +68,19 @@ impl Replica {
         }
     }
 
-    /// Caches a state that was read from the store. Partitions that this node no longer owns are left out,
+    /// Caches a state that was read from the store, and returns its digest. Partitions that this node no longer owns are left out,
     /// since their objects may be about to be deleted ([`Self::forget`]).
-    fn remember(&mut self, at: &StoreKey, key: &ObjectKey, encoded: &EncodedState) {
-        if self.trees.place_of(key).is_none() {
-            return;
-        }
+    fn remember(
+        &mut self,
+        at: &StoreKey,
+        key: &ObjectKey,
+        encoded: &EncodedState,
+    ) -> Option<ObjectDigest> {
+        self.trees.place_of(key)?;
+        let digest = encoded.digest();
         let outline = || Some(encoded.decode().ok()?.outline());
-        self.cache.insert(at, encoded, encoded.digest(), outline);
+        self.cache.insert(at, encoded, (digest, None), outline);
+        Some(digest)
     }
 
     /// The digest of the state that [`Self::read`] would return, for readers that need nothing else.
@@ -73,7 +97,7 @@ impl Replica {
         {
             return Ok(Some(digest));
         }
-        Ok(self.read(key, store, out)?.map(|state| state.digest()))
+        Ok(self.read_with_digest(key, store, out)?.map(|(digest, _)| digest))
     }
 
     /// The state in the store, without regard to writes that are under way.
@@ -107,6 +131,23 @@ impl Replica {
         self.whole_before_write(at, key, store, out)
     }
 
+    /// Like [`Self::before_write`], for a write that doesn't depend on the stored versions.
+    pub(super) fn before_replacing(
+        &mut self,
+        at: &StoreKey,
+        key: &ObjectKey,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Result<Before, Unreadable> {
+        if self.buffer.get(at.as_bytes()).is_none()
+            && let Some(summary) = self.cache.summary(at)
+        {
+            self.learn_name(at, key, out);
+            return Ok(Before::Replaced(summary));
+        }
+        self.whole_before_write(at, key, store, out)
+    }
+
     /// Like [`Self::before_write`], but always returns the whole state.
     pub(super) fn whole_before_write(
         &mut self,
@@ -119,7 +160,7 @@ impl Replica {
         if let Some((_, pending)) = self.buffer.get(at.as_bytes()) {
             return Ok(Before::from(pending.clone()));
         }
-        if let Some(state) = self.cache.state(at) {
+        if let Some((state, _)) = self.cache.state(at) {
             return Ok(Before::State(state));
         }
         match self.stored(at, store) {

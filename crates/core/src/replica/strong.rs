@@ -72,7 +72,7 @@ impl Replica {
         out: &mut Effects,
     ) -> Result<Ticket, Unreadable> {
         let at = StoreKey::of(key);
-        let before = self.before_write(&at, key, store, out)?;
+        let before = self.before_replacing(&at, key, store, out)?;
         let encoded = EncodedState::from_bytes(state.encode());
         let after = Some((&encoded, &state.as_object()));
         let is_same = held.newest.version == state.version && held.newest.content == state.content;

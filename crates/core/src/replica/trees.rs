@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::buckets::{ByBucket, CountedBuckets};
-use super::cache::Cached;
+use super::cache::{Cached, Summary};
 use super::{Replica, StoreKey, Unreadable};
 use crate::merkle::{LeafIndex, Tree, TreeSum};
 use crate::object::{ObjectDigest, ObjectKey, ObjectState};
@@ -25,6 +25,8 @@ pub(super) enum Before {
     State(EncodedState),
     /// The state was not read, but its versions and digest are cached.
     Cached(Cached),
+    /// The same without the versions, for a write that replaces the state whatever they are.
+    Replaced(Summary),
     /// The stored bytes could not be read.
     Unknown,
 }
@@ -38,7 +40,7 @@ impl From<Option<EncodedState>> for Before {
 /// What an object contributes to its partition's tree and size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Counts {
-    sum: TreeSum,
+    pub(super) sum: TreeSum,
     state_bytes: u64,
     /// What it adds to its bucket, including its name.
     stored: Stored,
@@ -47,10 +49,14 @@ pub(super) struct Counts {
 impl Counts {
     /// The contribution of a state with this digest. A member only adds to the size of its object.
     pub(super) fn of(key: &ObjectKey, digest: ObjectDigest, stored: Stored) -> Self {
+        Self::with_sum(key, TreeSum::of(key, digest), stored)
+    }
+
+    fn with_sum(key: &ObjectKey, sum: TreeSum, stored: Stored) -> Self {
         let state_bytes = stored.bytes;
         let objects = if key.is_member() { Stored::default() } else { stored };
         let stored = Stored { bytes: state_bytes + key.counted_bytes(), ..objects };
-        Self { sum: TreeSum::of(key, digest), state_bytes, stored }
+        Self { sum, state_bytes, stored }
     }
 
     /// The contribution before a write; none if it is not known.
@@ -62,8 +68,9 @@ impl Counts {
                 let stored = Stored::object(values, state.as_bytes().len() as u64);
                 Some(Self::of(key, state.digest(), stored))
             }
-            Before::Cached(cached) => {
-                Some(Self::of(key, cached.digest, Stored::object(cached.values, cached.len)))
+            Before::Cached(Cached { summary: cached, .. }) | Before::Replaced(cached) => {
+                let sum = cached.sum.unwrap_or_else(|| TreeSum::of(key, cached.digest));
+                Some(Self::with_sum(key, sum, Stored::object(cached.values, cached.len)))
             }
             Before::Unknown => None,
         }

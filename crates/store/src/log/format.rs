@@ -34,8 +34,12 @@ pub(super) struct Home {
 
 impl Home {
     pub(super) fn checksum(self, bytes: &[u8]) -> u32 {
-        let home = crc32c::crc32c(&self.log.to_le_bytes());
-        crc32c::crc32c_append(crc32c::crc32c_append(home, &self.segment.to_le_bytes()), bytes)
+        crc32c::crc32c_append(self.seed(), bytes)
+    }
+
+    /// The checksum of the log's id and the segment's number, with which all others begin.
+    fn seed(self) -> u32 {
+        crc32c::crc32c([self.log.to_le_bytes(), self.segment.to_le_bytes()].as_flattened())
     }
 }
 
@@ -56,13 +60,14 @@ pub(super) fn write_frame<'a>(
     ops: impl Iterator<Item = &'a WriteOp>,
 ) -> Vec<usize> {
     buffer.resize(FRAME_HEAD, 0);
-    let places: Vec<_> = ops.map(|op| write_record(buffer, home, op)).collect();
+    let seed = home.seed();
+    let places: Vec<_> = ops.map(|op| write_record(buffer, seed, op)).collect();
     let length = (buffer.len() - FRAME_HEAD) as u32;
     buffer[..4].copy_from_slice(MAGIC);
     buffer[8..16].copy_from_slice(&home.segment.to_le_bytes());
     buffer[16..24].copy_from_slice(&number.to_le_bytes());
     buffer[24..28].copy_from_slice(&length.to_le_bytes());
-    let mut checksum = home.checksum(&buffer[8..FRAME_HEAD]);
+    let mut checksum = crc32c::crc32c_append(seed, &buffer[8..FRAME_HEAD]);
     for place in &places {
         let record = &buffer[*place..];
         let (key_end, _) = lengths(record).unwrap_or_default();
@@ -72,7 +77,7 @@ pub(super) fn write_frame<'a>(
     places
 }
 
-fn write_record(buffer: &mut Vec<u8>, home: Home, op: &WriteOp) -> usize {
+fn write_record(buffer: &mut Vec<u8>, seed: u32, op: &WriteOp) -> usize {
     let at = buffer.len();
     let (kind, keyspace, key, value) = parts(op);
     buffer.extend_from_slice(&[0; 4]);
@@ -81,7 +86,7 @@ fn write_record(buffer: &mut Vec<u8>, home: Home, op: &WriteOp) -> usize {
     buffer.extend_from_slice(&(value.len() as u32).to_le_bytes());
     buffer.extend_from_slice(key);
     buffer.extend_from_slice(value);
-    let checksum = home.checksum(&buffer[at + 4..]);
+    let checksum = crc32c::crc32c_append(seed, &buffer[at + 4..]);
     buffer[at..at + 4].copy_from_slice(&checksum.to_le_bytes());
     at
 }

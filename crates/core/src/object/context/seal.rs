@@ -12,8 +12,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{Context, ContextError, SealedContext};
 use crate::identity::{ActorId, ClusterId};
-use crate::object::ObjectKey;
 use crate::object::fields::{Reader, put_number, put_vector};
+use crate::object::{ObjectKey, hash_with_name};
 use crate::time::Stamp;
 use crate::version::Dot;
 
@@ -121,13 +121,7 @@ fn parse(payload: Bytes) -> Option<Context> {
 }
 
 fn mac(with: &ContextKey, key: &ObjectKey, signed: &[u8]) -> blake3::Hash {
-    let mut hasher = blake3::Hasher::new_keyed(&with.key);
-    for part in <[&Bytes; 2]>::from(key.spelling()) {
-        hasher.update(&(part.len() as u64).to_be_bytes());
-        hasher.update(part);
-    }
-    hasher.update(signed);
-    hasher.finalize()
+    hash_with_name(Some(&with.key), key, signed)
 }
 
 /// Compares in constant time, so that timing does not reveal where two MACs differ.

@@ -7,11 +7,12 @@
 //!
 //! ```text
 //! row = room (4 bytes) state length (4) kept (4) key length (2) marks (1) 0 (1) digest (16)
-//!       key kept-bytes room-to-spare
+//!       tree sum (16) key kept-bytes room-to-spare
 //! ```
 
 use hashbrown::HashTable;
 
+use crate::merkle::TreeSum;
 use crate::object::ObjectDigest;
 
 // The offsets of the fields in a row, in bytes. The first field, `room`, is at 0.
@@ -20,13 +21,14 @@ const KEPT: usize = 8;
 const KEY_LEN: usize = 12;
 const MARKS: usize = 14;
 const DIGEST: usize = 16;
-const HEADER: usize = 32;
+const SUM: usize = 32;
+const HEADER: usize = 48;
 /// Rows begin at multiples of this, so that an index entry of four bytes can address 64 GiB.
 const ALIGN: usize = 16;
 /// The most rows that are spared to make room for one.
 const PASSED_OVER: usize = 8;
 /// The size of the smallest object's row, in bytes.
-const SMALLEST: usize = 80;
+const SMALLEST: usize = 96;
 /// The average size of an index entry, in bytes.
 const INDEXED: usize = 8;
 
@@ -39,6 +41,8 @@ const ASKED_FOR: u8 = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) digest: ObjectDigest,
+    /// What the object adds to its tree; zero if that was not computed.
+    pub(super) sum: TreeSum,
     /// The size of the encoded state.
     pub(super) len: u32,
 }
@@ -172,7 +176,9 @@ impl CircularLog {
 
     fn header(&self, row: usize) -> Header {
         let digest = self.bytes[row + DIGEST..].first_chunk().copied().unwrap_or_default();
-        Header { digest: ObjectDigest::new(digest), len: self.number(row + LEN) as u32 }
+        let sum = self.bytes[row + SUM..].first_chunk().copied().unwrap_or_default();
+        let sum = TreeSum::from_bits(u128::from_ne_bytes(sum));
+        Header { digest: ObjectDigest::new(digest), sum, len: self.number(row + LEN) as u32 }
     }
 
     fn fill(&mut self, row: usize, room: usize, key: &[u8], header: Header, kept: &[u8]) {
@@ -183,6 +189,7 @@ impl CircularLog {
         bytes[KEY_LEN..KEY_LEN + 2].copy_from_slice(&(key.len() as u16).to_ne_bytes());
         bytes[MARKS] = LIVE;
         bytes[DIGEST..DIGEST + 16].copy_from_slice(header.digest.as_bytes());
+        bytes[SUM..SUM + 16].copy_from_slice(&header.sum.to_bits().to_ne_bytes());
         bytes[HEADER..HEADER + key.len()].copy_from_slice(key);
         bytes[HEADER + key.len()..][..kept.len()].copy_from_slice(kept);
     }

@@ -221,7 +221,7 @@ fn what_the_cache_takes_is_bounded() {
     let mut cache = ObjectCache::within(BYTES);
     for number in 0..200_000_u64 {
         let key = object("carts", &number.to_be_bytes());
-        cache.insert(&StoreKey::of(&key), &encoded, encoded.digest(), || {
+        cache.insert(&StoreKey::of(&key), &encoded, (encoded.digest(), None), || {
             Some(state.clone().outline())
         });
     }
@@ -239,10 +239,10 @@ fn objects_of_one_token_are_not_taken_for_one_another() {
     let of = |last| StoreKey::from_bytes(Bytes::from([&[7; 40][..], last].concat()));
     let (one, other, longer) = (of(b"a"), of(b"b"), of(b"ab"));
     let (mut cache, (encoded, state)) = (ObjectCache::within(CACHE_BYTES), state(10));
-    cache.insert(&one, &encoded, encoded.digest(), || Some(state.clone().outline()));
-    assert_eq!(cache.state(&one), Some(encoded.clone()));
+    cache.insert(&one, &encoded, (encoded.digest(), None), || Some(state.clone().outline()));
+    assert_eq!(cache.state(&one), Some((encoded.clone(), encoded.digest())));
     assert_eq!((cache.state(&other), cache.digest(&longer)), (None, None));
-    cache.insert(&longer, &encoded, encoded.digest(), || Some(state.clone().outline()));
+    cache.insert(&longer, &encoded, (encoded.digest(), None), || Some(state.clone().outline()));
     assert!(cache.state(&one).is_some() && cache.state(&longer).is_some());
     cache.remove(&longer);
     assert!(cache.state(&one).is_some() && cache.state(&longer).is_none());
@@ -253,7 +253,7 @@ fn a_cache_of_no_bytes_caches_nothing() {
     let (encoded, state) = state(10);
     let mut cache = ObjectCache::within(0);
     let at = StoreKey::of(&object("carts", b"a"));
-    cache.insert(&at, &encoded, encoded.digest(), || Some(state.clone().outline()));
+    cache.insert(&at, &encoded, (encoded.digest(), None), || Some(state.clone().outline()));
     assert_eq!(cache.digest(&at), None);
 }
 
@@ -264,13 +264,13 @@ fn a_small_state_is_cached_whole_and_the_versions_of_a_large_one() {
     let at = StoreKey::of(&object("carts", b"a"));
     for bytes in [10, WHOLE_BYTES + 1, 1000, 990, 11, 20, WHOLE_BYTES * 20, 0] {
         let (encoded, state) = state(bytes);
-        cache.insert(&at, &encoded, encoded.digest(), || Some(state.clone().outline()));
+        cache.insert(&at, &encoded, (encoded.digest(), None), || Some(state.clone().outline()));
         let whole = (bytes < WHOLE_BYTES).then(|| encoded.clone());
-        assert_eq!(cache.state(&at), whole, "{bytes}");
+        assert_eq!(cache.state(&at), whole.map(|state| (state, encoded.digest())), "{bytes}");
         let cached = cache.versions(&at).expect("it is cached");
         let len = encoded.as_bytes().len() as u64;
-        assert_eq!((cached.digest, cached.len), (encoded.digest(), len));
-        assert_eq!((cached.values, cached.versions), (1, state.without_contents()));
+        assert_eq!((cached.summary.digest, cached.summary.len), (encoded.digest(), len));
+        assert_eq!((cached.summary.values, cached.versions), (1, state.without_contents()));
     }
 }
 

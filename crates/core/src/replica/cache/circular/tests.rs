@@ -13,7 +13,8 @@ fn key(number: u16) -> Vec<u8> {
 }
 
 fn header(number: u8) -> Header {
-    Header { digest: ObjectDigest::new([number; 16]), len: u32::from(number) * 3 }
+    let sum = TreeSum::from_bits(u128::from(number) << 70);
+    Header { digest: ObjectDigest::new([number; 16]), sum, len: u32::from(number) * 3 }
 }
 
 #[derive(Clone, Debug)]
