@@ -137,7 +137,7 @@ impl Replica {
         cause: Cause,
         out: &mut Effects,
     ) -> Ticket {
-        let mut batch = Batch::new();
+        let mut batch = Batch::with_capacity(1);
         let digest = after.map(|(encoded, _)| encoded.digest());
         let place = self.trees.place_of(key);
         let mut sum = None;

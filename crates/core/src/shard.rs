@@ -9,6 +9,7 @@ mod changes;
 mod collect;
 mod copying;
 mod handoff;
+mod id_map;
 mod messages;
 mod postpone;
 mod probing;
@@ -28,6 +29,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::id_map::IdMap;
 use self::read_ahead::ReadAhead;
 use self::strong::{Asker, Host, Origin, Parsed, StrongKeys};
 use self::unsent::WaitingAnswers;
@@ -147,7 +149,7 @@ pub struct Shard {
     peers: Peers,
     sampler: DelaySampler,
     /// Boxed, since every event takes a machine out and puts it back.
-    requests: BTreeMap<RequestId, Box<Machine>>,
+    requests: IdMap<Box<Machine>>,
     /// Requests that will start again after a pause.
     postponed: BTreeMap<RequestId, Box<Postponed>>,
     /// Whether a connection is being made to any node that requests may need.
@@ -216,7 +218,7 @@ impl Shard {
             replica,
             peers: Peers::default(),
             sampler: DelaySampler::default(),
-            requests: BTreeMap::new(),
+            requests: IdMap::default(),
             postponed: BTreeMap::new(),
             is_connecting: true,
             forwarded: ForwardedPuts::default(),
@@ -325,7 +327,7 @@ impl Shard {
     pub fn awaits(&self, timer: Timer) -> bool {
         match timer {
             Timer::Deadline(id) => self.owner_of(id).is_some(),
-            Timer::Hedge(id) => self.requests.contains_key(&id),
+            Timer::Hedge(id) => self.requests.contains(id),
             Timer::Again(id) => self.owner_of(id).is_some_and(|owner| owner != Owner::Task),
             Timer::Tick | Timer::Move | Timer::Budget | Timer::Probe | Timer::ForgetForwarded => {
                 true
@@ -509,7 +511,7 @@ impl Shard {
     }
 
     fn owner_of(&self, id: RequestId) -> Option<Owner> {
-        if self.requests.contains_key(&id) {
+        if self.requests.contains(id) {
             Some(Owner::Request)
         } else if self.tasks.contains_key(&id) {
             Some(Owner::Task)
@@ -535,7 +537,7 @@ impl Shard {
     fn step_request(&mut self, id: RequestId, event: Event, env: &mut Env<'_>) {
         // Requests in progress continue even if this node has left the ring.
         let Some(ring) = self.view.ring.clone() else { return };
-        let Some(mut request) = self.requests.remove(&id) else { return };
+        let Some(mut request) = self.requests.remove(id) else { return };
         let step = request.on(event, &ring, &mut self.turn(env));
         self.carry_out(id, request, step, env);
     }
@@ -555,8 +557,7 @@ impl Shard {
     }
 
     fn tell_requests(&mut self, event: &Event, env: &mut Env<'_>) {
-        let in_flight: Vec<RequestId> = self.requests.keys().copied().collect();
-        for id in in_flight {
+        for id in self.requests.ids(|_| true) {
             self.step_request(id, event.clone(), env);
         }
     }

@@ -110,8 +110,8 @@ impl Place {
 
 impl Tally {
     /// A tally of a request that has not been sent to any node.
-    pub const fn new(needs: Needs) -> Self {
-        Self { needs, nodes: Vec::new() }
+    pub fn new(needs: Needs) -> Self {
+        Self { needs, nodes: Vec::with_capacity(usize::from(needs.total) + 2) }
     }
 
     pub const fn needs(&self) -> Needs {
@@ -140,7 +140,7 @@ impl Tally {
     }
 
     fn expect_at(&mut self, node: NodeId, place: NodeId, role: Role) {
-        match self.position(node) {
+        match self.nodes.binary_search_by_key(&node, |slot| slot.node) {
             Ok(at) => {
                 let state = &mut self.nodes[at].state;
                 *state = AckState::Waiting.max(*state);
@@ -152,16 +152,12 @@ impl Tally {
         }
     }
 
-    fn position(&self, node: NodeId) -> Result<usize, usize> {
-        self.nodes.binary_search_by_key(&node, |asked| asked.node)
-    }
-
     fn of(&self, node: NodeId) -> Option<&Slot> {
-        self.position(node).ok().map(|at| &self.nodes[at])
+        self.nodes.iter().find(|slot| slot.node == node)
     }
 
     fn of_mut(&mut self, node: NodeId) -> Option<&mut Slot> {
-        self.position(node).ok().map(|at| &mut self.nodes[at])
+        self.nodes.iter_mut().find(|slot| slot.node == node)
     }
 
     /// Whether a node was asked, whatever the result.
@@ -211,27 +207,13 @@ impl Tally {
         waiting.map(|asked| asked.node)
     }
 
-    /// Each place once.
-    fn places(&self) -> impl Iterator<Item = Place> {
-        let nodes = self.nodes.as_slice();
-        let is_first = |&at: &usize| nodes[..at].iter().all(|it| it.place != nodes[at].place);
-        (0..nodes.len()).filter(is_first).map(|at| Place::of(&nodes[at..]))
-    }
-
     /// The verdict on the answers so far. A node that has only received the write still counts as a possible
     /// durable copy, since it reports again after its sync.
     pub fn verdict(&self) -> Verdict {
-        let met = |at_least: AckState, durable_at_least: AckState| {
-            let answered = || self.places().filter(|place| place.best >= at_least);
-            let primaries = answered().filter(|place| place.primary >= at_least).count();
-            let durable = answered().filter(|place| place.best >= durable_at_least).count();
-            answered().count() >= usize::from(self.needs.total)
-                && primaries >= usize::from(self.needs.primaries)
-                && durable >= usize::from(self.needs.durable)
-        };
-        if met(AckState::Received, AckState::Durable) {
+        let (answered, possible) = self.count();
+        if answered.meet(self.needs) {
             Verdict::Enough
-        } else if met(AckState::Waiting, AckState::Waiting) {
+        } else if possible.meet(self.needs) {
             Verdict::Waiting
         } else {
             Verdict::Impossible
@@ -240,12 +222,45 @@ impl Tally {
 
     /// How many replicas have answered, for a bucket that should have `wanted` replicas and has `existing`.
     pub fn answered(&self, wanted: u8, existing: u8) -> Answered {
-        let answered = || self.places().filter(|place| place.best >= AckState::Received);
-        let primaries =
-            answered().filter(|place| place.primary >= AckState::Received).count() as u8;
-        let durable = answered().filter(|place| place.best == AckState::Durable).count() as u8;
-        let fallbacks = answered().count() as u8 - primaries;
+        let (Copies { total, primaries, durable }, _) = self.count();
+        let [fallbacks, primaries, durable] =
+            [total - primaries, primaries, durable].map(|count| count as u8);
         Answered { primaries, fallbacks, durable, wanted, existing }
+    }
+
+    /// The copies that have answered, and those that there will be if all expected answers come.
+    fn count(&self) -> (Copies, Copies) {
+        let (mut answered, mut possible) = (Copies::default(), Copies::default());
+        for (at, slot) in self.nodes.iter().enumerate() {
+            if self.nodes[..at].iter().all(|earlier| earlier.place != slot.place) {
+                let place = Place::of(&self.nodes[at..]);
+                answered.add(place, AckState::Received, AckState::Durable);
+                possible.add(place, AckState::Waiting, AckState::Waiting);
+            }
+        }
+        (answered, possible)
+    }
+}
+
+/// A number of places, counted as [`Needs`] counts them.
+#[derive(Clone, Copy, Default)]
+struct Copies {
+    total: usize,
+    primaries: usize,
+    durable: usize,
+}
+
+impl Copies {
+    fn add(&mut self, place: Place, at_least: AckState, durable_at_least: AckState) {
+        self.total += usize::from(place.best >= at_least);
+        self.primaries += usize::from(place.primary >= at_least);
+        self.durable += usize::from(place.best >= durable_at_least);
+    }
+
+    fn meet(self, needs: Needs) -> bool {
+        self.total >= needs.total.into()
+            && self.primaries >= needs.primaries.into()
+            && self.durable >= needs.durable.into()
     }
 }
 

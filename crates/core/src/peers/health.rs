@@ -142,18 +142,19 @@ impl Peers {
         (now, kind): (Instant, RequestKind),
         (nodes, tie_break): (&[NodeId], TieBreak),
     ) -> Vec<NodeId> {
-        let mut healthy: Vec<NodeId> =
-            nodes.iter().copied().filter(|&node| node != view.me).collect();
-        if !healthy.is_empty() {
-            let turn = tie_break.0 % healthy.len() as u64;
+        let mut healthy = Vec::with_capacity(nodes.len());
+        healthy.extend(nodes.iter().filter(|&&node| node != view.me));
+        if let Some(turn) = tie_break.0.checked_rem(healthy.len() as u64) {
             healthy.rotate_left(turn as usize);
         }
         healthy.retain(|&node| self.healthy(view, now, node));
         let micros = |node: &NodeId| Some(self.usual.get(&(*node, kind))?.micros(now));
-        if let Some(fastest) = healthy.iter().filter_map(micros).min() {
-            healthy.sort_by_key(|node| micros(node).map(|micros| UsualTime::rank(micros, fastest)));
-        }
-        healthy.sort_by_key(|&node| self.probes.is_slow(node));
+        let fastest = healthy.iter().filter_map(micros).min();
+        healthy.sort_by_key(|node| {
+            let rank =
+                micros(node).zip(fastest).map(|(own, fastest)| UsualTime::rank(own, fastest));
+            (self.probes.is_slow(*node), rank)
+        });
         healthy
     }
 
@@ -218,6 +219,9 @@ impl UsualTime {
 
     /// The estimate after the silence until `now`.
     fn faded(&self, now: Instant) -> Self {
+        if now < self.last.after(Self::FADES_IN) {
+            return *self;
+        }
         let silent = now.since(self.last).as_secs() / Self::FADES_IN.as_secs();
         let left = 0.5f64.powi(silent.min(64) as i32);
         let (mean_micros, deviation_micros) =

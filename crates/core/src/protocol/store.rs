@@ -68,6 +68,10 @@ impl Batch {
         Self { ops: Vec::new() }
     }
 
+    pub fn with_capacity(ops: usize) -> Self {
+        Self { ops: Vec::with_capacity(ops) }
+    }
+
     pub fn put(&mut self, keyspace: Keyspace, key: Bytes, value: Bytes) {
         self.ops.push(WriteOp::Put { keyspace, key, value });
     }

@@ -1,6 +1,6 @@
 //! The order in which a shard's batches are written, and who waits for which of them.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 
 use crate::identity::NodeId;
 use crate::protocol::effect::{Effect, Effects, Ticket};
@@ -42,7 +42,8 @@ pub enum Waiter {
 #[derive(Clone, Debug, Default)]
 pub struct CommitQueue {
     last: Ticket,
-    waiting: BTreeMap<Ticket, Vec<Waiter>>,
+    /// By ticket, and then in the order of arrival.
+    waiting: VecDeque<(Ticket, Waiter)>,
 }
 
 impl CommitQueue {
@@ -60,13 +61,14 @@ impl CommitQueue {
 
     /// Registers a waiter for the moment when `ticket` is on disk.
     pub fn wait(&mut self, ticket: Ticket, waiter: Waiter) {
-        self.waiting.entry(ticket).or_default().push(waiter);
+        let earlier = self.waiting.iter().rposition(|(other, _)| *other <= ticket);
+        self.waiting.insert(earlier.map_or(0, |at| at + 1), (ticket, waiter));
     }
 
     /// Returns the waiters of all batches up to `ticket`, which are now on disk.
     pub fn synced(&mut self, ticket: Ticket) -> Vec<Waiter> {
-        let still = self.waiting.split_off(&Ticket(ticket.0 + 1));
-        std::mem::replace(&mut self.waiting, still).into_values().flatten().collect()
+        let count = self.waiting.partition_point(|(other, _)| *other <= ticket);
+        self.waiting.drain(..count).map(|(_, waiter)| waiter).collect()
     }
 }
 

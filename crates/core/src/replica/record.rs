@@ -39,20 +39,20 @@ impl StoreKey {
     pub fn of(key: &ObjectKey) -> Self {
         let (bucket, name) = key.spelling();
         let len = TOKEN + 2 + bucket.len() + name.len();
-        let mut out = BytesMut::with_capacity(len.min(MAX_STORE_KEY));
-        out.put_slice(&key.token().to_be_bytes());
+        let mut out = Vec::with_capacity(len.min(MAX_STORE_KEY));
+        out.extend_from_slice(&key.token().to_be_bytes());
         if len <= MAX_STORE_KEY {
-            out.put_u16(bucket.len() as u16);
-            out.put_slice(bucket);
-            out.put_slice(name);
+            out.extend_from_slice(&(bucket.len() as u16).to_be_bytes());
+            out.extend_from_slice(bucket);
+            out.extend_from_slice(name);
         } else {
-            out.put_u16(HASHED);
+            out.extend_from_slice(&HASHED.to_be_bytes());
             let mut hasher = blake3::Hasher::new();
             hasher.update(&(bucket.len() as u64).to_be_bytes());
             hasher.update(bucket).update(name);
-            out.put_slice(hasher.finalize().as_bytes());
+            out.extend_from_slice(hasher.finalize().as_bytes());
         }
-        Self(out.freeze())
+        Self(out.into())
     }
 
     pub const fn from_bytes(bytes: Bytes) -> Self {

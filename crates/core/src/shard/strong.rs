@@ -12,6 +12,8 @@ mod routing;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::id_map::IdMap;
+
 use super::partition_of;
 use crate::coordinator::RequestInfo;
 use crate::identity::NodeId;
@@ -47,7 +49,7 @@ pub(super) struct StrongKeys {
     by_key: BTreeMap<ObjectKey, RequestId>,
     /// The highest round that owners have promised to others, by partition.
     seen: BTreeMap<Partition, u64>,
-    requests: BTreeMap<RequestId, Pending>,
+    requests: IdMap<Pending>,
 }
 
 /// The proposer of a key.
@@ -96,7 +98,7 @@ impl StrongKeys {
             proposers: BTreeMap::new(),
             by_key: BTreeMap::new(),
             seen: BTreeMap::new(),
-            requests: BTreeMap::new(),
+            requests: IdMap::default(),
         }
     }
 
@@ -107,7 +109,7 @@ impl StrongKeys {
 
     /// Whether a request or a proposer has this id.
     pub(super) fn owns(&self, id: RequestId) -> bool {
-        self.requests.contains_key(&id) || self.proposers.contains_key(&id)
+        self.requests.contains(id) || self.proposers.contains_key(&id)
     }
 
     /// Begins a request: here, or at the owner that usually proposes for its key.
@@ -180,7 +182,7 @@ impl StrongKeys {
         result: Result<StrongReply, RequestError>,
         host: &mut Host<'_, '_>,
     ) {
-        if let Some(pending) = self.requests.remove(&id) {
+        if let Some(pending) = self.requests.remove(id) {
             pending.call.reply(result, host);
         }
     }
@@ -247,8 +249,7 @@ impl StrongKeys {
             host.turn().set_timer(at, Timer::Again(id));
         }
         for (number, outcome) in step.outcomes {
-            if let Some(Pending { call, at }) = self.requests.remove(&RequestId::from_bits(number))
-            {
+            if let Some(Pending { call, at }) = self.requests.remove(RequestId::from_bits(number)) {
                 debug_assert!(matches!(at, Place::Here(_)), "a proposer of this node executes it");
                 let result = reply::result_of(outcome, majority(host.view(), &call.key));
                 call.reply(result, host);
@@ -276,8 +277,14 @@ impl StrongKeys {
                 let asker = Asker { node, request, number };
                 self.on_question(Question { asker, epoch, round, key, question }, host);
             } else {
-                let message =
-                    ShardMessage::AskStrong { request, number, epoch, round, key, question: Box::new(question) };
+                let message = ShardMessage::AskStrong {
+                    request,
+                    number,
+                    epoch,
+                    round,
+                    key,
+                    question: Box::new(question),
+                };
                 host.turn().send(node, message);
             }
         }
@@ -340,7 +347,7 @@ impl StrongKeys {
     }
 
     fn on_deadline(&mut self, id: RequestId, host: &mut Host<'_, '_>) {
-        let Some(Pending { call, at }) = self.requests.get(&id) else { return };
+        let Some(Pending { call, at }) = self.requests.get(id) else { return };
         match at {
             &Place::Here(proposer) => self.step_proposer(proposer, host, |proposer, _, _, step| {
                 proposer.give_up(id.to_bits(), step);

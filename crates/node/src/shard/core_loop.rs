@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use foldhash::fast::RandomState;
 use stator_core::protocol::effect::{Effect, Effects, Input, Scan, Ticket, Timer};
 use stator_core::protocol::message::ShardMessage;
 use stator_core::protocol::query::{Answer, Query, QueryId};
@@ -70,7 +71,7 @@ pub(super) struct CoreLoop {
     /// This turn's batches, and the ticket of the last.
     batches: Vec<Batch>,
     ticket: Ticket,
-    waiting: HashMap<ClientRequestId, Waits>,
+    waiting: HashMap<ClientRequestId, Waits, RandomState>,
     next_client: u64,
     effects: Effects,
     /// Bytes that background work has sent.
@@ -113,7 +114,7 @@ impl CoreLoop {
             unsynced: Unsynced::default(),
             batches: Vec::new(),
             ticket: Ticket::default(),
-            waiting: HashMap::new(),
+            waiting: HashMap::default(),
             next_client: 0,
             effects: Effects::new(),
             traffic: Traffic::default(),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Mutex, OnceLock};
 
+use foldhash::fast::RandomState;
 use stator_core::object::BucketName;
 
 use crate::lock::lock;
@@ -34,7 +35,7 @@ pub struct BucketStats {
 
 #[derive(Debug, Default)]
 struct Counts {
-    named: HashMap<BucketName, BucketLoad>,
+    named: HashMap<BucketName, BucketLoad, RandomState>,
     other: BucketLoad,
 }
 

@@ -11,6 +11,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use foldhash::fast::RandomState;
 use stator_core::token::Token;
 
 use super::{Name, Seen};
@@ -31,7 +32,7 @@ pub(super) struct Counted {
 /// Keys by count.
 #[derive(Debug, Default)]
 pub(super) struct Sketch {
-    places: HashMap<Token, usize>,
+    places: HashMap<Token, usize, RandomState>,
     /// Separate from `keys`, since it is often searched for the lowest count.
     counts: Vec<u64>,
     keys: Vec<(Token, Arc<Name>, u64)>,
@@ -127,7 +128,7 @@ const fn cell(token: Token) -> usize {
 /// Keys by the latest figure seen for each, where only the largest are kept.
 #[derive(Debug, Default)]
 pub(super) struct Largest {
-    seen: HashMap<Token, (u64, Arc<Name>)>,
+    seen: HashMap<Token, (u64, Arc<Name>), RandomState>,
 }
 
 impl Largest {

@@ -8,6 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use foldhash::fast::RandomState;
 use futures_util::stream::{FuturesOrdered, StreamExt};
 use stator_redis::{Access, Answer};
 
@@ -54,7 +55,7 @@ pub(super) struct Batch {
     /// Answers that came while the connection waited for its client.
     answered: VecDeque<Response>,
     /// The keys that these commands access, and whether they are written.
-    keys: HashMap<Bytes, Access>,
+    keys: HashMap<Bytes, Access, RandomState>,
     scans: bool,
     bytes: usize,
 }

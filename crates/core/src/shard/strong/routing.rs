@@ -68,7 +68,11 @@ impl StrongKeys {
             let message = ShardMessage::ForwardStrong {
                 request: info.id,
                 ring: turn.view.epoch(partition_of(turn.view, key)).ring,
-                asked: Box::new(StrongRequest { key: key.clone(), work: work.clone(), context: None }),
+                asked: Box::new(StrongRequest {
+                    key: key.clone(),
+                    work: work.clone(),
+                    context: None,
+                }),
                 remaining: info.deadline.remaining(now),
                 expires: turn.peers.probes.deadline_at(to, info.deadline),
             };
@@ -95,7 +99,7 @@ impl StrongKeys {
     }
 
     fn forwarded(&self, id: RequestId) -> Option<(&ObjectKey, &Forwarded)> {
-        match self.requests.get(&id)? {
+        match self.requests.get(id)? {
             Pending { call, at: Place::Forwarded(forwarded) } => Some((&call.key, forwarded)),
             Pending { .. } => None,
         }
@@ -108,14 +112,14 @@ impl StrongKeys {
             Some((_, forwarded)) if forwarded.to != node => return,
             Some(_) => {}
         }
-        if let Some(Pending { call, at: Place::Forwarded(forwarded) }) = self.requests.remove(&id) {
+        if let Some(Pending { call, at: Place::Forwarded(forwarded) }) = self.requests.remove(id) {
             self.route(call, forwarded.work, forwarded.tried, host);
         }
     }
 
     /// A read takes longer than usual, so the next proposer is asked, if there is one.
     pub(super) fn hedge_read(&mut self, id: RequestId, host: &mut Host<'_, '_>) {
-        let Some(Pending { call, at: Place::Forwarded(forwarded) }) = self.requests.get_mut(&id)
+        let Some(Pending { call, at: Place::Forwarded(forwarded) }) = self.requests.get_mut(id)
         else {
             return self.end_glance(id, host);
         };
@@ -162,12 +166,11 @@ impl StrongKeys {
 
     /// The forwarded requests and glances that wait for a node.
     fn waiting_for(&self, node: NodeId) -> Vec<RequestId> {
-        let waiting = self.requests.iter().filter(|(_, pending)| match &pending.at {
+        self.requests.ids(|pending| match &pending.at {
             Place::Forwarded(forwarded) => forwarded.to == node,
             Place::Glance(glance) => glance.other == node,
             Place::Here(_) => false,
-        });
-        waiting.map(|(id, _)| *id).collect()
+        })
     }
 
     fn is_forwarded_write(&self, id: RequestId) -> bool {
