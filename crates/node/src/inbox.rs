@@ -40,6 +40,19 @@ impl<T> Inbox<T> {
         self.wake.notify_one();
     }
 
+    /// Adds all inputs of a list, which keeps its memory.
+    pub(crate) fn append(&self, inputs: &mut Vec<T>) {
+        if !inputs.is_empty() {
+            lock(&self.inputs).extend(inputs.drain(..));
+            self.wake.notify_one();
+        }
+    }
+
+    /// Takes all inputs, and continues with the memory of an empty queue.
+    pub(crate) fn replace(&self, empty: VecDeque<T>) -> VecDeque<T> {
+        std::mem::replace(&mut lock(&self.inputs), empty)
+    }
+
     pub(crate) fn pop(&self) -> Option<T> {
         lock(&self.inputs).pop_front()
     }

@@ -114,6 +114,15 @@ impl Links {
         to: NodeId,
         encode: impl FnOnce(&mut BytesMut),
     ) -> Result<(), NotQueued> {
+        self.send_by_protocol(to, |_, out| encode(out))
+    }
+
+    /// The same for a payload that depends on the connection's version of the protocol.
+    pub(crate) fn send_by_protocol(
+        &mut self,
+        to: NodeId,
+        encode: impl FnOnce(u32, &mut BytesMut),
+    ) -> Result<(), NotQueued> {
         let peer = self.peers.get(&to).ok_or(NotQueued::NotConnected)?;
         peer.outbound.push(encode)?;
         if !self.dirty.contains(&to) {

@@ -25,7 +25,10 @@ pub struct ProtocolRange {
 /// | 1 | the first version |
 /// | 2 | large messages come in pieces ([`crate::frame`]) |
 /// | 3 | pub/sub on [`Lane::Bulk`] |
-pub const PROTOCOL: u32 = PROTOCOL_WITH_PUBSUB;
+/// | 4 | a compact encoding of reads, writes and their answers |
+pub const PROTOCOL: u32 = PROTOCOL_WITH_COMPACT;
+
+pub(crate) const PROTOCOL_WITH_COMPACT: u32 = 4;
 
 /// The first version that reads [`Lane::Bulk`].
 pub const PROTOCOL_WITH_PUBSUB: u32 = 3;

@@ -7,7 +7,7 @@
 //! handshake   2 messages: u16 BE length, Noise NNpsk0 keyed by the cluster secret ([`handshake`])
 //! records     u16 BE length, at most 65535 bytes of ciphertext      ([`transport`], [`cipher`])
 //! frames      in the plaintext: u32 LE length, payload                            ([`frame`])
-//! payload     one protobuf message; the lane determines its kind                  ([`proto`])
+//! payload     one message, mostly protobuf; the lane determines its kind          ([`proto`])
 //! ```
 //!
 //! Connections of native clients use the same layers, with their own list of messages ([`client`]).

@@ -60,8 +60,10 @@ use self::generated::peer::{
     AccessMessage, CopiedMessage, FactsMessage, MembershipFrame, ShardFrame, VotesMessage,
 };
 pub use self::pubsub::{PubSubMessage, decode_pubsub, encode_pubsub};
+use self::shard::compact;
 use crate::client::{ClientCall, NodeAnswer};
 use crate::error::WireError;
+use crate::hello::PROTOCOL_WITH_COMPACT;
 
 pub fn encode_call(call: &ClientCall, out: &mut BytesMut) {
     append(&CallMessage::from(call), out);
@@ -86,7 +88,17 @@ pub fn encode_shard(message: &ShardMessage, out: &mut BytesMut) {
     append(&ShardFrame::from(message), out);
 }
 
+/// The same in the cheapest form that a peer with this version of the protocol can read.
+pub fn encode_shard_for(protocol: u32, message: &ShardMessage, out: &mut BytesMut) {
+    if protocol < PROTOCOL_WITH_COMPACT || !compact::encode(message, out) {
+        encode_shard(message, out);
+    }
+}
+
 pub fn decode_shard(bytes: Bytes) -> Result<ShardMessage, WireError> {
+    if compact::is_compact(&bytes) {
+        return compact::decode(&bytes);
+    }
     ShardFrame::decode(bytes)?.try_into()
 }
 

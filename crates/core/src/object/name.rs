@@ -175,7 +175,8 @@ impl ObjectKey {
     }
 
     fn with_member(&self, spelled: Bytes) -> Self {
-        let (token, bucket, key) = (self.0.token.beside(&spelled), self.0.bucket.clone(), self.0.key.clone());
+        let (token, bucket, key) =
+            (self.0.token.beside(&spelled), self.0.bucket.clone(), self.0.key.clone());
         Self(Arc::new(Name { token, bucket, key, member: Some(spelled) }))
     }
 
@@ -183,17 +184,23 @@ impl ObjectKey {
     /// no bucket is, and the second has bucket, key, type and name.
     pub fn spelling(&self) -> (&Bytes, &Bytes) {
         static EMPTY: Bytes = Bytes::new();
-        self.0.member.as_ref().map_or((&self.0.bucket.0, &self.0.key.0), |spelled| (&EMPTY, spelled))
+        self.0
+            .member
+            .as_ref()
+            .map_or((&self.0.bucket.0, &self.0.key.0), |spelled| (&EMPTY, spelled))
     }
 
     /// The name with this [spelling](Self::spelling).
     pub fn spelled(first: Bytes, second: Bytes) -> Result<Self, NameError> {
+        if !first.is_empty() {
+            return Self::named(first, second);
+        }
         let mut rest = second.clone();
         let mut part = || {
             let length = rest.try_get_u32().ok()? as usize;
             (length <= rest.len()).then(|| rest.split_to(length))
         };
-        match first.is_empty().then(|| part().zip(part())).flatten() {
+        match part().zip(part()) {
             Some((bucket, key)) if matches!(rest.first(), Some(0..=2)) => {
                 Ok(Self::named(bucket, key)?.with_member(second))
             }
@@ -207,7 +214,8 @@ impl ObjectKey {
 
     /// For a member, what it is a member of, and its name.
     pub fn member(&self) -> Option<(Container, Bytes)> {
-        let mut rest = self.0.member.as_ref()?.slice(8 + self.0.bucket.0.len() + self.0.key.0.len()..);
+        let mut rest =
+            self.0.member.as_ref()?.slice(8 + self.0.bucket.0.len() + self.0.key.0.len()..);
         let container =
             *[Container::Set, Container::Map, Container::Sorted].get(usize::from(rest.get_u8()))?;
         Some((container, rest))

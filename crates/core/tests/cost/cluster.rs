@@ -29,6 +29,7 @@ use stator_core::ring::{Member, Ring, Weight};
 use stator_core::shard::{Shard, ShardConfig};
 use stator_core::time::{Deadline, Instant, Now, Stamp, WallTime};
 use stator_core::token::PartitionCount;
+use stator_wire::hello::PROTOCOL;
 use stator_wire::proto;
 
 /// What people store who keep versions apart.
@@ -194,7 +195,7 @@ impl<W: Watch> Cluster<W> {
             quorum: QuorumOptions::default(),
             precedence: Precedence::Newest,
         };
-        match self.request(coordinator, Operation::Put(request)) {
+        match self.request(coordinator, Operation::Put(Box::new(request))) {
             Done::Written(reply) => reply,
             other => panic!("a put was answered with {other:?}"),
         }
@@ -204,7 +205,7 @@ impl<W: Watch> Cluster<W> {
     pub(crate) fn get(&mut self, coordinator: u64, key: &ObjectKey) -> GetReply {
         let operation = Operation::Get { key: key.clone(), quorum: QuorumOptions::default() };
         match self.request(coordinator, operation) {
-            Done::Got(reply) => reply,
+            Done::Got(reply) => *reply,
             other => panic!("a get was answered with {other:?}"),
         }
     }
@@ -273,7 +274,7 @@ impl<W: Watch> Cluster<W> {
     fn carry_out(&mut self, id: NodeId, effect: Effect) {
         match effect {
             Effect::Send { to, message } => {
-                self.watch.codec(|| proto::encode_shard(&message, &mut self.encoded));
+                self.watch.codec(|| proto::encode_shard_for(PROTOCOL, &message, &mut self.encoded));
                 self.watch.sent(&message, self.encoded.len());
                 self.on_their_way.push_back((id, to, Bytes::copy_from_slice(&self.encoded)));
                 self.encoded.clear();

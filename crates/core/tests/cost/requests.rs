@@ -24,7 +24,7 @@ const PUT: Bounds = Bounds {
     // Twice the value, and of each of the four messages the key, an epoch, a round, two versions:
     // a state that travels with more than one value is not what this put asked for. Each acknowledgement has 9 bytes
     // for its store's mark (rule 19).
-    message_bytes_at_most: 2 * SIZE + 198,
+    message_bytes_at_most: 2 * SIZE + 166,
     // One on each replica: object, tree and cache change together (rule 12). A second batch is a
     // second record in the journal, and perhaps a second sync.
     batches: 3,
@@ -44,16 +44,16 @@ const PUT: Bounds = Bounds {
     // All three replicas and the request. They were 89 when counting began; none is needed for its
     // own sake. Those of more than 1 KiB are the dearest, since glibc keeps no list of them for each
     // thread. `cargo bench --bench hot -- shards` says what a put takes with them.
-    step_allocations_at_most: 45,
-    // None to encode into memory that is there, one to decode each state, which shares the
-    // frame's bytes. More means that something is copied.
-    codec_allocations_at_most: 2,
+    step_allocations_at_most: 38,
+    // None to encode into memory that is there, two to decode each state: one to share the
+    // frame's bytes, and one for the key, so that messages stay small. More means that something is copied.
+    codec_allocations_at_most: 4,
 };
 
 /// A put without a context where the last write wins.
 const LAST_WRITE: Bounds = Bounds {
     // As counted. No context is opened.
-    step_allocations_at_most: 45,
+    step_allocations_at_most: 38,
     ..PUT
 };
 
@@ -63,7 +63,7 @@ const FIRST_PUT: Bounds = Bounds {
     // its filters. A second look-up on any replica is one too many.
     look_ups: 3,
     // Nothing is there to be decoded and compared.
-    step_allocations_at_most: 38,
+    step_allocations_at_most: 31,
     ..PUT
 };
 
@@ -71,11 +71,11 @@ const FIRST_PUT: Bounds = Bounds {
 const PUT_AFTER_PAUSE: Bounds = Bounds {
     // The coordinator sends its mark to both replicas, and they answer (rule 19).
     messages: &[("acknowledged", 2), ("probe", 4), ("write", 2)],
-    message_bytes_at_most: FIRST_PUT.message_bytes_at_most + 100,
+    message_bytes_at_most: FIRST_PUT.message_bytes_at_most + 46,
     // The deadline, and the coordinator's timer for probes.
     timers: 2,
     // As counted: most maps and lists get their first entry.
-    step_allocations_at_most: 72,
+    step_allocations_at_most: 66,
     ..FIRST_PUT
 };
 
@@ -85,15 +85,15 @@ const FORWARDED_PUT: Bounds = Bounds {
     messages: &[("acknowledged", 2), ("forward", 1), ("forward answered", 1), ("write", 2)],
     // The value travels once more. The next replica in turn may mint, so that a state names two. The deadline on
     // the replica's clock takes 9 bytes (rule 2).
-    message_bytes_at_most: 3 * SIZE + 387,
+    message_bytes_at_most: 3 * SIZE + 345,
     written_bytes_at_most: 3 * (SIZE + 76),
     // The coordinator's deadline and the replica's own; and with a fourth node there is somebody to stand
     // in for a slow replica.
     timers: 3,
     // As a put, and what the coordinator and the list of remembered puts take.
-    step_allocations_at_most: 50,
-    // One for each message that carries a value or a context.
-    codec_allocations_at_most: 4,
+    step_allocations_at_most: 44,
+    // One for each message that carries a value or a context, one for each key, and the forwarded put's box.
+    codec_allocations_at_most: 8,
     ..PUT
 };
 
@@ -103,7 +103,7 @@ const GET: Bounds = Bounds {
     // KiB more on the wire, a third replica a third more work for everybody.
     messages: &[("digest", 1), ("read digest", 1)],
     // A key there, a digest back.
-    message_bytes_at_most: 70,
+    message_bytes_at_most: 55,
     batches: 0,
     changes: 0,
     written_bytes_at_most: 0,
@@ -115,8 +115,8 @@ const GET: Bounds = Bounds {
     // Of all that has a part in it; a put says what an allocation is worth. Two are of the copy that
     // the cache gives out, in place of a look-up.
     step_allocations_at_most: 15,
-    // Bucket and key of the question, and what they share.
-    codec_allocations_at_most: 3,
+    // The question's key, and the frame whose bytes it shares.
+    codec_allocations_at_most: 2,
 };
 
 /// A get at a node that is no replica.
@@ -124,9 +124,9 @@ const GET_ELSEWHERE: Bounds = Bounds {
     // One replica is asked for its state and one for a digest.
     messages: &[("digest", 1), ("read digest", 1), ("read state", 1), ("state", 1)],
     // The value travels once.
-    message_bytes_at_most: SIZE + 160,
+    message_bytes_at_most: SIZE + 128,
     // As a get, and what is remembered of a second question.
-    step_allocations_at_most: 15,
+    step_allocations_at_most: 16,
     // As a get, the state, which shares its frame's bytes, and what the copy of the cache shares.
     codec_allocations_at_most: 5,
     ..GET
@@ -137,7 +137,7 @@ const UNCACHED_PUT: Bounds = Bounds {
     // Once on every replica, for the versions. The state that is read is as good as cached.
     look_ups: 3,
     // As counted: two more on each replica, for what is read.
-    step_allocations_at_most: 56,
+    step_allocations_at_most: 52,
     ..PUT
 };
 
@@ -146,7 +146,7 @@ const UNCACHED_GET: Bounds = Bounds {
     // The coordinator for the state, and the other replica to make a digest of it.
     look_ups: 2,
     // As counted. The states that are read are cached, if there is room for any.
-    step_allocations_at_most: 19,
+    step_allocations_at_most: 20,
     ..GET
 };
 

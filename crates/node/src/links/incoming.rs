@@ -85,6 +85,11 @@ impl Incoming {
         self.other_half.take()
     }
 
+    /// The next frame if it has been received. Otherwise, and after an error, call [`Self::next_frame`].
+    pub(crate) fn received_frame(&mut self) -> Option<Bytes> {
+        self.decoder.frames.next_frame().ok()?
+    }
+
     /// The next frame; none if the peer closed the connection between two frames.
     pub(crate) async fn next_frame(&mut self) -> Result<Option<Bytes>, ReadError> {
         let Decoder { opener, raw, frames } = &mut self.decoder;

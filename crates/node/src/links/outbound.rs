@@ -55,6 +55,8 @@ pub(crate) struct Outbound {
 #[derive(Debug)]
 struct Connection {
     stream: Arc<TcpStream>,
+    /// The version that both sides have agreed on.
+    protocol: u32,
     sealer: Sealer,
     /// Frames not yet encrypted.
     queue: FrameQueue,
@@ -71,8 +73,8 @@ impl Outbound {
         Self { connection: Mutex::default(), unfinished: Notify::new(), limit, keeps_order }
     }
 
-    /// Queues a frame; `encode` appends its payload.
-    pub(crate) fn push(&self, encode: impl FnOnce(&mut BytesMut)) -> Result<(), NotQueued> {
+    /// Queues a frame; `encode` appends its payload for a version of the protocol.
+    pub(crate) fn push(&self, encode: impl FnOnce(u32, &mut BytesMut)) -> Result<(), NotQueued> {
         let mut connection = lock(&self.connection);
         let Some(connection) = connection.as_mut().filter(|it| it.broken.is_none()) else {
             return Err(NotQueued::NotConnected);
@@ -80,7 +82,8 @@ impl Outbound {
         if connection.queue.len() + connection.sealed.len() >= self.limit {
             return Err(NotQueued::Full);
         }
-        connection.queue.push(encode).map_err(|_| NotQueued::TooLong)
+        let protocol = connection.protocol;
+        connection.queue.push(|out| encode(protocol, out)).map_err(|_| NotQueued::TooLong)
     }
 
     /// Encrypts the queued frames and writes as much as the socket takes at once, up to [`AT_ONCE`].
@@ -105,7 +108,7 @@ impl Outbound {
         let proof = sealer.seal(&[], &mut sealed);
         let broken = proof.err().map(io::Error::other);
         let queue = FrameQueue::new(has_pieces(protocol) && !self.keeps_order);
-        let mut connection = Connection { stream, sealer, queue, sealed, broken };
+        let mut connection = Connection { stream, protocol, sealer, queue, sealed, broken };
         connection.write();
         *lock(&self.connection) = Some(connection);
         self.unfinished.notify_one();

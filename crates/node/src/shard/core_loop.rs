@@ -63,6 +63,8 @@ pub(super) struct CoreLoop {
     core: Shard,
     mail: ShardMail,
     inbox: Arc<Inbox<Input>>,
+    /// An empty queue, which takes turns with that of the inbox.
+    spare: VecDeque<Input>,
     links: Links,
     readers: Readers,
     timers: Timers,
@@ -108,6 +110,7 @@ impl CoreLoop {
             setup,
             mail,
             inbox,
+            spare: VecDeque::new(),
             readers: Readers::default(),
             timers: Timers::default(),
             alarm: Alarm::new(),
@@ -215,10 +218,11 @@ impl CoreLoop {
         // Read after all messages of this turn have arrived, so that a deadline is never judged by an earlier time.
         let now = self.setup.me.clock.now();
         self.step_returned(now);
-        for _ in 0..INBOX {
-            let Some(input) = self.inbox.pop() else { break };
+        let mut arrived = self.inbox.replace(std::mem::take(&mut self.spare));
+        while let Some(input) = arrived.pop_front() {
             self.step(now, input);
         }
+        self.spare = arrived;
         for _ in 0..PER_TURN {
             let Ok(call) = self.mail.calls.try_recv() else { break };
             let taken = self.take_call(call);
@@ -415,9 +419,9 @@ impl CoreLoop {
     fn send(&mut self, to: NodeId, message: ShardMessage) {
         self.tracer.sends(to, &message);
         let mut bytes = 0;
-        let queued = self.links.send(to, |out| {
+        let queued = self.links.send_by_protocol(to, |protocol, out| {
             let before = out.len();
-            proto::encode_shard(&message, out);
+            proto::encode_shard_for(protocol, &message, out);
             bytes = out.len() - before;
         });
         if let Err(reason) = queued {

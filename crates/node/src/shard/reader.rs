@@ -2,13 +2,13 @@
 //! it is for.
 
 use std::collections::BTreeMap;
+use std::iter::{from_fn, once};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use stator_core::identity::NodeId;
 use stator_core::protocol::effect::Input;
-use stator_core::protocol::message::ShardMessage;
-use stator_wire::proto;
+use stator_wire::{WireError, proto};
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::AbortHandle;
@@ -105,58 +105,59 @@ pub(super) struct Reader {
 
 impl Reader {
     async fn run(self, from: NodeId, mut incoming: Incoming, _permit: OwnedSemaphorePermit) {
+        let (mut own, mut others) = (Vec::new(), Vec::new());
         loop {
             self.inbox.room().await;
-            match incoming.next_frame().await {
-                Ok(Some(frame)) => {
-                    if !self.take(from, frame).await {
-                        return;
-                    }
-                }
+            let first = match incoming.next_frame().await {
+                Ok(Some(frame)) => frame,
                 Ok(None) => return,
                 Err(error) => {
                     tracing::debug!(peer = %self.me.name_of(from), %error, "a peer's connection is closed");
                     return;
                 }
-            }
-        }
-    }
-
-    /// Passes on one message; false if the connection must be closed.
-    async fn take(&self, from: NodeId, frame: Bytes) -> bool {
-        let message = match proto::decode_shard(frame) {
-            Ok(message) => message,
-            Err(error) if error.is_from_newer_version() => {
-                tracing::debug!(peer = %self.me.name_of(from), %error, "ignoring a message");
-                return true;
-            }
-            Err(error) => {
-                tracing::warn!(peer = %self.me.name_of(from), %error, "invalid message: closing");
-                return false;
-            }
-        };
-        let to = self.home(&message);
-        let input = Input::Peer { from, message };
-        match to {
-            Some(shard) if shard == self.shard => self.inbox.push(input),
-            Some(ShardIndex(shard)) => {
+            };
+            // One read usually brings all messages of the peer's turn. They are passed on together.
+            let frames = once(first).chain(from_fn(|| incoming.received_frame()));
+            let routed = self.route(from, frames, &mut own, &mut others);
+            self.inbox.append(&mut own);
+            for (ShardIndex(shard), input) in others.drain(..) {
                 // The other shard's queue is bounded. Only this connection waits for it, not this shard.
-                let event = ShardEvent::Input(Box::new(input));
-                let _ = self.shards[usize::from(shard)].events.send(event).await;
+                let _ = self.shards[usize::from(shard)].events.send(ShardEvent::Input(input)).await;
             }
-            None => {
-                tracing::debug!(peer = %self.me.name_of(from), "an answer is for an unknown shard");
+            if let Err(error) = routed {
+                tracing::warn!(peer = %self.me.name_of(from), %error, "invalid message: closing");
+                return;
             }
         }
-        true
     }
 
-    fn home(&self, message: &ShardMessage) -> Option<ShardIndex> {
+    /// Decodes frames up to the first invalid one, and sorts them into this shard's inputs and those of others.
+    fn route(
+        &self,
+        from: NodeId,
+        frames: impl Iterator<Item = Bytes>,
+        own: &mut Vec<Input>,
+        others: &mut Vec<(ShardIndex, Box<Input>)>,
+    ) -> Result<(), WireError> {
         let view = self.me.view.load();
-        match home(message.route(), view.ring.as_deref(), self.me.shards) {
-            Home::Shard(shard) => Some(shard),
-            Home::Any => Some(self.shard),
-            Home::Nowhere => None,
+        for frame in frames {
+            let message = match proto::decode_shard(frame) {
+                Err(error) if error.is_from_newer_version() => {
+                    tracing::debug!(peer = %self.me.name_of(from), %error, "ignoring a message");
+                    continue;
+                }
+                decoded => decoded?,
+            };
+            match home(message.route(), view.ring.as_deref(), self.me.shards) {
+                Home::Shard(shard) if shard != self.shard => {
+                    others.push((shard, Box::new(Input::Peer { from, message })));
+                }
+                Home::Shard(_) | Home::Any => own.push(Input::Peer { from, message }),
+                Home::Nowhere => {
+                    tracing::debug!(peer = %self.me.name_of(from), "an answer is for an unknown shard");
+                }
+            }
         }
+        Ok(())
     }
 }

@@ -1,5 +1,6 @@
 //! Messages between shards for gets and puts. [`read`] decodes them.
 
+pub(super) mod compact;
 mod read;
 mod strong;
 
@@ -85,7 +86,7 @@ impl From<&ShardMessage> for ShardKind {
                 Self::ForwardPut(ForwardPut {
                     request: request.to_bits(),
                     ring: ring.0,
-                    asked: Some(asked.into()),
+                    asked: Some(asked.as_ref().into()),
                     remaining: Some((*remaining).into()),
                     expires: expires.map(Into::into),
                 })
@@ -101,7 +102,7 @@ impl From<&ShardMessage> for ShardKind {
                 request: request.to_bits(),
                 ring: epoch.ring.0,
                 level: epoch.level.code(),
-                asked: Some(asked.into()),
+                asked: Some(asked.as_ref().into()),
             }),
             ShardMessage::Listed { request, page } => Self::Listed(Listed {
                 request: request.to_bits(),
@@ -109,7 +110,7 @@ impl From<&ShardMessage> for ShardKind {
             }),
             ShardMessage::Changes { request, asked } => Self::Changes(Changes::of(*request, asked)),
             ShardMessage::ChangesAnswered { request, page } => {
-                Self::ChangesAnswered(ChangesAnswered::of(*request, page.as_ref()))
+                Self::ChangesAnswered(ChangesAnswered::of(*request, page.as_deref()))
             }
             ShardMessage::Exchange { request, ring, partition, round, ask } => {
                 let place = (*ring, *partition, *round);

@@ -30,7 +30,7 @@ use stator_core::token::{Partition, Token};
 
 use super::*;
 
-fn encoded<T>(value: &T, encode: fn(&T, &mut BytesMut)) -> Bytes {
+fn encoded<T>(value: &T, encode: impl Fn(&T, &mut BytesMut)) -> Bytes {
     let mut out = BytesMut::new();
     encode(value, &mut out);
     out.freeze()
@@ -40,6 +40,9 @@ fn encoded<T>(value: &T, encode: fn(&T, &mut BytesMut)) -> Bytes {
 fn any_encoding() -> impl Strategy<Value = Bytes> {
     proptest::prop_oneof![
         values::shard_message().prop_map(|message| encoded(&message, encode_shard)),
+        values::shard_message().prop_map(|message| encoded(&message, |message, out| {
+            encode_shard_for(4, message, out);
+        })),
         clusters::membership_message().prop_map(|message| encoded(&message, encode_membership)),
         clusters::votes().prop_map(|votes| encoded(&votes, encode_votes)),
         clusters::ring().prop_map(|ring| encoded(&ring, encode_ring)),
@@ -104,6 +107,9 @@ fn decode_as_everything(bytes: &Bytes) {
 proptest! {
     #[test]
     fn shard_messages_come_back(message in values::shard_message()) {
+        let for_protocol = |protocol| encoded(&message, |message, out| encode_shard_for(protocol, message, out));
+        prop_assert_eq!(for_protocol(3), encoded(&message, encode_shard), "older peers get protobuf");
+        prop_assert_eq!(decode_shard(for_protocol(4)), Ok(message.clone()));
         prop_assert_eq!(decode_shard(encoded(&message, encode_shard)), Ok(message));
     }
 

@@ -85,6 +85,8 @@ fn seeded_samples(golden: &mut Golden) {
     golden.seeded(8000, values::shard_message(), encode_shard, |message| {
         format!("shard message {:02}", field_number(message, encode_shard))
     });
+    let compact = |message: &ShardMessage, out: &mut BytesMut| encode_shard_for(4, message, out);
+    golden.seeded(2000, values::shard_message(), compact, |_| "shard message of protocol 4".into());
     golden.seeded(700, clusters::membership_message(), encode_membership, |message| {
         format!("membership message {:02}", field_number(message, encode_membership))
     });
