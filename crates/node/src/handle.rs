@@ -132,18 +132,15 @@ impl NodeHandle {
         let is_poll = matches!(operation, Operation::Changes(_));
         let counted = top::Request::of(&operation);
         // Outside the future, which stays small that way.
-        let handed_on = self.hand_on(operation, timeout_after);
+        let handed_on = self.hand_on(operation, Deadline::after(began, timeout_after));
         async move {
-            let carried_out = match handed_on {
-                Ok(handed_on) => self.answered(handed_on, counted.as_ref()).await,
-                Err(error) => Err(error),
-            };
-            let (reply, stages) = match carried_out {
-                Ok((reply, stages)) => (reply, Some(stages)),
+            let shard = handed_on.as_ref().ok().map(|handed_on| handed_on.shard);
+            let (reply, stages) = match handed_on {
+                Ok(handed_on) => self.answered(handed_on).await,
                 Err(error) => (Err(error), None),
             };
             if !is_poll {
-                self.finished(asked, counted.as_ref(), began, &reply, stages);
+                self.finished((asked, shard), counted.as_ref(), began, &reply, stages);
             }
             reply
         }
@@ -153,14 +150,13 @@ impl NodeHandle {
     fn hand_on(
         &self,
         operation: Operation,
-        timeout_after: Duration,
+        deadline: Deadline,
     ) -> Result<HandedOn<'_>, RequestError> {
         let shared = &self.shared;
         let guard = shared.in_flight.enter().ok_or(RequestError::Overloaded)?;
         if shared.me.failure.happened() {
             return Err(RequestError::Overloaded);
         }
-        let deadline = Deadline::after(shared.me.clock.instant(), timeout_after);
         let is_write =
             matches!(OperationKind::of(&operation), OperationKind::Put | OperationKind::Delete);
         let view = shared.me.view.load();
@@ -191,25 +187,23 @@ impl NodeHandle {
     }
 
     /// Waits for the shard's reply and the times of the request's stages.
-    async fn answered(
-        &self,
-        handed_on: HandedOn<'_>,
-        counted: Option<&top::Request>,
-    ) -> Result<(ClientReply, Stages), RequestError> {
-        let shared = &self.shared;
-        let longest = handed_on.deadline.remaining(shared.me.clock.instant()) + GRACE;
-        let answered = match timeout(longest, handed_on.answer).await {
-            Ok(Ok(answered)) => Ok(answered),
-            // The shard hangs or has ended, so the outcome is unknown.
-            _ if handed_on.is_write => Err(RequestError::Indeterminate { needed: 1, acked: 0 }),
-            _ => Err(RequestError::ReadTimeout { needed: 1, answered: 0 }),
+    async fn answered(&self, handed_on: HandedOn<'_>) -> (ClientReply, Option<Stages>) {
+        let Shared { shards, me, .. } = &*self.shared;
+        // If the shard hangs, so do the timers of its own thread.
+        let answered = if shards.is_current(handed_on.shard) {
+            handed_on.answer.await.ok()
+        } else {
+            let longest = handed_on.deadline.remaining(me.clock.instant()) + GRACE;
+            timeout(longest, handed_on.answer).await.ok().and_then(Result::ok)
         };
-        if let Some(counted) = counted {
-            let now = shared.me.clock.instant();
-            shared.top.count(handed_on.shard, counted, done(&answered), now);
-            self.count_by_bucket(handed_on.shard, counted, done(&answered));
+        match answered {
+            Some((reply, stages)) => (reply, Some(stages)),
+            // The shard hangs or has ended, so the outcome is unknown.
+            None if handed_on.is_write => {
+                (Err(RequestError::Indeterminate { needed: 1, acked: 0 }), None)
+            }
+            None => (Err(RequestError::ReadTimeout { needed: 1, answered: 0 }), None),
         }
-        answered
     }
 
     fn count_by_bucket(&self, shard: u8, request: &top::Request, done: Option<&Done>) {
@@ -222,9 +216,10 @@ impl NodeHandle {
         self.shared.counters.buckets.count(shard, bucket, load, exists);
     }
 
+    /// Counts and logs a request. `shard` is none if it reached no shard.
     fn finished(
         &self,
-        asked: OperationKind,
+        (asked, shard): (OperationKind, Option<u8>),
         counted: Option<&top::Request>,
         began: Instant,
         reply: &ClientReply,
@@ -232,6 +227,10 @@ impl NodeHandle {
     ) {
         let shared = &self.shared;
         let now = shared.me.clock.now();
+        if let Some((shard, counted)) = shard.zip(counted) {
+            shared.top.count(shard, counted, reply.as_ref().ok(), now.instant);
+            self.count_by_bucket(shard, counted, reply.as_ref().ok());
+        }
         let outcome = RequestOutcome::of(reply, now.wall);
         let took = now.instant.since(began);
         shared.counters.apis.answered(self.api, asked, outcome, took);
@@ -466,10 +465,6 @@ fn written_bucket(operation: &Operation) -> Option<&BucketName> {
         }
         Operation::Get { .. } | Operation::List(_) | Operation::Changes(_) => None,
     }
-}
-
-fn done(answered: &Result<(ClientReply, Stages), RequestError>) -> Option<&Done> {
-    answered.as_ref().ok()?.0.as_ref().ok()
 }
 
 fn waiting<T>(channel: &mpsc::Sender<T>) -> usize {

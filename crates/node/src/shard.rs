@@ -15,7 +15,7 @@ mod unsynced;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::thread::JoinHandle;
+use std::thread::{JoinHandle, ThreadId};
 
 use stator_core::identity::ClusterId;
 use stator_core::object::context::{ContextKey, Sealer};
@@ -58,14 +58,15 @@ pub(crate) struct Shards {
     me: Arc<Me>,
     mailboxes: OnceLock<Arc<[ShardMailbox]>>,
     runtimes: OnceLock<Box<[Handle]>>,
+    thread_ids: OnceLock<Box<[ThreadId]>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl Shards {
     pub(crate) fn new(parts: ShardParts) -> Self {
         let me = Arc::clone(&parts.me);
-        let (mailboxes, runtimes, threads) = Default::default();
-        Self { parts: Mutex::new(Some(parts)), me, mailboxes, runtimes, threads }
+        let (mailboxes, runtimes, thread_ids, threads) = Default::default();
+        Self { parts: Mutex::new(Some(parts)), me, mailboxes, runtimes, thread_ids, threads }
     }
 
     /// Starts the shards unless they run already.
@@ -89,6 +90,9 @@ impl Shards {
             }
         }
         // `parts` was taken, so this is the first call and the cells are empty.
+        let _ = self
+            .thread_ids
+            .set(lock(&self.threads).iter().map(|handle| handle.thread().id()).collect());
         let _ = self.mailboxes.set(mailboxes);
         let _ = self.runtimes.set(runtimes.into());
     }
@@ -102,6 +106,12 @@ impl Shards {
     /// shard.
     pub(crate) fn runtimes(&self) -> &[Handle] {
         self.runtimes.get().map_or(&[], |runtimes| runtimes)
+    }
+
+    /// Whether the caller runs on this shard's thread.
+    pub(crate) fn is_current(&self, shard: u8) -> bool {
+        let id = self.thread_ids.get().and_then(|ids| ids.get(usize::from(shard)));
+        id == Some(&std::thread::current().id())
     }
 
     /// Waits until all shards have ended. None can start afterwards.

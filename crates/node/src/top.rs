@@ -24,6 +24,11 @@ use crate::lock::lock;
 /// How long counts accumulate before they start anew.
 const SPAN: Duration = Duration::from_mins(10);
 
+/// How many requests of a span a shard counts one by one.
+const EXACT: u64 = 4096;
+/// Beyond those, one in this many is counted, with this weight.
+const SAMPLED: u64 = 16;
+
 /// How many bytes of a bucket's name, and of a key, are kept.
 const NAME_BYTES: usize = 256;
 
@@ -50,7 +55,7 @@ pub struct TopKey {
     pub key: Bytes,
     /// Whether the bucket's name or the key was cut.
     pub is_cut: bool,
-    /// The count: never too low.
+    /// The count: never too low, unless the shard had more than 4,096 requests and counted a sample.
     pub count: u64,
     /// How much of the count may belong to other keys.
     pub error: u64,
@@ -132,10 +137,27 @@ fn size(content: &Content) -> u64 {
 
 #[derive(Debug, Default)]
 struct Counts {
+    requests: u64,
     reads: Sketch,
     writes: Sketch,
     bytes: Sketch,
     siblings: Largest,
+}
+
+impl Counts {
+    /// How often the next request counts.
+    const fn next_weight(&mut self) -> u64 {
+        self.requests += 1;
+        // Multiples of the golden ratio are spread evenly, also over every nth request of a periodic load.
+        let draw = self.requests.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        if self.requests <= EXACT {
+            1
+        } else if draw <= u64::MAX / SAMPLED {
+            SAMPLED
+        } else {
+            0
+        }
+    }
 }
 
 /// The counters for one shard's keys.
@@ -167,18 +189,19 @@ impl Spans {
     fn count(&mut self, request: &Request, done: Option<&Done>) {
         let mut seen = Seen { key: &request.key, name: None };
         let counts = &mut self.now;
+        let weight = counts.next_weight();
         if let Some(written) = request.writes {
-            counts.writes.add(&mut seen, 1);
+            counts.writes.add(&mut seen, weight);
             if done.is_some() {
-                counts.bytes.add(&mut seen, written);
+                counts.bytes.add(&mut seen, written * weight);
             }
             return;
         }
-        counts.reads.add(&mut seen, 1);
+        counts.reads.add(&mut seen, weight);
         let Some(Done::Got(found)) = done else { return };
         let siblings = found.state.siblings();
-        let read = siblings.iter().map(|sibling| size(&sibling.content)).sum();
-        counts.bytes.add(&mut seen, read);
+        let read = siblings.iter().map(|sibling| size(&sibling.content)).sum::<u64>();
+        counts.bytes.add(&mut seen, read * weight);
         counts.siblings.see(&mut seen, siblings.len() as u64);
     }
 }

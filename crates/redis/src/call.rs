@@ -205,7 +205,14 @@ pub fn object_key(
 pub fn integer(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     let plain = matches!(digits, [b'0'] | [b'1'..=b'9', ..]) && text != b"-0";
-    std::str::from_utf8(text).ok().filter(|_| plain)?.parse().ok()
+    if !plain {
+        return None;
+    }
+    // Summed below zero, where there is room for `i64::MIN`.
+    let negated = digits.iter().try_fold(0_i64, |number, digit| {
+        number.checked_mul(10)?.checked_sub(char::from(*digit).to_digit(10)?.into())
+    })?;
+    if digits.len() < text.len() { Some(negated) } else { negated.checked_neg() }
 }
 
 /// Whether an argument is this option, in upper or lower case.

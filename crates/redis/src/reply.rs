@@ -1,8 +1,6 @@
 //! Replies, and their encoding in RESP2 and RESP3. Only this module depends on which of the two a
 //! client uses.
 
-use std::fmt::Write;
-
 use bytes::{BufMut, Bytes, BytesMut};
 
 /// The version of the protocol that a client uses.
@@ -110,7 +108,7 @@ impl Reply {
 
     /// Writes what precedes the bytes of a bulk string, so that a large one need not be copied.
     pub fn write_bulk_head(length: usize, out: &mut BytesMut) {
-        line(out, '$', length);
+        number_line(out, '$', length);
     }
 
     /// Writes what follows them.
@@ -129,15 +127,15 @@ impl Reply {
         let is_resp3 = protocol == Protocol::Resp3;
         match self {
             Self::Simple(word) => line(out, '+', word),
-            Self::Status(text) => line(out, '+', text.replace(['\r', '\n'], " ")),
-            Self::Error(text) => line(out, '-', text.replace(['\r', '\n'], " ")),
-            Self::Integer(number) => line(out, ':', number),
+            Self::Status(text) => line(out, '+', &text.replace(['\r', '\n'], " ")),
+            Self::Error(text) => line(out, '-', &text.replace(['\r', '\n'], " ")),
+            Self::Integer(number) => number_line(out, ':', number),
             Self::Bulk(bytes) => {
                 Self::write_bulk_head(bytes.len(), out);
                 out.put_slice(&bytes);
                 Self::write_bulk_end(out);
             }
-            Self::Score(score) if is_resp3 => line(out, ',', Self::score_text(score)),
+            Self::Score(score) if is_resp3 => line(out, ',', &Self::score_text(score)),
             Self::Score(score) => Self::text(Self::score_text(score)).write(protocol, out),
             Self::Null => out.put_slice(match protocol {
                 Protocol::Resp2 => b"$-1\r\n",
@@ -148,7 +146,7 @@ impl Reply {
                 Protocol::Resp3 => b"_\r\n",
             }),
             Self::Later => {}
-            Self::ArrayOf(count) => line(out, '*', count),
+            Self::ArrayOf(count) => number_line(out, '*', count),
             Self::Several(replies) => return Some(Box::new(replies.into_iter())),
             Self::Push(replies) if is_resp3 => return Some(list(out, '>', replies)),
             Self::Set(replies) if is_resp3 => return Some(list(out, '~', replies)),
@@ -156,14 +154,14 @@ impl Reply {
                 return Some(list(out, '*', replies));
             }
             Self::Pairs(pairs) if is_resp3 => {
-                line(out, '*', pairs.len());
+                number_line(out, '*', pairs.len());
                 let nested = |(key, value)| [Self::ArrayOf(2), key, value];
                 return Some(Box::new(pairs.into_iter().flat_map(nested)));
             }
             Self::Map(pairs) | Self::Pairs(pairs) => {
                 let (kind, count) =
                     if is_resp3 { ('%', pairs.len()) } else { ('*', 2 * pairs.len()) };
-                line(out, kind, count);
+                number_line(out, kind, count);
                 return Some(Box::new(pairs.into_iter().flat_map(<[_; 2]>::from)));
             }
         }
@@ -172,13 +170,18 @@ impl Reply {
 }
 
 fn list(out: &mut BytesMut, kind: char, replies: Vec<Reply>) -> Elements {
-    line(out, kind, replies.len());
+    number_line(out, kind, replies.len());
     Box::new(replies.into_iter())
 }
 
-fn line(out: &mut BytesMut, kind: char, what: impl std::fmt::Display) {
-    // Writing to a growing buffer can't fail.
-    let _ = write!(out, "{kind}{what}\r\n");
+fn number_line(out: &mut BytesMut, kind: char, number: impl itoa::Integer) {
+    line(out, kind, itoa::Buffer::new().format(number));
+}
+
+fn line(out: &mut BytesMut, kind: char, text: &str) {
+    out.extend_from_slice(&[kind as u8]);
+    out.extend_from_slice(text.as_bytes());
+    out.extend_from_slice(b"\r\n");
 }
 
 #[cfg(test)]

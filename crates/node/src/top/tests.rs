@@ -92,3 +92,15 @@ fn long_names_are_cut() {
     assert_eq!(reads[1].key.len(), NAME_BYTES);
     assert_eq!(reads[1].token, key(&"k".repeat(60_000)).token());
 }
+
+#[test]
+fn a_sample_of_a_periodic_load_finds_each_keys_share() {
+    let top = Top::new(1);
+    let operations: Vec<Operation> = (0..16).map(|number| get(&number.to_string())).collect();
+    for operation in operations.iter().cycle().take(160_000) {
+        count(&top, 0, operation, &Err(RequestError::Overloaded), 0);
+    }
+    let reads = top.keys(16, at(0)).reads;
+    assert_eq!(reads.len(), 16);
+    assert!(reads.iter().all(|key| key.count.abs_diff(10_000) < 200), "{reads:?}");
+}

@@ -51,7 +51,7 @@ struct Busy {
     is_cut: bool,
     /// The key's token in hex.
     token: String,
-    /// The count, which is never too low.
+    /// The count, which is never too low unless it is estimated from a sample.
     count: u64,
     /// How much of the count may belong to other keys.
     error: u64,

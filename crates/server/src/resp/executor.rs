@@ -21,7 +21,7 @@ use stator_redis::{
 
 use super::batch::{InFlight, Response};
 use super::front::Shared;
-use super::window::Window;
+use super::window::{Window, acquire};
 use crate::access::{Admission, Guarded, On};
 use crate::local::LocalNode;
 use crate::memory::Workspace;
@@ -143,9 +143,8 @@ impl Node for CommandNode<'_> {
             } else {
                 None
             };
-            // `acquire` fails only if the semaphore is closed, and this one never is.
-            let _in_flight = front.under_way.acquire().await.ok();
-            let done = self.node.request(operation, timeout).await?;
+            let _in_flight = acquire(&front.under_way).await;
+            let done = self.node.execute(operation, timeout).await?;
             if queue != Queue::Row {
                 window
                     .answered(place, if queue == Queue::Read { response_bytes(&done) } else { 0 });

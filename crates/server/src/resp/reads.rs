@@ -9,7 +9,7 @@
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::RespConfig;
-use super::window::Expected;
+use super::window::{Expected, acquire};
 
 /// The most reads, however small the values are.
 const MOST: usize = 64;
@@ -35,12 +35,12 @@ impl Reads {
         Self { all: Semaphore::new(all), large: Semaphore::new(large) }
     }
 
-    /// Waits for a place. `acquire` fails only if a semaphore is closed, and these never are.
+    /// Waits for a place.
     pub(super) async fn enter(&self, expected: Expected) -> Reading<'_> {
         let large = match expected {
             Expected::Small => None,
-            Expected::Unknown | Expected::Large(_) => self.large.acquire().await.ok(),
+            Expected::Unknown | Expected::Large(_) => acquire(&self.large).await,
         };
-        Reading { _large: large, _any: self.all.acquire().await.ok() }
+        Reading { _large: large, _any: acquire(&self.all).await }
     }
 }

@@ -51,8 +51,7 @@ impl Window {
 
     /// Waits for a place, which is free again once the result is dropped.
     pub(super) async fn enter(&self) -> Option<SemaphorePermit<'_>> {
-        // `acquire` fails only if the semaphore is closed, and this one never is.
-        let place = self.room.acquire().await.ok();
+        let place = acquire(&self.room).await;
         while self.is_closed.load(Ordering::Relaxed) {
             self.opens.notified().await;
         }
@@ -97,6 +96,14 @@ impl Window {
             self.width.fetch_add(1, Ordering::Relaxed);
             self.room.add_permits(1);
         }
+    }
+}
+
+/// Takes a permit, without building a waiter if one is free. None only if the semaphore is closed, which ours never are.
+pub(super) async fn acquire(semaphore: &Semaphore) -> Option<SemaphorePermit<'_>> {
+    match semaphore.try_acquire() {
+        Ok(permit) => Some(permit),
+        Err(_) => semaphore.acquire().await.ok(),
     }
 }
 

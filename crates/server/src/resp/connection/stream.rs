@@ -2,16 +2,18 @@
 
 use std::future::poll_fn;
 use std::io;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
 use crate::listener::{ConnectionLimits, closed};
 use crate::memory::Standing;
@@ -61,6 +63,10 @@ pub(super) struct Stream {
     stream: Socket,
     limits: ConnectionLimits,
     closing: watch::Receiver<()>,
+    /// Ready once the server stops. Like `timer`, it stays registered from one read to the next.
+    stopped: MaybeDone<BoxFuture<'static, ()>>,
+    /// Rings no later than a read times out.
+    timer: Pin<Box<Sleep>>,
     standing: Arc<Standing>,
     /// When bytes were last sent or received.
     moved: Instant,
@@ -80,7 +86,9 @@ impl Stream {
         // If this fails, a client that is gone is noticed when the connection was idle for too long.
         let _ = SockRef::from(stream.tcp()).set_tcp_keepalive(&PROBES);
         let now = Instant::now();
-        Self { stream, limits, closing, standing, moved: now, busy: now }
+        let (mut watcher, timer) = (closing.clone(), Box::pin(sleep_until(now)));
+        let stopped = maybe_done(async move { drop(watcher.changed().await) }.boxed());
+        Self { stream, limits, closing, stopped, timer, standing, moved: now, busy: now }
     }
 
     /// When bytes were last sent or received.
@@ -108,20 +116,22 @@ impl Stream {
     pub(super) async fn read(&mut self, buffer: &mut BytesMut, waits: Waits) -> io::Result<usize> {
         buffer.reserve(PIECE);
         self.standing.is_awaited_again(self.busy);
-        let patience = match waits {
-            Waits::ForACommand => self.limits.idle,
-            Waits::ForTheRest => self.limits.head,
-            Waits::AsSubscriber => Duration::MAX,
+        let limit = match waits {
+            Waits::ForACommand => Some(self.limits.idle),
+            Waits::ForTheRest => Some(self.limits.head),
+            Waits::AsSubscriber => None,
         };
-        let Self { stream, closing, standing, moved, .. } = self;
+        let deadline = limit.and_then(|limit| Instant::now().checked_add(limit));
+        let Self { stream, closing, stopped, timer, standing, moved, .. } = self;
         let read = tokio::select! {
             biased;
-            read = timeout(patience, stream.read_buf(buffer)) => read.unwrap_or(Ok(0))?,
-            () = closed(closing, moved.into_std()) => 0,
+            read = stream.read_buf(buffer) => read?,
+            () = reaches(timer.as_mut(), deadline) => 0,
+            () = async { stopped.await; closed(closing, moved.into_std()).await } => 0,
             () = standing.is_cut_off() => 0,
         };
         self.is_busy();
-        self.has_moved(read);
+        self.has_moved(read, self.busy);
         Ok(read)
     }
 
@@ -130,8 +140,8 @@ impl Stream {
         self.standing.is_kept_waiting();
     }
 
-    fn has_moved(&mut self, bytes: usize) {
-        self.moved = Instant::now();
+    fn has_moved(&mut self, bytes: usize, now: Instant) {
+        self.moved = now;
         self.standing.moved(bytes);
     }
 
@@ -142,7 +152,7 @@ impl Stream {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => {
                     buffer.advance(written);
-                    self.has_moved(written);
+                    self.has_moved(written, Instant::now());
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) => return Err(error),
@@ -189,7 +199,7 @@ impl Stream {
         };
         self.is_busy();
         if bytes > 0 {
-            self.has_moved(bytes);
+            self.has_moved(bytes, self.busy);
         }
         Ok(moved)
     }
@@ -217,6 +227,16 @@ impl Stream {
         // The connection ends here in any case.
         let _ = timeout(REST, rest).await;
     }
+}
+
+/// Waits until a deadline, if there is one. A timer that rings too early is moved only then, so most reads leave it alone.
+async fn reaches(mut timer: Pin<&mut Sleep>, deadline: Option<Instant>) {
+    let Some(deadline) = deadline else { return std::future::pending().await };
+    if timer.deadline() < deadline {
+        timer.as_mut().await;
+    }
+    timer.as_mut().reset(deadline);
+    timer.await;
 }
 
 #[cfg(test)]

@@ -160,7 +160,8 @@ pub(super) fn top() -> Described {
         "cluster",
         "The busiest keys on this node.",
         "By reads, writes, bytes of values and siblings. Always counted, with space-saving \
-         counters: a count is never too low, and too high by at most its `error`.",
+         counters: a count is never too low, and too high by at most its `error`. Beyond 4,096 \
+         requests of a shard in ten minutes, counts are estimated from a sample.",
     );
     let top = with_words(top, crate::http::top::PARAMS)
         .response("200", document("The busiest keys.", "Top", example));
