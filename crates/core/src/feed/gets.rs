@@ -11,6 +11,7 @@ use crate::object::ObjectKey;
 use crate::protocol::changes::{Fingerprint, Offset};
 use crate::protocol::request::{GetReply, Operation};
 use crate::quorum::{Level, QuorumOptions};
+use crate::types::Head;
 
 /// How many gets are under way at most, and how many bytes they return together if objects are as large as the last.
 const AT_ONCE: usize = 32;
@@ -113,6 +114,8 @@ impl Gets {
         };
         let bytes: usize = reply.state.siblings().iter().map(|it| it.content.bytes()).sum();
         self.window = (self.window + 1).min(AT_ONCE - 1).min(BYTES_AT_ONCE / bytes.max(1));
+        // Each replica reports a changed member. That is no news once the set or map has been replaced.
+        let has_new_member = has_new_member && Head::of(&reply.state).value.is_some();
         let is_new = has_new_member || !found.follows_from(self.delivered(key));
         if self.delivered[0].len() == REMEMBERED {
             self.delivered[1] = take(&mut self.delivered[0]);
@@ -144,4 +147,22 @@ fn fingerprint(key: &ObjectKey, reply: &GetReply) -> Fingerprint {
     }
     // The digest of a strong key is its version.
     Fingerprint::with_version(&reply.state, u128::from_be_bytes(*reply.digest.as_bytes()) as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_claim_about_a_member_is_no_news_for_a_key_without_members() {
+        let (mut gets, key) = (Gets::default(), ObjectKey::named("b", "k").expect("a name"));
+        let (offset, fingerprint) = (Offset { boot: 1, micros: 1 }, Some(Fingerprint::MEMBER));
+        let claim = Claim { offset, fingerprint, is_exact: false, asks_all: false };
+        let news = [(); 2].map(|()| {
+            gets.add(Source::Scan, vec![(key.clone(), claim)]);
+            gets.ask(&mut Vec::new());
+            gets.answered(&key, Some(&GetReply::unwritten()))
+        });
+        assert_eq!(news, [true, false]);
+    }
 }
