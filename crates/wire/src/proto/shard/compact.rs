@@ -264,3 +264,37 @@ impl Reader<'_> {
         EncodedState::from_bytes(self.frame.slice_ref(self.rest))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use stator_core::protocol::message::AckStage;
+
+    use super::*;
+
+    #[test]
+    fn answers_with_marks_keep_their_bytes() {
+        let (request, mark) = (RequestId::from_bits(1), Mark { boot: BootNumber(2), syncs: 300 });
+        let (round, held) = (CollectRound(4), Some(Duration::from_micros(5)));
+        let stage = Ok(AckStage::Durable);
+        let replicated =
+            ShardMessage::Replicated { request, round, kept_for: None, held, stage, mark };
+        let strong = |answer| ShardMessage::StrongAnswered {
+            request,
+            number: 6,
+            answer: Box::new(Ok(answer)),
+            mark,
+        };
+        for (message, kind, numbers) in [
+            (replicated, 2, &[4, 2, 5, 2, 0xac, 2][..]),
+            (strong(Answer::At(Ballot { round: 7, draw: 8 })), 6, &[6, 2, 0xac, 2, 7, 8]),
+            (strong(Answer::Accepted), 7, &[6, 2, 0xac, 2]),
+        ] {
+            let mut out = BytesMut::new();
+            assert!(encode(&message, &mut out));
+            let frame = out.freeze();
+            assert_eq!(frame, [&[kind, 1, 0, 0, 0, 0, 0, 0, 0], numbers].concat());
+            assert!((0..frame.len()).all(|len| decode(&frame.slice(..len)).is_err()));
+            assert_eq!(decode(&frame), Ok(message));
+        }
+    }
+}
