@@ -57,7 +57,7 @@ impl Health {
         Self::judge(cluster, said, Wording::default())
     }
 
-    /// Like [`Health::of`], worded for people: outages of a large cluster are told by zone. `departing` has the ids
+    /// Like [`Health::of`], worded for people: outages of a large cluster are summarised by zone. `departing` has the ids
     /// of the members whose replacement or removal is staged.
     pub fn summary<'a>(
         cluster: &ClusterDocument,

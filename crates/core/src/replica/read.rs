@@ -4,6 +4,7 @@
 //! An object that is set aside (rule 19, lost data) is not served. Before a write it counts as what was written since
 //! then, and as absent if that is nothing.
 
+use super::cache::ObjectCache;
 use super::rows::Damaged;
 use super::trees::Before;
 use super::{Replica, StoreKey, Unreadable, Write, decode_record};
@@ -122,13 +123,7 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Before, Unreadable> {
-        if self.buffer.get(at.as_bytes()).is_none()
-            && let Some(cached) = self.cache.versions(at)
-        {
-            self.learn_name(at, key, out);
-            return Ok(Before::Cached(cached));
-        }
-        self.whole_before_write(at, key, store, out)
+        self.cached_or_whole(at, key, store, out, |cache| cache.versions(at).map(Before::Cached))
     }
 
     /// Like [`Self::before_write`], for a write that doesn't depend on the stored versions.
@@ -139,11 +134,22 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Before, Unreadable> {
+        self.cached_or_whole(at, key, store, out, |cache| cache.summary(at).map(Before::Replaced))
+    }
+
+    fn cached_or_whole(
+        &mut self,
+        at: &StoreKey,
+        key: &ObjectKey,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+        look_up: impl FnOnce(&mut ObjectCache) -> Option<Before>,
+    ) -> Result<Before, Unreadable> {
         if self.buffer.get(at.as_bytes()).is_none()
-            && let Some(summary) = self.cache.summary(at)
+            && let Some(before) = look_up(&mut self.cache)
         {
             self.learn_name(at, key, out);
-            return Ok(Before::Replaced(summary));
+            return Ok(before);
         }
         self.whole_before_write(at, key, store, out)
     }
