@@ -113,8 +113,15 @@ fn targets(args: &BenchArgs, protocol: Protocol) -> Result<Targets, Failure> {
             }
             let tls = args.tls.then(|| args.certificates.read()).transpose()?;
             let tls = tls.map(|tls| tls.unwrap_or_else(Tls::system));
-            let (dbnum, wait) = (args.dbnum, args.wait);
-            Targets::Resp(RespTargets { addresses, dbnum, wait, tls, credentials: credentials()? })
+            let (dbnum, wait, waits_for_disks) = (args.dbnum, args.wait, args.wait_aof);
+            Targets::Resp(RespTargets {
+                addresses,
+                dbnum,
+                wait,
+                waits_for_disks,
+                tls,
+                credentials: credentials()?,
+            })
         }
         Protocol::Native => {
             let key = client_key_of_environment()?.ok_or_else(|| {
@@ -190,6 +197,7 @@ pub(super) fn document(args: &BenchArgs, plan: &LoadPlan) -> Value {
         "value_bytes_min": plan.value_size.min,
         "value_bytes_max": plan.value_size.max,
         "wait": args.wait,
+        "wait_aof": args.wait_aof,
     })
 }
 

@@ -122,9 +122,12 @@ pub(crate) struct BenchArgs {
     /// With --protocol resp: the number of requests that a connection sends at once
     #[arg(long, short = 'P', default_value = "1", value_name = "P", help_heading = "Load")]
     pub(crate) pipeline: NonZeroUsize,
-    /// With --target redis: send WAIT after each SET, which succeeds once N replicas have it
+    /// With --target redis: send WAIT after each SET or pipeline, which succeeds once N replicas have it
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub(crate) wait: Option<NonZeroU32>,
+    /// With --wait: send WAITAOF instead, which also waits for the disks of the primary and those replicas
+    #[arg(long, requires = "wait", help_heading = "Load")]
+    pub(crate) wait_aof: bool,
     /// The number of threads of this program [default: a quarter of the machine's processors]
     #[arg(long, value_name = "T", help_heading = "Load")]
     pub(crate) threads: Option<NonZeroUsize>,

@@ -26,6 +26,8 @@ pub struct RespTargets {
     pub dbnum: u8,
     /// How many replicas must have a value before its SET counts as done.
     pub wait: Option<NonZeroU32>,
+    /// Whether they and the primary must also have synced it.
+    pub waits_for_disks: bool,
     /// None for connections that are not encrypted.
     pub tls: Option<Tls>,
     /// None for servers that answer anybody.

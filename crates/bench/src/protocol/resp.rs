@@ -31,6 +31,7 @@ pub(crate) struct RespProtocol {
     address: String,
     dbnum: u8,
     wait: Option<NonZeroU32>,
+    waits_for_disks: bool,
     objects: Objects,
     tls: Option<Tls>,
     credentials: Option<Credentials>,
@@ -55,8 +56,11 @@ enum Reply {
     Ok,
     /// `+OK`, with the number of replicas still to come
     Stored,
-    /// The number of replicas that have the value
-    Replicas(NonZeroU32),
+    /// The number of replicas that have the value. All writes of a batch share one such reply, which the last one takes.
+    Replicas {
+        needed: NonZeroU32,
+        is_last: bool,
+    },
     Value,
     /// 1
     There,
@@ -69,6 +73,7 @@ impl RespProtocol {
             address,
             dbnum: targets.dbnum,
             wait: targets.wait,
+            waits_for_disks: targets.waits_for_disks,
             tls: targets.tls.clone(),
             credentials: targets.credentials.clone(),
             objects,
@@ -91,6 +96,7 @@ impl RespProtocol {
                 Task::Look => self.ask(of, b"EXISTS", Reply::There),
             }
         }
+        self.write_wait();
     }
 
     /// Encodes the writes of operations that have read.
@@ -102,6 +108,7 @@ impl RespProtocol {
                 self.write_set(of, value);
             }
         }
+        self.write_wait();
     }
 
     fn ask(&mut self, of: usize, word: &[u8], reply: Reply) {
@@ -111,13 +118,23 @@ impl RespProtocol {
 
     fn write_set(&mut self, of: usize, value: &[u8]) {
         command(&mut self.sent, &[b"SET", self.name.as_bytes(), value]);
-        let Some(replicas) = self.wait else {
-            self.expected.push(Expected { of, reply: Reply::Ok });
-            return;
-        };
-        command(&mut self.sent, &[b"WAIT", replicas.to_string().as_bytes(), WAIT_MILLIS]);
-        self.expected.push(Expected { of, reply: Reply::Stored });
-        self.expected.push(Expected { of, reply: Reply::Replicas(replicas) });
+        let reply = if self.wait.is_some() { Reply::Stored } else { Reply::Ok };
+        self.expected.push(Expected { of, reply });
+    }
+
+    /// Waits once for all writes that were encoded.
+    fn write_wait(&mut self) {
+        let stored = self.expected.iter().filter(|expected| expected.reply == Reply::Stored);
+        let writes: Vec<usize> = stored.map(|expected| expected.of).collect();
+        let (Some(needed), Some(&last)) = (self.wait, writes.last()) else { return };
+        let replicas = needed.to_string();
+        if self.waits_for_disks {
+            command(&mut self.sent, &[b"WAITAOF", b"1", replicas.as_bytes(), WAIT_MILLIS]);
+        } else {
+            command(&mut self.sent, &[b"WAIT", replicas.as_bytes(), WAIT_MILLIS]);
+        }
+        let expected = |of| Expected { of, reply: Reply::Replicas { needed, is_last: of == last } };
+        self.expected.extend(writes.into_iter().map(expected));
     }
 
     /// Sends the encoded commands and reads the replies. Operations without a reply get the error.
@@ -209,10 +226,12 @@ fn take_replies(
         let decoded = decode_range(received).map_err(|_| NOT_RESP)?;
         let Some((frame, length)) = decoded else { return Ok(taken) };
         let outcome = judge(&frame, next.reply, received);
-        received.advance(length);
+        if !matches!(next.reply, Reply::Replicas { is_last: false, .. }) {
+            received.advance(length);
+        }
         let operation = &mut batch[next.of];
         // If the SET failed, the operation has failed, whatever WAIT reports about earlier writes.
-        let has_failed = matches!(next.reply, Reply::Replicas(_))
+        let has_failed = matches!(next.reply, Reply::Replicas { .. })
             && matches!(&operation.answer, Some((_, Err(_))));
         if !has_failed {
             operation.ends(outcome);
@@ -253,10 +272,19 @@ fn judge(frame: &RangeFrame, expected: Reply, received: &[u8]) -> Result<(), Err
         (RangeFrame::SimpleString(_), Reply::Ok | Reply::Stored)
         | (RangeFrame::BulkString(_), Reply::Value)
         | (RangeFrame::Integer(1), Reply::There) => Ok(()),
-        (RangeFrame::Integer(have), Reply::Replicas(want)) => match u32::try_from(*have) {
-            Ok(have) if have >= want.get() => Ok(()),
+        (RangeFrame::Integer(have), Reply::Replicas { needed, .. }) => match u32::try_from(*have) {
+            Ok(have) if have >= needed.get() => Ok(()),
             _ => Err(format!("only {have} replicas have it").into()),
         },
+        // `WAITAOF` counts the primary's own disk first.
+        (RangeFrame::Array(counts), Reply::Replicas { .. })
+            if let [own, replicas] = &counts[..] =>
+        {
+            match own {
+                RangeFrame::Integer(1) => judge(replicas, expected, received),
+                _ => Err("the primary has not synced it".into()),
+            }
+        }
         (RangeFrame::Null, Reply::Value) | (RangeFrame::Integer(_), Reply::There) => {
             Err(NOT_FOUND.into())
         }

@@ -7,8 +7,14 @@ use super::*;
 fn protocol(wait: Option<u32>) -> RespProtocol {
     let objects = Objects { bucket: "b".into(), prefix: "k".into(), ledger: None };
     let wait = wait.and_then(NonZeroU32::new);
-    let targets =
-        RespTargets { addresses: Vec::new(), dbnum: 0, wait, tls: None, credentials: None };
+    let targets = RespTargets {
+        addresses: Vec::new(),
+        dbnum: 0,
+        wait,
+        waits_for_disks: false,
+        tls: None,
+        credentials: None,
+    };
     RespProtocol::new("127.0.0.1:1".to_owned(), &targets, objects)
 }
 
@@ -49,8 +55,8 @@ fn commands_are_written_as_redis_reads_them() {
     let text = String::from_utf8(protocol.sent).expect("text").replace("\r\n", " ");
     assert_eq!(
         text,
-        "*3 $3 SET $9 k00000000 $1 v *3 $4 WAIT $1 2 $4 2000 *2 $3 GET $9 k00000001 \
-         *2 $6 EXISTS $9 k00000002 *2 $3 GET $9 k00000003 "
+        "*3 $3 SET $9 k00000000 $1 v *2 $3 GET $9 k00000001 *2 $6 EXISTS $9 k00000002 \
+         *2 $3 GET $9 k00000003 *3 $4 WAIT $1 2 $4 2000 "
     );
 }
 
@@ -69,10 +75,25 @@ fn each_operation_gets_its_own_reply_however_the_bytes_are_cut() {
 #[test]
 fn a_set_counts_once_so_many_replicas_have_it() {
     let put = || Task::Put(Bytes::new());
-    let answer = "+OK\r\n:2\r\n+OK\r\n:1\r\n-OOM\r\n:2\r\n";
-    let outcomes = told(&mut protocol(Some(2)), vec![put(), put(), put()], answer);
-    let few = Err("only 1 replicas have it".to_owned());
-    assert_eq!(outcomes, [Ok(()), few, Err("OOM".to_owned())]);
+    let outcomes = |answer| told(&mut protocol(Some(2)), vec![put(), put(), put()], answer);
+    let (few, full) = (Err("only 1 replicas have it".to_owned()), Err("OOM".to_owned()));
+    assert_eq!(outcomes("+OK\r\n-OOM\r\n+OK\r\n:2\r\n"), [Ok(()), full.clone(), Ok(())]);
+    assert_eq!(outcomes("+OK\r\n+OK\r\n-OOM\r\n:1\r\n"), [few.clone(), few, full]);
+}
+
+#[test]
+fn a_set_may_have_to_be_on_disks() {
+    for (counts, expected) in [
+        (":1\r\n:1", Ok(())),
+        (":1\r\n:0", Err("only 0 replicas have it")),
+        (":0\r\n:1", Err("the primary has not synced it")),
+    ] {
+        let mut protocol = RespProtocol { waits_for_disks: true, ..protocol(Some(1)) };
+        let answer = format!("+OK\r\n*2\r\n{counts}\r\n");
+        let outcomes = told(&mut protocol, vec![Task::Put(Bytes::new())], &answer);
+        assert_eq!(outcomes, [expected.map_err(String::from)]);
+        assert!(protocol.sent.ends_with(b"WAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$4\r\n2000\r\n"));
+    }
 }
 
 #[test]
