@@ -12,16 +12,20 @@ const MAX_BATCH: usize = 3 << 30;
 pub(crate) const MAX_VALUE: usize = u32::MAX as usize - CHECKSUM_LEN;
 
 pub(crate) fn check_batches(batches: &[Batch]) -> Result<(), StoreError> {
-    for op in batches.iter().flat_map(Batch::ops) {
-        match op {
-            WriteOp::Put { key, value, .. } => {
-                check_key(key)?;
-                check_value(value.len())?;
-            }
-            WriteOp::Delete { key, .. } => check_key(key)?,
+    for batch in batches {
+        let mut bytes = 0;
+        for op in batch.ops() {
+            let (key, value) = match op {
+                WriteOp::Put { key, value, .. } => (key, value.len()),
+                WriteOp::Delete { key, .. } => (key, 0),
+            };
+            check_key(key)?;
+            check_value(value)?;
+            bytes += key.len() + value;
         }
+        check_length("a batch", bytes, MAX_BATCH)?;
     }
-    batches.iter().try_for_each(|batch| check_length("a batch", batch.bytes(), MAX_BATCH))
+    Ok(())
 }
 
 /// Cuts batches into groups of at most `most` bytes, or of one larger batch.
@@ -40,6 +44,7 @@ pub(crate) fn groups(batches: &[Batch], most: usize) -> impl Iterator<Item = &[B
     })
 }
 
+#[inline]
 pub(crate) fn check_key(key: &[u8]) -> Result<(), StoreError> {
     if key.is_empty() {
         return Err(StoreError::Engine("a key of 0 bytes can't be stored".into()));
@@ -58,11 +63,14 @@ fn check_value(length: usize) -> Result<(), StoreError> {
     check_length("a value", length, MAX_VALUE)
 }
 
-fn check_length(what: &str, length: usize, most: usize) -> Result<(), StoreError> {
-    if length <= most {
-        return Ok(());
-    }
-    Err(StoreError::Engine(format!("{what} of {length} bytes is longer than the limit of {most}")))
+#[inline]
+fn check_length(what: &str, length: usize, max: usize) -> Result<(), StoreError> {
+    if length <= max { Ok(()) } else { Err(too_long(what, length, max)) }
+}
+
+#[cold]
+fn too_long(what: &str, length: usize, max: usize) -> StoreError {
+    StoreError::Engine(format!("{what} of {length} bytes is longer than the limit of {max}"))
 }
 
 #[cfg(test)]

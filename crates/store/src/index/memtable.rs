@@ -2,12 +2,12 @@
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
-use std::collections::btree_map::Range;
+use std::collections::btree_map;
 use std::ops::Bound;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
-use bytes::{BufMut, Bytes, BytesMut};
-use stator_core::protocol::store::WriteOp;
+use bytes::Bytes;
+use stator_core::protocol::store::{Keyspace, WriteOp};
 
 use super::{Entries, Entry, index_key, is_object};
 use crate::log::{DamagedValue, Place};
@@ -19,6 +19,7 @@ const STAYS_IN_LOG: usize = 512;
 const OVERHEAD: usize = 100;
 /// How many entries are copied at once for a reader, who then holds up no writer.
 const CHUNK: usize = 64;
+const TREES: usize = Keyspace::ALL.len() << 8;
 
 /// An ordered map that one thread writes and any may read.
 pub(crate) struct Memtable {
@@ -29,9 +30,10 @@ pub(crate) struct Memtable {
     contents: RwLock<Contents>,
 }
 
-#[derive(Default)]
 struct Contents {
-    entries: BTreeMap<Key, Entry>,
+    /// By the first two bytes of their keys, which are the keyspace and, for objects, part of a hash. Small trees are
+    /// shallow, so a search misses the processor's cache less often.
+    entries: Box<[BTreeMap<Key, Entry>]>,
     bytes: usize,
     objects: usize,
     logged: u64,
@@ -48,10 +50,22 @@ struct Key {
 
 impl Key {
     fn of(bytes: Bytes) -> Self {
-        let mut first = [0; 8];
-        let length = bytes.len().min(first.len());
-        first[..length].copy_from_slice(&bytes[..length]);
+        let padded = || std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0));
+        let first = bytes.first_chunk().copied().unwrap_or_else(padded);
         Self { first: u64::from_be_bytes(first), bytes }
+    }
+}
+
+/// The tree in which a key belongs.
+fn tree_of(key: &[u8]) -> usize {
+    let byte = |at| key.get(at).copied().map_or(0, usize::from);
+    (byte(0) << 8 | byte(1)).min(TREES - 1)
+}
+
+impl Default for Contents {
+    fn default() -> Self {
+        let entries = (0..TREES).map(|_| BTreeMap::new()).collect();
+        Self { entries, bytes: 0, objects: 0, logged: 0, ends: BTreeMap::new() }
     }
 }
 
@@ -64,12 +78,15 @@ impl Borrow<[u8]> for Key {
 impl Contents {
     fn enter(&mut self, place: Place, key: Bytes, entry: Entry) {
         self.logged += u64::from(place.length);
-        self.ends.insert(place.segment, place.end());
         self.bytes += size(&key, &entry);
         self.objects += usize::from(is_object(&key, &entry));
-        if let Some(old) = self.entries.insert(Key::of(key.clone()), entry) {
-            self.bytes -= size(&key, &old);
-            self.objects -= usize::from(is_object(&key, &old));
+        match self.entries[tree_of(&key)].entry(Key::of(key)) {
+            btree_map::Entry::Vacant(place) => drop(place.insert(entry)),
+            btree_map::Entry::Occupied(mut found) => {
+                let old = found.insert(entry);
+                self.bytes -= size(&found.key().bytes, &old);
+                self.objects -= usize::from(is_object(&found.key().bytes, &old));
+            }
         }
     }
 }
@@ -82,9 +99,13 @@ impl Memtable {
     /// Enters changes that are in the log, in the order of their frames.
     pub(crate) fn enter<'a>(&self, changes: impl Iterator<Item = (Place, &'a WriteOp)>) {
         let mut contents = self.contents.write().unwrap_or_else(PoisonError::into_inner);
-        for (place, op) in changes {
+        let mut changes = changes.peekable();
+        while let Some((place, op)) = changes.next() {
             let (key, entry) = entry_of(place, op);
             contents.enter(place, key, entry);
+            if changes.peek().is_none_or(|(next, _)| next.segment != place.segment) {
+                contents.ends.insert(place.segment, place.end());
+            }
         }
     }
 
@@ -92,14 +113,15 @@ impl Memtable {
     pub(crate) fn enter_damaged(&self, place: Place, value: &DamagedValue) {
         let mut contents = self.contents.write().unwrap_or_else(PoisonError::into_inner);
         contents.enter(place, index_key(value.keyspace, &value.key), Entry::Place(place));
+        contents.ends.insert(place.segment, place.end());
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<Entry> {
-        self.read().entries.get(key).cloned()
+        self.read().entries[tree_of(key)].get(key).cloned()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.read().entries.is_empty()
+        self.read().bytes == 0
     }
 
     /// Bytes in memory, approximately.
@@ -135,8 +157,12 @@ impl Memtable {
 
     fn chunk(&self, from: Bound<Bytes>) -> Vec<(Bytes, Entry)> {
         let contents = self.read();
-        let found: Range<'_, Key, Entry> =
-            contents.entries.range((from.map(Key::of), Bound::Unbounded));
+        let first = match &from {
+            Bound::Included(key) | Bound::Excluded(key) => tree_of(key),
+            Bound::Unbounded => 0,
+        };
+        let found = contents.entries[first].range((from.map(Key::of), Bound::Unbounded));
+        let found = found.chain(contents.entries[first + 1..].iter().flatten());
         found.take(CHUNK).map(|(key, entry)| (key.bytes.clone(), entry.clone())).collect()
     }
 
@@ -153,18 +179,17 @@ fn entry_of(place: Place, op: &WriteOp) -> (Bytes, Entry) {
     };
     let is_small = value.len() < STAYS_IN_LOG;
     let copied = if is_small { &value[..] } else { &[] };
-    let mut buffer = BytesMut::with_capacity(1 + key.len() + copied.len());
-    buffer.put_u8(spaces::number(*keyspace));
-    buffer.put_slice(key);
-    buffer.put_slice(copied);
-    let mut value = buffer.freeze();
-    let key = value.split_to(1 + key.len());
+    let mut buffer = Vec::with_capacity(1 + key.len() + copied.len());
+    buffer.push(spaces::number(*keyspace));
+    buffer.extend_from_slice(key);
+    buffer.extend_from_slice(copied);
+    let mut buffer = Bytes::from(buffer.into_boxed_slice());
     let entry = match op {
         WriteOp::Delete { .. } => Entry::Deleted,
-        WriteOp::Put { .. } if is_small => Entry::Value(value),
+        WriteOp::Put { .. } if is_small => Entry::Value(buffer.split_off(1 + key.len())),
         WriteOp::Put { .. } => Entry::Place(place),
     };
-    (key, entry)
+    (buffer, entry)
 }
 
 fn size(key: &Bytes, entry: &Entry) -> usize {

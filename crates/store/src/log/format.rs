@@ -67,12 +67,15 @@ pub(super) fn write_frame<'a>(
     buffer[8..16].copy_from_slice(&home.segment.to_le_bytes());
     buffer[16..24].copy_from_slice(&number.to_le_bytes());
     buffer[24..28].copy_from_slice(&length.to_le_bytes());
-    let mut checksum = crc32c::crc32c_append(seed, &buffer[8..FRAME_HEAD]);
+    // Gathered first, since a checksum of a few bytes is mostly overhead.
+    let mut covered = Vec::with_capacity(FRAME_HEAD + places.len() * 64);
+    covered.extend_from_slice(&buffer[8..FRAME_HEAD]);
     for place in &places {
         let record = &buffer[*place..];
         let (key_end, _) = lengths(record).unwrap_or_default();
-        checksum = crc32c::crc32c_append(checksum, &record[..key_end]);
+        covered.extend_from_slice(&record[..key_end]);
     }
+    let checksum = crc32c::crc32c_append(seed, &covered);
     buffer[4..8].copy_from_slice(&checksum.to_le_bytes());
     places
 }
