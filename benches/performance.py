@@ -2,7 +2,6 @@
 """Measures what docs/internals/measurements.md says, on real processes on this machine.
 
     cargo build --release
-    benches/performance.py apis --rounds 3         # puts and gets through each API, a Redis beside them
     benches/performance.py late                    # latency at half of the most that is done
     benches/performance.py nodes                   # CPU per operation with 1, 3 and 5 nodes
     benches/performance.py steady                  # 1, 3 and 5 nodes of which the same is asked: each node, or all together
@@ -32,54 +31,7 @@ from argparse import Namespace
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from servers import ROOT, Cluster, Redis, Row, figures, free_ports, median, on_disk, resident, say, spread, table, text
-
-
-def apis(options: Namespace) -> None:
-    time_each = ["--duration", f"{options.seconds}s", "--warm-up", "2s"]
-    work: dict[Any, Any] = {}
-
-    def note(name: str, found: Row) -> None:
-        work.setdefault(name, []).append(figures(found))
-        say(f"  {name}: {work[name][-1]}")
-
-    def by_each_protocol(stator: str, which: str) -> None:
-        with Cluster(stator, 3) as cluster:
-            for protocol in ("resp", "native", "http"):
-                cluster.bench("--mix", "load", "--key-prefix", "k", protocol=protocol)
-                for mix, conns in (("put", 64), ("get", 64), ("put", 16), ("get", 16)):
-                    found = cluster.bench("--mix", mix, "--conns", str(conns), "--key-prefix", "k", *time_each,
-                                          protocol=protocol)
-                    note(f"{mix}, {protocol}, {conns} connections{which}", found)
-            cluster.cli("bucket", "set", "redis.0", "r=1")
-            time.sleep(2)
-            found = cluster.bench("--mix", "get", "--key-prefix", "k", *time_each)
-            note(f"get R=1, resp, 64 connections{which}", found)
-
-    for number in range(options.rounds):
-        say(f"round {number + 1} of {options.rounds}: stator")
-        by_each_protocol(options.stator, "")
-        if options.beside:
-            by_each_protocol(options.beside, ", the other build")
-        if not shutil.which("redis-server"):
-            continue
-        for servers, wait in ((1, []), (3, ["--wait", "1"])):
-            say(f"round {number + 1}: redis, {servers}")
-            with Redis(options.stator, servers) as redis:
-                redis.bench("--mix", "load", "--key-prefix", "k")
-                what = "Redis alone, always" if servers == 1 else "Redis and 2 replicas, always, WAIT 1"
-                for mix, conns in (("put", 64), ("put", 16)):
-                    found = redis.bench("--mix", mix, "--conns", str(conns), "--key-prefix", "k", *wait, *time_each)
-                    note(f"{mix}, {what}, {conns} connections", found)
-                note(f"get, {what}, 64 connections", redis.bench("--mix", "get", "--key-prefix", "k", *time_each))
-    rows = []
-    for name, found in work.items():
-        middle = median(found)
-        cpus = sorted(each["cpu"] for each in found)
-        rows.append({"work": name, "µs of server CPU": middle["cpu"], "runs": ", ".join(text(cpu) for cpu in cpus),
-                     "per second": middle["rate"], "p50 ms": middle["p50"], "p99 ms": middle["p99"],
-                     "p99.9 ms": middle["p99.9"], "bytes written": middle["written"], "syncs": middle["syncs"]})
-    table(rows)
+from servers import ROOT, Cluster, Redis, Row, figures, free_ports, median, on_disk, resident, say, spread, table
 
 
 def late(options: Namespace) -> None:
@@ -394,11 +346,11 @@ def limits(options: Namespace) -> None:
 
 
 def main() -> None:
-    scenarios = {each.__name__: each for each in (apis, late, nodes, steady, everywhere, objects, beyond, memory, skew, security, limits)}
+    scenarios = {each.__name__: each for each in (late, nodes, steady, everywhere, objects, beyond, memory, skew, security, limits)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("scenario", choices=scenarios)
     parser.add_argument("--stator", default=os.path.join(ROOT, "target/release/stator"))
-    parser.add_argument("--beside", metavar="STATOR", help="another build, measured by turns: apis, late")
+    parser.add_argument("--beside", metavar="STATOR", help="another build, measured by turns: late")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=8)
     parser.add_argument("--most", type=int, default=1_000_000)
