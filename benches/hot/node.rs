@@ -133,7 +133,7 @@ fn put(key: ObjectKey, number: usize) -> Operation {
 }
 
 fn get(key: ObjectKey, _: usize) -> Operation {
-    Operation::Get { key, quorum: QuorumOptions::default() }
+    Operation::Get { key, quorum: QuorumOptions::default(), with_context: true }
 }
 
 #[divan::bench(args = AT_ONCE)]

@@ -82,13 +82,13 @@ fn merge_siblings(bencher: Bencher<'_, '_>) {
 #[divan::bench]
 fn seal_context(bencher: Bencher<'_, '_>) {
     let (sealer, key, context) = (sealer(), key(1), Context::of(&state()));
-    bencher.bench(|| -> SealedContext { sealer.seal(black_box(&key), black_box(&context)) });
+    bencher.bench(|| sealer.seal(black_box(&key), black_box(context.clone())).to_bytes());
 }
 
 #[divan::bench]
 fn open_context(bencher: Bencher<'_, '_>) {
     let (sealer, key) = (sealer(), key(1));
-    let sealed = sealer.seal(&key, &Context::of(&state()));
+    let sealed = SealedContext::new(sealer.seal(&key, Context::of(&state())).to_bytes());
     bencher.bench(|| sealer.open(black_box(&key), black_box(&sealed)).expect("sealed here"));
 }
 

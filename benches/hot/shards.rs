@@ -55,7 +55,7 @@ impl Stored {
 
     fn get(&mut self) {
         let at = self.next();
-        self.cluster.get(COORDINATOR, &self.objects[at].0);
+        self.cluster.get(COORDINATOR, &self.objects[at].0, true);
     }
 }
 

@@ -160,7 +160,7 @@ pub(crate) fn found() -> Got {
     };
     Got {
         siblings: vec![sibling],
-        context: Some(SealedContext(Bytes::from_static(b"read"))),
+        context: Some(SealedContext::new(Bytes::from_static(b"read"))),
         digest: ObjectDigest::new([0; 16]),
         answered: Answered::default(),
         deletions: 0,
@@ -171,7 +171,7 @@ pub(crate) fn obliging(ask: &Ask) -> Answer {
     match ask {
         Ask::Get { .. } => Answer::Got(found()),
         _ => Answer::Written(PutReply {
-            context: SealedContext(Bytes::from_static(b"written")),
+            context: SealedContext::new(Bytes::from_static(b"written")),
             answered: Answered { primaries: 2, durable: 2, wanted: 3, existing: 3, fallbacks: 0 },
             versions: None,
             row: None,

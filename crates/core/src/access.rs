@@ -274,6 +274,11 @@ impl Access {
         !self.names.is_empty()
     }
 
+    /// Whether rights or limits apply to any request.
+    pub fn is_restricted(&self) -> bool {
+        self.is_enforced() || !self.limits.is_empty()
+    }
+
     /// A user, as far as it was created or changed.
     pub fn user(&self, name: &UserName) -> Option<&User> {
         self.names.get(name)?.user.as_ref()

@@ -19,6 +19,9 @@ pub mod version;
 // 4.4: an object and its conflicting versions.
 pub mod object;
 
+// Maps and lists for the path of a request.
+pub mod collections;
+
 // Beyond the paper: keys on which a majority agrees, and values that merge themselves.
 pub mod strong;
 pub mod types;

@@ -15,6 +15,7 @@ mod prune;
 mod shown;
 mod sketch;
 mod state;
+mod store_key;
 mod strong;
 
 pub use amount::Amount;
@@ -27,6 +28,7 @@ pub use name::{BucketName, Container, Key, NameError, ObjectKey};
 pub use shown::{Shown, Versions};
 pub use sketch::Sketch;
 pub use state::{ConflictRule, Content, Metadata, ObjectState, Sibling, Value};
+pub use store_key::StoreKey;
 #[cfg(test)]
 pub(crate) use strong::legacy::tests as legacy_tests;
 pub use strong::{Ballot, Remembered, STRONG_FORMAT, StrongState, WriteId};

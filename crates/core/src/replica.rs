@@ -41,26 +41,27 @@ pub use copying::{CopiedPage, read_ahead};
 pub use forgetting::Forgotten;
 pub use merge::{Durability, MergeError};
 pub use quarantine::{drop_set_aside, mark_set_aside, quarantine_row};
-pub use record::{StoreKey, decode_record, encode_record};
+pub use record::{decode_record, encode_record};
 pub(crate) use rounds::PROMISED_AT_MOST;
 pub use rounds::{Entry, Rounds, decode_entry, entry_key};
 pub use scrub::Scrubbed;
 pub use snapshot::{delete_snapshot, snapshot_rows};
 pub use write::{MintError, Minted, Stamps, Write};
 
+pub use crate::object::StoreKey;
+
 use std::collections::BTreeSet;
 
 use crate::identity::ActorId;
 use crate::object::{ObjectKey, ObjectState};
 use crate::protocol::effect::{Effects, Ticket};
-use crate::protocol::message::EncodedState;
+use crate::protocol::message::{EncodedState, Manifest};
 use crate::protocol::status::CacheCounts;
 use crate::protocol::store::{Batch, Keyspace};
-use crate::protocol::stored::Stored;
 use crate::random::Random;
 use crate::token::Partition;
 
-use cache::ObjectCache;
+use cache::{ObjectCache, Summary, WHOLE_BYTES};
 use changes::Cause;
 use quarantine::Quarantine;
 use scrub::Scrub;
@@ -87,6 +88,29 @@ pub struct Replica {
     pub rounds: Rounds,
     unsynced_strong: strong::Unsynced,
     pub changes: ChangeLogs,
+}
+
+/// The state of an object after a write.
+#[derive(Clone, Copy)]
+struct After<'a> {
+    encoded: &'a EncodedState,
+    /// None if the state has a manifest, and nobody has had to decode it.
+    decoded: Option<&'a ObjectState>,
+}
+
+impl<'a> After<'a> {
+    const fn of(encoded: &'a EncodedState, state: &'a ObjectState) -> Self {
+        Self { encoded, decoded: Some(state) }
+    }
+
+    fn summary(self, key: &ObjectKey) -> Summary {
+        let values = || self.decoded.map_or(0, ObjectState::count_different_values);
+        let manifest = self.encoded.manifest().copied();
+        Summary::of(
+            self.encoded,
+            manifest.unwrap_or_else(|| Manifest::new(key, self.encoded, values())),
+        )
+    }
 }
 
 /// An object can't be read here, because its stored bytes are damaged or the engine failed. It is not
@@ -130,46 +154,55 @@ impl Replica {
     /// cache and the change log change in the same step.
     fn write_state(
         &mut self,
-        at: StoreKey,
         key: &ObjectKey,
         before: &Before,
-        after: Option<(&EncodedState, &ObjectState)>,
+        after: Option<After<'_>>,
         cause: Cause,
         out: &mut Effects,
     ) -> Ticket {
-        let mut batch = Batch::with_capacity(1);
-        let digest = after.map(|(encoded, _)| encoded.digest());
+        let (at, mut batch) = (key.store_key(), Batch::new());
+        let summary = after.map(|after| after.summary(key));
         let place = self.trees.place_of(key);
-        let mut sum = None;
         if let Some((partition, leaf)) = place {
             self.unsave_tree(partition, &mut batch);
             let counted = Counts::before(key, before);
-            let counts =
-                after.zip(digest).map_or_else(Counts::default, |((encoded, state), digest)| {
-                    let bytes = encoded.as_bytes().len() as u64;
-                    Counts::of(key, digest, Stored::object(state.count_different_values(), bytes))
-                });
-            sum = Some(counts.sum);
+            let counts = summary.map_or_else(Counts::default, |it| Counts::summarised(key, &it));
             let bucket = self.trees.buckets.number_of(key.bucket());
-            let kept = self.trees.kept.get_mut(&partition);
-            for kept in kept.into_iter().chain(self.scrub.tree_with(partition, &at)) {
+            if let Some(kept) = self.trees.kept.get_mut(&partition) {
+                kept.changed((bucket, leaf), counted, counts);
+            }
+            if let Some(kept) = self.scrub.tree_with(partition, at) {
                 kept.changed((bucket, leaf), counted, counts);
             }
         }
-        if let Some(((encoded, state), digest)) = after.zip(digest) {
-            let record = encode_record(&at, key, encoded);
-            batch.put(Keyspace::Objects, at.as_bytes().clone(), record);
-            self.cache.insert(&at, encoded, (digest, sum), || Some(state.clone().outline()));
-            self.quarantine.written(&at, state);
+        let (partition, mut entry) = (place.map(|(partition, _)| partition), None);
+        if let Some((After { encoded, decoded }, summary)) = after.zip(summary) {
+            batch.put(Keyspace::Objects, at.as_bytes().clone(), encode_record(at, key, encoded));
+            let needs_state = encoded.as_bytes().len() > WHOLE_BYTES
+                || self.quarantine.holds(at)
+                || self.changes.is_logged(key.bucket());
+            let late = (needs_state && decoded.is_none())
+                .then(|| encoded.decode().ok().map(Box::new))
+                .flatten();
+            let state = decoded.or(late.as_deref()).filter(|_| needs_state);
+            self.cache.insert(at, encoded, summary.known(), || Some(state?.clone().outline()));
+            if let Some(state) = state {
+                self.quarantine.written(at, state);
+                entry = self.changes.append(
+                    (key, partition),
+                    Some((encoded, state)),
+                    cause,
+                    &mut batch,
+                );
+            }
         } else {
             batch.delete(Keyspace::Objects, at.as_bytes().clone());
-            self.cache.remove(&at);
+            self.cache.remove(at);
+            entry = self.changes.append((key, partition), None, cause, &mut batch);
         }
-        let partition = place.map(|(partition, _)| partition);
-        let entry = self.changes.append((key, partition), after, cause, &mut batch);
         let ticket = self.commits.write(batch, out);
         self.changes.written(ticket, entry);
-        let after = after.map(|(encoded, _)| encoded.clone());
+        let after = after.map(|after| after.encoded.clone());
         self.buffer.insert(at.as_bytes().clone(), (key.clone(), after), ticket);
         ticket
     }

@@ -9,7 +9,6 @@ mod changes;
 mod collect;
 mod copying;
 mod handoff;
-mod id_map;
 mod messages;
 mod postpone;
 mod probing;
@@ -29,15 +28,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::id_map::IdMap;
 use self::read_ahead::ReadAhead;
 use self::strong::{Asker, Host, Origin, Parsed, StrongKeys};
 use self::unsent::WaitingAnswers;
+use crate::collections::Table;
 use crate::coordinator::changes::page_reply;
 use crate::coordinator::forwarded::{Admission, ForwardedPuts, REMEMBER_FORWARDED};
 use crate::coordinator::postponed::{Postponed, PostponedRequest};
 use crate::coordinator::start::{start_changes, start_delete, start_get, start_list, start_put};
-use crate::coordinator::{DeleteRequest, Machine, PutOrigin, RequestInfo, Step};
+use crate::coordinator::{DeleteRequest, GetOrigin, Machine, PutOrigin, RequestInfo, Step};
 use crate::hints::HintLimits;
 use crate::hints::Hints;
 use crate::identity::{BootNumber, NodeId};
@@ -148,8 +147,7 @@ pub struct Shard {
     replica: Replica,
     peers: Peers,
     sampler: DelaySampler,
-    /// Boxed, since every event takes a machine out and puts it back.
-    requests: IdMap<Box<Machine>>,
+    requests: Table<RequestId, Machine>,
     /// Requests that will start again after a pause.
     postponed: BTreeMap<RequestId, Box<Postponed>>,
     /// Whether a connection is being made to any node that requests may need.
@@ -218,7 +216,7 @@ impl Shard {
             replica,
             peers: Peers::default(),
             sampler: DelaySampler::default(),
-            requests: IdMap::default(),
+            requests: Table::default(),
             postponed: BTreeMap::new(),
             is_connecting: true,
             forwarded: ForwardedPuts::default(),
@@ -316,19 +314,32 @@ impl Shard {
             Input::Timer(timer) => self.on_timer(timer, env),
             Input::View(view) => self.on_view(view, env),
         }
-        for (key, task) in std::mem::take(&mut self.undecided) {
-            Host::run(self, env, |strong, host| strong.repair(key, task, host));
+        if !self.undecided.is_empty() {
+            self.repair_undecided(env);
         }
         self.note_sent(first_effect, env);
         self.adjust_budget(env);
+    }
+
+    #[cold]
+    fn repair_undecided(&mut self, env: &mut Env<'_>) {
+        for (key, task) in std::mem::take(&mut self.undecided) {
+            Host::run(self, env, |strong, host| strong.repair(key, task, host));
+        }
     }
 
     /// Whether a timer still matters. The timers of requests and tasks that have ended can be dropped.
     pub fn awaits(&self, timer: Timer) -> bool {
         match timer {
             Timer::Deadline(id) => self.owner_of(id).is_some(),
-            Timer::Hedge(id) => self.requests.contains(id),
-            Timer::Again(id) => self.owner_of(id).is_some_and(|owner| owner != Owner::Task),
+            Timer::Hedge(id) => self.requests.contains_key(&id),
+            Timer::Again(id) => match self.owner_of(id) {
+                Some(Owner::Request | Owner::Postponed) => true,
+                Some(Owner::Strong) => {
+                    !self.strong.as_ref().is_some_and(|strong| strong.is_resting(id))
+                }
+                Some(Owner::Task) | None => false,
+            },
             Timer::Tick | Timer::Move | Timer::Budget | Timer::Probe | Timer::ForgetForwarded => {
                 true
             }
@@ -402,7 +413,7 @@ impl Shard {
             Operation::Strong(asked) => {
                 return self.begin_strong(info, client, Parsed::strong(*asked, sealer), env);
             }
-            Operation::Get { key, quorum } if key.bucket().is_strong() => {
+            Operation::Get { key, quorum, .. } if key.bucket().is_strong() => {
                 return self.begin_strong(info, client, Parsed::get(key, &quorum), env);
             }
             Operation::Put(put) if put.key.bucket().is_strong() => {
@@ -411,9 +422,18 @@ impl Shard {
             Operation::Delete { key, quorum } if key.bucket().is_strong() => {
                 return self.begin_strong(info, client, Parsed::delete(key, &quorum, wall), env);
             }
-            Operation::Get { key, quorum } => self.start(info.id, env, |ring, turn| {
-                start_get(info, client, key, &quorum, ring, turn)
-            }),
+            Operation::Get { key, quorum, with_context } => {
+                self.start(info.id, env, |ring, turn| {
+                    start_get(
+                        info,
+                        GetOrigin::Client { client, with_context },
+                        key,
+                        &quorum,
+                        ring,
+                        turn,
+                    )
+                })
+            }
             Operation::Put(put) => self.start(info.id, env, |ring, turn| {
                 start_put(info, PutOrigin::Client(client), *put, ring, turn)
             }),
@@ -511,7 +531,7 @@ impl Shard {
     }
 
     fn owner_of(&self, id: RequestId) -> Option<Owner> {
-        if self.requests.contains(id) {
+        if self.requests.contains_key(&id) {
             Some(Owner::Request)
         } else if self.tasks.contains_key(&id) {
             Some(Owner::Task)
@@ -524,21 +544,36 @@ impl Shard {
 
     /// Passes an event to the owner of an id.
     fn tell(&mut self, id: RequestId, event: Event, env: &mut Env<'_>) {
+        if let Some(request) = self.requests.remove(&id) {
+            return self.step_machine(id, request, event, env);
+        }
         match self.owner_of(id) {
-            Some(Owner::Request) => self.step_request(id, event, env),
             Some(Owner::Postponed) => self.step_postponed(id, &event, env),
             Some(Owner::Task) => self.step_task(id, event, env),
             Some(Owner::Strong) => Host::run(self, env, |strong, host| strong.on(id, event, host)),
             // The request has ended; late answers are normal.
-            None => {}
+            Some(Owner::Request) | None => {}
         }
     }
 
     fn step_request(&mut self, id: RequestId, event: Event, env: &mut Env<'_>) {
+        if let Some(request) = self.requests.remove(&id) {
+            self.step_machine(id, request, event, env);
+        }
+    }
+
+    fn step_machine(
+        &mut self,
+        id: RequestId,
+        mut request: Machine,
+        event: Event,
+        env: &mut Env<'_>,
+    ) {
         // Requests in progress continue even if this node has left the ring.
-        let Some(ring) = self.view.ring.clone() else { return };
-        let Some(mut request) = self.requests.remove(id) else { return };
-        let step = request.on(event, &ring, &mut self.turn(env));
+        let step = match self.view.ring.clone() {
+            Some(ring) => request.on(event, &ring, &mut self.turn(env)),
+            None => Step::Waiting,
+        };
         self.carry_out(id, request, step, env);
     }
 
@@ -557,7 +592,7 @@ impl Shard {
     }
 
     fn tell_requests(&mut self, event: &Event, env: &mut Env<'_>) {
-        for id in self.requests.ids(|_| true) {
+        for id in self.requests.keys(|_| true) {
             self.step_request(id, event.clone(), env);
         }
     }
@@ -580,24 +615,18 @@ impl Shard {
 
     /// Carries out the result of a machine's step: stores a machine that still waits, and continues a delete
     /// after its read.
-    fn carry_out(
-        &mut self,
-        request: RequestId,
-        machine: impl Into<Box<Machine>>,
-        step: Step,
-        env: &mut Env<'_>,
-    ) {
+    fn carry_out(&mut self, request: RequestId, machine: Machine, step: Step, env: &mut Env<'_>) {
         match step {
             Step::Finished => {}
             Step::Renamed(id, step) => self.carry_out(id, machine, *step, env),
             Step::Postponed(postponed) => self.postpone(*postponed, env),
             Step::Repairing(repair) => {
                 if self.tasks.len() < MOST_TASKS {
-                    self.tasks.insert(request, Task::ReadRepair(repair));
+                    self.tasks.insert(request, Task::ReadRepair(*repair));
                 }
             }
             Step::Waiting => {
-                self.requests.insert(request, machine.into());
+                self.requests.insert(request, machine);
             }
             Step::ReadForDelete(DeleteRequest { client, key, quorum, deadline }, found) => {
                 let (value, context) = if Head::of(&found.state).value.is_some() {

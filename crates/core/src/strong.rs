@@ -13,10 +13,12 @@
 //! asks all owners for what they have on disk. If a majority has the same state, that is the answer.
 
 mod acceptor;
+mod encoded;
 mod proposer;
 mod write;
 
 pub use acceptor::{Acceptor, Held, Verdict};
+pub use encoded::EncodedStrong;
 pub use proposer::{Ask, Outcome, Proposer, Request, Step, Work};
 pub use write::{Change, Condition, MEMORY, Refusal, Revision, Write};
 
@@ -32,9 +34,9 @@ pub enum Question {
     /// For a promise to take nothing below this ballot, and for the newest state that it has.
     Prepare(Ballot),
     /// To take this state, and to promise the proposer's `next` ballot.
-    Accept { state: StrongState, next: Ballot },
+    Accept { state: EncodedStrong, next: Ballot },
     /// To take this state, which a majority has on disk, whatever it has promised. Nobody waits for an answer.
-    Copy(StrongState),
+    Copy(EncodedStrong),
 }
 
 /// What an owner answers.

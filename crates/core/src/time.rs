@@ -22,11 +22,14 @@ impl Instant {
     }
 
     /// The time `duration` after this one; the latest possible time instead of an overflow.
+    #[inline]
     pub fn after(self, duration: Duration) -> Self {
-        Self(self.0.saturating_add(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)))
+        let whole = duration.as_secs().saturating_mul(1_000_000);
+        Self(self.0.saturating_add(whole).saturating_add(duration.subsec_micros().into()))
     }
 
     /// How much later than `earlier` this time is; zero if it is not later.
+    #[inline]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
@@ -41,6 +44,7 @@ impl Deadline {
     pub const MAX_TIMEOUT: Duration = Duration::from_secs(10);
 
     /// The deadline `timeout` after `now`; timeouts above [`Self::MAX_TIMEOUT`] are cut to it.
+    #[inline]
     pub fn after(now: Instant, timeout: Duration) -> Self {
         Self(now.after(timeout.min(Self::MAX_TIMEOUT)))
     }
@@ -82,6 +86,7 @@ impl WallTime {
     }
 
     /// This time, `duration` later.
+    #[inline]
     pub fn after(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)))
     }
@@ -136,7 +141,7 @@ impl ClusterClock {
     /// The time to act on: the system's if it agrees with the cluster's, and the cluster's otherwise.
     pub fn correct(self, system: Now) -> Now {
         let offset = self.offset_millis(system);
-        if Duration::from_millis(offset.unsigned_abs()) <= MAX_CLOCK_SKEW {
+        if offset.unsigned_abs() <= MAX_CLOCK_SKEW.as_millis() as u64 {
             return system;
         }
         Now {

@@ -124,6 +124,7 @@ impl Turn<'_> {
     }
 
     /// Advances to a collection round of the key's partition, if it is later than the current one.
+    #[inline]
     pub fn advance_round(&mut self, key: &ObjectKey, round: CollectRound) {
         if let Some(ring) = &self.view.ring {
             self.replica.advance_round(ring.partition_of(key.token()), round, self.out);

@@ -5,6 +5,8 @@
 //! through one coordinator with the same old context create two siblings, and neither silently overwrites
 //! the other.
 
+use smallvec::SmallVec;
+
 use crate::identity::ActorId;
 
 /// The permanent name of one write: the `counter`-th that `actor` minted, over all keys.
@@ -17,15 +19,25 @@ pub struct Dot {
 
 /// For each actor, up to which counter its writes of one key have been seen. The counters have gaps, since
 /// an actor counts over all its keys; the vector says nothing of dots that were minted for other keys.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Default, PartialEq, Eq, Hash)]
 pub struct VersionVector {
     /// Sorted by actor, each actor once, without zero counters, so that equal vectors have equal bytes.
-    entries: Vec<(ActorId, u64)>,
+    entries: Entries,
+}
+
+/// A key usually has one actor for each of its three replicas, which needs no allocation.
+pub(crate) type Entries = SmallVec<[(ActorId, u64); 3]>;
+
+impl Clone for VersionVector {
+    /// One copy, where `SmallVec` would clone entry by entry.
+    fn clone(&self) -> Self {
+        Self { entries: Entries::from_slice(&self.entries) }
+    }
 }
 
 impl VersionVector {
     pub const fn new() -> Self {
-        Self { entries: Vec::new() }
+        Self { entries: Entries::new_const() }
     }
 
     /// A vector from entries in any order. If an actor occurs twice, its higher counter is used.
@@ -38,7 +50,7 @@ impl VersionVector {
     }
 
     /// A vector from entries that are sorted by actor, without duplicates and zeros.
-    pub(crate) fn from_sorted(entries: Vec<(ActorId, u64)>) -> Self {
+    pub(crate) fn from_sorted(entries: Entries) -> Self {
         debug_assert!(entries.is_sorted_by(|a, b| a.0 < b.0));
         Self { entries }
     }
@@ -99,7 +111,14 @@ impl VersionVector {
     }
 
     fn position(&self, actor: ActorId) -> Result<usize, usize> {
-        self.entries.binary_search_by_key(&actor, |entry| entry.0)
+        let entries = self.entries();
+        if entries.len() > 8 {
+            return entries.binary_search_by_key(&actor, |entry| entry.0);
+        }
+        match entries.iter().position(|entry| entry.0 >= actor) {
+            Some(at) if entries[at].0 == actor => Ok(at),
+            at => Err(at.unwrap_or(entries.len())),
+        }
     }
 }
 

@@ -33,6 +33,20 @@ pub trait Resources: Send + Sync {
     fn pause(&self) -> BoxFuture<'_, ()>;
 }
 
+impl<R: Resources + ?Sized> Resources for Arc<R> {
+    fn try_grow(&self, total: usize) -> bool {
+        R::try_grow(self, total)
+    }
+
+    fn grow(&self, total: usize) -> BoxFuture<'_, bool> {
+        R::grow(self, total)
+    }
+
+    fn pause(&self) -> BoxFuture<'_, ()> {
+        R::pause(self)
+    }
+}
+
 /// Counts the memory and the work of a request, or of a part of it. Memory counts until the budget is dropped.
 #[derive(Default)]
 pub struct Budget {
@@ -42,32 +56,60 @@ pub struct Budget {
 }
 
 /// The totals of a request's budget and all its scopes.
-struct Meter {
-    resources: Arc<dyn Resources>,
+pub struct Meter<R: ?Sized = dyn Resources> {
     used: AtomicUsize,
     /// Since the last pause.
     steps: AtomicUsize,
+    resources: R,
+}
+
+impl<R: Resources + 'static> Meter<R> {
+    pub fn new(resources: R) -> Arc<Self> {
+        Arc::new(Self { used: AtomicUsize::new(0), steps: AtomicUsize::new(0), resources })
+    }
+
+    pub fn budget(self: &Arc<Self>) -> Budget {
+        Budget { meter: Some(Arc::<Self>::clone(self)), held: AtomicUsize::new(0) }
+    }
+
+    pub const fn resources(&self) -> &R {
+        &self.resources
+    }
 }
 
 /// For the node's own reads.
 pub(crate) static UNCOUNTED: Budget = Budget { meter: None, held: AtomicUsize::new(0) };
 
 impl Budget {
-    pub fn new(resources: Arc<dyn Resources>) -> Self {
-        let meter = Meter { resources, used: AtomicUsize::new(0), steps: AtomicUsize::new(0) };
-        Self { meter: Some(Arc::new(meter)), held: AtomicUsize::new(0) }
+    pub fn new(resources: impl Resources + 'static) -> Self {
+        Meter::new(resources).budget()
     }
 
     /// A budget for intermediate results, whose memory the request can use again once it is dropped.
+    #[inline]
     pub fn scope(&self) -> Self {
         Self { meter: self.meter.clone(), held: AtomicUsize::new(0) }
     }
 
     /// Waits for the memory and the time to build something.
     pub async fn reserve(&self, bytes: usize) -> Result<(), Error> {
-        self.hold(bytes).await?;
+        if !self.try_hold(bytes) {
+            Box::pin(self.hold(bytes)).await?;
+        }
         self.spend(bytes).await;
         Ok(())
+    }
+
+    /// The same, if that takes no waiting. Returns whether it has succeeded.
+    #[inline]
+    pub fn try_reserve(&self, bytes: usize) -> bool {
+        let Some(meter) = &self.meter else { return true };
+        let steps = meter.steps.load(Relaxed).saturating_add(bytes);
+        let fits = steps < STEPS_PER_PAUSE && self.try_hold(bytes);
+        if fits {
+            meter.steps.store(steps, Relaxed);
+        }
+        fits
     }
 
     /// Waits for the memory to keep something that takes no work, such as a stored value.
@@ -89,6 +131,7 @@ impl Budget {
     }
 
     /// The same without waiting. Returns whether there is memory.
+    #[inline]
     pub(crate) fn try_hold(&self, bytes: usize) -> bool {
         let Some(meter) = &self.meter else { return true };
         let total = meter.used.load(Relaxed).saturating_add(bytes);
@@ -117,6 +160,7 @@ impl Budget {
 }
 
 impl Drop for Budget {
+    #[inline]
     fn drop(&mut self) {
         if let Some(meter) = &self.meter {
             meter.used.fetch_sub(*self.held.get_mut(), Relaxed);

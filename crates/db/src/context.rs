@@ -12,10 +12,10 @@ const LENIENT: GeneralPurpose = GeneralPurpose::new(
 );
 
 pub fn text(context: &SealedContext) -> String {
-    URL_SAFE_NO_PAD.encode(&context.0)
+    URL_SAFE_NO_PAD.encode(context.to_bytes())
 }
 
 /// Parses a context; none if the text is not base64url.
 pub fn read(text: &[u8]) -> Option<SealedContext> {
-    LENIENT.decode(text).ok().map(|bytes| SealedContext(bytes.into()))
+    LENIENT.decode(text).ok().map(|bytes| SealedContext::new(bytes.into()))
 }

@@ -55,6 +55,7 @@ impl From<Option<WallTime>> for Expiry {
 
 impl<'a> Db<'a> {
     /// Each operation of a call gets `timeout`, so that a large set can be read or written in many steps.
+    #[inline]
     pub fn new(node: &'a dyn Node, timeout: Duration, max_value_bytes: usize) -> Self {
         let quorum = QuorumOptions::default();
         Self { node, timeout, deadline: None, max_value_bytes, quorum, budget: &UNCOUNTED }
@@ -62,6 +63,7 @@ impl<'a> Db<'a> {
 
     /// The same for a request whose memory and work are counted.
     #[must_use]
+    #[inline]
     pub fn with_budget(&self, budget: &'a Budget) -> Self {
         Self { budget, ..self.clone() }
     }
@@ -86,6 +88,7 @@ impl<'a> Db<'a> {
     }
 
     /// The cluster's time.
+    #[inline]
     pub fn now(&self) -> WallTime {
         self.node.wall()
     }
@@ -122,6 +125,7 @@ impl<'a> Db<'a> {
     }
 
     /// The time for the next operation.
+    #[inline]
     pub(crate) fn remaining(&self) -> Duration {
         self.deadline.as_ref().map_or(self.timeout, |deadline| {
             let now = self.node.instant();
@@ -171,7 +175,10 @@ impl<'a> Db<'a> {
 
     /// Reads an object as it is stored. Of a set or a map, that is only the head.
     pub async fn get_row(&self, key: ObjectKey) -> Result<GetReply, Error> {
-        match self.read(|| Operation::Get { key: key.clone(), quorum: self.quorum }).await? {
+        match self
+            .read(|| Operation::Get { key: key.clone(), quorum: self.quorum, with_context: true })
+            .await?
+        {
             Done::Got(reply) => Ok(*reply),
             _ => Err(Error::Mismatched),
         }
@@ -252,23 +259,32 @@ impl<'a> Db<'a> {
 }
 
 /// About how much memory the response to a read takes.
+#[inline]
 pub fn response_bytes(done: &Done) -> usize {
     match done {
         Done::Got(reply) => state_bytes(&reply.state),
-        Done::Listed(page) => {
-            let rows = page.entries.iter();
-            rows.map(|row| 2 * row.position.0.len() + state_bytes(&row.outline)).sum()
-        }
+        Done::Listed(page) => page_bytes(page),
         Done::Strong(done) if let StrongReply::State(state) = &done.reply => state.bytes(),
         _ => 0,
     }
 }
 
+#[inline(never)]
+fn page_bytes(page: &ListPage) -> usize {
+    page.entries.iter().map(|row| 2 * row.position.0.len() + state_bytes(&row.outline)).sum()
+}
+
+#[inline]
 fn state_bytes(state: &ObjectState) -> usize {
     let sibling = |sibling: &Sibling| size_of::<Sibling>() + sibling.content.bytes();
+    let siblings: usize = state.siblings().iter().map(sibling).sum();
+    ROW_BYTES + siblings + if state.entries().is_empty() { 0 } else { entry_bytes(state.entries()) }
+}
+
+#[inline(never)]
+fn entry_bytes(entries: &[Entry]) -> usize {
     let entry = |entry: &Entry| {
         size_of::<Entry>() + entry.cell.bytes() + entry.slot.as_ref().map_or(0, bytes::Bytes::len)
     };
-    let siblings: usize = state.siblings().iter().map(sibling).sum();
-    ROW_BYTES + siblings + state.entries().iter().map(entry).sum::<usize>()
+    entries.iter().map(entry).sum()
 }

@@ -33,7 +33,7 @@ mod strong;
 mod typed;
 mod values;
 
-pub use budget::{Budget, MEMBER_BYTES, Resources, STEPS_PER_PAUSE, UNRESERVED_BYTES};
+pub use budget::{Budget, MEMBER_BYTES, Meter, Resources, STEPS_PER_PAUSE, UNRESERVED_BYTES};
 pub use collections::{MAX_DOCUMENT_BYTES, MemberPage, as_string, has_members};
 pub use db::{Db, Expiry, response_bytes};
 pub use error::{Error, HAS_SIBLINGS, MAX_REQUEST_BYTES, SizeLimit};

@@ -95,8 +95,7 @@ impl Db<'_> {
 
     pub(crate) async fn read_strong(&self, key: &ObjectKey) -> Result<StrongState, Error> {
         self.check_majority(key)?;
-        let request = || StrongRequest { key: key.clone(), work: Work::Read, context: None };
-        if let Done::Strong(done) = self.read(|| Operation::Strong(Box::new(request()))).await?
+        if let Done::Strong(done) = self.read(|| read_operation(key)).await?
             && let StrongReply::State(state) = done.reply
         {
             return Ok(state);
@@ -136,12 +135,17 @@ impl Db<'_> {
     }
 
     /// Refuses a quorum for a strong key. Every call checks that; this lets an API fail before it reads a body.
+    #[inline]
     pub fn check_quorum(&self, key: &ObjectKey) -> Result<(), Error> {
-        if self.quorum != QuorumOptions::default() && key.bucket().is_strong() {
+        if key.bucket().is_strong() && self.quorum != QuorumOptions::default() {
             return Err(RequestError::MajorityOnly.into());
         }
         Ok(())
     }
+}
+
+pub(crate) fn read_operation(key: &ObjectKey) -> Operation {
+    Operation::Strong(Box::new(StrongRequest { key: key.clone(), work: Work::Read, context: None }))
 }
 
 /// A private copy of one strong key. Its calls never wait, and its time stands still. Clones share the copy.
@@ -249,7 +253,7 @@ impl Node for Draft {
             Operation::Strong(request) if Some(&request.key) == self.0.key.as_ref() => {
                 Ok(Done::Strong(Box::new(StrongDone {
                     reply: self.execute(&request.work),
-                    context: SealedContext(bytes::Bytes::new()),
+                    context: SealedContext::new(bytes::Bytes::new()),
                     answered: Answered::default(),
                 })))
             }

@@ -3,13 +3,15 @@
 use bytes::Bytes;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Content, Metadata, ObjectKey, ObjectState, Value};
-use stator_core::protocol::request::{GetReply, NewValue, Precedence, StrongReply};
+use stator_core::protocol::request::{
+    Done, GetReply, NewValue, Operation, Precedence, StrongReply,
+};
 use stator_core::strong::{Change, Condition, Refusal, Revision, Write};
 use stator_core::time::WallTime;
 use stator_core::types::{Head, Kind, TypeError, Update};
 
 use crate::typed::{self, TypedObject};
-use crate::{Budget, Db, Error, Expiry, MAX_DOCUMENT_BYTES, as_string, has_members, json};
+use crate::{Budget, Db, Error, Expiry, MAX_DOCUMENT_BYTES, as_string, has_members, json, strong};
 
 /// The result of [`Db::find`]. A write that builds on it does not replace a later value.
 #[derive(Debug)]
@@ -44,20 +46,47 @@ impl Found {
 impl Db<'_> {
     /// Reads a key's value.
     pub async fn find(&self, key: &ObjectKey) -> Result<Found, Error> {
+        self.check_quorum(key)?;
         let scope = self.budget.scope();
         let db = self.with_budget(&scope);
-        let (value, seen) = if key.bucket().is_strong() {
-            let state = db.read_strong(key).await?;
-            (state.value().cloned(), Seen::Strong(Revision::of(&state)))
-        } else {
-            let reply = db.get_row(key.clone()).await?;
-            if Head::of(&reply.state).value.is_some() {
-                Box::pin(db.find_typed(key, reply)).await?
-            } else {
-                (newest(&reply.state, self.now()), Seen::Plain(reply.context))
+        let (value, seen) = match db.read(|| self.read_operation(key, true)).await? {
+            Done::Got(reply) if is_typed(&reply.state) => {
+                Box::pin(db.find_typed(key, *reply)).await?
             }
+            Done::Got(mut reply) => {
+                (take_newest(&mut reply.state, || self.now()), Seen::Plain(reply.context))
+            }
+            Done::Strong(done) => {
+                let StrongReply::State(state) = done.reply else { return Err(Error::Mismatched) };
+                let seen = Seen::Strong(Revision::of(&state));
+                (state.content.into_value(), seen)
+            }
+            _ => return Err(Error::Mismatched),
         };
         Ok(Found { value, seen, _memory: Some(scope) })
+    }
+
+    /// Reads a key's value for a caller that will not write it back. Its memory counts until the budget is dropped.
+    pub async fn value(&self, key: &ObjectKey) -> Result<Option<Value>, Error> {
+        self.check_quorum(key)?;
+        match self.read(|| self.read_operation(key, false)).await? {
+            Done::Got(reply) if is_typed(&reply.state) => {
+                Ok(Box::pin(self.find_typed(key, *reply)).await?.0)
+            }
+            Done::Got(mut reply) => Ok(take_newest(&mut reply.state, || self.now())),
+            Done::Strong(done) => match done.reply {
+                StrongReply::State(state) => Ok(state.content.into_value()),
+                _ => Err(Error::Mismatched),
+            },
+            _ => Err(Error::Mismatched),
+        }
+    }
+
+    fn read_operation(&self, key: &ObjectKey, with_context: bool) -> Operation {
+        if key.bucket().is_strong() {
+            return strong::read_operation(key);
+        }
+        Operation::Get { key: key.clone(), quorum: self.quorum, with_context }
     }
 
     /// Stores a value without a read.
@@ -243,8 +272,13 @@ impl Db<'_> {
     }
 }
 
-/// A state has several versions only if it was written before its bucket's rule was known. The next merge keeps the newest.
-fn newest(state: &ObjectState, at: WallTime) -> Option<Value> {
-    let newest = state.siblings().iter().max_by_key(|sibling| (sibling.stamp, sibling.dot))?;
-    newest.live(at).cloned()
+fn is_typed(state: &ObjectState) -> bool {
+    !state.entries().is_empty() && Head::of(state).value.is_some()
+}
+
+/// The live value, if any. A state has several versions only if it was written before its bucket's rule was known, and the
+/// next merge keeps the newest.
+fn take_newest(state: &mut ObjectState, now: impl FnOnce() -> WallTime) -> Option<Value> {
+    let value = state.take_newest()?.content.into_value()?;
+    value.metadata.expires_at.is_none_or(|expiry| now() < expiry).then_some(value)
 }

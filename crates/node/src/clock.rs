@@ -49,9 +49,9 @@ impl Clock {
 
     /// When the runtime must wake a task that waits for `at`.
     pub(crate) fn wake_at(&self, at: Instant) -> tokio::time::Instant {
-        // Nobody waits for a year: the cap keeps a distant timer from overflowing the platform's clock.
-        const FAR: Duration = Duration::from_hours(365 * 24);
-        let since_base = at.since(Instant::default()).min(self.base.elapsed() + FAR);
+        // No node runs for a century: the cap keeps a distant timer from overflowing the platform's clock.
+        const FAR: Duration = Duration::from_hours(100 * 365 * 24);
+        let since_base = at.since(Instant::default()).min(FAR);
         tokio::time::Instant::from_std(self.base + since_base)
     }
 

@@ -1,6 +1,8 @@
 //! The entry point for client APIs: requests go to the shard of their key, operators' requests to
 //! membership.
 
+mod request;
+
 use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -13,37 +15,33 @@ use stator_core::membership::admin::{AdminError, AdminReply, AdminRequest};
 use stator_core::object::context::{ContextError, SealedContext};
 use stator_core::object::{BucketName, ObjectKey};
 use stator_core::protocol::query::{Answer, Answers, Query};
-use stator_core::protocol::request::{ClientReply, Done, Operation, RequestError};
+use stator_core::protocol::request::Operation;
 use stator_core::protocol::store::Store;
 use stator_core::ring::BucketLimit;
-use stator_core::ring::Ring;
 use stator_core::ring::view::View;
-use stator_core::strong::Work;
-use stator_core::time::{Deadline, Instant};
+use stator_core::time::Deadline;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 
 use crate::copying::{Copying, Source};
 use crate::identity::LastBackup;
 use crate::key_locks::{KeyGuard, KeyLocks};
 use crate::lock::lock;
-use crate::mail::{ClientCall, MembershipMailbox, Stages};
+use crate::mail::MembershipMailbox;
 use crate::me::Me;
 use crate::membership::Gate;
 use crate::pubsub::{PubSub, Subscribers};
 use crate::pubsub_peers::PubSubPeers;
-use crate::shard::{Home, Shards, home, of_partition, sealer};
-use crate::slow::{Finished, SlowLog};
-use crate::stats::{
-    Api, ApiCounters, BucketCounters, BucketLoad, Counters, NodeStats, OperationKind,
-    RequestOutcome, WriterCounters,
-};
+use crate::shard::{Home, Shards, home, sealer};
+use crate::slow::SlowLog;
+use crate::stats::{Api, ApiCounters, BucketCounters, Counters, NodeStats, WriterCounters};
 use crate::store_writer::{ShardIndex, WriteQueue};
-use crate::top::{self, Top, TopKeys};
+use crate::top::{Top, TopKeys};
 
-/// How long to wait past a request's deadline. The core answers by the deadline, so only a thread that
-/// hangs is later.
+pub use request::PendingReply;
+
+/// How long to wait past the deadline of an operator's request. Only a thread that hangs is later.
 const GRACE: Duration = Duration::from_secs(1);
 
 const ANOTHER_SECRET: &str = "members are running with another cluster secret than this node: give all \
@@ -118,64 +116,17 @@ impl NodeHandle {
         PubSub::start(&self.shared.me, &self.shared.pubsub_peers, subscribers)
     }
 
-    /// Carries out a request, which is passed to its shard at once. The answer comes within `timeout_after`,
+    /// Executes a request, which is passed to its shard at once. The answer comes within `timeout_after`,
     /// at most [`Deadline::MAX_TIMEOUT`], and has one of the three outcomes for a write (rule 9, three
     /// outcomes).
-    pub fn request(
-        &self,
-        operation: Operation,
-        timeout_after: Duration,
-    ) -> impl Future<Output = ClientReply> + Send + '_ {
-        let began = self.shared.me.clock.instant();
-        let asked = OperationKind::of(&operation);
-        // Readers of the change feed ask all the time, also nodes that are down. That says nothing about requests.
-        let is_poll = matches!(operation, Operation::Changes(_));
-        let counted = top::Request::of(&operation);
-        // Outside the future, which stays small that way.
-        let handed_on = self.hand_on(operation, Deadline::after(began, timeout_after));
-        async move {
-            let shard = handed_on.as_ref().ok().map(|handed_on| handed_on.shard);
-            let (reply, stages) = match handed_on {
-                Ok(handed_on) => self.answered(handed_on).await,
-                Err(error) => (Err(error), None),
-            };
-            if !is_poll {
-                self.finished((asked, shard), counted.as_ref(), began, &reply, stages);
-            }
-            reply
-        }
+    pub fn request(&self, operation: Operation, timeout_after: Duration) -> PendingReply<'_> {
+        PendingReply::submit(self, operation, timeout_after)
     }
 
-    /// Passes a request to the shard of its key.
-    fn hand_on(
-        &self,
-        operation: Operation,
-        deadline: Deadline,
-    ) -> Result<HandedOn<'_>, RequestError> {
-        let shared = &self.shared;
-        let guard = shared.in_flight.enter().ok_or(RequestError::Overloaded)?;
-        if shared.me.failure.happened() {
-            return Err(RequestError::Overloaded);
-        }
-        let is_write =
-            matches!(OperationKind::of(&operation), OperationKind::Put | OperationKind::Delete);
-        let view = shared.me.view.load();
-        let ShardIndex(shard) = self.shard_of(&operation, &view)?;
-        if let Some(bucket) = written_bucket(&operation)
-            && !view.buckets.contains_key(bucket)
-        {
-            self.admit_bucket(bucket).map_err(Box::new)?;
-        }
-        let mailbox =
-            shared.shards.mailboxes().get(usize::from(shard)).ok_or(RequestError::NotMember)?;
-        let (reply, answer) = oneshot::channel();
-        mailbox.calls.try_send(ClientCall { operation, deadline, reply }).map_err(|error| {
-            match error {
-                mpsc::error::TrySendError::Full(_) => RequestError::Overloaded,
-                mpsc::error::TrySendError::Closed(_) => RequestError::NotMember,
-            }
-        })?;
-        Ok(HandedOn { answer, deadline, shard, is_write, _guard: guard })
+    /// Whether the cluster has users or limits.
+    #[inline]
+    pub fn is_restricted(&self) -> bool {
+        self.shared.me.is_restricted.load(Ordering::SeqCst)
     }
 
     /// Whether a client may write to a bucket, which creates the bucket if it is new.
@@ -184,64 +135,6 @@ impl NodeHandle {
         // The view is loaded under the lock, so that the limit never sees an older one than before.
         let mut limit = lock(bucket_limit);
         limit.admit(bucket, &me.view.load(), me.clock.instant())
-    }
-
-    /// Waits for the shard's reply and the times of the request's stages.
-    async fn answered(&self, handed_on: HandedOn<'_>) -> (ClientReply, Option<Stages>) {
-        let Shared { shards, me, .. } = &*self.shared;
-        // If the shard hangs, so do the timers of its own thread.
-        let answered = if shards.is_current(handed_on.shard) {
-            handed_on.answer.await.ok()
-        } else {
-            let longest = handed_on.deadline.remaining(me.clock.instant()) + GRACE;
-            timeout(longest, handed_on.answer).await.ok().and_then(Result::ok)
-        };
-        match answered {
-            Some((reply, stages)) => (reply, Some(stages)),
-            // The shard hangs or has ended, so the outcome is unknown.
-            None if handed_on.is_write => {
-                (Err(RequestError::Indeterminate { needed: 1, acked: 0 }), None)
-            }
-            None => (Err(RequestError::ReadTimeout { needed: 1, answered: 0 }), None),
-        }
-    }
-
-    fn count_by_bucket(&self, shard: u8, request: &top::Request, done: Option<&Done>) {
-        let (bucket, is_write) = (request.key().bucket(), request.is_write());
-        let load = BucketLoad { reads: u64::from(!is_write), writes: u64::from(is_write) };
-        // The view may not have the bucket yet that this write has created.
-        let exists = || {
-            is_write && done.is_some() || self.shared.me.view.load().buckets.contains_key(bucket)
-        };
-        self.shared.counters.buckets.count(shard, bucket, load, exists);
-    }
-
-    /// Counts and logs a request. `shard` is none if it reached no shard.
-    fn finished(
-        &self,
-        (asked, shard): (OperationKind, Option<u8>),
-        counted: Option<&top::Request>,
-        began: Instant,
-        reply: &ClientReply,
-        stages: Option<Stages>,
-    ) {
-        let shared = &self.shared;
-        let now = shared.me.clock.now();
-        if let Some((shard, counted)) = shard.zip(counted) {
-            shared.top.count(shard, counted, reply.as_ref().ok(), now.instant);
-            self.count_by_bucket(shard, counted, reply.as_ref().ok());
-        }
-        let outcome = RequestOutcome::of(reply, now.wall);
-        let took = now.instant.since(began);
-        shared.counters.apis.answered(self.api, asked, outcome, took);
-        let finished =
-            Finished { api: self.api, asked, outcome, began, ended: now.instant, stages };
-        let key = counted.map(top::Request::key);
-        shared.me.traces.finished(&shared.me, &finished, key);
-        if shared.slow.is_slow(took) {
-            shared.counters.apis.slow(self.api);
-            shared.slow.log(&finished, key);
-        }
     }
 
     /// The busiest keys among the requests that clients sent to this node, at most `most` by each
@@ -414,7 +307,7 @@ impl NodeHandle {
         }
         let mailboxes = shared.shards.mailboxes().iter();
         let queues = mailboxes.zip(counters.shards.iter()).map(|(mailbox, counters)| {
-            counters.queues(waiting(&mailbox.calls), waiting(&mailbox.events))
+            counters.queues(mailbox.calls.queued(), waiting(&mailbox.events))
         });
         stats.queues = queues.collect();
         stats
@@ -429,41 +322,6 @@ impl NodeHandle {
 
     pub(crate) fn shared(&self) -> &Shared {
         &self.shared
-    }
-
-    fn shard_of(&self, operation: &Operation, view: &View) -> Result<ShardIndex, RequestError> {
-        let shared = &self.shared;
-        let ring: &Ring = view.ring.as_deref().ok_or(RequestError::NotMember)?;
-        let partition = match operation {
-            Operation::Get { key, .. } | Operation::Delete { key, .. } => {
-                ring.partition_of(key.token())
-            }
-            Operation::Put(request) => ring.partition_of(request.key.token()),
-            Operation::Strong(request) => ring.partition_of(request.key.token()),
-            Operation::List(request) => request.partition,
-            Operation::Changes(request) => request.partition(),
-        };
-        Ok(of_partition(partition, shared.me.shards))
-    }
-}
-
-struct HandedOn<'a> {
-    answer: oneshot::Receiver<(ClientReply, Stages)>,
-    deadline: Deadline,
-    shard: u8,
-    is_write: bool,
-    _guard: InFlightGuard<'a>,
-}
-
-/// The bucket to which an operation writes. A delete writes too: a tombstone.
-fn written_bucket(operation: &Operation) -> Option<&BucketName> {
-    match operation {
-        Operation::Put(put) => Some(put.key.bucket()),
-        Operation::Delete { key, .. } => Some(key.bucket()),
-        Operation::Strong(request) => {
-            matches!(request.work, Work::Write(_)).then(|| request.key.bucket())
-        }
-        Operation::Get { .. } | Operation::List(_) | Operation::Changes(_) => None,
     }
 }
 

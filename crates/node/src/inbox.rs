@@ -2,8 +2,10 @@
 //! always free; it is there because the runtime requires tasks that could move to another thread.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Poll, Waker};
 
 use tokio::sync::Notify;
 
@@ -13,8 +15,7 @@ use crate::lock::lock;
 /// node which can't keep up slows its peers down instead of filling its memory.
 #[derive(Debug)]
 pub(crate) struct Inbox<T> {
-    inputs: Mutex<VecDeque<T>>,
-    wake: Notify,
+    queue: Mutex<Queue<T>>,
     room: Notify,
     /// With this many inputs waiting, nothing more is read.
     limit: usize,
@@ -22,12 +23,18 @@ pub(crate) struct Inbox<T> {
     disk_behind: AtomicBool,
 }
 
+#[derive(Debug)]
+struct Queue<T> {
+    inputs: VecDeque<T>,
+    /// The thread's task, while it waits for an input.
+    waiting: Option<Waker>,
+}
+
 impl<T> Inbox<T> {
     /// An empty inbox that is full at `limit` inputs.
     pub(crate) fn new(limit: usize) -> Self {
         Self {
-            inputs: Mutex::default(),
-            wake: Notify::new(),
+            queue: Mutex::new(Queue { inputs: VecDeque::new(), waiting: None }),
             room: Notify::new(),
             limit,
             disk_behind: AtomicBool::new(false),
@@ -36,38 +43,58 @@ impl<T> Inbox<T> {
 
     /// Adds an input and wakes the thread. Never refuses, since reading tasks wait for room first.
     pub(crate) fn push(&self, input: T) {
-        lock(&self.inputs).push_back(input);
-        self.wake.notify_one();
+        self.add(|inputs| inputs.push_back(input));
     }
 
-    /// Adds all inputs of a list, which keeps its memory.
-    pub(crate) fn append(&self, inputs: &mut Vec<T>) {
-        if !inputs.is_empty() {
-            lock(&self.inputs).extend(inputs.drain(..));
-            self.wake.notify_one();
+    /// Adds all inputs of a queue, and leaves it empty.
+    pub(crate) fn append(&self, more: &mut VecDeque<T>) {
+        if more.is_empty() {
+            return;
+        }
+        self.add(|inputs| {
+            if inputs.is_empty() {
+                std::mem::swap(inputs, more);
+            } else {
+                inputs.append(more);
+            }
+        });
+    }
+
+    fn add(&self, add: impl FnOnce(&mut VecDeque<T>)) {
+        let mut queue = lock(&self.queue);
+        add(&mut queue.inputs);
+        if let Some(waiting) = queue.waiting.take() {
+            waiting.wake();
         }
     }
 
     /// Takes all inputs, and continues with the memory of an empty queue.
     pub(crate) fn replace(&self, empty: VecDeque<T>) -> VecDeque<T> {
-        std::mem::replace(&mut lock(&self.inputs), empty)
+        std::mem::replace(&mut lock(&self.queue).inputs, empty)
     }
 
     pub(crate) fn pop(&self) -> Option<T> {
-        lock(&self.inputs).pop_front()
+        lock(&self.queue).inputs.pop_front()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.inputs).is_empty()
+        lock(&self.queue).inputs.is_empty()
     }
 
     pub(crate) fn len(&self) -> usize {
-        lock(&self.inputs).len()
+        lock(&self.queue).inputs.len()
     }
 
-    /// Waits until an input is added.
-    pub(crate) async fn pushed(&self) {
-        self.wake.notified().await;
+    /// Waits until there is an input.
+    pub(crate) fn pushed(&self) -> impl Future<Output = ()> {
+        poll_fn(|context| {
+            let mut queue = lock(&self.queue);
+            if !queue.inputs.is_empty() {
+                return Poll::Ready(());
+            }
+            queue.waiting = Some(context.waker().clone());
+            Poll::Pending
+        })
     }
 
     /// Waits until more may be read.

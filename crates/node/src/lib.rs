@@ -13,6 +13,7 @@
 //! is reported as on disk before its sync; the sender of a message that can't be sent learns so at once;
 //! every queue is bounded; a thread that can no longer do its work fails the node instead of pretending.
 
+mod calls;
 mod clients;
 mod clock;
 mod config;
@@ -58,7 +59,7 @@ pub use clients::ClientConnection;
 pub use clock::cluster_time;
 pub use config::{DiskReserve, Engine, Founding, NodeConfig};
 pub use error::StartError;
-pub use handle::{NodeHandle, Readiness};
+pub use handle::{NodeHandle, PendingReply, Readiness};
 pub use key_locks::KeyGuard;
 pub use log_limit::LogLimit;
 pub use node::Node;

@@ -15,8 +15,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bytes::BytesMut;
+use stator_core::collections::NodeMap;
 use stator_core::identity::NodeId;
+use stator_core::protocol::message::ShardMessage;
+use stator_wire::frame::queue::FrameQueue;
+use stator_wire::frame::{FrameError, HEADER};
 use stator_wire::hello::Lane;
+use stator_wire::proto::ShardEncoder;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
@@ -35,7 +40,7 @@ pub(crate) struct Links {
     me: Arc<Me>,
     lane: Lane,
     on_event: OnEvent,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: NodeMap<Peer>,
     /// Peers with messages queued since the last flush.
     dirty: Vec<NodeId>,
 }
@@ -55,19 +60,23 @@ impl Drop for Peer {
 
 impl Links {
     pub(crate) fn new(me: Arc<Me>, lane: Lane, on_event: OnEvent) -> Self {
-        Self { me, lane, on_event, peers: BTreeMap::new(), dirty: Vec::new() }
+        Self { me, lane, on_event, peers: NodeMap::default(), dirty: Vec::new() }
     }
 
     /// Keeps links to exactly these peers from now on. A live connection is kept even if its peer's
     /// address changes.
     pub(crate) fn keep(&mut self, addresses: &BTreeMap<NodeId, String>) {
-        let unwanted: Vec<NodeId> =
-            self.peers.keys().copied().filter(|node| !addresses.contains_key(node)).collect();
+        let unwanted: Vec<NodeId> = self
+            .peers
+            .iter()
+            .map(|(node, _)| node)
+            .filter(|node| !addresses.contains_key(node))
+            .collect();
         for node in unwanted {
             self.drop_link(node);
         }
         for (node, address) in addresses {
-            let Some(peer) = self.peers.get(node) else {
+            let Some(peer) = self.peers.get(*node) else {
                 if *node != self.me.node {
                     self.add(*node, address.clone(), None);
                 }
@@ -76,7 +85,7 @@ impl Links {
             let before = std::mem::replace(&mut *lock(&peer.address), address.clone());
             if before != *address && !peer.outbound.is_connected() {
                 // Only the old address failed, so the peer isn't considered unreachable.
-                self.peers.remove(node);
+                self.peers.remove(*node);
                 self.add(*node, address.clone(), None);
                 (self.on_event)(LinkEvent::Down(*node));
             }
@@ -87,7 +96,7 @@ impl Links {
     /// a link already.
     pub(crate) fn adopt(&mut self, address: &str, dialled: Dialled) {
         let node = dialled.hello.node;
-        let known = self.peers.get(&node);
+        let known = self.peers.get(node);
         if known.is_some_and(|peer| peer.outbound.is_connected()) {
             return;
         }
@@ -98,13 +107,13 @@ impl Links {
 
     /// Notes that a peer has dialled this node: if the link to it is waiting, it redials now.
     pub(crate) fn heard_of(&self, node: NodeId) {
-        if let Some(peer) = self.peers.get(&node) {
+        if let Some(peer) = self.peers.get(node) {
             peer.sign_of_life.notify_waiters();
         }
     }
 
     pub(crate) fn connected(&self) -> usize {
-        self.peers.values().filter(|peer| peer.outbound.is_connected()).count()
+        self.peers.iter().filter(|(_, peer)| peer.outbound.is_connected()).count()
     }
 
     /// Queues a frame for a peer; `encode` appends its payload. The frame leaves with the next
@@ -114,27 +123,36 @@ impl Links {
         to: NodeId,
         encode: impl FnOnce(&mut BytesMut),
     ) -> Result<(), NotQueued> {
-        self.send_by_protocol(to, |_, out| encode(out))
+        self.push(to, |queue, _| queue.push(encode)).map(drop)
     }
 
-    /// The same for a payload that depends on the connection's version of the protocol.
-    pub(crate) fn send_by_protocol(
+    /// The same for a shard's message. Returns its size, which is approximate if it has joined a batch.
+    pub(crate) fn send_shard(
         &mut self,
         to: NodeId,
-        encode: impl FnOnce(u32, &mut BytesMut),
-    ) -> Result<(), NotQueued> {
-        let peer = self.peers.get(&to).ok_or(NotQueued::NotConnected)?;
-        peer.outbound.push(encode)?;
-        if !self.dirty.contains(&to) {
+        message: &ShardMessage,
+    ) -> Result<usize, NotQueued> {
+        let added = self.push(to, |queue, encoder| encoder.push(message, queue))?;
+        Ok(added.saturating_sub(HEADER))
+    }
+
+    fn push(
+        &mut self,
+        to: NodeId,
+        push: impl FnOnce(&mut FrameQueue, &mut ShardEncoder) -> Result<(), FrameError>,
+    ) -> Result<usize, NotQueued> {
+        let peer = self.peers.get(to).ok_or(NotQueued::NotConnected)?;
+        let added = peer.outbound.push(push)?;
+        if self.dirty.iter().all(|&node| node != to) {
             self.dirty.push(to);
         }
-        Ok(())
+        Ok(added)
     }
 
     /// Sends everything queued since the last flush, with one write for each peer.
     pub(crate) fn flush(&mut self) {
         for node in self.dirty.drain(..) {
-            if let Some(peer) = self.peers.get(&node) {
+            if let Some(peer) = self.peers.get(node) {
                 peer.outbound.flush();
             }
         }
@@ -159,7 +177,7 @@ impl Links {
     }
 
     fn drop_link(&mut self, node: NodeId) {
-        let Some(peer) = self.peers.remove(&node) else { return };
+        let Some(peer) = self.peers.remove(node) else { return };
         if peer.outbound.is_connected() {
             (self.on_event)(LinkEvent::Down(node));
         }

@@ -12,16 +12,14 @@ use stator_core::membership::effect::{MembershipInput, SaveId};
 use stator_core::object::BucketName;
 use stator_core::protocol::effect::Input;
 use stator_core::protocol::query::{Answer, Query};
-use stator_core::protocol::request::{ClientReply, Operation};
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::MoveReport;
-use stator_core::time::{Deadline, Instant};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::timeout;
 
+use crate::calls::{CallReceiver, Calls, calls};
 use crate::links::Decoder;
 use crate::lock::lock;
-use crate::span::Traced;
 
 /// How many events from other threads may wait for a shard.
 const EVENTS: usize = 1024;
@@ -54,32 +52,13 @@ pub(crate) struct AcceptedStream {
     pub(crate) permit: OwnedSemaphorePermit,
 }
 
-/// A client's request on its way to a shard.
-#[derive(Debug)]
-pub(crate) struct ClientCall {
-    pub(crate) operation: Operation,
-    /// When the client stops waiting.
-    pub(crate) deadline: Deadline,
-    pub(crate) reply: oneshot::Sender<(ClientReply, Stages)>,
-}
-
-/// When a request reached each stage inside the shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stages {
-    /// When the shard took the request.
-    pub(crate) taken: Instant,
-    pub(crate) answered: Instant,
-    /// The root of the request's trace, if it is traced.
-    pub(crate) trace: Option<Traced>,
-}
-
 /// How other threads reach a shard. Both queues are bounded.
 #[derive(Clone, Debug)]
 pub(crate) struct ShardMailbox {
     /// Senders wait for room; the shard empties the queue every turn.
     pub(crate) events: mpsc::Sender<ShardEvent>,
     /// If this queue is full, the shard is overloaded.
-    pub(crate) calls: mpsc::Sender<ClientCall>,
+    pub(crate) calls: Arc<Calls>,
     /// Whether the shard has ever been able to carry out requests with default settings.
     pub(crate) has_served: Arc<AtomicBool>,
 }
@@ -98,13 +77,13 @@ impl ShardMailbox {
 
 pub(crate) struct ShardMail {
     pub(crate) events: mpsc::Receiver<ShardEvent>,
-    pub(crate) calls: mpsc::Receiver<ClientCall>,
+    pub(crate) calls: CallReceiver,
     pub(crate) has_served: Arc<AtomicBool>,
 }
 
-pub(crate) fn mailbox(calls: usize) -> (ShardMailbox, ShardMail) {
+pub(crate) fn mailbox(max_calls: usize) -> (ShardMailbox, ShardMail) {
     let (events, events_in) = mpsc::channel(EVENTS);
-    let (calls, calls_in) = mpsc::channel(calls.max(1));
+    let (calls, calls_in) = calls(max_calls.max(1));
     let has_served = Arc::new(AtomicBool::new(false));
     let mail =
         ShardMail { events: events_in, calls: calls_in, has_served: Arc::clone(&has_served) };

@@ -4,6 +4,7 @@ mod apart;
 mod strangers;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 pub(crate) use apart::Apart;
@@ -43,6 +44,8 @@ pub(crate) struct Me {
     pub(crate) cluster: OnceLock<ClusterId>,
     /// The newest view of the cluster that membership published.
     pub(crate) view: ArcSwap<View>,
+    /// Whether that view has users or limits. Each request asks this several times.
+    pub(crate) is_restricted: AtomicBool,
     /// Why the node takes no part in its cluster, if it doesn't.
     pub(crate) apart: Apart,
     pub(crate) failure: Failure,
@@ -77,6 +80,14 @@ pub(crate) type Contact = Arc<()>;
 impl Me {
     pub(crate) fn view(&self) -> Arc<View> {
         self.view.load_full()
+    }
+
+    pub(crate) fn publish(&self, view: Arc<View>) {
+        // Raised before the view and lowered after it, so that no request skips a check that its view requires.
+        let is_restricted = view.access.is_restricted();
+        self.is_restricted.fetch_or(is_restricted, Ordering::SeqCst);
+        self.view.store(view);
+        self.is_restricted.store(is_restricted, Ordering::SeqCst);
     }
 
     /// One shard's share of a limit on the memory of the whole node, in bytes.

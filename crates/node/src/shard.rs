@@ -15,13 +15,15 @@ mod unsynced;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::thread::{JoinHandle, ThreadId};
+use std::thread::JoinHandle;
+use std::time::Duration;
 
 use stator_core::identity::ClusterId;
 use stator_core::object::context::{ContextKey, Sealer};
 use stator_core::protocol::store::Store;
 use stator_core::random::Random;
 use stator_core::shard::StoreStanding;
+use stator_core::time::Instant;
 use stator_wire::secret::Keyring;
 use tokio::runtime::Handle;
 
@@ -33,6 +35,10 @@ use crate::stats::Counters;
 use crate::store_writer::{ShardIndex, WriteQueue};
 
 pub(crate) use route::{Home, home, of_partition};
+
+/// How long a caller waits past its deadline, before the next check: at most a second in all.
+const GRACE_MICROS: u64 = 750_000;
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What the shards of a node share.
 pub(crate) struct ShardParts {
@@ -58,15 +64,14 @@ pub(crate) struct Shards {
     me: Arc<Me>,
     mailboxes: OnceLock<Arc<[ShardMailbox]>>,
     runtimes: OnceLock<Box<[Handle]>>,
-    thread_ids: OnceLock<Box<[ThreadId]>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl Shards {
     pub(crate) fn new(parts: ShardParts) -> Self {
         let me = Arc::clone(&parts.me);
-        let (mailboxes, runtimes, thread_ids, threads) = Default::default();
-        Self { parts: Mutex::new(Some(parts)), me, mailboxes, runtimes, thread_ids, threads }
+        let (mailboxes, runtimes, threads) = Default::default();
+        Self { parts: Mutex::new(Some(parts)), me, mailboxes, runtimes, threads }
     }
 
     /// Starts the shards unless they run already.
@@ -90,9 +95,6 @@ impl Shards {
             }
         }
         // `parts` was taken, so this is the first call and the cells are empty.
-        let _ = self
-            .thread_ids
-            .set(lock(&self.threads).iter().map(|handle| handle.thread().id()).collect());
         let _ = self.mailboxes.set(mailboxes);
         let _ = self.runtimes.set(runtimes.into());
     }
@@ -108,10 +110,21 @@ impl Shards {
         self.runtimes.get().map_or(&[], |runtimes| runtimes)
     }
 
-    /// Whether the caller runs on this shard's thread.
-    pub(crate) fn is_current(&self, shard: u8) -> bool {
-        let id = self.thread_ids.get().and_then(|ids| ids.get(usize::from(shard)));
-        id == Some(&std::thread::current().id())
+    /// Ends the wait for requests that are long overdue. The core answers by the deadline, so only a shard that hangs has
+    /// any. Runs for ever, on a thread that never uses the disk.
+    pub(crate) async fn expire_calls(&self) {
+        loop {
+            tokio::time::sleep(EXPIRY_INTERVAL).await;
+            let micros = self.me.clock.instant().as_micros().saturating_sub(GRACE_MICROS);
+            for mailbox in self.mailboxes() {
+                mailbox.calls.expire(Instant::from_micros(micros));
+            }
+        }
+    }
+
+    /// Ends the wait for all requests, even at shards that hang.
+    pub(crate) fn close_calls(&self) {
+        self.mailboxes().iter().for_each(|mailbox| mailbox.calls.close());
     }
 
     /// Waits until all shards have ended. None can start afterwards.

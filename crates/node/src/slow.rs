@@ -6,8 +6,8 @@ use std::time::Duration;
 use stator_core::object::ObjectKey;
 use stator_core::time::Instant;
 
+use crate::calls::Stages;
 use crate::log_limit::LogLimit;
-use crate::mail::Stages;
 use crate::request_tag::RequestTag;
 use crate::stats::{Api, OperationKind, RequestOutcome};
 
@@ -78,6 +78,8 @@ fn millis(time: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use stator_core::time::WallTime;
+
     use super::*;
 
     #[test]
@@ -99,7 +101,12 @@ mod tests {
             outcome: RequestOutcome::Done,
             began: at(10),
             ended: at(1_000),
-            stages: Some(Stages { taken: at(15), answered: at(990), trace: None }),
+            stages: Some(Stages {
+                taken: at(15),
+                answered: at(990),
+                wall: WallTime::default(),
+                trace: None,
+            }),
         };
         assert_eq!(slow.times().map(|time| time.map(millis)), [Some(5), Some(975), Some(10)]);
         assert_eq!(Finished { stages: None, ..slow }.times(), [None; 3]);

@@ -190,19 +190,20 @@ impl Spans {
         let mut seen = Seen { key: &request.key, name: None };
         let counts = &mut self.now;
         let weight = counts.next_weight();
-        if let Some(written) = request.writes {
-            counts.writes.add(&mut seen, weight);
-            if done.is_some() {
-                counts.bytes.add(&mut seen, written * weight);
-            }
+        let mut siblings = &[][..];
+        if let Some(Done::Got(found)) = done {
+            siblings = found.state.siblings();
+            counts.siblings.see(&mut seen, siblings.len() as u64);
+        }
+        if weight == 0 {
             return;
         }
-        counts.reads.add(&mut seen, weight);
-        let Some(Done::Got(found)) = done else { return };
-        let siblings = found.state.siblings();
-        let read = siblings.iter().map(|sibling| size(&sibling.content)).sum::<u64>();
-        counts.bytes.add(&mut seen, read * weight);
-        counts.siblings.see(&mut seen, siblings.len() as u64);
+        let (requests, bytes) = match request.writes {
+            Some(written) => (&mut counts.writes, done.map_or(0, |_| written)),
+            None => (&mut counts.reads, siblings.iter().map(|it| size(&it.content)).sum()),
+        };
+        requests.add(&mut seen, weight);
+        counts.bytes.add(&mut seen, bytes * weight);
     }
 }
 

@@ -90,7 +90,10 @@ impl<'a> Call<'a> {
 
     async fn run(self) -> Answer {
         self.command.check_supported(self.client.database)?;
-        self.reserve(self.arguments.len() * ARGUMENT_BYTES).await?;
+        let bytes = self.arguments.len() * ARGUMENT_BYTES;
+        if !self.db.budget().try_reserve(bytes) {
+            Box::pin(self.reserve(bytes)).await?;
+        }
         match self.command.handler {
             Handler::Function(function) => function(self).await,
             _ => Err(Failure::err(format!("{} needs a connection", self.command.name))),

@@ -50,6 +50,14 @@ pub enum Keys {
     OfBucket,
 }
 
+/// A key, and where it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum QualifiedKey<'a> {
+    Database(u8, &'a [u8]),
+    /// In a bucket that is no database.
+    Bucket(&'a [u8], &'a [u8]),
+}
+
 /// How a command accesses keys. Pipelined commands run concurrently unless they conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
@@ -205,13 +213,19 @@ impl Command {
     }
 
     /// Refuses the command if a database doesn't support it.
+    #[inline]
     pub fn check_supported(&self, database: u8) -> Result<(), Failure> {
         let why = match self.handler {
             Handler::Unsupported(why) => why,
             _ if self.is_strong_only && !database::is_strong(database) => CONDITIONAL,
             _ => return Ok(()),
         };
-        Err(Failure::err(format!("{} {why}", self.name)))
+        Err(self.unsupported(why))
+    }
+
+    #[cold]
+    fn unsupported(&self, why: &str) -> Failure {
+        Failure::err(format!("{} {why}", self.name))
     }
 
     /// Whether the command uses only keys that it names in its database, so that it can run on a draft of such a key.
@@ -273,15 +287,18 @@ impl Keys {
     }
 
     /// The same with their databases. A key has the same name here whether a command names its database or its bucket.
-    pub fn qualified(self, database: u8, arguments: &[Bytes]) -> Vec<Bytes> {
-        let qualified =
-            |database, key: &Bytes| -> Bytes { [&[database, b'/'], &key[..]].concat().into() };
-        match (self, arguments) {
-            (Self::OfBucket, [_, bucket, key, ..]) => vec![match database::of_bucket(bucket) {
-                Some(database) => qualified(database, key),
-                None => [&b"/"[..], bucket, b"/", key].concat().into(),
-            }],
-            _ => self.among(arguments).map(|key| qualified(database, key)).collect(),
-        }
+    pub fn qualified(
+        self,
+        database: u8,
+        arguments: &[Bytes],
+    ) -> impl Iterator<Item = QualifiedKey<'_>> {
+        let of_bucket = match (self, arguments) {
+            (Self::OfBucket, [_, bucket, key, ..]) => Some(match database::of_bucket(bucket) {
+                Some(database) => QualifiedKey::Database(database, key),
+                None => QualifiedKey::Bucket(bucket, key),
+            }),
+            _ => None,
+        };
+        self.among(arguments).map(move |key| QualifiedKey::Database(database, key)).chain(of_bucket)
     }
 }

@@ -25,7 +25,7 @@ mod time;
 mod transaction;
 
 pub use call::{Client, Host, integer, object_key};
-pub use command::{Access, Arity, Command, Handler, Keys, Rights, Session};
+pub use command::{Access, Arity, Command, Handler, Keys, QualifiedKey, Rights, Session};
 pub use commands::script::{Script, ScriptCommands, ScriptMemory, script_body};
 pub use failure::{Answer, Failure};
 pub use reply::{Elements, Protocol, Reply};

@@ -1,7 +1,7 @@
 //! Replies, and their encoding in RESP2 and RESP3. Only this module depends on which of the two a
 //! client uses.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
 /// The version of the protocol that a client uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -113,7 +113,7 @@ impl Reply {
 
     /// Writes what follows them.
     pub fn write_bulk_end(out: &mut BytesMut) {
-        out.put_slice(b"\r\n");
+        out.extend_from_slice(b"\r\n");
     }
 
     pub fn write(self, protocol: Protocol, out: &mut BytesMut) {
@@ -132,16 +132,16 @@ impl Reply {
             Self::Integer(number) => number_line(out, ':', number),
             Self::Bulk(bytes) => {
                 Self::write_bulk_head(bytes.len(), out);
-                out.put_slice(&bytes);
+                out.extend_from_slice(&bytes);
                 Self::write_bulk_end(out);
             }
             Self::Score(score) if is_resp3 => line(out, ',', &Self::score_text(score)),
             Self::Score(score) => Self::text(Self::score_text(score)).write(protocol, out),
-            Self::Null => out.put_slice(match protocol {
+            Self::Null => out.extend_from_slice(match protocol {
                 Protocol::Resp2 => b"$-1\r\n",
                 Protocol::Resp3 => b"_\r\n",
             }),
-            Self::NullArray => out.put_slice(match protocol {
+            Self::NullArray => out.extend_from_slice(match protocol {
                 Protocol::Resp2 => b"*-1\r\n",
                 Protocol::Resp3 => b"_\r\n",
             }),
@@ -178,6 +178,7 @@ fn number_line(out: &mut BytesMut, kind: char, number: impl itoa::Integer) {
     line(out, kind, itoa::Buffer::new().format(number));
 }
 
+#[inline]
 fn line(out: &mut BytesMut, kind: char, text: &str) {
     out.extend_from_slice(&[kind as u8]);
     out.extend_from_slice(text.as_bytes());

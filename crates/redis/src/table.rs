@@ -36,9 +36,8 @@ pub fn commands() -> impl Iterator<Item = (&'static str, &'static Command)> {
 
 /// Finds a command by its name, in upper or lower case.
 pub fn find(name: &[u8]) -> Option<&'static Command> {
-    commands()
-        .map(|(_, command)| command)
-        .find(|command| command.name.as_bytes().eq_ignore_ascii_case(name))
+    let is_named = |command: &&Command| command.name.as_bytes().eq_ignore_ascii_case(name);
+    GROUPS.iter().find_map(|(_, commands)| commands.iter().find(is_named))
 }
 
 impl Command {

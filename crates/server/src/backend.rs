@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::Either;
 use stator_core::access::Denied;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminReply, AdminRequest};
@@ -17,7 +18,7 @@ use stator_core::protocol::request::{ClientReply, Operation};
 use stator_core::protocol::status::NodeStatus;
 use stator_core::ring::view::View;
 use stator_db::KeyLock;
-use stator_node::{NodeStats, PubSub, Readiness, Subscribers, TopKeys};
+use stator_node::{NodeStats, PendingReply, PubSub, Readiness, Subscribers, TopKeys};
 use tokio::runtime::Handle;
 
 /// The default time limit of requests for data.
@@ -26,12 +27,15 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 /// An answer that may still be on its way.
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
+/// The answer to an operation. That of a real node needs no allocation.
+pub type OperationReply<'a> = Either<PendingReply<'a>, Reply<'a, ClientReply>>;
+
 /// A node as its APIs see it.
 ///
 /// Dropping a pending answer only ends the wait: a write that was sent goes on.
 pub trait Backend: Send + Sync + 'static {
     /// Sends an operation to the shard of its key, which answers within `timeout`.
-    fn request(&self, operation: Operation, timeout: Duration) -> Reply<'_, ClientReply>;
+    fn request(&self, operation: Operation, timeout: Duration) -> OperationReply<'_>;
 
     /// Waits until no other client of this node holds the key. A node without clients of its own need not lock.
     fn lock(&self, _key: ObjectKey) -> Reply<'_, KeyLock> {
@@ -82,6 +86,11 @@ pub trait Backend: Send + Sync + 'static {
 
     /// The cluster as the node sees it now.
     fn view(&self) -> Arc<View>;
+
+    /// Whether the cluster has users or limits.
+    fn is_restricted(&self) -> bool {
+        self.view().access.is_restricted()
+    }
 
     fn readiness(&self) -> Readiness;
 

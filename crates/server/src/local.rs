@@ -33,14 +33,6 @@ impl LocalNode {
         }
     }
 
-    /// [`Node::request`] without a box, for callers that box their own future.
-    pub(crate) async fn execute(&self, operation: Operation, timeout: Duration) -> ClientReply {
-        match self {
-            Self::Own(backend) => backend.request(operation, timeout).await,
-            Self::Request(admission) => admission.request(operation, timeout).await,
-        }
-    }
-
     /// The database for the node's own reads.
     pub(crate) fn reader(&self, timeout: Duration) -> Db<'_> {
         Db::new(self, timeout, 0)
@@ -50,8 +42,8 @@ impl LocalNode {
 impl Node for LocalNode {
     fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientReply> {
         match self {
-            Self::Own(backend) => backend.request(operation, timeout),
-            Self::Request(_) => self.execute(operation, timeout).boxed(),
+            Self::Own(backend) => backend.request(operation, timeout).boxed(),
+            Self::Request(admission) => admission.request(operation, timeout).boxed(),
         }
     }
 

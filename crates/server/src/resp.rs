@@ -33,6 +33,7 @@ mod reads;
 mod request;
 mod rights;
 mod scripts;
+mod semaphore;
 mod subscriptions;
 mod window;
 

@@ -68,12 +68,15 @@ impl Placement {
         output
     }
 
-    async fn poll_while<T>(&self, state: u8, future: &mut BoxFuture<'static, T>) -> Option<T> {
-        poll_fn(|context| match future.as_mut().poll(context) {
+    fn poll_while<T>(
+        &self,
+        state: u8,
+        future: &mut BoxFuture<'static, T>,
+    ) -> impl Future<Output = Option<T>> {
+        poll_fn(move |context| match future.as_mut().poll(context) {
             Poll::Pending if self.get() != state => Poll::Ready(None),
             polled => polled.map(Some),
         })
-        .await
     }
 
     /// Lets others run, and continues on a worker.

@@ -243,7 +243,7 @@ fn show_input(input: &Input, f: &mut fmt::Formatter<'_>) -> fmt::Result {
 
 fn show_operation(operation: &Operation, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     match operation {
-        Operation::Get { key, quorum } => write!(f, "get {} {}", Short(key), Quorum(quorum)),
+        Operation::Get { key, quorum, .. } => write!(f, "get {} {}", Short(key), Quorum(quorum)),
         Operation::Delete { key, quorum } => write!(f, "delete {} {}", Short(key), Quorum(quorum)),
         Operation::Changes(order) => write!(f, "changes of {} after {:?}", order.node, order.after),
         Operation::List(order) => write!(f, "list {:?}", order.partition),
@@ -324,8 +324,12 @@ pub(crate) fn show_message(message: &ShardMessage, f: &mut fmt::Formatter<'_>) -
         ShardMessage::AskStrong { request, number, key, question, .. } => {
             write!(f, "AskStrong {:x}.{number} {} ", request.to_bits(), Short(key))?;
             match &**question {
-                Question::Accept { state, next } => write!(f, "Accept {}, {next:?}", Strong(state)),
-                Question::Copy(state) => write!(f, "Copy {}", Strong(state)),
+                Question::Accept { state, next } => {
+                    write!(f, "Accept {}, {next:?}", Strong(&state.decode().unwrap_or_default()))
+                }
+                Question::Copy(state) => {
+                    write!(f, "Copy {}", Strong(&state.decode().unwrap_or_default()))
+                }
                 other => write!(f, "{other:?}"),
             }
         }

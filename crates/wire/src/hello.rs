@@ -25,7 +25,7 @@ pub struct ProtocolRange {
 /// | 1 | the first version |
 /// | 2 | large messages come in pieces ([`crate::frame`]) |
 /// | 3 | pub/sub on [`Lane::Bulk`] |
-/// | 4 | a compact encoding of reads, writes and their answers |
+/// | 4 | batches of reads, writes and their answers, in a compact encoding |
 pub const PROTOCOL: u32 = PROTOCOL_WITH_COMPACT;
 
 pub(crate) const PROTOCOL_WITH_COMPACT: u32 = 4;

@@ -61,6 +61,7 @@ use self::generated::peer::{
 };
 pub use self::pubsub::{PubSubMessage, decode_pubsub, encode_pubsub};
 use self::shard::compact;
+pub use self::shard::encoder::ShardEncoder;
 use crate::client::{ClientCall, NodeAnswer};
 use crate::error::WireError;
 use crate::hello::PROTOCOL_WITH_COMPACT;
@@ -90,16 +91,28 @@ pub fn encode_shard(message: &ShardMessage, out: &mut BytesMut) {
 
 /// The same in the cheapest form that a peer with this version of the protocol can read.
 pub fn encode_shard_for(protocol: u32, message: &ShardMessage, out: &mut BytesMut) {
-    if protocol < PROTOCOL_WITH_COMPACT || !compact::encode(message, out) {
-        encode_shard(message, out);
+    if protocol < PROTOCOL_WITH_COMPACT || compact::state_bytes(message).is_none() {
+        return encode_shard(message, out);
     }
+    out.extend_from_slice(&[compact::BATCH]);
+    compact::encode(message, &mut compact::Header::default(), out);
 }
 
+/// Decodes a message of [`encode_shard`].
 pub fn decode_shard(bytes: Bytes) -> Result<ShardMessage, WireError> {
-    if compact::is_compact(&bytes) {
-        return compact::decode(&bytes);
-    }
     ShardFrame::decode(bytes)?.try_into()
+}
+
+/// Decodes the messages in a frame of any version of the protocol, up to the first invalid one.
+#[inline]
+pub fn decode_shard_frame(
+    frame: Bytes,
+    mut each: impl FnMut(ShardMessage),
+) -> Result<(), WireError> {
+    if frame.first() == Some(&compact::BATCH) {
+        return compact::decode(&frame, each);
+    }
+    decode_shard(frame).map(&mut each)
 }
 
 pub fn encode_membership(message: &MembershipMessage, out: &mut BytesMut) {

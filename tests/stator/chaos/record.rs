@@ -121,7 +121,7 @@ impl Record {
         cover_tombstones(&self.history, key, &reading, &mut seen.may);
         self.history.keys[key].readings.push(reading);
         self.end(call, Fate::Done);
-        Some(Held { context: SealedContext(context?.0.into()), seen })
+        Some(Held { context: SealedContext::new(context?.0.into()), seen })
     }
 
     /// Notes that a key could not be read from all its replicas at the end.

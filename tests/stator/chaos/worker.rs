@@ -111,7 +111,7 @@ async fn write(round: &Round, client: usize, intent: Intent) -> Option<Held> {
     match answer {
         Ok(Written { context: Some(context), replicas }) => {
             let seen = round.record().acknowledged(call, replicas.durable);
-            Some(Held { context: SealedContext(context.0.into()), seen })
+            Some(Held { context: SealedContext::new(context.0.into()), seen })
         }
         // Nothing was there to delete: nothing was written.
         Ok(Written { context: None, .. }) if kind == WriteKind::DeleteWhatIsRead => {
@@ -158,7 +158,7 @@ fn options(intent: &Intent) -> RequestOptions {
 }
 
 fn text(context: &SealedContext) -> Context {
-    Context(String::from_utf8(context.0.to_vec()).expect("it came as a header's text"))
+    Context(String::from_utf8(context.to_bytes().to_vec()).expect("it came as a header's text"))
 }
 
 fn object(call: CallId, len: usize) -> NewObject {

@@ -64,7 +64,7 @@ pub(crate) fn timeout(options: &RequestOptions) -> Result<Duration, ClientError>
 /// A context in the nodes' format.
 pub(crate) fn sealed(context: &Context) -> Result<SealedContext, ClientError> {
     let bytes = LENIENT.decode(context.0.as_bytes()).ok().filter(|bytes| !bytes.is_empty());
-    bytes.map(|bytes| SealedContext(bytes.into())).ok_or_else(|| {
+    bytes.map(|bytes| SealedContext::new(bytes.into())).ok_or_else(|| {
         let detail = "Stator-Context is not base64url: send back the whole context of a get or a put, \
                       unchanged";
         refused((400, "context-invalid", "The context is invalid"), detail.to_owned())
@@ -72,7 +72,7 @@ pub(crate) fn sealed(context: &Context) -> Result<SealedContext, ClientError> {
 }
 
 fn text(context: &SealedContext) -> Context {
-    Context(URL_SAFE_NO_PAD.encode(&context.0))
+    Context(URL_SAFE_NO_PAD.encode(context.to_bytes()))
 }
 
 /// The value to store, in the nodes' format.

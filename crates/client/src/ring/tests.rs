@@ -206,7 +206,7 @@ async fn a_session_sends_what_it_has_seen() {
     let Ask::Put { asked: put, .. } = &asked[1] else { panic!("{asked:?}") };
     assert_eq!(put.context, found().context, "the put covers what was read");
     let Ask::Get { seen: Some(seen), .. } = &asked[2] else { panic!("{asked:?}") };
-    assert_eq!(&seen.0[..], b"written", "the get has all that was written");
+    assert_eq!(&seen.to_bytes()[..], b"written", "the get has all that was written");
 }
 
 /// A replica that lacks what the session has seen is passed over for one that has it.

@@ -71,7 +71,7 @@ fn written(fake: &FakeNode) -> Vec<(Cart, Option<Bytes>)> {
             panic!("a tombstone")
         };
         let cart = serde_json::from_slice(&value.bytes).expect("JSON");
-        (cart, asked.context.map(|context| context.0))
+        (cart, asked.context.map(|context| context.to_bytes()))
     };
     orders.map(of).collect()
 }

@@ -158,7 +158,11 @@ impl Forward {
     }
 
     /// Mints the put at this node. If that fails, the put is refused or tried again later.
-    pub fn mint_here(&mut self, ring: &Ring, turn: &mut Turn<'_>) -> Result<Put, ForwardProgress> {
+    pub fn mint_here(
+        &mut self,
+        ring: &Ring,
+        turn: &mut Turn<'_>,
+    ) -> Result<Box<Put>, ForwardProgress> {
         match Put::start(self.info, self.origin, self.request.clone(), ring, turn) {
             Ok((put, Progress::Waiting)) => Ok(put),
             Ok((_, Progress::Finished)) => Err(ForwardProgress::Finished),

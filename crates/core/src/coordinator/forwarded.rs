@@ -1,9 +1,10 @@
 //! Remembers puts that other nodes forwarded here, so that a repeated one is not minted again
 //! (rule 2, minted once).
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::collections::Table;
 use crate::identity::NodeId;
 use crate::protocol::message::RequestId;
 use crate::time::Instant;
@@ -29,7 +30,7 @@ pub enum Admission {
 /// The puts that were forwarded here in the last [`REMEMBER_FORWARDED`].
 #[derive(Clone, Debug, Default)]
 pub struct ForwardedPuts {
-    puts: BTreeSet<(NodeId, RequestId)>,
+    puts: Table<(NodeId, RequestId), ()>,
     by_age: VecDeque<(Instant, (NodeId, RequestId))>,
 }
 
@@ -37,13 +38,13 @@ impl ForwardedPuts {
     /// Looks up a put, and remembers it if it is new.
     pub fn admit(&mut self, now: Instant, from: NodeId, request: RequestId) -> Admission {
         let put = (from, request);
-        if self.puts.contains(&put) {
+        if self.puts.contains_key(&put) {
             return Admission::Repeated;
         }
         if self.puts.len() >= MAX_REMEMBERED {
             return Admission::Full;
         }
-        self.puts.insert(put);
+        self.puts.insert(put, ());
         self.by_age.push_back((now, put));
         Admission::New
     }

@@ -12,6 +12,7 @@ mod restart;
 
 use std::sync::Arc;
 
+use crate::collections::Nodes;
 use crate::identity::NodeId;
 use crate::object::ObjectKey;
 use crate::protocol::collect::CollectRound;
@@ -22,6 +23,7 @@ use crate::protocol::request::{GetReply, RequestError};
 use crate::quorum::{QuorumMode, QuorumOptions};
 use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
+use crate::time::Instant;
 
 use super::RequestInfo;
 use super::readers::ReadTargets;
@@ -38,7 +40,7 @@ pub struct Get {
     tally: Tally,
     replies: Replies,
     /// Replicas that have not been asked, best first.
-    spare: Vec<NodeId>,
+    spare: Nodes,
     /// The bucket's N, and how many primaries there are: fewer in a small cluster.
     wanted: u8,
     existing: u8,
@@ -54,6 +56,8 @@ pub struct Get {
     ring: Arc<Ring>,
     /// A later epoch that a replica requires. The get restarts there once this node knows that ring.
     required: Option<Epoch>,
+    /// Most gets end before their hedge, so the deadline's timer is set only once that has fired.
+    has_deadline_timer: bool,
 }
 
 /// How a get goes on after an event.
@@ -66,7 +70,7 @@ pub enum GetProgress {
     /// Too few replicas knew the state, and some of the others may know it in a moment.
     Postponed(RequestError),
     /// The get has ended. The caller decides what to do with the result.
-    Finished(Result<GetReply, RequestError>),
+    Finished(Result<Box<GetReply>, RequestError>),
 }
 
 impl Get {
@@ -77,7 +81,7 @@ impl Get {
         asked: &QuorumOptions,
         ring: &Ring,
         turn: &mut Turn<'_>,
-    ) -> Result<(Self, GetProgress), RequestError> {
+    ) -> Result<(Box<Self>, GetProgress), RequestError> {
         Self::start_at(None, CollectRound::default(), info, key, asked, ring, turn)
     }
 
@@ -91,7 +95,7 @@ impl Get {
         asked: &QuorumOptions,
         newest: &Ring,
         turn: &mut Turn<'_>,
-    ) -> Result<(Self, GetProgress), RequestError> {
+    ) -> Result<(Box<Self>, GetProgress), RequestError> {
         let partition = newest.partition_of(key.token());
         let properties = turn.view.bucket(key.bucket());
         let place = turn.view.placement(newest, partition, required);
@@ -108,7 +112,8 @@ impl Get {
         let candidates = (primaries, TieBreak::from(&key));
         let ReadTargets { first, spare } =
             ReadTargets::choose(RequestKind::Read, candidates, fallbacks, needs, turn)?;
-        let mut get = Self {
+        let Some(asked_ring) = asked_ring else { return Err(RequestError::NotMember) };
+        let mut get = Box::new(Self {
             info,
             key,
             tally: Tally::new(needs),
@@ -120,14 +125,21 @@ impl Get {
             at_least,
             quorum: *asked,
             epoch,
-            ring: asked_ring.ok_or(RequestError::NotMember)?,
+            ring: asked_ring,
             required: None,
-        };
-        for node in first {
-            get.ask_another(node, turn);
+            has_deadline_timer: false,
+        });
+        for &node in &first {
+            get.ask_as(Role::among(primaries, node), node, turn);
         }
-        turn.set_timer(info.deadline.at(), Timer::Deadline(info.id));
-        get.set_hedge(turn);
+        if get.set_hedge(turn).is_none_or(|at| at >= info.deadline.at()) {
+            get.set_deadline_timer(turn);
+        }
+        // The usual case: this node has read its state, and the quorum needs the other answers too.
+        if first.len() > 1 && get.replies.has_state() {
+            get.tally.received(turn.view.me);
+            return Ok((get, GetProgress::Waiting));
+        }
         let progress = get.advance(turn);
         Ok((get, progress))
     }
@@ -145,7 +157,11 @@ impl Get {
     /// Asks a replica that has not been asked: for its state if none has arrived or is on its way, otherwise
     /// for its digest.
     fn ask_another(&mut self, node: NodeId, turn: &mut Turn<'_>) {
-        self.tally.expect(node, self.role_of(node));
+        self.ask_as(self.role_of(node), node, turn);
+    }
+
+    fn ask_as(&mut self, role: Role, node: NodeId, turn: &mut Turn<'_>) {
+        self.tally.expect(node, role);
         if node == turn.view.me {
             self.read_here(turn);
         } else if self.replies.has_state() || self.replies.awaits_state() {
@@ -156,7 +172,7 @@ impl Get {
     }
 
     fn role_of(&self, node: NodeId) -> Role {
-        if self.primaries().contains(&node) { Role::Primary } else { Role::Fallback }
+        Role::among(self.primaries(), node)
     }
 
     fn primaries(&self) -> &[NodeId] {
@@ -252,6 +268,7 @@ impl Get {
 
     /// The replicas that were asked are slower than usual, so one more is asked.
     fn on_hedge(&mut self, turn: &mut Turn<'_>) -> GetProgress {
+        self.set_deadline_timer(turn);
         if self.spare.is_empty() {
             return GetProgress::Waiting;
         }
@@ -270,13 +287,19 @@ impl Get {
         self.advance(turn)
     }
 
-    fn set_hedge(&self, turn: &mut Turn<'_>) {
-        if self.spare.is_empty() {
-            return;
-        }
+    /// Returns when one more replica will be asked, if there is one.
+    fn set_hedge(&self, turn: &mut Turn<'_>) -> Option<Instant> {
+        self.spare.first()?;
         let at =
             turn.peers.all_slow_at((turn.now.instant, RequestKind::Read), self.tally.outstanding());
         turn.set_timer(at, Timer::Hedge(self.info.id));
+        Some(at)
+    }
+
+    pub(super) fn set_deadline_timer(&mut self, turn: &mut Turn<'_>) {
+        if !std::mem::replace(&mut self.has_deadline_timer, true) {
+            turn.set_timer(self.info.deadline.at(), Timer::Deadline(self.info.id));
+        }
     }
 
     /// The deadline has passed. Replicas that have not answered are avoided from now on.
@@ -286,7 +309,7 @@ impl Get {
             turn.suspect((peer, RequestKind::Read), waited, self.info.deadline);
         }
         let is_enough = self.tally.verdict() == Verdict::Enough && self.answered().primaries > 0;
-        let result = if is_enough { self.merged(turn) } else { Err(self.shortfall()) };
+        let result = if is_enough { self.merged() } else { Err(self.shortfall()) };
         self.finish(result, turn)
     }
 
@@ -303,7 +326,7 @@ impl Get {
             match self.tally.verdict() {
                 Verdict::Enough => match self.outcome(turn) {
                     Outcome::Answer => {
-                        let result = self.merged(turn);
+                        let result = self.merged();
                         return self.finish(result, turn);
                     }
                     Outcome::Ask(node) => {
@@ -350,11 +373,7 @@ impl Get {
         if !self.replies.has_state() && self.replies.awaits_state() {
             return;
         }
-        let heard = self.replies.heard().map(|(node, ..)| node);
-        let is_asked = |node| self.replies.asked(node, ReadKind::State).is_some();
-        let unmatched: Vec<NodeId> =
-            heard.filter(|&node| self.tally.awaits(node) && !is_asked(node)).collect();
-        for node in unmatched {
+        while let Some(node) = self.replies.unfetched(|node| self.tally.awaits(node)) {
             self.ask(node, ReadKind::State, turn);
         }
     }

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::collections::Nodes;
 use crate::identity::NodeId;
 use crate::protocol::effect::Timer;
 use crate::protocol::message::ShardMessage;
@@ -25,7 +26,7 @@ pub struct List {
     epoch: Epoch,
     tally: Tally,
     pages: Vec<ListPage>,
-    spare: Vec<NodeId>,
+    spare: Nodes,
     /// The replicas that were asked, and when.
     asked: Vec<(NodeId, Instant)>,
 }

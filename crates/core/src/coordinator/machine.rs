@@ -20,26 +20,26 @@ use super::put::Put;
 use super::read_repair::ReadRepair;
 use crate::turn::{Event, Turn};
 
-/// A request in progress.
+/// A request in progress. The machines are boxed, since every event takes one out of its table and puts it back.
 #[derive(Clone, Debug)]
 pub enum Machine {
     /// A read, for a client or for a delete.
-    Get(Get, GetOrigin),
+    Get(Box<Get>, GetOrigin),
     /// A put that this node mints.
-    Put(Put),
+    Put(Box<Put>),
     /// A put that another node mints.
-    Forward(Forward),
+    Forward(Box<Forward>),
     /// One page of a listing.
-    List(List, ClientRequestId),
+    List(Box<List>, ClientRequestId),
     /// One page of another node's change log.
-    Changes(FetchChanges),
+    Changes(Box<FetchChanges>),
 }
 
 /// What a read is for.
 #[derive(Clone, Debug)]
 pub enum GetOrigin {
     /// A client of this node.
-    Client(ClientRequestId),
+    Client { client: ClientRequestId, with_context: bool },
     /// A delete without a context, which first reads the versions that it is to delete.
     Delete(DeleteRequest),
 }
@@ -65,7 +65,7 @@ pub enum Step {
     /// The request continues under a new id.
     Renamed(RequestId, Box<Step>),
     /// A read has been answered, but replicas that have yet to answer may be behind.
-    Repairing(ReadRepair),
+    Repairing(Box<ReadRepair>),
     /// A temporary obstacle stopped the request before it wrote anything. The request starts again in a moment.
     Postponed(Box<Postponed>),
     /// The read of a delete has found these versions.
@@ -131,7 +131,7 @@ fn ask_again(get: &mut Get, origin: &GetOrigin, ring: &Ring, turn: &mut Turn<'_>
     let id = turn.ids.next();
     let progress = match get.again(id, ring, turn) {
         Ok((again, progress)) => {
-            *get = again;
+            *get = *again;
             progress
         }
         Err(error) => GetProgress::Finished(Err(error)),
@@ -142,7 +142,7 @@ fn ask_again(get: &mut Get, origin: &GetOrigin, ring: &Ring, turn: &mut Turn<'_>
 /// Replies to a read that has ended, and then repairs the replicas that are behind. A delete needs no repair,
 /// since it sends its own write to every replica.
 pub(super) fn end_get(
-    get: &Get,
+    get: &mut Get,
     progress: GetProgress,
     origin: &GetOrigin,
     turn: &mut Turn<'_>,
@@ -155,19 +155,27 @@ pub(super) fn end_get(
         GetProgress::Finished(result) => result,
     };
     let (request, reply) = match (origin, result) {
-        (GetOrigin::Delete(asked), Ok(found)) => {
-            return Step::ReadForDelete(asked.clone(), Box::new(found));
+        (GetOrigin::Delete(asked), Ok(mut found)) => {
+            get.add_context(&mut found, turn);
+            return Step::ReadForDelete(asked.clone(), found);
         }
         (GetOrigin::Delete(asked), Err(error)) => (asked.client, Err(error)),
-        (GetOrigin::Client(client), Err(error)) => (*client, Err(error)),
-        (GetOrigin::Client(client), Ok(found)) => {
+        (GetOrigin::Client { client, .. }, Err(error)) => (*client, Err(error)),
+        (GetOrigin::Client { client, with_context }, Ok(mut found)) => {
+            if *with_context {
+                get.add_context(&mut found, turn);
+            }
             let repair = get.repair(&found, turn);
-            let reply = Ok(Done::Got(Box::new(found)));
+            let reply = Ok(Done::Got(found));
             turn.out.push(Effect::Reply { request: *client, reply });
-            let still = repair.and_then(|repair| repair.begin(turn));
+            let Some(repair) = repair else { return Step::Finished };
             // After the deadline, late answers are no longer waited for.
             let in_time = !get.info().deadline.expired(turn.now.instant);
-            return still.filter(|_| in_time).map_or(Step::Finished, Step::Repairing);
+            let Some(repair) = repair.begin(turn).filter(|_| in_time) else {
+                return Step::Finished;
+            };
+            get.set_deadline_timer(turn);
+            return Step::Repairing(Box::new(repair));
         }
     };
     turn.out.push(Effect::Reply { request, reply });

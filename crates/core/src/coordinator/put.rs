@@ -75,7 +75,7 @@ impl Put {
         request: PutRequest,
         ring: &Ring,
         turn: &mut Turn<'_>,
-    ) -> Result<(Self, Progress), RequestError> {
+    ) -> Result<(Box<Self>, Progress), RequestError> {
         if origin.has_expired(&info, turn.now.instant) {
             return Err(RequestError::Expired);
         }
@@ -84,7 +84,7 @@ impl Put {
         if !turn.view.buckets.contains_key(request.key.bucket()) {
             turn.out.push(Effect::BucketCreated(request.key.bucket().clone()));
         }
-        let mut put = Self {
+        let mut put = Box::new(Self {
             info,
             origin,
             partition: plan.partition,
@@ -94,16 +94,16 @@ impl Put {
             epoch: plan.epoch,
             required: None,
             unsent: Unsent::default(),
-            context: turn.sealer.seal(&request.key, &minted.context),
+            context: turn.sealer.seal(&request.key, minted.context),
             versions: minted.versions,
             row: matches!(request.value, NewValue::Typed(_))
                 .then(|| minted.encoded.as_bytes().clone()),
-            n: plan.n,
+            n: plan.properties.fixed.n,
             key: request.key,
             state: minted.encoded,
             dot: minted.dot,
             round: turn.replica.rounds.of(plan.partition),
-        };
+        });
         put.send_to_all(turn);
         turn.set_timer(info.deadline.at(), Timer::Deadline(info.id));
         put.set_hedge(turn);
@@ -129,8 +129,8 @@ impl Put {
         if !self.sets.is_moving() && self.sets.reads_from(me) && all_connected {
             turn.sampler.begin(turn.now.instant, self.info.id, asked.len());
         }
-        for node in asked {
-            if turn.peers.connected(node) {
+        for &node in &asked {
+            if all_connected || turn.peers.connected(node) {
                 self.send(node, Purpose::Write, turn);
             } else {
                 self.unsent.add(node);
@@ -144,7 +144,7 @@ impl Put {
         let me = turn.view.me;
         let is_unhealthy =
             |node| node != me && !turn.peers.healthy(turn.view, turn.now.instant, node);
-        for node in self.sets.primaries(is_unhealthy) {
+        for &node in &self.sets.primaries(is_unhealthy) {
             self.cover(node, turn);
         }
     }
@@ -343,7 +343,7 @@ fn mint(
         Some(sealed) => turn.sealer.open(&request.key, sealed)?,
         None => Context::default(),
     };
-    let properties = turn.view.bucket(request.key.bucket());
+    let properties = &plan.properties;
     let rounds = &turn.replica.rounds;
     let round = rounds.of(plan.partition);
     let write = Write {

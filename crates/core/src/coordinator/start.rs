@@ -28,16 +28,15 @@ use crate::turn::Turn;
 
 pub fn start_get(
     info: RequestInfo,
-    client: ClientRequestId,
+    origin: GetOrigin,
     key: ObjectKey,
     quorum: &QuorumOptions,
     ring: &Ring,
     turn: &mut Turn<'_>,
 ) -> Result<(Machine, Step), RequestError> {
     turn.replica.check_not_lost(&key).map_err(|lost| RequestError::Damaged(lost.0))?;
-    let origin = GetOrigin::Client(client);
-    let (get, progress) = Get::start(info, key, quorum, ring, turn)?;
-    let step = end_get(&get, progress, &origin, turn);
+    let (mut get, progress) = Get::start(info, key, quorum, ring, turn)?;
+    let step = end_get(&mut get, progress, &origin, turn);
     Ok((Machine::Get(get, origin), step))
 }
 
@@ -56,9 +55,9 @@ pub fn start_delete(
         let asked = PutRequest { key, context: None, value, quorum, precedence };
         return start_put(info, PutOrigin::Client(client), asked, ring, turn);
     }
-    let (get, progress) = Get::start(info, key.clone(), &quorum, ring, turn)?;
+    let (mut get, progress) = Get::start(info, key.clone(), &quorum, ring, turn)?;
     let origin = GetOrigin::Delete(DeleteRequest { client, key, quorum, deadline: info.deadline });
-    let step = end_get(&get, progress, &origin, turn);
+    let step = end_get(&mut get, progress, &origin, turn);
     Ok((Machine::Get(get, origin), step))
 }
 
@@ -72,7 +71,7 @@ pub fn start_list(
     turn.replica.check_listing(&request).map_err(|lost| RequestError::Damaged(lost.0))?;
     let (list, progress) = List::start(info, request, ring, turn)?;
     let step = end_list(&list, progress, client, turn);
-    Ok((Machine::List(list, client), step))
+    Ok((Machine::List(Box::new(list), client), step))
 }
 
 /// Starts to read a page of another node's change log.
@@ -82,7 +81,10 @@ pub fn start_changes(
     request: ChangesRequest,
     turn: &mut Turn<'_>,
 ) -> Result<(Machine, Step), RequestError> {
-    Ok((Machine::Changes(FetchChanges::start((info, client), request, turn)?), Step::Waiting))
+    Ok((
+        Machine::Changes(Box::new(FetchChanges::start((info, client), request, turn)?)),
+        Step::Waiting,
+    ))
 }
 
 /// Mints a put here if this node is one of its primaries. Forwards it to another primary if this node is
@@ -97,7 +99,7 @@ pub fn start_put(
 ) -> Result<(Machine, Step), RequestError> {
     if matches!(origin, PutOrigin::Client(_)) && is_better_minted_elsewhere(&request, ring, turn) {
         let forward = Forward::start(info, origin, request, ring, turn)?;
-        return Ok((Machine::Forward(forward), Step::Waiting));
+        return Ok((Machine::Forward(Box::new(forward)), Step::Waiting));
     }
     let (put, progress) = Put::start(info, origin, request, ring, turn)?;
     Ok((Machine::Put(put), progress.into()))

@@ -4,6 +4,9 @@
 //! A node counts once, however often it answers. A primary and its fallback also count once: a hint is
 //! deleted after its delivery, so two acknowledgements may soon be one copy.
 
+use smallvec::SmallVec;
+
+use crate::collections::insert_at;
 use crate::identity::NodeId;
 use crate::protocol::request::Answered;
 use crate::quorum::{ReadQuorum, WriteQuorum};
@@ -41,6 +44,16 @@ pub enum Role {
     Fallback,
 }
 
+impl Role {
+    pub fn among(primaries: &[NodeId], node: NodeId) -> Self {
+        if primaries.iter().all(|&primary| primary != node) {
+            Self::Fallback
+        } else {
+            Self::Primary
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum AckState {
     Failed,
@@ -73,7 +86,9 @@ impl Verdict {
 pub struct Tally {
     needs: Needs,
     /// Sorted by node, without duplicates. The list is short.
-    nodes: Vec<Slot>,
+    nodes: SmallVec<[Slot; 4]>,
+    /// Whether any fallback stands in for a primary, so that two nodes may have the same place.
+    shares_places: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -111,7 +126,7 @@ impl Place {
 impl Tally {
     /// A tally of a request that has not been sent to any node.
     pub fn new(needs: Needs) -> Self {
-        Self { needs, nodes: Vec::with_capacity(usize::from(needs.total) + 2) }
+        Self { needs, nodes: SmallVec::new(), shares_places: false }
     }
 
     pub const fn needs(&self) -> Needs {
@@ -140,15 +155,12 @@ impl Tally {
     }
 
     fn expect_at(&mut self, node: NodeId, place: NodeId, role: Role) {
-        match self.nodes.binary_search_by_key(&node, |slot| slot.node) {
-            Ok(at) => {
-                let state = &mut self.nodes[at].state;
-                *state = AckState::Waiting.max(*state);
-            }
-            Err(at) => {
-                let fresh = Slot { node, place, role, state: AckState::Waiting };
-                self.nodes.insert(at, fresh);
-            }
+        let at = self.nodes.iter().take_while(|slot| slot.node < node).count();
+        if let Some(slot) = self.nodes.get_mut(at).filter(|slot| slot.node == node) {
+            slot.state = AckState::Waiting.max(slot.state);
+        } else {
+            self.shares_places |= place != node;
+            insert_at(&mut self.nodes, at, Slot { node, place, role, state: AckState::Waiting });
         }
     }
 
@@ -210,10 +222,9 @@ impl Tally {
     /// The verdict on the answers so far. A node that has only received the write still counts as a possible
     /// durable copy, since it reports again after its sync.
     pub fn verdict(&self) -> Verdict {
-        let (answered, possible) = self.count();
-        if answered.meet(self.needs) {
+        if self.count(AckState::Received, AckState::Durable).meet(self.needs) {
             Verdict::Enough
-        } else if possible.meet(self.needs) {
+        } else if self.count(AckState::Waiting, AckState::Waiting).meet(self.needs) {
             Verdict::Waiting
         } else {
             Verdict::Impossible
@@ -222,39 +233,52 @@ impl Tally {
 
     /// How many replicas have answered, for a bucket that should have `wanted` replicas and has `existing`.
     pub fn answered(&self, wanted: u8, existing: u8) -> Answered {
-        let (Copies { total, primaries, durable }, _) = self.count();
+        let Copies { total, primaries, durable } =
+            self.count(AckState::Received, AckState::Durable);
         let [fallbacks, primaries, durable] =
             [total - primaries, primaries, durable].map(|count| count as u8);
         Answered { primaries, fallbacks, durable, wanted, existing }
     }
 
-    /// The copies that have answered, and those that there will be if all expected answers come.
-    fn count(&self) -> (Copies, Copies) {
-        let (mut answered, mut possible) = (Copies::default(), Copies::default());
+    /// Counts the places that have reached one state, and as durable those that have reached another.
+    #[inline]
+    fn count(&self, at_least: AckState, durable_at_least: AckState) -> Copies {
+        if self.shares_places {
+            return self.count_shared(at_least, durable_at_least);
+        }
+        let mut copies = Copies::default();
+        for slot in &self.nodes {
+            let primary = if slot.role == Role::Primary { slot.state } else { AckState::Failed };
+            copies.add(Place { best: slot.state, primary }, at_least, durable_at_least);
+        }
+        copies
+    }
+
+    #[cold]
+    fn count_shared(&self, at_least: AckState, durable_at_least: AckState) -> Copies {
+        let mut copies = Copies::default();
         for (at, slot) in self.nodes.iter().enumerate() {
             if self.nodes[..at].iter().all(|earlier| earlier.place != slot.place) {
-                let place = Place::of(&self.nodes[at..]);
-                answered.add(place, AckState::Received, AckState::Durable);
-                possible.add(place, AckState::Waiting, AckState::Waiting);
+                copies.add(Place::of(&self.nodes[at..]), at_least, durable_at_least);
             }
         }
-        (answered, possible)
+        copies
     }
 }
 
 /// A number of places, counted as [`Needs`] counts them.
 #[derive(Clone, Copy, Default)]
 struct Copies {
-    total: usize,
-    primaries: usize,
-    durable: usize,
+    total: u32,
+    primaries: u32,
+    durable: u32,
 }
 
 impl Copies {
     fn add(&mut self, place: Place, at_least: AckState, durable_at_least: AckState) {
-        self.total += usize::from(place.best >= at_least);
-        self.primaries += usize::from(place.primary >= at_least);
-        self.durable += usize::from(place.best >= durable_at_least);
+        self.total += u32::from(place.best >= at_least);
+        self.primaries += u32::from(place.primary >= at_least);
+        self.durable += u32::from(place.best >= durable_at_least);
     }
 
     fn meet(self, needs: Needs) -> bool {

@@ -81,7 +81,10 @@ impl Gets {
             pending.read = take(&mut pending.waiting);
             let r = pending.read.iter().any(|(_, claim)| claim.asks_all).then_some(Level::All);
             let quorum = QuorumOptions { r, ..QuorumOptions::default() };
-            asks.push((Asked::Get(key.clone()), Operation::Get { key, quorum }));
+            asks.push((
+                Asked::Get(key.clone()),
+                Operation::Get { key, quorum, with_context: true },
+            ));
             self.under_way += 1;
         }
     }

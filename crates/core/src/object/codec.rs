@@ -12,7 +12,7 @@
 //! length. Decoding refuses everything that deviates from this form (wrong order, duplicates, longer
 //! numbers, extra bytes), so that a digest of the bytes is a digest of the state.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
 
 use super::entry::Entry;
 use super::fields::{
@@ -32,7 +32,7 @@ const TYPED_FORMAT: u8 = 3;
 impl ObjectState {
     /// The canonical encoding.
     pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(self.encoded_size_hint());
+        let mut out = Vec::with_capacity(self.encoded_size_hint());
         out.put_u8(if self.entries.is_empty() { FORMAT } else { TYPED_FORMAT });
         out.put_u8(match self.rule {
             ConflictRule::Siblings => 0,
@@ -47,7 +47,7 @@ impl ObjectState {
             put_number(&mut out, self.entries.len() as u64);
             self.entries.iter().for_each(|entry| entry.put(&mut out));
         }
-        out.freeze()
+        out.into()
     }
 
     fn encoded_size_hint(&self) -> usize {
@@ -65,19 +65,20 @@ impl ObjectState {
         if StrongState::is_encoded(encoded) {
             return Ok(StrongState::decode(encoded)?.as_object());
         }
-        let value = |reader: &mut Reader| Ok(Content::Value(take_value(reader)?));
-        let mut reader = Reader::new(encoded.clone());
+        let value = |reader: &mut Reader<&[u8]>| Ok(Content::Value(take_value(reader, encoded)?));
+        let mut reader = Reader::new(&encoded[..]);
         let mut state = Self::decode_with(&mut reader, value)?;
         if encoded[0] == TYPED_FORMAT {
-            state.take_entries_from(&mut reader)?;
+            state.take_entries_from(Reader::new(reader.rest_of(encoded)))?;
+        } else {
+            reader.end()?;
         }
-        reader.end()?;
         Ok(state)
     }
 
-    fn take_entries_from(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
+    fn take_entries_from(&mut self, mut reader: Reader) -> Result<(), DecodeError> {
         for _ in 0..reader.count(27)? {
-            let entry = Entry::take(reader)?;
+            let entry = Entry::take(&mut reader)?;
             if self.entries.last().is_some_and(|last| last.dot >= entry.dot) {
                 return Err(DecodeError::NotCanonical("entries are out of order"));
             }
@@ -89,7 +90,7 @@ impl ObjectState {
         if self.entries.is_empty() {
             return Err(DecodeError::NotCanonical("a typed object without entries"));
         }
-        Ok(())
+        reader.end()
     }
 
     /// Decodes only the [`Self::without_contents`] of an encoded state, and skips its values. Fails for a typed
@@ -172,7 +173,7 @@ impl ObjectState {
     }
 }
 
-fn put_sibling(out: &mut BytesMut, sibling: &Sibling) {
+fn put_sibling(out: &mut Vec<u8>, sibling: &Sibling) {
     out.put_u64(sibling.dot.actor.get());
     put_number(out, sibling.dot.counter);
     out.put_u64(sibling.stamp.to_bits());

@@ -5,9 +5,7 @@
 
 mod seal;
 
-pub use seal::{ContextKey, Sealer};
-
-use bytes::Bytes;
+pub use seal::{ContextKey, SealedContext, Sealer};
 
 use crate::object::ObjectState;
 use crate::time::Stamp;
@@ -74,10 +72,6 @@ impl Context {
         self
     }
 }
-
-/// A context as clients see it: opaque bytes.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct SealedContext(pub Bytes);
 
 /// Why a context was refused. Nothing is written then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

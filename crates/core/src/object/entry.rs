@@ -7,7 +7,7 @@
 //! cell  = its number (1 byte), then its fields
 //! ```
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 
 use super::fields::{DecodeError, Reader, put_bytes, put_number};
 use super::{Amount, Container, Sketch};
@@ -91,7 +91,7 @@ impl Cell {
         }
     }
 
-    pub(crate) fn put(&self, out: &mut BytesMut) {
+    pub(crate) fn put(&self, out: &mut impl BufMut) {
         match self {
             Self::Count(step) => {
                 out.put_u8(0);
@@ -160,7 +160,7 @@ impl Cell {
 }
 
 impl Step {
-    fn put(&self, out: &mut BytesMut) {
+    fn put(&self, out: &mut impl BufMut) {
         out.put_u8(self.writer as u8);
         out.put_u64(self.run);
         put_number(out, self.sequence);
@@ -178,7 +178,7 @@ impl Step {
 }
 
 impl Entry {
-    pub(super) fn put(&self, out: &mut BytesMut) {
+    pub(super) fn put(&self, out: &mut impl BufMut) {
         out.put_u64(self.dot.actor.get());
         put_number(out, self.dot.counter);
         out.put_u64(self.stamp.to_bits());
@@ -194,7 +194,7 @@ impl Entry {
     }
 }
 
-pub(crate) fn put_slot(out: &mut BytesMut, slot: Option<&Bytes>) {
+pub(crate) fn put_slot(out: &mut impl BufMut, slot: Option<&Bytes>) {
     out.put_u8(u8::from(slot.is_some()));
     if let Some(name) = slot {
         put_bytes(out, name);

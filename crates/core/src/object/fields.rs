@@ -1,12 +1,12 @@
 //! The fields that all encodings are made of: numbers, bytes, names, vectors and values. Each has one canonical form.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
 
 use super::name::{NameError, ObjectKey};
 use super::state::{Metadata, Value};
 use crate::identity::ActorId;
 use crate::time::WallTime;
-use crate::version::VersionVector;
+use crate::version::{Entries, VersionVector};
 
 /// Why bytes are not the canonical encoding of a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -27,7 +27,8 @@ pub enum DecodeError {
     Name(#[from] NameError),
 }
 
-pub(crate) fn put_number(out: &mut BytesMut, mut number: u64) {
+#[inline]
+pub(crate) fn put_number(out: &mut impl BufMut, mut number: u64) {
     while number >= 0x80 {
         out.put_u8(number as u8 | 0x80);
         number >>= 7;
@@ -35,18 +36,19 @@ pub(crate) fn put_number(out: &mut BytesMut, mut number: u64) {
     out.put_u8(number as u8);
 }
 
-pub(crate) fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
+#[inline]
+pub(crate) fn put_bytes(out: &mut impl BufMut, bytes: &[u8]) {
     put_number(out, bytes.len() as u64);
     out.put_slice(bytes);
 }
 
-pub(crate) fn put_name(out: &mut BytesMut, key: &ObjectKey) {
+pub(crate) fn put_name(out: &mut impl BufMut, key: &ObjectKey) {
     let (first, second) = key.spelling();
     put_bytes(out, first);
     put_bytes(out, second);
 }
 
-pub(crate) fn put_vector(out: &mut BytesMut, vector: &VersionVector) {
+pub(crate) fn put_vector(out: &mut impl BufMut, vector: &VersionVector) {
     put_number(out, vector.len() as u64);
     for &(actor, counter) in vector.entries() {
         out.put_u64(actor.get());
@@ -54,7 +56,27 @@ pub(crate) fn put_vector(out: &mut BytesMut, vector: &VersionVector) {
     }
 }
 
-/// Reads typed values from the front of a buffer, without copying.
+/// The number at the start of `bytes`, and its length.
+#[inline]
+fn long_number(bytes: &[u8]) -> Result<(u64, usize), DecodeError> {
+    const MAX_LEN: usize = 10;
+    let mut number = 0;
+    for (at, &byte) in bytes.iter().take(MAX_LEN).enumerate() {
+        number |= u64::from(byte & 0x7f) << (7 * at);
+        if byte >= 0x80 {
+            continue;
+        }
+        return match (at + 1, byte) {
+            (2.., 0) => Err(DecodeError::NotCanonical("a number is not in its shortest form")),
+            (MAX_LEN, 2..) => Err(DecodeError::NotCanonical("a number is too large")),
+            (len, _) => Ok((number, len)),
+        };
+    }
+    let too_long = DecodeError::NotCanonical("a number is too long");
+    Err(if bytes.len() < MAX_LEN { DecodeError::Truncated } else { too_long })
+}
+
+/// Reads typed values from the front of a contiguous buffer, without copying.
 #[derive(Debug)]
 pub(crate) struct Reader<B = Bytes>(B);
 
@@ -63,6 +85,7 @@ impl<B: Buf> Reader<B> {
         Self(bytes)
     }
 
+    #[inline]
     pub(crate) fn byte(&mut self) -> Result<u8, DecodeError> {
         self.0.try_get_u8().map_err(|_| DecodeError::Truncated)
     }
@@ -71,46 +94,43 @@ impl<B: Buf> Reader<B> {
         self.byte()?.try_into().map_err(|_| DecodeError::NotCanonical("a flag is neither 0 nor 1"))
     }
 
+    #[inline]
     pub(crate) fn fixed(&mut self) -> Result<u64, DecodeError> {
         self.0.try_get_u64().map_err(|_| DecodeError::Truncated)
     }
 
+    #[expect(clippy::inline_always, reason = "a call costs more than the usual number of one byte")]
+    #[inline(always)]
     pub(crate) fn number(&mut self) -> Result<u64, DecodeError> {
-        let mut number = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = self.byte()?;
-            let part = u64::from(byte & 0x7f);
-            if shift == 63 && part > 1 {
-                return Err(DecodeError::NotCanonical("a number is too large"));
-            }
-            number |= part << shift;
-            if byte & 0x80 == 0 {
-                if byte == 0 && shift > 0 {
-                    return Err(DecodeError::NotCanonical("a number is not in its shortest form"));
-                }
-                return Ok(number);
-            }
-        }
-        Err(DecodeError::NotCanonical("a number is too long"))
+        let (number, len) = match self.0.chunk() {
+            &[byte, ..] if byte < 0x80 => (byte.into(), 1),
+            bytes => long_number(bytes)?,
+        };
+        self.0.advance(len);
+        Ok(number)
     }
 
     /// The number of items that follow, each of at least `least` bytes. It is checked against the remaining
     /// bytes, so that a declared length never causes an allocation larger than what was sent.
+    #[expect(clippy::inline_always, reason = "a call costs more than the usual number of one byte")]
+    #[inline(always)]
     pub(crate) fn count(&mut self, least: usize) -> Result<usize, DecodeError> {
         let count = self.number()?;
-        if count > (self.0.remaining() / least) as u64 {
+        if count.saturating_mul(least as u64) > self.0.remaining() as u64 {
             return Err(DecodeError::Truncated);
         }
         Ok(count as usize)
     }
 
     /// Skips a text or bytes.
+    #[inline]
     fn skip(&mut self) -> Result<(), DecodeError> {
         let len = self.count(1)?;
         self.0.advance(len);
         Ok(())
     }
 
+    #[inline]
     pub(crate) fn end(self) -> Result<(), DecodeError> {
         if self.0.has_remaining() {
             Err(DecodeError::NotCanonical("bytes are left over"))
@@ -119,12 +139,14 @@ impl<B: Buf> Reader<B> {
         }
     }
 
+    #[expect(clippy::inline_always, reason = "returning a vector costs as much as decoding it")]
+    #[inline(always)]
     pub(crate) fn vector(&mut self) -> Result<VersionVector, DecodeError> {
         let count = self.count(9)?;
-        let mut entries: Vec<(ActorId, u64)> = Vec::with_capacity(count);
+        let (mut entries, mut last) = (Entries::with_capacity(count), None);
         for _ in 0..count {
             let entry = (ActorId::new(self.fixed()?), self.number()?);
-            if entry.1 == 0 || entries.last().is_some_and(|last| last.0 >= entry.0) {
+            if entry.1 == 0 || last.replace(entry.0) >= Some(entry.0) {
                 return Err(DecodeError::NotCanonical("a version vector is out of order"));
             }
             entries.push(entry);
@@ -134,9 +156,10 @@ impl<B: Buf> Reader<B> {
 }
 
 impl Reader {
+    #[inline]
     pub(crate) fn bytes(&mut self) -> Result<Bytes, DecodeError> {
         let len = self.count(1)?;
-        Ok(self.0.split_to(len))
+        Ok(if len == 0 { Bytes::new() } else { self.0.split_to(len) })
     }
 
     /// The name of an object.
@@ -150,7 +173,27 @@ impl Reader {
     }
 }
 
-pub(super) fn put_value(out: &mut BytesMut, value: &Value) {
+/// A slice is faster to advance than [`Bytes`]. `encoded` is the buffer of which the reader has the end.
+impl Reader<&[u8]> {
+    /// A text or bytes, which share the memory of `encoded`.
+    #[inline]
+    pub(super) fn bytes_of(&mut self, encoded: &Bytes) -> Result<Bytes, DecodeError> {
+        let len = self.count(1)?;
+        if len == 0 {
+            return Ok(Bytes::new());
+        }
+        let start = encoded.len() - self.0.len();
+        self.0.advance(len);
+        Ok(encoded.slice(start..start + len))
+    }
+
+    /// The remaining bytes.
+    pub(super) fn rest_of(self, encoded: &Bytes) -> Bytes {
+        encoded.slice(encoded.len() - self.0.len()..)
+    }
+}
+
+pub(super) fn put_value(out: &mut impl BufMut, value: &Value) {
     put_number(out, value.metadata.expires_at.map_or(0, |at| at.as_millis().saturating_add(1)));
     put_bytes(out, &value.metadata.content_type);
     put_number(out, value.metadata.user.len() as u64);
@@ -161,20 +204,34 @@ pub(super) fn put_value(out: &mut BytesMut, value: &Value) {
     put_bytes(out, &value.bytes);
 }
 
-pub(super) fn take_value(reader: &mut Reader) -> Result<Value, DecodeError> {
+#[expect(clippy::inline_always, reason = "returning a value costs as much as decoding it")]
+#[inline(always)]
+pub(super) fn take_value(
+    reader: &mut Reader<&[u8]>,
+    encoded: &Bytes,
+) -> Result<Value, DecodeError> {
     let expires_at = reader.number()?.checked_sub(1).map(WallTime::from_millis);
-    let content_type = reader.bytes()?;
+    let content_type = reader.bytes_of(encoded)?;
     let count = reader.count(2)?;
+    let user = if count == 0 { Vec::new() } else { take_user_metadata(reader, encoded, count)? };
+    let bytes = reader.bytes_of(encoded)?;
+    Ok(Value { bytes, metadata: Metadata { content_type, user, expires_at } })
+}
+
+fn take_user_metadata(
+    reader: &mut Reader<&[u8]>,
+    encoded: &Bytes,
+    count: usize,
+) -> Result<Vec<(Bytes, Bytes)>, DecodeError> {
     let mut user: Vec<(Bytes, Bytes)> = Vec::with_capacity(count);
     for _ in 0..count {
-        let entry = (reader.bytes()?, reader.bytes()?);
+        let entry = (reader.bytes_of(encoded)?, reader.bytes_of(encoded)?);
         if user.last().is_some_and(|last| last.0 >= entry.0) {
             return Err(DecodeError::NotCanonical("metadata is out of order"));
         }
         user.push(entry);
     }
-    let bytes = reader.bytes()?;
-    Ok(Value { bytes, metadata: Metadata { content_type, user, expires_at } })
+    Ok(user)
 }
 
 pub(super) fn skip_value(reader: &mut Reader<impl Buf>) -> Result<(), DecodeError> {

@@ -20,7 +20,11 @@ impl ObjectState {
 
     pub(crate) fn write_beside_entries(&mut self, context: &Context, new: Sibling) {
         debug_assert!(!self.vector.covers(new.dot), "the dot {:?} is not fresh", new.dot);
-        self.siblings.retain(|sibling| !context.covers(sibling.dot));
+        let is_outranked = |sibling: &Sibling| {
+            self.rule == ConflictRule::LastWriteWins
+                && (sibling.stamp, sibling.dot) < (new.stamp, new.dot)
+        };
+        self.siblings.retain(|sibling| !is_outranked(sibling) && !context.covers(sibling.dot));
         self.vector.join(&context.vector);
         self.vector.see(new.dot);
         let at = self.siblings.partition_point(|sibling| sibling.dot < new.dot);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::StoreKey;
 use crate::token::Token;
 
 /// Why a name of a bucket or a key is not allowed.
@@ -26,6 +27,7 @@ pub enum NameError {
     },
 }
 
+#[inline]
 fn check(what: &'static str, bytes: &[u8], max: usize) -> Result<(), NameError> {
     if bytes.is_empty() {
         return Err(NameError::Empty { what });
@@ -56,6 +58,7 @@ impl BucketName {
     /// The longest name, in bytes.
     pub const MAX_LEN: usize = 1024;
 
+    #[inline]
     pub fn new(bytes: Bytes) -> Result<Self, NameError> {
         check("bucket", &bytes, Self::MAX_LEN)?;
         Ok(Self(bytes))
@@ -71,6 +74,7 @@ impl BucketName {
     }
 
     /// Whether a majority agrees on each change of this bucket's keys ([`crate::strong`]).
+    #[inline]
     pub fn is_strong(&self) -> bool {
         self.0.starts_with(b"strong.")
     }
@@ -108,6 +112,7 @@ impl Key {
     /// The longest key, in bytes. An API may be configured to accept less.
     pub const MAX_LEN: usize = 64 * 1024;
 
+    #[inline]
     pub fn new(bytes: Bytes) -> Result<Self, NameError> {
         check("key", &bytes, Self::MAX_LEN)?;
         Ok(Self(bytes))
@@ -138,7 +143,7 @@ pub enum Container {
     Sorted,
 }
 
-/// The full name of an object, or of the row of one of its members, with its token, which is computed only once.
+/// The full name of an object, or of the row of one of its members, with its token and its store key, which are computed only once.
 /// It is one pointer, since every request, message and observation has a clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectKey(Arc<Name>);
@@ -150,6 +155,7 @@ struct Name {
     key: Key,
     /// For a member, the second part of its [spelling](ObjectKey::spelling).
     member: Option<Bytes>,
+    store_key: StoreKey,
 }
 
 impl ObjectKey {
@@ -158,7 +164,27 @@ impl ObjectKey {
 
     pub fn new(bucket: BucketName, key: Key) -> Self {
         let token = Token::of(bucket.as_bytes(), key.as_bytes());
-        Self(Arc::new(Name { token, bucket, key, member: None }))
+        let store_key = StoreKey::new(token, bucket.as_bytes(), key.as_bytes());
+        Self(Arc::new(Name { token, bucket, key, member: None, store_key }))
+    }
+
+    /// The name that a store key spells. Its token is trusted, so the key must come from a peer or from this node.
+    pub fn from_store_key(store_key: StoreKey) -> Option<Self> {
+        let (token, (bucket, key)) = (store_key.token()?, store_key.spelling().ok()??);
+        if bucket.is_empty() || store_key.as_bytes().len() > StoreKey::MAX_LEN {
+            return Self::spelled(bucket, key).ok();
+        }
+        let (bucket, key) = (BucketName::new(bucket).ok()?, Key::new(key).ok()?);
+        Some(Self(Arc::new(Name { token, bucket, key, member: None, store_key })))
+    }
+
+    /// A copy to keep. The name itself may share the memory of a whole message.
+    pub fn detached(&self) -> Self {
+        Self::from_store_key(self.store_key().detached()).unwrap_or_else(|| self.clone())
+    }
+
+    pub fn store_key(&self) -> &StoreKey {
+        &self.0.store_key
     }
 
     /// The name of the row of a member of this object.
@@ -177,7 +203,8 @@ impl ObjectKey {
     fn with_member(&self, spelled: Bytes) -> Self {
         let (token, bucket, key) =
             (self.0.token.beside(&spelled), self.0.bucket.clone(), self.0.key.clone());
-        Self(Arc::new(Name { token, bucket, key, member: Some(spelled) }))
+        let store_key = StoreKey::new(token, &[], &spelled);
+        Self(Arc::new(Name { token, bucket, key, member: Some(spelled), store_key }))
     }
 
     /// The two parts by which the name is stored, hashed and sent: bucket and key. For a member the first is empty, as

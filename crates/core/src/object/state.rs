@@ -68,6 +68,14 @@ impl Content {
             Self::Tombstone => 0,
         }
     }
+
+    #[inline]
+    pub fn into_value(self) -> Option<Value> {
+        match self {
+            Self::Value(value) => Some(value),
+            Self::Tombstone => None,
+        }
+    }
 }
 
 /// One version of an object.
@@ -112,6 +120,17 @@ impl ObjectState {
     /// The versions, sorted by dot.
     pub fn siblings(&self) -> &[Sibling] {
         &self.siblings
+    }
+
+    /// Removes the version with the highest (stamp, dot), for a reader that needs nothing else.
+    #[inline]
+    pub fn take_newest(&mut self) -> Option<Sibling> {
+        if self.siblings.len() <= 1 {
+            return self.siblings.pop();
+        }
+        let rank = |&at: &usize| (self.siblings[at].stamp, self.siblings[at].dot);
+        let newest = (0..self.siblings.len()).max_by_key(rank)?;
+        Some(self.siblings.remove(newest))
     }
 
     pub fn entries(&self) -> &[Entry] {

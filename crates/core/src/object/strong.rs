@@ -13,7 +13,7 @@ pub(super) mod legacy;
 
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::fields::{DecodeError, Reader, put_number, put_value, take_value};
@@ -141,6 +141,14 @@ impl StrongState {
         (self.content, self.legacy) = (content, None);
     }
 
+    /// Drops what the sender of a put that has just succeeded has no use for: the bytes that it has sent, and earlier writes.
+    pub(crate) fn trim_for_writer(&mut self) {
+        if let Content::Value(value) = &mut self.content {
+            value.bytes.clear();
+        }
+        self.recent.drain(..self.recent.len().saturating_sub(1));
+    }
+
     /// The size of all values.
     pub fn bytes(&self) -> usize {
         match &self.legacy {
@@ -217,7 +225,7 @@ impl StrongState {
 
     fn encode_with(&self, legacy: Option<&ObjectState>) -> Bytes {
         let size = self.content.bytes() + 64 + self.recent.len() * 48;
-        let mut out = BytesMut::with_capacity(size);
+        let mut out = Vec::with_capacity(size);
         out.put_u8(STRONG_FORMAT);
         put_number(&mut out, self.ballot.round);
         out.put_u64(self.ballot.draw);
@@ -248,7 +256,14 @@ impl StrongState {
                 put_value(&mut out, value);
             }
         }
-        out.freeze()
+        out.into()
+    }
+
+    pub(crate) fn ballot_and_version(encoded: &[u8]) -> Result<(Ballot, u64), DecodeError> {
+        let mut reader = Reader::new(encoded);
+        // The format.
+        reader.byte()?;
+        Ok((Ballot { round: reader.number()?, draw: reader.fixed()? }, reader.number()?))
     }
 
     /// How many different values an encoded state has. A single one is not decoded.
@@ -275,7 +290,7 @@ impl StrongState {
 
     /// Decodes a canonical encoding. The value shares its memory.
     pub fn decode(encoded: &Bytes) -> Result<Self, DecodeError> {
-        let mut reader = Reader::new(encoded.clone());
+        let mut reader = Reader::new(&encoded[..]);
         let format = reader.byte()?;
         if format != STRONG_FORMAT {
             return Err(DecodeError::UnknownFormat(format));
@@ -295,9 +310,9 @@ impl StrongState {
         let state = Self { ballot, version, fence, written, recent, forgotten, ..Self::default() };
         let content = match reader.byte()? {
             0 => Content::Tombstone,
-            1 => Content::Value(take_value(&mut reader)?),
+            1 => Content::Value(take_value(&mut reader, encoded)?),
             2 => {
-                let object = reader.rest();
+                let object = reader.rest_of(encoded);
                 if Self::is_encoded(&object) {
                     return Err(DecodeError::NotCanonical("a strong key inside another"));
                 }
@@ -310,10 +325,12 @@ impl StrongState {
     }
 }
 
+#[inline]
 fn take_time(reader: &mut Reader<impl Buf>) -> Result<WallTime, DecodeError> {
     reader.number().map(WallTime::from_millis)
 }
 
+#[inline]
 fn take_remembered(reader: &mut Reader<impl Buf>) -> Result<Remembered, DecodeError> {
     let id = WriteId(u128::from(reader.fixed()?) << 64 | u128::from(reader.fixed()?));
     let kind = reader.byte()?;

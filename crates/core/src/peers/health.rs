@@ -13,7 +13,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use smallvec::SmallVec;
+
 use super::probes::Probes;
+use crate::collections::{NodeMap, Nodes};
 use crate::identity::NodeId;
 use crate::object::ObjectKey;
 use crate::ring::view::{Suspicion, View};
@@ -23,12 +26,13 @@ use crate::token::Partition;
 /// What a shard knows about its peers from its own traffic.
 #[derive(Clone, Debug, Default)]
 pub struct Peers {
-    connected: BTreeSet<NodeId>,
+    connected: NodeMap<()>,
     /// Peers that have no connection and could not be reached at the last attempt.
     unreachable: BTreeSet<NodeId>,
     /// Peers that missed a deadline, and until when they are avoided for it.
     suspected: BTreeMap<NodeId, Instant>,
-    usual: BTreeMap<(NodeId, RequestKind), UsualTime>,
+    /// For each [`RequestKind`].
+    usual: NodeMap<[UsualTime; 3]>,
     pub probes: Probes,
 }
 
@@ -47,6 +51,26 @@ pub enum RequestKind {
 /// How long a peer is avoided after a missed deadline, unless it is heard from before. After that its
 /// probes decide. A peer of an older release answers none, and is tried again.
 const AVOIDED_FOR: Duration = Duration::from_secs(2);
+
+/// A healthy node that may be asked.
+#[derive(Clone, Copy)]
+struct Candidate {
+    is_slow: bool,
+    /// Its usual time; none if it was never asked.
+    micros: Option<u64>,
+    /// Among equally good nodes.
+    position: u64,
+    node: NodeId,
+}
+
+impl Candidate {
+    /// Lower is better. A node that was never asked comes first, so that it is tried.
+    #[inline]
+    fn order(&self, fastest: u64) -> u64 {
+        let rank = self.micros.map_or(0, |micros| 1 + UsualTime::rank(micros, fastest));
+        u64::from(self.is_slow) << 63 | u64::from(rank) << 32 | self.position
+    }
+}
 
 /// Decides which of several equally good nodes comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,13 +92,13 @@ impl From<Partition> for TieBreak {
 impl Peers {
     /// The connection to a peer is up. This ends a suspicion, since the peer answers again or has restarted.
     pub fn link_up(&mut self, peer: NodeId) {
-        self.connected.insert(peer);
+        self.connected.insert(peer, ());
         self.unreachable.remove(&peer);
         self.suspected.remove(&peer);
     }
 
     pub fn link_down(&mut self, peer: NodeId) {
-        self.connected.remove(&peer);
+        self.connected.remove(peer);
         self.unreachable.remove(&peer);
     }
 
@@ -90,20 +114,22 @@ impl Peers {
     }
 
     pub fn heard(&mut self, peer: NodeId) {
-        self.suspected.remove(&peer);
+        if !self.suspected.is_empty() {
+            self.suspected.remove(&peer);
+        }
     }
 
     /// A peer answered a request of this kind after `took`.
     pub fn answered(&mut self, now: Instant, (peer, kind): (NodeId, RequestKind), took: Duration) {
-        self.usual.entry((peer, kind)).or_default().observe(now, took);
+        self.usual.get_or_default(peer)[kind as usize].observe(now, took);
     }
 
     pub fn connected(&self, peer: NodeId) -> bool {
-        self.connected.contains(&peer)
+        self.connected.contains(peer)
     }
 
     pub fn all_connected(&self) -> impl Iterator<Item = NodeId> {
-        self.connected.iter().copied()
+        self.connected.iter().map(|(peer, ())| peer)
     }
 
     /// Whether a connection is being made, and nothing suggests yet that this will fail.
@@ -120,6 +146,8 @@ impl Peers {
 
     /// Whether a peer is expected to answer: it is connected, and suspected neither by this shard nor by the
     /// node's failure detector.
+    #[expect(clippy::inline_always, reason = "every request asks about each of its replicas")]
+    #[inline(always)]
     pub fn healthy(&self, view: &View, now: Instant, peer: NodeId) -> bool {
         self.connected(peer)
             && !view.suspected.contains_key(&peer)
@@ -136,26 +164,37 @@ impl Peers {
     /// The healthy ones of `nodes` except this node, fastest first for this kind of request. Nodes that are
     /// about equally fast are ordered by `tie_break`: the keys of a partition are spread over its replicas, and
     /// each key stays with one replica.
+    #[inline]
     pub fn healthy_by_speed(
         &self,
         view: &View,
         (now, kind): (Instant, RequestKind),
         (nodes, tie_break): (&[NodeId], TieBreak),
-    ) -> Vec<NodeId> {
-        let mut healthy = Vec::with_capacity(nodes.len());
-        healthy.extend(nodes.iter().filter(|&&node| node != view.me));
-        if let Some(turn) = tie_break.0.checked_rem(healthy.len() as u64) {
-            healthy.rotate_left(turn as usize);
+    ) -> Nodes {
+        let count = (nodes.len() - usize::from(nodes.contains(&view.me))) as u64;
+        let mut position = count - tie_break.0.checked_rem(count).unwrap_or_default();
+        let (mut healthy, mut fastest) = (SmallVec::<[Candidate; 4]>::new(), u64::MAX);
+        for &node in nodes.iter().filter(|&&node| node != view.me) {
+            if self.healthy(view, now, node) {
+                let micros = self.usual((node, kind)).map(|usual| usual.micros(now));
+                fastest = fastest.min(micros.unwrap_or(u64::MAX));
+                let (is_slow, position) = (self.probes.is_slow(node), position % count);
+                healthy.push(Candidate { is_slow, micros, position, node });
+            }
+            position += 1;
         }
-        healthy.retain(|&node| self.healthy(view, now, node));
-        let micros = |node: &NodeId| Some(self.usual.get(&(*node, kind))?.micros(now));
-        let fastest = healthy.iter().filter_map(micros).min();
-        healthy.sort_by_key(|node| {
-            let rank =
-                micros(node).zip(fastest).map(|(own, fastest)| UsualTime::rank(own, fastest));
-            (self.probes.is_slow(*node), rank)
-        });
-        healthy
+        let healthy = healthy.as_mut_slice();
+        match healthy {
+            // The usual case, in which a call of the sort costs more than the rest.
+            [first, second] if first.order(fastest) > second.order(fastest) => healthy.swap(0, 1),
+            [_, _] => {}
+            _ => healthy.sort_unstable_by_key(|candidate| candidate.order(fastest)),
+        }
+        let mut sorted = Nodes::new();
+        for candidate in healthy {
+            sorted.push(candidate.node);
+        }
+        sorted
     }
 
     /// The nodes of `nodes`, except this node, that are reachable but not healthy, in the given order.
@@ -168,8 +207,15 @@ impl Peers {
 
     /// How long a peer may take for this kind of request before another one is asked as well (rule 10, reads).
     pub fn patience(&self, now: Instant, asked: (NodeId, RequestKind)) -> Duration {
-        let usual = self.usual.get(&asked);
-        usual.map_or(UsualTime::UNKNOWN, |usual| usual.patience(now))
+        Duration::from_micros(self.patience_micros(now, asked))
+    }
+
+    fn patience_micros(&self, now: Instant, asked: (NodeId, RequestKind)) -> u64 {
+        self.usual(asked).map_or(UsualTime::UNKNOWN_MICROS, |usual| usual.patience_micros(now))
+    }
+
+    fn usual(&self, (peer, kind): (NodeId, RequestKind)) -> Option<&UsualTime> {
+        Some(&self.usual.get(peer)?[kind as usize]).filter(|usual| usual.samples > 0)
     }
 
     /// When all peers in `asked` will have had the time that they usually need for this kind of request.
@@ -178,8 +224,10 @@ impl Peers {
         (now, kind): (Instant, RequestKind),
         asked: impl Iterator<Item = NodeId>,
     ) -> Instant {
-        let patience = asked.map(|peer| self.patience(now, (peer, kind))).max();
-        now.after(patience.unwrap_or(UsualTime::UNKNOWN))
+        let longest = asked.map(|peer| self.patience_micros(now, (peer, kind))).max();
+        Instant::from_micros(
+            now.as_micros().saturating_add(longest.unwrap_or(UsualTime::UNKNOWN_MICROS)),
+        )
     }
 }
 
@@ -196,15 +244,15 @@ struct UsualTime {
 
 impl UsualTime {
     /// How long to wait for a peer about which nothing is known.
-    const UNKNOWN: Duration = Duration::from_millis(50);
+    const UNKNOWN_MICROS: u64 = 50_000;
     /// Below this, a second request costs more than waiting.
-    const LEAST: Duration = Duration::from_millis(5);
+    const MIN_MICROS: u64 = 5_000;
 
     /// The estimate is halved after each such period without an answer.
     const FADES_IN: Duration = Duration::from_secs(10);
 
     fn observe(&mut self, now: Instant, took: Duration) {
-        let micros = took.as_micros() as f64;
+        let micros = Instant::default().after(took).as_micros() as f64;
         *self = self.faded(now);
         self.last = now;
         if self.samples == 0 {
@@ -218,10 +266,13 @@ impl UsualTime {
     }
 
     /// The estimate after the silence until `now`.
+    #[inline]
     fn faded(&self, now: Instant) -> Self {
-        if now < self.last.after(Self::FADES_IN) {
-            return *self;
-        }
+        if now < self.last.after(Self::FADES_IN) { *self } else { self.after_silence(now) }
+    }
+
+    #[cold]
+    fn after_silence(&self, now: Instant) -> Self {
         let silent = now.since(self.last).as_secs() / Self::FADES_IN.as_secs();
         let left = 0.5f64.powi(silent.min(64) as i32);
         let (mean_micros, deviation_micros) =
@@ -229,17 +280,17 @@ impl UsualTime {
         Self { mean_micros, deviation_micros, ..*self }
     }
 
-    fn patience(&self, now: Instant) -> Duration {
+    fn patience_micros(&self, now: Instant) -> u64 {
         let Self { mean_micros, deviation_micros, .. } = self.faded(now);
-        let micros = 4.0f64.mul_add(deviation_micros, mean_micros);
+        let margin = 4.0 * deviation_micros;
         // After a silence, a small estimate says nothing.
-        let is_fresh = now.since(self.last) < Self::FADES_IN;
-        let least = if is_fresh { Self::LEAST } else { Self::UNKNOWN };
-        Duration::from_micros(micros as u64).max(least)
+        let is_fresh = now < self.last.after(Self::FADES_IN);
+        let min = if is_fresh { Self::MIN_MICROS } else { Self::UNKNOWN_MICROS };
+        whole(mean_micros + margin).max(min)
     }
 
     fn micros(&self, now: Instant) -> u64 {
-        (self.faded(now).mean_micros as u64).max(1)
+        whole(self.faded(now).mean_micros).max(1)
     }
 
     /// How much slower than the fastest, in doublings. Smaller differences are noise, and reacting to them
@@ -247,6 +298,11 @@ impl UsualTime {
     const fn rank(micros: u64, fastest: u64) -> u32 {
         (micros / fastest).ilog2()
     }
+}
+
+/// Saturates at 71 minutes, far above any timeout. A cast to 64 bits takes four times the instructions.
+fn whole(micros: f64) -> u64 {
+    (micros as u32).into()
 }
 
 #[cfg(test)]
@@ -293,7 +349,7 @@ mod tests {
         let mut peers = Peers::default();
         let now = Instant::default();
         let patience = |peers: &Peers| peers.patience(now, (PEER, RequestKind::Read));
-        assert_eq!(patience(&peers), UsualTime::UNKNOWN);
+        assert_eq!(patience(&peers), Duration::from_micros(UsualTime::UNKNOWN_MICROS));
         peers.answered(now, (PEER, RequestKind::Read), Duration::from_millis(20));
         assert_eq!(patience(&peers), Duration::from_millis(60), "one answer says little");
         for _ in 0..100 {
@@ -322,7 +378,9 @@ mod tests {
 
     fn by_speed(peers: &Peers, now: Instant, (nodes, tie_break): (&[NodeId], u64)) -> Vec<NodeId> {
         let view = View::alone(NodeId::new(1));
-        peers.healthy_by_speed(&view, (now, RequestKind::Read), (nodes, TieBreak(tie_break)))
+        peers
+            .healthy_by_speed(&view, (now, RequestKind::Read), (nodes, TieBreak(tie_break)))
+            .to_vec()
     }
 
     #[test]

@@ -7,9 +7,9 @@
 //!
 //! Answers also show the peer's monotonic clock, on which forwarded writes name their deadline (rule 2, minted once).
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::collections::NodeMap;
 use crate::identity::NodeId;
 use crate::protocol::probe::ProcessTime;
 use crate::time::{Deadline, Instant};
@@ -30,7 +30,7 @@ const MAX_DRIFT: u32 = 1_000;
 
 /// The probes of one shard.
 #[derive(Clone, Debug, Default)]
-pub struct Probes(BTreeMap<NodeId, Probed>);
+pub struct Probes(NodeMap<Probed>);
 
 #[derive(Clone, Debug, Default)]
 struct Probed {
@@ -95,27 +95,27 @@ impl Probes {
 
     /// A request was sent to a peer.
     pub fn asked(&mut self, now: Instant, peer: NodeId) {
-        if let Some(probed) = self.0.get_mut(&peer) {
+        if let Some(probed) = self.0.get_mut(peer) {
             probed.awaited_since.get_or_insert(now);
         }
     }
 
     /// A peer has answered some request.
     pub fn answered(&mut self, now: Instant, peer: NodeId) {
-        if let Some(probed) = self.0.get_mut(&peer) {
+        if let Some(probed) = self.0.get_mut(peer) {
             (probed.awaited_since, probed.last_answer, probed.is_silent) = (None, now, false);
         }
     }
 
     pub fn probe_sent(&mut self, now: Instant, peer: NodeId) {
-        if let Some(probed) = self.0.get_mut(&peer) {
+        if let Some(probed) = self.0.get_mut(peer) {
             let since = probed.in_flight.map_or(now, |probe| probe.since);
             probed.in_flight = Some(InFlight { since, last_sent: now });
         }
     }
 
     pub fn probe_answered(&mut self, now: Instant, peer: NodeId, time: ProcessTime) {
-        let Some(probed) = self.0.get_mut(&peer) else { return };
+        let Some(probed) = self.0.get_mut(peer) else { return };
         let took = probed.in_flight.take().map(|probe| now.since(probe.since));
         let is_late = took.is_none_or(|took| took > probed.timeout());
         if !is_late {
@@ -130,7 +130,7 @@ impl Probes {
 
     /// Asks a peer last until it has answered probes in time.
     pub fn demote(&mut self, peer: NodeId) {
-        if let Some(probed) = self.0.get_mut(&peer) {
+        if let Some(probed) = self.0.get_mut(peer) {
             probed.probation = PROBATION;
         }
     }
@@ -144,7 +144,7 @@ impl Probes {
 
     /// Judges a peer by its unanswered probe. Returns whether to send one now; `is_wanted` if the caller has its own reason.
     pub fn review(&mut self, now: Instant, peer: NodeId, is_wanted: bool) -> bool {
-        let Some(probed) = self.0.get_mut(&peer) else { return false };
+        let Some(probed) = self.0.get_mut(peer) else { return false };
         let Some(probe) = probed.in_flight else {
             let is_overdue = probed.awaited_since.is_some_and(|at| now.since(at) >= PROBE_INTERVAL);
             return is_wanted || is_overdue || probed.probation > 0 || probed.lacks_clock(now);
@@ -158,7 +158,7 @@ impl Probes {
 
     /// Whether a later [`Self::review`] of a peer may have something to do.
     pub fn needs_review(&self, now: Instant, peer: NodeId) -> bool {
-        self.0.get(&peer).is_some_and(|probed| {
+        self.0.get(peer).is_some_and(|probed| {
             probed.in_flight.is_some()
                 || probed.awaited_since.is_some()
                 || probed.probation > 0
@@ -168,30 +168,30 @@ impl Probes {
 
     /// Stops judging a peer whose release answers no probes.
     pub fn exempt(&mut self, peer: NodeId) {
-        self.0.remove(&peer);
+        self.0.remove(peer);
     }
 
     pub fn is_probed(&self, peer: NodeId) -> bool {
-        self.0.contains_key(&peer)
+        self.0.contains(peer)
     }
 
     pub fn is_slow(&self, peer: NodeId) -> bool {
-        self.0.get(&peer).is_some_and(|probed| probed.probation > 0)
+        self.0.get(peer).is_some_and(|probed| probed.probation > 0)
     }
 
     pub fn is_silent(&self, peer: NodeId) -> bool {
-        self.0.get(&peer).is_some_and(|probed| probed.is_silent)
+        self.0.get(peer).is_some_and(|probed| probed.is_silent)
     }
 
     /// How long a healthy peer takes at most for a few round trips.
     pub fn timeout(&self, peer: NodeId) -> Duration {
-        self.0.get(&peer).map_or(MIN_TIMEOUT, Probed::timeout)
+        self.0.get(peer).map_or(MIN_TIMEOUT, Probed::timeout)
     }
 
     /// A deadline on a peer's clock, rather too early than too late. While that clock is unknown, it has passed.
     /// None for a peer that is not probed.
     pub fn deadline_at(&self, peer: NodeId, deadline: Deadline) -> Option<ProcessTime> {
-        let clock = self.0.get(&peer)?.clock;
+        let clock = self.0.get(peer)?.clock;
         Some(clock.map(|clock| clock.at_least(deadline.at())).unwrap_or_default())
     }
 }

@@ -167,11 +167,13 @@ impl Effects {
         Self(Vec::new())
     }
 
+    #[inline]
     pub fn push(&mut self, effect: Effect) {
         self.0.push(effect);
     }
 
     /// Removes all effects, in order, and keeps the allocation.
+    #[inline]
     pub fn drain(&mut self) -> std::vec::Drain<'_, Effect> {
         self.0.drain(..)
     }

@@ -40,6 +40,8 @@ pub enum Operation {
         key: ObjectKey,
         /// `r`, `pr` and the mode.
         quorum: QuorumOptions,
+        /// Whether the reply must have a context. A client that will not write back needs none.
+        with_context: bool,
     },
     /// Store a value, or a tombstone.
     Put(Box<PutRequest>),
@@ -216,7 +218,7 @@ pub enum Done {
 pub struct GetReply {
     /// The merged state of all replicas that answered; unwritten if none has the object.
     pub state: ObjectState,
-    /// The context to send back with a put; absent only if the object was never written.
+    /// The context to send back with a put; absent if the object was never written, or if none was requested.
     pub context: Option<SealedContext>,
     /// The digest of the state. The HTTP API derives the `ETag` from it.
     pub digest: ObjectDigest,

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 /// The separate key spaces of a store. Each is ordered by key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -34,7 +35,7 @@ impl Keyspace {
 }
 
 /// The longest key that a store accepts, in bytes.
-pub const MAX_STORE_KEY: usize = 2048;
+pub const MAX_STORE_KEY: usize = crate::object::StoreKey::MAX_LEN;
 
 /// One change in a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,7 +55,8 @@ pub enum WriteOp {
 /// Changes that are recorded together or not at all, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
-    ops: Vec<WriteOp>,
+    /// Most have one.
+    ops: SmallVec<[WriteOp; 1]>,
 }
 
 impl FromIterator<WriteOp> for Batch {
@@ -65,11 +67,11 @@ impl FromIterator<WriteOp> for Batch {
 
 impl Batch {
     pub const fn new() -> Self {
-        Self { ops: Vec::new() }
+        Self { ops: SmallVec::new_const() }
     }
 
     pub fn with_capacity(ops: usize) -> Self {
-        Self { ops: Vec::with_capacity(ops) }
+        Self { ops: SmallVec::with_capacity(ops) }
     }
 
     pub fn put(&mut self, keyspace: Keyspace, key: Bytes, value: Bytes) {
@@ -80,12 +82,13 @@ impl Batch {
         self.ops.push(WriteOp::Delete { keyspace, key });
     }
 
+    #[inline]
     pub fn ops(&self) -> &[WriteOp] {
         &self.ops
     }
 
     pub fn into_ops(self) -> Vec<WriteOp> {
-        self.ops
+        self.ops.into_vec()
     }
 
     pub fn append(&mut self, mut other: Self) {
@@ -101,6 +104,7 @@ impl Batch {
     }
 
     /// How many bytes its keys and values have.
+    #[inline]
     pub fn bytes(&self) -> usize {
         let lengths = self.ops.iter().map(|op| match op {
             WriteOp::Put { key, value, .. } => key.len() + value.len(),
@@ -140,6 +144,7 @@ pub struct ScanItem {
 }
 
 impl ScanItem {
+    #[inline]
     pub(crate) fn bytes(&self) -> usize {
         self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
     }

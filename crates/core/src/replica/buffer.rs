@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use hashbrown::HashTable;
-use xxhash_rust::xxh3::xxh3_64;
 
+use crate::collections::spread_bytes;
 use crate::protocol::effect::Ticket;
 use crate::protocol::store::KeyRange;
 
@@ -53,13 +53,13 @@ impl<V> Buffer<V> {
             return None;
         }
         let write = |number: &usize| &self.writes[number - self.released];
-        self.newest.find(xxh3_64(at), |number| write(number).at == *at).map(write)
+        self.newest.find(spread_bytes(at), |number| write(number).at == *at).map(write)
     }
 
     /// Keeps a value until `ticket` is synced. `ticket` must be above all earlier ones.
     pub(crate) fn insert(&mut self, at: Bytes, value: V, ticket: Ticket) {
         let Self { writes, released, newest } = self;
-        let (hash, number) = (xxh3_64(&at), *released + writes.len());
+        let (hash, number) = (spread_bytes(&at), *released + writes.len());
         match newest.find_mut(hash, |other| writes[other - *released].at == at) {
             Some(replaced) => writes[std::mem::replace(replaced, number) - *released].value = None,
             None => {

@@ -18,18 +18,20 @@ use bytes::Bytes;
 use super::StoreKey;
 use crate::merkle::TreeSum;
 use crate::object::{ObjectDigest, ObjectState};
-use crate::protocol::message::EncodedState;
+use crate::protocol::message::{EncodedState, Manifest};
 use crate::protocol::status::CacheCounts;
 use circular::{CircularLog, Header};
 
 /// The largest state that is cached with its values, in bytes. For larger ones, the versions are enough for
 /// every write, and reading the state costs little compared with sending it.
-const WHOLE_BYTES: usize = 4 << 10;
+pub(super) const WHOLE_BYTES: usize = 4 << 10;
 /// The approximate size of a part of the cache, in bytes. There are at most [`MOST_PARTS`] parts. When the
 /// index of a part is full, it is copied into a larger one. With millions of objects in a single part, this
 /// would delay the whole shard.
 const PART_BYTES: u64 = 1 << 20;
 const MOST_PARTS: u64 = 256;
+/// In place of the number of values, if no write has counted them or they are too many for a byte.
+const UNCOUNTED: u8 = u8::MAX;
 
 /// What the cache knows of an object before a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,9 +54,23 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    fn of(Header { digest, sum, len }: Header, kept: &[u8]) -> Option<Self> {
+    pub(super) fn of(
+        encoded: &EncodedState,
+        Manifest { digest, sum, values, .. }: Manifest,
+    ) -> Self {
+        Self { digest, sum: Some(sum), len: encoded.as_bytes().len() as u64, values }
+    }
+
+    /// The part that the cache keeps beside a state.
+    pub(super) fn known(self) -> (ObjectDigest, Option<(TreeSum, u32)>) {
+        (self.digest, self.sum.map(|sum| (sum, self.values)))
+    }
+
+    fn cached(Header { digest, sum, len, values }: Header, kept: &[u8]) -> Option<Self> {
         let sum = (sum != TreeSum::default()).then_some(sum);
-        Some(Self { digest, sum, len: len.into(), values: ObjectState::values_in(kept).ok()? })
+        let values =
+            if values == UNCOUNTED { ObjectState::values_in(kept).ok()? } else { values.into() };
+        Some(Self { digest, sum, len: len.into(), values })
     }
 }
 
@@ -80,12 +96,12 @@ impl ObjectCache {
     pub(super) fn versions(&mut self, at: &StoreKey) -> Option<Cached> {
         let (header, kept) = self.get(at)?;
         let versions = ObjectState::decode_versions(kept).ok()?;
-        Some(Cached { summary: Summary::of(header, kept)?, versions })
+        Some(Cached { summary: Summary::cached(header, kept)?, versions })
     }
 
     pub(super) fn summary(&mut self, at: &StoreKey) -> Option<Summary> {
         let (header, kept) = self.get(at)?;
-        Summary::of(header, kept)
+        Summary::cached(header, kept)
     }
 
     pub(super) fn digest(&mut self, at: &StoreKey) -> Option<ObjectDigest> {
@@ -111,12 +127,14 @@ impl ObjectCache {
         &mut self,
         at: &StoreKey,
         encoded: &EncodedState,
-        (digest, sum): (ObjectDigest, Option<TreeSum>),
+        (digest, counted): (ObjectDigest, Option<(TreeSum, u32)>),
         outline: impl FnOnce() -> Option<ObjectState>,
     ) {
         let (part, hash) = self.place(at);
         let (part, whole) = (&mut self.parts[part], encoded.as_bytes());
-        let header = Header { digest, sum: sum.unwrap_or_default(), len: whole.len() as u32 };
+        let (sum, values) = counted.unwrap_or((TreeSum::default(), UNCOUNTED.into()));
+        let values = u8::try_from(values).unwrap_or(UNCOUNTED);
+        let header = Header { digest, sum, len: whole.len() as u32, values };
         if whole.len() <= WHOLE_BYTES {
             part.insert(hash, at.as_bytes(), header, whole);
         } else if let Some(outline) = outline() {

@@ -144,11 +144,17 @@ impl ChangeLogs {
     }
 
     pub(super) fn written(&mut self, ticket: Ticket, first: Option<Offset>) {
-        self.unsynced.extend(first.map(|first| (ticket, first)));
+        if let Some(first) = first {
+            self.unsynced.push_back((ticket, first));
+        }
     }
 
     pub(super) fn synced(&mut self, ticket: Ticket) {
         while self.unsynced.pop_front_if(|(of, _)| *of <= ticket).is_some() {}
+    }
+
+    pub(super) fn is_logged(&self, bucket: &BucketName) -> bool {
+        self.logs.contains_key(bucket)
     }
 
     /// All entries up to this offset are on disk, and future ones get a higher offset.

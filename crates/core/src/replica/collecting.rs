@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::rows::Row;
 use super::trees::Before;
-use super::{Cause, Replica, StoreKey, Unreadable};
+use super::{After, Cause, Replica, StoreKey, Unreadable};
 use crate::identity::ActorId;
 use crate::merkle::TreeSum;
 use crate::object::{Cell, Content, ObjectKey, ObjectState, StrongState};
@@ -208,7 +208,7 @@ impl Replica {
         let mut dropped = Dropped::default();
         for candidate in candidates {
             let Some((key, encoded, state)) = self.holds(candidate, wall, store) else { continue };
-            let (at, before) = (StoreKey::of(&key), Before::State(encoded.clone()));
+            let before = Before::State(encoded.clone());
             if encoded.is_strong()
                 && state.siblings().iter().any(|it| it.content != Content::Tombstone)
             {
@@ -216,7 +216,7 @@ impl Replica {
                 continue;
             }
             if self.is_garbage((&key, &state), wall, store) {
-                self.write_state(at, &key, &before, None, Cause::Changed, out);
+                self.write_state(&key, &before, None, Cause::Changed, out);
                 dropped.tombstones += 1;
                 continue;
             }
@@ -229,7 +229,7 @@ impl Replica {
                 };
             let pruned = EncodedState::of(&state);
             if pruned != encoded {
-                self.write_state(at, &key, &before, Some((&pruned, &state)), cause, out);
+                self.write_state(&key, &before, Some(After::of(&pruned, &state)), cause, out);
                 dropped.pruned += 1;
             }
         }

@@ -61,6 +61,9 @@ impl CommitQueue {
 
     /// Registers a waiter for the moment when `ticket` is on disk.
     pub fn wait(&mut self, ticket: Ticket, waiter: Waiter) {
+        if self.waiting.back().is_none_or(|(last, _)| *last <= ticket) {
+            return self.waiting.push_back((ticket, waiter));
+        }
         let earlier = self.waiting.iter().rposition(|(other, _)| *other <= ticket);
         self.waiting.insert(earlier.map_or(0, |at| at + 1), (ticket, waiter));
     }

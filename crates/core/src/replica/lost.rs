@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Cause, Replica, StoreKey, Unreadable};
+use super::{After, Cause, Replica, StoreKey, Unreadable};
 use crate::object::{BucketName, Content, ObjectKey, StrongState};
 use crate::protocol::effect::Effects;
 use crate::protocol::message::EncodedState;
@@ -30,7 +30,7 @@ impl Replica {
     pub fn is_lost(&self, key: &ObjectKey) -> bool {
         !self.quarantine.is_empty()
             && self.trees.place_of(key).is_some_and(|(partition, _)| self.sole.contains(&partition))
-            && self.quarantine.holds(&StoreKey::of(key))
+            && self.quarantine.holds(key.store_key())
     }
 
     /// Fails if an object is lost.
@@ -93,8 +93,8 @@ impl Replica {
         };
         let at = StoreKey::of(key);
         let before = self.before_write(&at, key, store, out)?;
-        let after = first.as_ref().map(|(encoded, state)| (encoded, state));
-        self.write_state(at.clone(), key, &before, after, Cause::Changed, out);
+        let after = first.as_ref().map(|(encoded, state)| After::of(encoded, state));
+        self.write_state(key, &before, after, Cause::Changed, out);
         self.release(&at, out);
         Ok(())
     }

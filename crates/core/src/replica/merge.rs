@@ -2,7 +2,7 @@
 
 use super::read::decoded;
 use super::trees::Before;
-use super::{Cause, Replica, StoreKey, Unreadable, Waiter};
+use super::{After, Cause, Replica, Unreadable, Waiter};
 use crate::object::{ObjectKey, ObjectState};
 use crate::protocol::effect::{Effect, Effects, Ticket};
 use crate::protocol::message::EncodedState;
@@ -35,16 +35,45 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Option<Ticket>, MergeError> {
-        let their_state = theirs.decode().map_err(|_| MergeError::Undecodable)?;
-        let at = StoreKey::of(key);
-        if key.bucket().is_strong() {
-            return self.replace_older(at, key, (theirs, &their_state), store, out);
+        let at = key.store_key();
+        let supersedes = theirs.manifest().and_then(|manifest| manifest.supersedes);
+        let mut known = None;
+        if supersedes.is_some() && !key.bucket().is_strong() {
+            let before =
+                self.before_replacing(at, key, store, out).map_err(MergeError::Unreadable)?;
+            if before.known_digest() == supersedes {
+                // This replica has what the writer had, as is usual, so the result is the writer's state.
+                out.push(Effect::Observe(Observation::Merged { key: key.clone(), siblings: 1 }));
+                let after = Some(After { encoded: theirs, decoded: None });
+                return Ok(Some(self.write_state(key, &before, after, Cause::Changed, out)));
+            }
+            known = Some(before).filter(|before| !matches!(before, Before::Replaced(_)));
         }
-        let mut before = self.before_write(&at, key, store, out).map_err(MergeError::Unreadable)?;
+        self.merge_decoded(key, theirs, known, store, out)
+    }
+
+    /// `known` is this replica's state, if that was read already.
+    fn merge_decoded(
+        &mut self,
+        key: &ObjectKey,
+        theirs: &EncodedState,
+        known: Option<Before>,
+        store: &dyn ReadStore,
+        out: &mut Effects,
+    ) -> Result<Option<Ticket>, MergeError> {
+        let their_state = theirs.decode().map_err(|_| MergeError::Undecodable)?;
+        let at = key.store_key();
+        if key.bucket().is_strong() {
+            return self.replace_older(key, (theirs, &their_state), store, out);
+        }
+        let mut before = match known {
+            Some(before) => before,
+            None => self.before_write(at, key, store, out).map_err(MergeError::Unreadable)?,
+        };
         let mut merged = merged(&before, theirs, &their_state)?;
         if merged == Merged::Unclear {
             before =
-                self.whole_before_write(&at, key, store, out).map_err(MergeError::Unreadable)?;
+                self.whole_before_write(at, key, store, out).map_err(MergeError::Unreadable)?;
             merged = self::merged(&before, theirs, &their_state)?;
         }
         let (encoded, state) = match merged {
@@ -55,7 +84,7 @@ impl Replica {
         let siblings = state.siblings().len() as u32;
         out.push(Effect::Observe(Observation::Merged { key: key.clone(), siblings }));
         let cause = if matches!(before, Before::Nothing) { Cause::Copied } else { Cause::Changed };
-        Ok(Some(self.write_state(at, key, &before, Some((&encoded, &state)), cause, out)))
+        Ok(Some(self.write_state(key, &before, Some(After::of(&encoded, &state)), cause, out)))
     }
 }
 
@@ -64,20 +93,19 @@ impl Replica {
     /// has lost its data may do so ([`crate::strong`]).
     fn replace_older(
         &mut self,
-        at: StoreKey,
         key: &ObjectKey,
         (theirs, their_state): (&EncodedState, &ObjectState),
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Option<Ticket>, MergeError> {
+        let at = key.store_key();
         let before =
-            self.whole_before_write(&at, key, store, out).map_err(MergeError::Unreadable)?;
+            self.whole_before_write(at, key, store, out).map_err(MergeError::Unreadable)?;
         let Before::State(ours) = &before else {
             return Ok(Some(self.write_state(
-                at,
                 key,
                 &before,
-                Some((theirs, their_state)),
+                Some(After::of(theirs, their_state)),
                 Cause::Copied,
                 out,
             )));
@@ -87,7 +115,13 @@ impl Replica {
             return Ok(self.buffer.ticket(at.as_bytes()));
         }
         let state = newest.decode().map_err(|_| MergeError::Undecodable)?;
-        Ok(Some(self.write_state(at, key, &before, Some((&newest, &state)), Cause::Changed, out)))
+        Ok(Some(self.write_state(
+            key,
+            &before,
+            Some(After::of(&newest, &state)),
+            Cause::Changed,
+            out,
+        )))
     }
 }
 
@@ -146,3 +180,6 @@ fn merged(
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

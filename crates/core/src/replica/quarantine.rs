@@ -381,7 +381,7 @@ impl Replica {
         let before =
             self.whole_before_write(at, key, store, out).map_err(MergeError::Unreadable)?;
         if matches!(before, Before::Unknown) {
-            self.write_state(at.clone(), key, &before, None, Cause::Changed, out);
+            self.write_state(key, &before, None, Cause::Changed, out);
         }
         Ok(())
     }

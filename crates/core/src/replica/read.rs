@@ -43,9 +43,9 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Option<(EncodedState, Option<ObjectDigest>)>, Unreadable> {
-        let at = StoreKey::of(key);
-        if self.quarantine.holds(&at) {
-            self.learn_name(&at, key, out);
+        let at = key.store_key();
+        if self.quarantine.holds(at) {
+            self.learn_name(at, key, out);
             return Err(Unreadable(
                 "it is damaged and set aside until the other replicas replace it".to_owned(),
             ));
@@ -53,17 +53,17 @@ impl Replica {
         if let Some((_, pending)) = self.buffer.get(at.as_bytes()) {
             return Ok(pending.clone().map(|state| (state, None)));
         }
-        if let Some((state, digest)) = self.cache.state(&at) {
+        if let Some((state, digest)) = self.cache.state(at) {
             return Ok(Some((state, Some(digest))));
         }
-        match self.stored(&at, store) {
+        match self.stored(at, store) {
             Ok(state) => Ok(state.map(|state| {
-                let digest = self.remember(&at, key, &state);
+                let digest = self.remember(at, key, &state);
                 (state, digest)
             })),
             Err(Failed::Engine(unreadable)) => Err(unreadable),
             Err(Failed::Damaged(damaged)) => {
-                self.set_aside(&at, key, &damaged, out);
+                self.set_aside(at, key, &damaged, out);
                 Err(Unreadable(damaged.0))
             }
         }
@@ -91,10 +91,10 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Option<ObjectDigest>, Unreadable> {
-        let at = StoreKey::of(key);
-        if !self.quarantine.holds(&at)
+        let at = key.store_key();
+        if !self.quarantine.holds(at)
             && self.buffer.get(at.as_bytes()).is_none()
-            && let Some(digest) = self.cache.digest(&at)
+            && let Some(digest) = self.cache.digest(at)
         {
             return Ok(Some(digest));
         }
@@ -188,14 +188,13 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<(Before, ObjectState), Unreadable> {
-        let mut before = self.before_write(at, write.key, store, out)?;
-        if let Before::Cached(cached) = &before {
-            if write.replaces_all(&cached.versions) {
-                let versions = cached.versions.clone();
-                return Ok((before, versions));
+        let before = match self.before_write(at, write.key, store, out)? {
+            Before::Cached(cached) if write.replaces_all(&cached.versions) => {
+                return Ok((Before::Replaced(cached.summary), cached.versions));
             }
-            before = self.whole_before_write(at, write.key, store, out)?;
-        }
+            Before::Cached(_) => self.whole_before_write(at, write.key, store, out)?,
+            before => before,
+        };
         let current = decoded(&before)?;
         Ok((before, current))
     }

@@ -1,74 +1,21 @@
 //! The format in which a store keeps objects.
 //!
 //! ```text
-//! key   = token (16 bytes) bucket length (2 bytes) bucket key          if that is short enough
-//!       | token (16 bytes) ff ff BLAKE3(bucket length, bucket, key)    otherwise
-//! value = encoded state                                                in the first case
-//!       | bucket length, bucket, key length, key, encoded state        in the second
+//! value = encoded state                                            if the [`StoreKey`] spells the name
+//!       | bucket length, bucket, key length, key, encoded state    if it has only a hash of the name
 //! ```
 //!
-//! Keys begin with the token, so a partition is a single range, whatever Q is. The state is stored in the
-//! form in which it was sent, so that no value has to be copied.
-
-use std::fmt;
+//! The state is stored in the form in which it was sent, so that no value has to be copied.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::object::ObjectKey;
 use crate::object::fields::{DecodeError, Reader, put_name};
+use crate::object::{ObjectKey, StoreKey};
 use crate::protocol::message::EncodedState;
-use crate::protocol::store::{KeyRange, MAX_STORE_KEY};
+use crate::protocol::store::KeyRange;
 use crate::token::{Partition, PartitionCount, Token};
 
-const TOKEN: usize = 16;
-const HASHED: u16 = u16::MAX;
-
-/// The key of an object in a store.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct StoreKey(Bytes);
-
-impl fmt::Debug for StoreKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("StoreKey(")?;
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
-        f.write_str(")")
-    }
-}
-
 impl StoreKey {
-    pub fn of(key: &ObjectKey) -> Self {
-        let (bucket, name) = key.spelling();
-        let len = TOKEN + 2 + bucket.len() + name.len();
-        let mut out = Vec::with_capacity(len.min(MAX_STORE_KEY));
-        out.extend_from_slice(&key.token().to_be_bytes());
-        if len <= MAX_STORE_KEY {
-            out.extend_from_slice(&(bucket.len() as u16).to_be_bytes());
-            out.extend_from_slice(bucket);
-            out.extend_from_slice(name);
-        } else {
-            out.extend_from_slice(&HASHED.to_be_bytes());
-            let mut hasher = blake3::Hasher::new();
-            hasher.update(&(bucket.len() as u64).to_be_bytes());
-            hasher.update(bucket).update(name);
-            out.extend_from_slice(hasher.finalize().as_bytes());
-        }
-        Self(out.into())
-    }
-
-    pub const fn from_bytes(bytes: Bytes) -> Self {
-        Self(bytes)
-    }
-
-    pub const fn as_bytes(&self) -> &Bytes {
-        &self.0
-    }
-
-    /// The token at the beginning of the key.
-    pub fn token(&self) -> Option<Token> {
-        let (token, _) = self.as_bytes().split_first_chunk::<16>()?;
-        Some(Token::new(u128::from_be_bytes(*token)))
-    }
-
     /// The range of the objects from token `first` to token `last`, inclusive.
     pub fn range(first: Token, last: Token) -> KeyRange {
         KeyRange {
@@ -93,24 +40,14 @@ impl StoreKey {
 
     /// The object's name, unless the key contains only its hash.
     pub(super) fn spelled(&self) -> Result<Option<ObjectKey>, DecodeError> {
-        let rest = self.0.get(TOKEN..).ok_or(DecodeError::Truncated)?;
-        let (length, _) = rest.split_first_chunk::<2>().ok_or(DecodeError::Truncated)?;
-        let length = u16::from_be_bytes(*length);
-        if length == HASHED {
-            return Ok(None);
-        }
-        let start = TOKEN + 2;
-        let end = start + usize::from(length);
-        if end > self.0.len() {
-            return Err(DecodeError::Truncated);
-        }
-        Ok(Some(ObjectKey::spelled(self.0.slice(start..end), self.0.slice(end..))?))
+        let Some((first, second)) = self.spelling()? else { return Ok(None) };
+        Ok(Some(ObjectKey::spelled(first, second)?))
     }
 }
 
 /// The value to store for an object.
 pub fn encode_record(at: &StoreKey, key: &ObjectKey, state: &EncodedState) -> Bytes {
-    if at.0[TOKEN..TOKEN + 2] != HASHED.to_be_bytes() {
+    if !at.is_hashed() {
         return state.as_bytes().clone();
     }
     let name_len = key.bucket().as_bytes().len() + key.key().as_bytes().len();
@@ -130,7 +67,7 @@ pub fn decode_record(
     }
     let mut reader = Reader::new(value.clone());
     let key = reader.name()?;
-    if StoreKey::of(&key) != *at {
+    if key.store_key() != at {
         return Err(DecodeError::NotCanonical("a record under another object's key"));
     }
     Ok((key, EncodedState::from_bytes(reader.rest())))

@@ -5,10 +5,9 @@
 //! value = known (1 byte) round (8 bytes) agreed to (8 bytes)
 //! ```
 
-use std::collections::BTreeMap;
-
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use crate::collections::Table;
 use crate::identity::BootNumber;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effects, Ticket};
@@ -26,7 +25,7 @@ pub(crate) const PROMISED_AT_MOST: u64 = 1 << 40;
 /// This node's round for each partition, including partitions that the node does not own.
 #[derive(Clone, Debug, Default)]
 pub struct Rounds {
-    partitions: BTreeMap<Partition, Entry>,
+    partitions: Table<Partition, Entry>,
 }
 
 /// The record of one partition. The default applies if there is none on disk.
@@ -125,7 +124,7 @@ impl Rounds {
 
     /// The partitions whose round is not known.
     pub fn unknown(&self) -> impl Iterator<Item = Partition> {
-        self.partitions.iter().filter(|(_, entry)| !entry.known).map(|(partition, _)| *partition)
+        self.partitions.keys(|entry| !entry.known).into_iter()
     }
 
     /// Whether this node has agreed to this round of the partition, with its present store.
@@ -140,7 +139,11 @@ impl Rounds {
 
 impl Replica {
     /// Advances to the round of another node, which refuses states of earlier ones.
+    #[inline]
     pub fn advance_round(&mut self, partition: Partition, round: CollectRound, out: &mut Effects) {
+        if round == CollectRound::default() {
+            return;
+        }
         let entry = self.rounds.entry(partition);
         if round > entry.round {
             self.set_round(partition, Entry { round, ..entry }, out);

@@ -140,7 +140,7 @@ impl Replica {
     /// Saves every complete tree.
     pub fn save_trees(&mut self, boot: BootNumber, out: &mut Effects) {
         let mut batch = Batch::new();
-        for (&partition, kept) in self.trees.kept.iter().filter(|(_, kept)| kept.dirty.is_empty()) {
+        for (partition, kept) in self.trees.kept.sorted(|kept| kept.dirty.is_empty()) {
             batch.put(Keyspace::Meta, row_key(partition), encode(boot, kept));
             let counted = &self.trees.buckets;
             if let Some(buckets) = counted.named(&kept.buckets) {
@@ -157,7 +157,7 @@ impl Replica {
 
     /// Deletes the saved tree of a partition in the same batch that changes the partition's objects.
     pub(super) fn unsave_tree(&mut self, partition: Partition, batch: &mut Batch) {
-        if self.trees.saved.remove(&partition) {
+        if !self.trees.saved.is_empty() && self.trees.saved.remove(&partition) {
             delete_snapshot(batch, partition);
         }
     }

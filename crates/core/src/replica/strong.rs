@@ -1,26 +1,29 @@
 //! What a replica has of strong keys ([`crate::strong`]): the newest state of each, and the one that is on disk.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
-use super::{Cause, Replica, StoreKey, Unreadable};
-use crate::object::{ObjectKey, StrongState};
+use smallvec::{SmallVec, smallvec};
+
+use super::{After, Cause, Replica, StoreKey, Unreadable};
+use crate::collections::Table;
+use crate::object::ObjectKey;
 use crate::protocol::effect::{Effects, Ticket};
-use crate::protocol::message::EncodedState;
 use crate::protocol::store::ReadStore;
-use crate::strong::Held;
+use crate::strong::{EncodedStrong, Held};
 
 /// The keys with a state that is not on disk yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Unsynced {
-    keys: BTreeMap<StoreKey, Pending>,
+    keys: Table<StoreKey, Pending>,
     /// Which key each batch wrote, oldest first.
     written: VecDeque<(Ticket, StoreKey)>,
 }
 
 #[derive(Clone, Debug)]
 struct Pending {
-    durable: StrongState,
-    newer: VecDeque<(Ticket, StrongState)>,
+    durable: EncodedStrong,
+    /// Oldest first, and never empty.
+    newer: SmallVec<[(Ticket, EncodedStrong); 1]>,
 }
 
 impl Unsynced {
@@ -28,10 +31,9 @@ impl Unsynced {
     pub(super) fn release(&mut self, synced: Ticket) {
         while let Some((_, at)) = self.written.pop_front_if(|(ticket, _)| *ticket <= synced) {
             let Some(pending) = self.keys.get_mut(&at) else { continue };
-            while let Some((_, state)) = pending.newer.pop_front_if(|(of, _)| *of <= synced) {
-                pending.durable = state;
-            }
-            if pending.newer.is_empty() {
+            if pending.newer.len() > 1 {
+                pending.durable = pending.newer.remove(0).1;
+            } else {
                 self.keys.remove(&at);
             }
         }
@@ -46,9 +48,9 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Held, Unreadable> {
-        let at = StoreKey::of(key);
-        if let Some(Pending { durable, newer }) = self.unsynced_strong.keys.get(&at)
-            && let Some((_, newest)) = newer.back()
+        let at = key.store_key();
+        if let Some(Pending { durable, newer }) = self.unsynced_strong.keys.get(at)
+            && let Some((_, newest)) = newer.last()
         {
             return Ok(Held { newest: newest.clone(), durable: durable.clone() });
         }
@@ -57,8 +59,8 @@ impl Replica {
             return Err(Unreadable("its newest state is not on disk yet".to_owned()));
         }
         let newest = match self.read(key, store, out)? {
-            Some(state) => strong_state(&state)?,
-            None => StrongState::default(),
+            Some(state) => EncodedStrong::new(state).map_err(Unreadable::because)?,
+            None => EncodedStrong::default(),
         };
         Ok(Held { durable: newest.clone(), newest })
     }
@@ -67,35 +69,39 @@ impl Replica {
     pub fn write_strong(
         &mut self,
         key: &ObjectKey,
-        (state, held): (&StrongState, Held),
+        (state, held): (&EncodedStrong, Held),
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Ticket, Unreadable> {
-        let at = StoreKey::of(key);
-        let before = self.before_replacing(&at, key, store, out)?;
-        let encoded = EncodedState::from_bytes(state.encode());
-        let after = Some((&encoded, &state.as_object()));
-        let is_same = held.newest.version == state.version && held.newest.content == state.content;
-        let cause = if is_same { Cause::Upkeep } else { Cause::Changed };
-        let ticket = self.write_state(at.clone(), key, &before, after, cause, out);
-        let first = Pending { durable: held.durable, newer: VecDeque::new() };
-        let pending = self.unsynced_strong.keys.entry(at.clone()).or_insert(first);
-        pending.newer.push_back((ticket, state.clone()));
-        self.unsynced_strong.written.push_back((ticket, at));
+        let at = key.store_key();
+        let encoded = state.encoded();
+        let object = match encoded.manifest() {
+            Some(_) => None,
+            None => Some(Box::new(encoded.decode().map_err(Unreadable::because)?)),
+        };
+        let before = self.before_replacing(at, key, store, out)?;
+        let cause = if held.newest.shows_the_same(state) { Cause::Upkeep } else { Cause::Changed };
+        let ticket = self.write_state(
+            key,
+            &before,
+            Some(After { encoded, decoded: object.as_deref() }),
+            cause,
+            out,
+        );
+        let written = (ticket, state.clone());
+        if let Some(pending) = self.unsynced_strong.keys.get_mut(at) {
+            pending.newer.push(written);
+        } else {
+            let first = Pending { durable: held.durable, newer: smallvec![written] };
+            self.unsynced_strong.keys.insert(at.clone(), first);
+        }
+        self.unsynced_strong.written.push_back((ticket, at.clone()));
         Ok(ticket)
     }
 
     /// The batch that contains the newest state of a strong key; none if that is on disk.
     pub fn strong_ticket(&self, key: &ObjectKey) -> Option<Ticket> {
-        let pending = self.unsynced_strong.keys.get(&StoreKey::of(key))?;
-        pending.newer.back().map(|(ticket, _)| *ticket)
+        let pending = self.unsynced_strong.keys.get(key.store_key())?;
+        pending.newer.last().map(|(ticket, _)| *ticket)
     }
-}
-
-/// The state of a strong key. A legacy object is the first state of its key.
-fn strong_state(encoded: &EncodedState) -> Result<StrongState, Unreadable> {
-    if encoded.is_strong() {
-        return StrongState::decode(encoded.as_bytes()).map_err(Unreadable::because);
-    }
-    encoded.decode().map(StrongState::of_legacy).map_err(Unreadable::because)
 }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::buckets::{ByBucket, CountedBuckets};
 use super::cache::{Cached, Summary};
 use super::{Replica, StoreKey, Unreadable};
+use crate::collections::Table;
 use crate::merkle::{LeafIndex, Tree, TreeSum};
 use crate::object::{ObjectDigest, ObjectKey, ObjectState};
 use crate::protocol::message::{EncodedState, LeafItem};
@@ -29,6 +30,17 @@ pub(super) enum Before {
     Replaced(Summary),
     /// The stored bytes could not be read.
     Unknown,
+}
+
+impl Before {
+    /// The state's digest, if it is known without hashing.
+    pub(super) fn known_digest(&self) -> Option<ObjectDigest> {
+        match self {
+            Self::Cached(Cached { summary, .. }) | Self::Replaced(summary) => Some(summary.digest),
+            Self::State(state) => state.manifest().map(|manifest| manifest.digest),
+            Self::Nothing | Self::Unknown => None,
+        }
+    }
 }
 
 impl From<Option<EncodedState>> for Before {
@@ -52,6 +64,11 @@ impl Counts {
         Self::with_sum(key, TreeSum::of(key, digest), stored)
     }
 
+    pub(super) fn summarised(key: &ObjectKey, summary: &Summary) -> Self {
+        let sum = summary.sum.unwrap_or_else(|| TreeSum::of(key, summary.digest));
+        Self::with_sum(key, sum, Stored::object(summary.values, summary.len))
+    }
+
     fn with_sum(key: &ObjectKey, sum: TreeSum, stored: Stored) -> Self {
         let state_bytes = stored.bytes;
         let objects = if key.is_member() { Stored::default() } else { stored };
@@ -63,14 +80,16 @@ impl Counts {
     pub(super) fn before(key: &ObjectKey, before: &Before) -> Option<Self> {
         match before {
             Before::Nothing => Some(Self::default()),
+            Before::State(state) if let Some(manifest) = state.manifest() => {
+                Some(Self::summarised(key, &Summary::of(state, *manifest)))
+            }
             Before::State(state) => {
                 let values = ObjectState::values_in(state.as_bytes()).unwrap_or_default();
                 let stored = Stored::object(values, state.as_bytes().len() as u64);
                 Some(Self::of(key, state.digest(), stored))
             }
-            Before::Cached(Cached { summary: cached, .. }) | Before::Replaced(cached) => {
-                let sum = cached.sum.unwrap_or_else(|| TreeSum::of(key, cached.digest));
-                Some(Self::with_sum(key, sum, Stored::object(cached.values, cached.len)))
+            Before::Cached(Cached { summary, .. }) | Before::Replaced(summary) => {
+                Some(Self::summarised(key, summary))
             }
             Before::Unknown => None,
         }
@@ -130,7 +149,7 @@ struct Sums {
 pub(super) struct Trees {
     pub(super) partitions: Option<PartitionCount>,
     pub(super) owned: BTreeSet<Partition>,
-    pub(super) kept: BTreeMap<Partition, Kept>,
+    pub(super) kept: Table<Partition, Kept>,
     /// Trees that were saved for the next start and have not changed since.
     pub(super) saved: BTreeSet<Partition>,
     pub(super) buckets: CountedBuckets,
@@ -141,14 +160,16 @@ impl Trees {
     pub(super) fn place_of(&self, key: &ObjectKey) -> Option<(Partition, LeafIndex)> {
         let partitions = self.partitions?;
         let partition = partitions.partition_of(key.token());
-        self.owned.contains(&partition).then(|| (partition, LeafIndex::of(partitions, key.token())))
+        // Only owned partitions have trees, and those are found faster.
+        let is_owned = self.kept.contains_key(&partition) || self.owned.contains(&partition);
+        is_owned.then(|| (partition, LeafIndex::of(partitions, key.token())))
     }
 }
 
 impl Replica {
     /// Sets the partitions that this node is a replica of.
     pub fn own(&mut self, partitions: PartitionCount, owned: BTreeSet<Partition>) {
-        self.trees.kept.retain(|partition, _| owned.contains(partition));
+        self.trees.kept.retain(|partition| owned.contains(partition));
         self.scrub.own(&owned);
         self.trees.partitions = Some(partitions);
         self.trees.owned = owned;
@@ -218,8 +239,9 @@ impl Replica {
         let dirty: Vec<(Partition, LeafIndex)> = self
             .trees
             .kept
-            .iter()
-            .flat_map(|(partition, kept)| kept.dirty.iter().map(|leaf| (*partition, *leaf)))
+            .sorted(|kept| !kept.dirty.is_empty())
+            .into_iter()
+            .flat_map(|(partition, kept)| kept.dirty.iter().map(move |leaf| (partition, *leaf)))
             .collect();
         for &(partition, leaf) in &dirty {
             // A leaf that can't be read now is tried again later.

@@ -2,11 +2,11 @@
 //! and 7). Hints are minted with the same checks and effect.
 
 use super::members::Members;
-use super::{Cause, Replica, StoreKey, Unreadable, Waiter};
+use super::{After, Cause, Replica, Unreadable, Waiter};
 use crate::object::context::Context;
 use crate::object::{Amount, ConflictRule, Content, ObjectKey, ObjectState, Sibling, Versions};
 use crate::protocol::effect::{Effect, Effects};
-use crate::protocol::message::EncodedState;
+use crate::protocol::message::{EncodedState, Manifest};
 use crate::protocol::observe::Observation;
 use crate::protocol::request::{NewValue, Precedence};
 use crate::protocol::store::ReadStore;
@@ -160,6 +160,12 @@ impl Write<'_> {
     }
 }
 
+/// Whether a write has left one plain version, which outranks all that the state had before. The new state then supersedes the
+/// previous one under either conflict rule.
+fn is_only_and_newer(state: &ObjectState, previous: Stamp) -> bool {
+    state.entries().is_empty() && matches!(state.siblings(), [only] if only.stamp > previous)
+}
+
 /// Refuses a number that would silently become the base of a counter: after a put of 5, a counter at 1 would read 6.
 fn check_not_added(
     state: &ObjectState,
@@ -218,9 +224,9 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Minted, MintError> {
-        let at = StoreKey::of(write.key);
+        let at = write.key.store_key();
         let (before, current) =
-            self.before_mint(&at, &write, store, out).map_err(MintError::Unreadable)?;
+            self.before_mint(at, &write, store, out).map_err(MintError::Unreadable)?;
         write.check_siblings(&current)?;
         let (key, partition) = (write.key, write.partition);
         let is_plain = !matches!(write.value, NewValue::Typed(_));
@@ -229,16 +235,22 @@ impl Replica {
         }
         let may_replace_lost = !self.quarantine.is_empty() && self.sole.contains(&partition);
         let floor = (may_replace_lost && !key.is_member()).then(|| Head::of(&current).floor);
+        let previous_stamp = current.entries().is_empty().then(|| current.newest_stamp());
         let mint = &mut || self.actors.mint(&partition);
         let (state, dot, context) = write.apply(current, mint, wall, &mut self.stamps)?;
         let siblings = state.siblings().len() as u32;
         out.push(Effect::Observe(Observation::Minted { key: key.clone(), dot, siblings }));
         let encoded = EncodedState::of(&state);
+        let mut manifest = Manifest::new(key, &encoded, state.count_different_values());
+        if previous_stamp.is_some_and(|stamp| is_only_and_newer(&state, stamp)) {
+            manifest.supersedes = before.known_digest();
+        }
+        let encoded = encoded.with_manifest(manifest);
         let ticket =
-            self.write_state(at, key, &before, Some((&encoded, &state)), Cause::Changed, out);
+            self.write_state(key, &before, Some(After::of(&encoded, &state)), Cause::Changed, out);
         self.commits.wait(ticket, waiter);
         if self.is_lost(key) {
-            self.release(&StoreKey::of(key), out);
+            self.release(at, out);
         }
         if floor.is_some_and(|floor| Head::of(&state).floor > floor) {
             self.drop_lost_members(key, out);

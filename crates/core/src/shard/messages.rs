@@ -95,11 +95,13 @@ impl Shard {
                 let question = Question { asker, epoch, round, key, question: *question };
                 Host::run(self, env, |strong, host| strong.on_question(question, host));
             }
-            ShardMessage::ForwardStrong { request, asked, remaining, expires, .. } => {
+            ShardMessage::ForwardStrong {
+                request, asked, remaining, expires, keeps_value, ..
+            } => {
                 let deadline = Deadline::after(env.now.instant, remaining);
                 let deadline =
                     self.senders_deadline(deadline, expires.filter(|_| asked.work != Work::Read));
-                let origin = Origin::Forwarded { node: from, request };
+                let origin = Origin::Forwarded { node: from, request, keeps_value };
                 self.on_forwarded_strong((from, request), origin, *asked, deadline, env);
             }
             ShardMessage::Exchange { request, ring, partition, round, ask } => {

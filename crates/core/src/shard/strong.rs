@@ -10,11 +10,12 @@ mod reply;
 mod request;
 mod routing;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use super::id_map::IdMap;
+use smallvec::SmallVec;
 
 use super::partition_of;
+use crate::collections::{NodeSet, Table};
 use crate::coordinator::RequestInfo;
 use crate::identity::NodeId;
 use crate::object::{Ballot, ObjectKey, WriteId};
@@ -25,7 +26,7 @@ use crate::protocol::request::{RequestError, StrongReply, StrongRequest};
 use crate::random::Random;
 use crate::ring::transfer::Epoch;
 use crate::ring::view::View;
-use crate::strong::{Acceptor, Answer, Ask, Change, Proposer, Request, Step, Work};
+use crate::strong::{self, Acceptor, Answer, Ask, Change, Proposer, Request, Step, Work};
 use crate::time::{Deadline, Instant, Now};
 use crate::token::Partition;
 use crate::turn::{Event, Turn};
@@ -45,11 +46,11 @@ pub(super) struct StrongKeys {
     acceptor: Acceptor,
     /// Questions that wait until a higher ceiling is on disk.
     raising: Option<owner::Raising>,
-    proposers: BTreeMap<RequestId, Proposing>,
-    by_key: BTreeMap<ObjectKey, RequestId>,
+    proposers: Table<RequestId, Box<Proposing>>,
+    by_key: Table<ObjectKey, RequestId>,
     /// The highest round that owners have promised to others, by partition.
     seen: BTreeMap<Partition, u64>,
-    requests: IdMap<Pending>,
+    requests: Table<RequestId, Pending>,
 }
 
 /// The proposer of a key.
@@ -95,10 +96,10 @@ impl StrongKeys {
             random,
             acceptor: Acceptor::default(),
             raising: None,
-            proposers: BTreeMap::new(),
-            by_key: BTreeMap::new(),
+            proposers: Table::default(),
+            by_key: Table::default(),
             seen: BTreeMap::new(),
-            requests: IdMap::default(),
+            requests: Table::default(),
         }
     }
 
@@ -109,7 +110,12 @@ impl StrongKeys {
 
     /// Whether a request or a proposer has this id.
     pub(super) fn owns(&self, id: RequestId) -> bool {
-        self.requests.contains(id) || self.proposers.contains_key(&id)
+        self.requests.contains_key(&id) || self.proposers.contains_key(&id)
+    }
+
+    /// Whether this is a proposer that has nothing to try again.
+    pub(super) fn is_resting(&self, id: RequestId) -> bool {
+        self.proposers.get(&id).is_some_and(|proposing| proposing.timer.is_none())
     }
 
     /// Begins a request: here, or at the owner that usually proposes for its key.
@@ -165,8 +171,7 @@ impl StrongKeys {
 
     /// The view has changed, so keys may have other owners.
     pub(super) fn on_view_changed(&mut self, host: &mut Host<'_, '_>) {
-        let proposers: Vec<RequestId> = self.proposers.keys().copied().collect();
-        for id in proposers {
+        for id in self.proposers.keys(|_| true) {
             self.renew_owners(id, host);
         }
     }
@@ -182,7 +187,7 @@ impl StrongKeys {
         result: Result<StrongReply, RequestError>,
         host: &mut Host<'_, '_>,
     ) {
-        if let Some(pending) = self.requests.remove(id) {
+        if let Some(pending) = self.requests.remove(&id) {
             pending.call.reply(result, host);
         }
     }
@@ -210,10 +215,11 @@ impl StrongKeys {
         let (epoch, owners) = voters(turn.view, key, None);
         let seen = self.seen.get(&partition).copied().unwrap_or_default();
         let seen = seen.max(turn.replica.rounds.of(partition).0);
-        let proposer = Proposer::new(turn.view.me, owners, seen);
+        let proposer = Proposer::new(turn.view.me, owners.into_vec(), seen);
+        let key = key.detached();
         self.by_key.insert(key.clone(), id);
-        let proposing = Proposing { key: key.clone(), proposer, epoch, told: None, timer: None };
-        self.proposers.insert(id, proposing);
+        let proposing = Proposing { key, proposer, epoch, told: None, timer: None };
+        self.proposers.insert(id, Box::new(proposing));
         id
     }
 
@@ -222,9 +228,7 @@ impl StrongKeys {
         if self.proposers.len() <= 2 * MAX_IDLE {
             return;
         }
-        let idle = self.proposers.iter().filter(|(_, proposing)| proposing.proposer.is_idle());
-        let idle: Vec<RequestId> = idle.map(|(id, _)| *id).take(MAX_IDLE).collect();
-        for id in idle {
+        for id in self.proposers.keys(|it| it.proposer.is_idle()).into_iter().take(MAX_IDLE) {
             if let Some(gone) = self.proposers.remove(&id) {
                 self.by_key.remove(&gone.key);
             }
@@ -242,14 +246,17 @@ impl StrongKeys {
         let Some(proposing) = self.proposers.get_mut(&id) else { return };
         let mut step = Step::default();
         act(&mut proposing.proposer, draw, host.now(), &mut step);
-        if let Some(at) = proposing.proposer.next_timer()
-            && proposing.timer.is_none_or(|timer| at < timer)
-        {
-            proposing.timer = Some(at);
-            host.turn().set_timer(at, Timer::Again(id));
+        match proposing.proposer.next_timer() {
+            Some(at) if proposing.timer.is_none_or(|timer| at < timer) => {
+                proposing.timer = Some(at);
+                host.turn().set_timer(at, Timer::Again(id));
+            }
+            Some(_) => {}
+            None => proposing.timer = None,
         }
         for (number, outcome) in step.outcomes {
-            if let Some(Pending { call, at }) = self.requests.remove(RequestId::from_bits(number)) {
+            if let Some(Pending { call, at }) = self.requests.remove(&RequestId::from_bits(number))
+            {
                 debug_assert!(matches!(at, Place::Here(_)), "a proposer of this node executes it");
                 let result = reply::result_of(outcome, majority(host.view(), &call.key));
                 call.reply(result, host);
@@ -270,8 +277,11 @@ impl StrongKeys {
         }
         let (key, epoch, me) = (proposing.key.clone(), proposing.epoch, turn.view.me);
         let round = turn.replica.rounds.of(partition_of(turn.view, &key));
-        let Ask { number, to, question } = ask;
-        for node in to {
+        let Ask { number, to, mut question } = ask;
+        if let strong::Question::Accept { state, .. } = &mut question {
+            *state = std::mem::take(state).with_manifest(&key);
+        }
+        for &node in &*to {
             let (key, question) = (key.clone(), question.clone());
             if node == me {
                 let asker = Asker { node, request, number };
@@ -339,7 +349,7 @@ impl StrongKeys {
         let is_later = epoch > proposing.epoch;
         proposing.epoch = epoch;
         self.step_proposer(id, host, |proposer, draw, now, step| {
-            proposer.owned_by(owners, draw, now, step);
+            proposer.owned_by(owners.into_vec(), draw, now, step);
             if is_later && step.asks.is_empty() {
                 proposer.begin_again(draw, now, step);
             }
@@ -347,7 +357,7 @@ impl StrongKeys {
     }
 
     fn on_deadline(&mut self, id: RequestId, host: &mut Host<'_, '_>) {
-        let Some(Pending { call, at }) = self.requests.get(id) else { return };
+        let Some(Pending { call, at }) = self.requests.get(&id) else { return };
         match at {
             &Place::Here(proposer) => self.step_proposer(proposer, host, |proposer, _, _, step| {
                 proposer.give_up(id.to_bits(), step);
@@ -367,20 +377,20 @@ impl StrongKeys {
 
 /// The sets of owners of which a majority each must agree, and the epoch by which they were chosen: those of both
 /// rings while the partition moves. These are all owners, whatever the bucket's `n`, which some nodes may not know.
-fn voters(view: &View, key: &ObjectKey, told: Option<Epoch>) -> (Epoch, Vec<BTreeSet<NodeId>>) {
+fn voters(view: &View, key: &ObjectKey, told: Option<Epoch>) -> (Epoch, SmallVec<[NodeSet; 2]>) {
     let partition = partition_of(view, key);
-    let Some(ring) = &view.ring else { return (view.epoch(partition), Vec::new()) };
+    let Some(ring) = &view.ring else { return (view.epoch(partition), SmallVec::new()) };
     let place = view.placement(ring, partition, told);
     let owners = place.rings().map(|ring| voters_among(view, &ring.table[partition.index()]));
     (place.epoch, owners.collect())
 }
 
 /// The owners that vote: all of them, or only the live ones once too few are left for a majority.
-fn voters_among(view: &View, owners: &[NodeId]) -> BTreeSet<NodeId> {
-    let living = owners.iter().filter(|owner| !view.dead.contains(owner));
-    let living: BTreeSet<NodeId> = living.copied().collect();
-    let has_majority = living.len() > owners.len() / 2 || living.is_empty();
-    if has_majority { owners.iter().copied().collect() } else { living }
+fn voters_among(view: &View, owners: &[NodeId]) -> NodeSet {
+    let is_living = |owner: &NodeId| !view.dead.contains(owner);
+    let living = owners.iter().copied().filter(is_living).count();
+    let has_majority = living > owners.len() / 2 || living == 0;
+    owners.iter().copied().filter(|owner| has_majority || is_living(owner)).collect()
 }
 
 /// How many owners have to agree.

@@ -7,10 +7,11 @@
 //! A starting shard keeps its *gate* closed until it has asked every shard of the peers that it can reach. Until then it
 //! does not vote, answer or repair. A peer that is reached later is asked then.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Shard;
+use crate::collections::NodeMap;
 use crate::identity::{BootNumber, NodeId};
 use crate::peers::probes::PROBE_INTERVAL;
 use crate::protocol::collect::CollectRound;
@@ -40,7 +41,7 @@ pub(super) struct Witness {
     /// None while they can't be read. The gate stays closed until then.
     runs: Option<Runs>,
     gate: Gate,
-    peers: BTreeMap<NodeId, PeerMarks>,
+    peers: NodeMap<PeerMarks>,
     saved_at: Instant,
 }
 
@@ -76,7 +77,7 @@ impl Witness {
             synced: Ticket::default(),
             runs: Some(Runs::default()),
             gate: Gate::Open,
-            peers: BTreeMap::new(),
+            peers: NodeMap::default(),
             saved_at: Instant::default(),
         }
     }
@@ -107,7 +108,7 @@ impl Witness {
         if mark.syncs == 0 {
             return;
         }
-        let peer = self.peers.entry(peer).or_default();
+        let peer = self.peers.get_or_default(peer);
         if mark.boot > peer.latest.boot {
             peer.earlier = peer.latest;
         } else if mark.boot < peer.latest.boot {
@@ -120,13 +121,13 @@ impl Witness {
     pub(super) fn of_other_run(&self, peer: NodeId, boot: BootNumber) -> Mark {
         let other =
             |peer: &PeerMarks| if peer.latest.boot == boot { peer.earlier } else { peer.latest };
-        self.peers.get(&peer).map(other).unwrap_or_default()
+        self.peers.get(peer).map(other).unwrap_or_default()
     }
 
     /// The mark for a message to a peer.
     pub(super) fn mark_for(&mut self, now: Instant, peer: NodeId) -> Mark {
         if self.mark.syncs > 0 {
-            let peer = self.peers.entry(peer).or_default();
+            let peer = self.peers.get_or_default(peer);
             if peer.told < self.mark {
                 (peer.told, peer.told_at) = (self.mark, Some(now));
             }
@@ -139,7 +140,7 @@ impl Witness {
         let is_overdue = |peer: &PeerMarks| {
             peer.lacks(self.mark) && peer.told_at.is_none_or(|at| now.since(at) >= PROBE_INTERVAL)
         };
-        self.peers.iter().filter(|(_, peer)| is_overdue(peer)).map(|(&node, _)| node).collect()
+        self.peers.iter().filter(|(_, peer)| is_overdue(peer)).map(|(node, _)| node).collect()
     }
 
     /// Notes a message that was sent when `written` was the newest batch. Returns whether a mark has to follow it.
@@ -158,14 +159,14 @@ impl Witness {
                 | ShardMessage::Collected { .. }
         );
         if is_part_of_write {
-            self.peers.entry(to).or_default().owed = Some(written);
+            self.peers.get_or_default(to).owed = Some(written);
         }
         is_part_of_write
     }
 
     /// Whether a peer lacks a mark that it is owed, or has shards that are still to be heard.
     pub(super) fn wants_probe(&mut self, peer: NodeId) -> bool {
-        let Some(peer) = self.peers.get_mut(&peer) else { return false };
+        let Some(peer) = self.peers.get_mut(peer) else { return false };
         let lacks_mark = peer.lacks(self.mark);
         if !lacks_mark {
             peer.owed.take_if(|owed| *owed <= self.synced);
@@ -175,11 +176,11 @@ impl Witness {
 
     /// Whether [`Self::wants_probe`] may become true without a further message.
     pub(super) fn is_pending(&self, peer: NodeId) -> bool {
-        self.peers.get(&peer).is_some_and(|peer| peer.owed.is_some() || peer.has_unheard_shards())
+        self.peers.get(peer).is_some_and(|peer| peer.owed.is_some() || peer.has_unheard_shards())
     }
 
     pub(super) fn unheard_shards(&self, peer: NodeId) -> Vec<u8> {
-        let unheard = self.peers.get(&peer).and_then(|peer| peer.unheard.as_ref());
+        let unheard = self.peers.get(peer).and_then(|peer| peer.unheard.as_ref());
         unheard.into_iter().flatten().copied().collect()
     }
 
@@ -188,7 +189,7 @@ impl Witness {
     }
 
     fn has_heard(&self, peer: NodeId) -> bool {
-        let unheard = self.peers.get(&peer).and_then(|peer| peer.unheard.as_ref());
+        let unheard = self.peers.get(peer).and_then(|peer| peer.unheard.as_ref());
         unheard.is_some_and(BTreeSet::is_empty)
     }
 }
@@ -255,7 +256,7 @@ impl Shard {
             witness.gate = Gate::Closed;
             return env.out.push(Effect::RolledBack { witness: from });
         }
-        let unheard = &mut witness.peers.entry(from).or_default().unheard;
+        let unheard = &mut witness.peers.get_or_default(from).unheard;
         let is_first = unheard.is_none();
         let unheard = unheard.get_or_insert_with(|| (0..answer.shards).collect());
         // The peer may have restarted with fewer shards.
@@ -276,7 +277,7 @@ impl Shard {
 
     pub(super) fn save_marks(&mut self, out: &mut Effects) {
         let mut batch = Batch::new();
-        for (&peer, marks) in &mut self.witness.peers {
+        for (peer, marks) in self.witness.peers.iter_mut() {
             if marks.latest > marks.saved {
                 mark::save_witnessed(&mut batch, self.config.shard, peer, marks.latest);
                 marks.saved = marks.latest;

@@ -4,12 +4,11 @@
 //! it answers. After a start, everything up to the ceiling counts as promised, for every key. So a promise costs no
 //! sync, and outlives a crash.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
-use super::{Answer, Question};
-use crate::object::{Ballot, StrongState};
+use super::{Answer, EncodedStrong, Question};
+use crate::collections::Table;
+use crate::object::Ballot;
 
 /// How far a ceiling is raised at a time. Versions jump by this much with each start, and a restore continues from the
 /// time in microseconds. A step is 4 ms, less than any start takes, so restarts can't carry versions ahead of that time.
@@ -21,7 +20,7 @@ const MOST_PROMISES: usize = 1 << 16;
 #[derive(Clone, Debug, Default)]
 pub struct Acceptor {
     /// By the object's key in the store.
-    promised: BTreeMap<Bytes, Ballot>,
+    promised: Table<Bytes, Ballot>,
     /// For keys about which nothing else is known.
     floor: Ballot,
     /// On disk.
@@ -31,9 +30,9 @@ pub struct Acceptor {
 /// What a node has of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Held {
-    pub newest: StrongState,
+    pub newest: EncodedStrong,
     /// What is on disk. An unsynced write is no part of it.
-    pub durable: StrongState,
+    pub durable: EncodedStrong,
 }
 
 /// How an owner goes on after a question.
@@ -41,7 +40,7 @@ pub struct Held {
 pub enum Verdict {
     Answer(Answer),
     /// Write this state, and answer [`Answer::Accepted`] once it is on disk.
-    Write(StrongState),
+    Write(EncodedStrong),
     /// It has the state already: answer [`Answer::Accepted`] once that is on disk.
     Await,
     /// Save this ceiling, tell the acceptor, and ask it again.
@@ -66,25 +65,24 @@ impl Acceptor {
     pub fn on(&mut self, at: &Bytes, question: &Question, held: &Held, collected: u64) -> Verdict {
         let (ballot, next) = match question {
             Question::ReadBallot if !held.durable.is_legacy() => {
-                return Verdict::Answer(Answer::At(held.durable.ballot));
+                return Verdict::Answer(Answer::At(held.durable.ballot()));
             }
             // A ballot says nothing about a legacy object.
-            Question::Read | Question::ReadBallot => {
-                let state = held.durable.clone();
-                return Verdict::Answer(Answer::Has { state, is_durable: true });
+            Question::Read | Question::ReadBallot => return has(&held.durable, true),
+            Question::Copy(state) if state.ballot() <= held.newest.ballot() => {
+                return Verdict::Ignore;
             }
-            Question::Copy(state) if state.ballot <= held.newest.ballot => return Verdict::Ignore,
-            Question::Copy(state) if state.ballot.round > self.ceiling => {
-                return Verdict::Raise(state.ballot.round + STEP);
+            Question::Copy(state) if state.ballot().round > self.ceiling => {
+                return Verdict::Raise(state.ballot().round + STEP);
             }
             Question::Copy(state) => return Verdict::Write(state.clone()),
             Question::Prepare(ballot) => (*ballot, *ballot),
-            Question::Accept { state, next } => (state.ballot, *next),
+            Question::Accept { state, next } => (state.ballot(), *next),
         };
         // What it holds counts as promised.
         let promised = self.promised.get(at).copied().unwrap_or_default();
         let floor = self.floor.max(Ballot::last_of(collected));
-        let highest = promised.max(floor).max(held.newest.ballot);
+        let highest = promised.max(floor).max(held.newest.ballot());
         if ballot < highest {
             return Verdict::Answer(Answer::Outbid(highest));
         }
@@ -93,30 +91,39 @@ impl Acceptor {
         }
         self.promise(at, promised.max(next));
         match question {
-            Question::Accept { state, .. } if ballot > held.newest.ballot => {
+            Question::Accept { state, .. } if ballot > held.newest.ballot() => {
                 Verdict::Write(state.clone())
             }
             Question::Accept { .. } => Verdict::Await,
-            _ => Verdict::Answer(Answer::Has {
-                state: held.newest.clone(),
-                is_durable: held.newest == held.durable,
-            }),
+            _ => has(&held.newest, held.newest == held.durable),
         }
     }
 
     fn promise(&mut self, at: &Bytes, ballot: Ballot) {
-        if self.promised.len() >= MOST_PROMISES && !self.promised.contains_key(at) {
-            let highest = self.promised.values().copied().max();
-            self.floor = self.floor.max(highest.unwrap_or_default());
-            self.promised.clear();
+        if let Some(promised) = self.promised.get_mut(at) {
+            *promised = ballot;
+            return;
         }
-        self.promised.insert(at.clone(), ballot);
+        if self.promised.len() >= MOST_PROMISES {
+            let forgotten = std::mem::take(&mut self.promised);
+            self.floor = self.floor.max(forgotten.max_value().copied().unwrap_or_default());
+        }
+        // A copy, since the key may share the memory of a whole message.
+        self.promised.insert(Bytes::copy_from_slice(at), ballot);
     }
+}
+
+/// An owner that can't decode its state says nothing, as if it could not be reached.
+fn has(state: &EncodedStrong, is_durable: bool) -> Verdict {
+    state
+        .decode()
+        .map_or(Verdict::Ignore, |state| Verdict::Answer(Answer::Has { state, is_durable }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::object::StrongState;
 
     const fn ballot(round: u64) -> Ballot {
         Ballot { round, draw: 1 }
@@ -124,7 +131,7 @@ mod tests {
 
     fn accept(round: u64) -> Question {
         let state = StrongState { ballot: ballot(round), ..StrongState::default() };
-        Question::Accept { state, next: ballot(round + 1) }
+        Question::Accept { state: EncodedStrong::of(&state), next: ballot(round + 1) }
     }
 
     /// After a crash or a repair, nothing else may tell what this owner has taken.
@@ -133,7 +140,7 @@ mod tests {
         let mut acceptor = Acceptor::default();
         acceptor.raised(100);
         let newest = StrongState { ballot: ballot(5), ..StrongState::default() };
-        let held = Held { newest, ..Held::default() };
+        let held = Held { newest: EncodedStrong::of(&newest), ..Held::default() };
         let key = Bytes::from_static(b"k");
         for late in [Question::Prepare(ballot(4)), accept(4)] {
             let verdict = acceptor.on(&key, &late, &held, 0);

@@ -5,11 +5,12 @@
 
 mod reading;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::write::{Applied, Refusal, Write};
-use super::{Answer, Question};
+use super::{Answer, EncodedStrong, Question};
+use crate::collections::NodeSet;
 use crate::identity::NodeId;
 use crate::object::{Ballot, Content, Remembered, StrongState};
 use crate::time::{Deadline, Instant, Now};
@@ -74,7 +75,7 @@ pub enum Outcome {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ask {
     pub number: u64,
-    pub to: BTreeSet<NodeId>,
+    pub to: NodeSet,
     pub question: Question,
 }
 
@@ -90,7 +91,7 @@ pub struct Step {
 pub struct Proposer {
     me: NodeId,
     /// A majority of each set must answer. While the key's partition moves, there are two.
-    owners: Vec<BTreeSet<NodeId>>,
+    owners: Vec<NodeSet>,
     /// The highest round that was seen.
     seen: u64,
     /// The ballot that a majority has promised for the next write, and the state that it follows.
@@ -114,7 +115,7 @@ struct Writing {
     again: Instant,
     ballot: Ballot,
     requests: Vec<Request>,
-    outbid_by: BTreeSet<NodeId>,
+    outbid_by: NodeSet,
     tries: u32,
     phase: Phase,
 }
@@ -127,7 +128,7 @@ enum Phase {
         state: StrongState,
         next: Ballot,
         outcomes: Vec<Outcome>,
-        by: BTreeSet<NodeId>,
+        by: NodeSet,
     },
     /// Waits before the next attempt.
     Resting,
@@ -141,7 +142,7 @@ fn attempt_ends(now: Now) -> Instant {
 
 impl Proposer {
     /// The proposer at node `me`. All rounds up to `seen` were promised to somebody.
-    pub fn new(me: NodeId, owners: Vec<BTreeSet<NodeId>>, seen: u64) -> Self {
+    pub fn new(me: NodeId, owners: Vec<NodeSet>, seen: u64) -> Self {
         Self {
             me,
             owners,
@@ -191,7 +192,7 @@ impl Proposer {
 
     /// Whether a write would be refused if nobody else has written since this node did.
     fn would_refuse(&self, write: &Write, now: Now) -> bool {
-        self.next.as_ref().is_some_and(|(_, base)| {
+        self.next.as_ref().filter(|_| write.may_be_refused()).is_some_and(|(_, base)| {
             let applied = write.apply(&mut base.clone(), 0, now.wall);
             !base.has_expired(now.wall) && matches!(applied, Applied::Refused(_))
         })
@@ -227,13 +228,7 @@ impl Proposer {
     }
 
     /// Other nodes own the key now. What the earlier ones have promised is void.
-    pub fn owned_by(
-        &mut self,
-        owners: Vec<BTreeSet<NodeId>>,
-        draw: u64,
-        now: Now,
-        step: &mut Step,
-    ) {
+    pub fn owned_by(&mut self, owners: Vec<NodeSet>, draw: u64, now: Now, step: &mut Step) {
         if self.owners != owners {
             self.owners = owners;
             self.next = None;
@@ -299,14 +294,17 @@ impl Proposer {
         }
     }
 
-    fn ask(&mut self, to: BTreeSet<NodeId>, question: Question, step: &mut Step) -> u64 {
+    fn ask(&mut self, to: NodeSet, question: Question, step: &mut Step) -> u64 {
         self.questions += 1;
         step.asks.push(Ask { number: self.questions, to, question });
         self.questions
     }
 
-    fn all_owners(&self) -> BTreeSet<NodeId> {
-        self.owners.iter().flatten().copied().collect()
+    fn all_owners(&self) -> NodeSet {
+        match &self.owners[..] {
+            [settled] => settled.clone(),
+            moving => moving.iter().flat_map(|owners| owners.iter().copied()).collect(),
+        }
     }
 
     fn prepare(
@@ -337,22 +335,21 @@ impl Proposer {
         now: Now,
     ) {
         let (until, again) = (attempt_ends(now), now.instant.after(PATIENCE));
-        let outbid_by = BTreeSet::new();
+        let outbid_by = NodeSet::default();
         let writing = Writing { ask, until, again, ballot, requests, outbid_by, tries, phase };
         self.writing = Some(writing);
     }
 
     /// Whether a majority of each set of owners is among these nodes.
     fn is_majority(&self, has: impl Fn(&NodeId) -> bool) -> bool {
-        let counts = |owners: &BTreeSet<NodeId>| {
-            owners.iter().filter(|owner| has(owner)).count() > owners.len() / 2
-        };
+        let counts =
+            |owners: &NodeSet| owners.iter().filter(|owner| has(owner)).count() > owners.len() / 2;
         self.owners.iter().all(counts)
     }
 
     /// Whether all owners are among these nodes.
     fn is_everyone(&self, has: impl Fn(&NodeId) -> bool) -> bool {
-        self.owners.iter().flatten().all(has)
+        self.owners.iter().all(|owners| owners.iter().all(&has))
     }
 
     fn write_answer(&mut self, from: NodeId, answer: Answer, draw: u64, now: Now, step: &mut Step) {
@@ -471,9 +468,9 @@ impl Proposer {
         state.ballot = ballot;
         self.seen = self.seen.max(ballot.round).max(state.version) + 1;
         let next = Ballot { round: self.seen, draw: ballot.draw };
-        let question = Question::Accept { state: state.clone(), next };
+        let question = Question::Accept { state: EncodedStrong::of(&state), next };
         let ask = self.ask(self.all_owners(), question, step);
-        let by = BTreeSet::new();
+        let by = NodeSet::default();
         let phase = Phase::Accepting { state, next, outcomes, by };
         self.begin_writing(ask, ballot, (requests, tries), phase, now);
     }

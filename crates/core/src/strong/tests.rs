@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::*;
+use crate::collections::NodeSet;
 use crate::identity::NodeId;
 use crate::object::WriteId;
 use crate::random::Random;
@@ -72,7 +73,7 @@ struct World {
     broken: Broken,
     now: u64,
     nodes: BTreeMap<NodeId, Node>,
-    owners: BTreeSet<NodeId>,
+    owners: NodeSet,
     flying: Vec<(NodeId, NodeId, Message)>,
     loss: u32,
     clients: BTreeMap<u64, Client>,
@@ -87,8 +88,7 @@ impl World {
         let mut bytes = [0; 32];
         bytes[..8].copy_from_slice(&seed.to_le_bytes());
         let mut random = Random::from_seed(bytes);
-        let owners: BTreeSet<NodeId> =
-            (1..=[3, 3, 5][random.below(3) as usize]).map(NodeId::new).collect();
+        let owners: NodeSet = (1..=[3, 3, 5][random.below(3) as usize]).map(NodeId::new).collect();
         let node = |id: NodeId, random: &mut Random| Node {
             is_up: true,
             acceptor: Acceptor::default(),
@@ -150,7 +150,7 @@ impl World {
         for Ask { number, to, question } in step.asks {
             let number = number | boot;
             let asked =
-                to.into_iter().map(|to| (id, to, Message::Question(number, question.clone())));
+                to.iter().copied().map(|to| (id, to, Message::Question(number, question.clone())));
             self.flying.extend(asked);
         }
         for (request, outcome) in step.outcomes {
@@ -445,7 +445,7 @@ fn each_broken_rule_is_found() {
 fn a_new_version_is_above_the_one_that_it_replaces() {
     let me = NodeId::new(1);
     let now = Now { instant: Instant::from_micros(1), wall: WallTime::from_millis(1000) };
-    let mut proposer = Proposer::new(me, vec![BTreeSet::from([me])], 0);
+    let mut proposer = Proposer::new(me, vec![NodeSet::from_iter([me])], 0);
     let write = Write {
         id: WriteId(1 << 64),
         is_named: false,

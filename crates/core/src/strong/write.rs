@@ -151,6 +151,15 @@ impl Write {
         Self { id, is_named: false, asked: now, may_be_done: false, condition, fence: None, change }
     }
 
+    /// False for the first attempt of a put or a delete without conditions.
+    pub(super) fn may_be_refused(&self) -> bool {
+        !matches!(self.change, Change::Put(_) | Change::Delete)
+            || self.condition != Condition::None
+            || self.fence.is_some()
+            || self.is_named
+            || self.may_be_done
+    }
+
     /// The content that this write would leave.
     pub fn preview(&self, state: &StrongState, now: WallTime) -> Result<Content, Refusal> {
         self.result(state, now).map(|(content, ..)| content)

@@ -34,7 +34,7 @@ proptest! {
     fn entries_are_sorted_and_never_zero(a in vector()) {
         prop_assert!(a.entries().is_sorted_by(|x, y| x.0 < y.0));
         prop_assert!(a.entries().iter().all(|entry| entry.1 > 0));
-        prop_assert_eq!(VersionVector::from_sorted(a.entries().to_vec()), a);
+        prop_assert_eq!(VersionVector::from_sorted(a.entries().into()), a);
     }
 }
 

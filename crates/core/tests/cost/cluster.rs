@@ -202,8 +202,14 @@ impl<W: Watch> Cluster<W> {
     }
 
     /// A client's get through this node, and all that comes of it.
-    pub(crate) fn get(&mut self, coordinator: u64, key: &ObjectKey) -> GetReply {
-        let operation = Operation::Get { key: key.clone(), quorum: QuorumOptions::default() };
+    pub(crate) fn get(
+        &mut self,
+        coordinator: u64,
+        key: &ObjectKey,
+        with_context: bool,
+    ) -> GetReply {
+        let operation =
+            Operation::Get { key: key.clone(), quorum: QuorumOptions::default(), with_context };
         match self.request(coordinator, operation) {
             Done::Got(reply) => *reply,
             other => panic!("a get was answered with {other:?}"),
@@ -227,7 +233,10 @@ impl<W: Watch> Cluster<W> {
         loop {
             while let Some((from, to, bytes)) = self.on_their_way.pop_front() {
                 let mut message = None;
-                self.watch.codec(|| message = proto::decode_shard(bytes).ok());
+                self.watch.codec(|| {
+                    proto::decode_shard_frame(bytes, |decoded| message = Some(decoded))
+                        .expect("it was encoded here")
+                });
                 let message = message.expect("what an encoder wrote");
                 self.step(to, Input::Peer { from, message });
             }

@@ -110,14 +110,18 @@ const GET: Bounds = Bounds {
     // State and digest come from the object caches: a look-up means that they are not asked, or
     // forget too early.
     look_ups: 0,
-    // The deadline, and when to ask the third replica.
-    timers: 2,
+    // When to ask the third replica. The deadline gets a timer only after that.
+    timers: 1,
     // Of all that has a part in it; a put says what an allocation is worth. Two are of the copy that
     // the cache gives out, in place of a look-up.
     step_allocations_at_most: 15,
     // The question's key, and the frame whose bytes it shares.
     codec_allocations_at_most: 2,
 };
+
+/// A get of a client that will not write back.
+const GET_WITHOUT_CONTEXT: Bounds =
+    Bounds { step_allocations_at_most: GET.step_allocations_at_most - 1, ..GET };
 
 /// A get at a node that is no replica.
 const GET_ELSEWHERE: Bounds = Bounds {
@@ -207,9 +211,14 @@ impl Stored {
 
     /// What it costs to get each object; it is what was put last.
     fn gets(&mut self, value: impl Fn(usize) -> Bytes) -> Vec<Counts> {
+        self.gets_with(true, value)
+    }
+
+    fn gets_with(&mut self, context: bool, value: impl Fn(usize) -> Bytes) -> Vec<Counts> {
         let Self { cluster, coordinator, objects } = self;
         let get = |(number, (key, _)): (usize, &(ObjectKey, SealedContext))| {
-            let reply = cluster.get(*coordinator, key);
+            let reply = cluster.get(*coordinator, key, context);
+            assert_eq!(reply.context.is_some(), context);
             let [sibling] = reply.state.siblings() else { panic!("one value: {reply:?}") };
             let found = sibling.live(stator_core::time::WallTime::default());
             assert_eq!(found.map(|value| &value.bytes), Some(&value(number)));
@@ -231,6 +240,12 @@ fn a_put_where_the_last_write_wins_needs_no_context_to_read_nothing() {
     let mut stored = Stored::at_replica(LAST_WRITE_WINS);
     LAST_WRITE.hold("LAST_WRITE in requests.rs", &stored.puts(|_| None));
     GET.hold("GET in requests.rs", &stored.gets(|number| value(OBJECTS + number)));
+}
+
+#[test]
+fn a_get_seals_no_context_unless_it_is_requested() {
+    let counts = Stored::at_replica(LAST_WRITE_WINS).gets_with(false, value);
+    GET_WITHOUT_CONTEXT.hold("GET_WITHOUT_CONTEXT in requests.rs", &counts);
 }
 
 #[test]

@@ -9,8 +9,10 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use bytes::{Buf, BytesMut};
+use stator_wire::frame::FrameError;
 use stator_wire::frame::queue::{FrameQueue, LARGE, clear};
 use stator_wire::hello::{Lane, has_pieces};
+use stator_wire::proto::ShardEncoder;
 use stator_wire::transport::Sealer;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
@@ -55,8 +57,7 @@ pub(crate) struct Outbound {
 #[derive(Debug)]
 struct Connection {
     stream: Arc<TcpStream>,
-    /// The version that both sides have agreed on.
-    protocol: u32,
+    encoder: ShardEncoder,
     sealer: Sealer,
     /// Frames not yet encrypted.
     queue: FrameQueue,
@@ -73,17 +74,21 @@ impl Outbound {
         Self { connection: Mutex::default(), unfinished: Notify::new(), limit, keeps_order }
     }
 
-    /// Queues a frame; `encode` appends its payload for a version of the protocol.
-    pub(crate) fn push(&self, encode: impl FnOnce(u32, &mut BytesMut)) -> Result<(), NotQueued> {
+    /// Queues a message by calling `push`, and returns how many bytes that has added.
+    pub(crate) fn push(
+        &self,
+        push: impl FnOnce(&mut FrameQueue, &mut ShardEncoder) -> Result<(), FrameError>,
+    ) -> Result<usize, NotQueued> {
         let mut connection = lock(&self.connection);
         let Some(connection) = connection.as_mut().filter(|it| it.broken.is_none()) else {
             return Err(NotQueued::NotConnected);
         };
-        if connection.queue.len() + connection.sealed.len() >= self.limit {
+        let before = connection.queue.len();
+        if before + connection.sealed.len() >= self.limit {
             return Err(NotQueued::Full);
         }
-        let protocol = connection.protocol;
-        connection.queue.push(|out| encode(protocol, out)).map_err(|_| NotQueued::TooLong)
+        push(&mut connection.queue, &mut connection.encoder).map_err(|_| NotQueued::TooLong)?;
+        Ok(connection.queue.len() - before)
     }
 
     /// Encrypts the queued frames and writes as much as the socket takes at once, up to [`AT_ONCE`].
@@ -108,7 +113,8 @@ impl Outbound {
         let proof = sealer.seal(&[], &mut sealed);
         let broken = proof.err().map(io::Error::other);
         let queue = FrameQueue::new(has_pieces(protocol) && !self.keeps_order);
-        let mut connection = Connection { stream, protocol, sealer, queue, sealed, broken };
+        let encoder = ShardEncoder::new(protocol);
+        let mut connection = Connection { stream, encoder, sealer, queue, sealed, broken };
         connection.write();
         *lock(&self.connection) = Some(connection);
         self.unfinished.notify_one();

@@ -22,6 +22,7 @@ pub(crate) fn me(node: NodeId, secret: &[u8]) -> Me {
         clock: Clock::start(),
         cluster: OnceLock::new(),
         view: ArcSwap::from_pointee(View::alone(node)),
+        is_restricted: false.into(),
         apart: Apart::default(),
         failure: Failure::none(),
         watchdog: Watchdog::new(2),

@@ -227,7 +227,7 @@ impl Actor {
 
     async fn publish(&mut self, view: Arc<View>, addresses: &Arc<BTreeMap<NodeId, String>>) {
         self.setup.me.clock.share(view.clock);
-        self.setup.me.view.store(Arc::clone(&view));
+        self.setup.me.publish(Arc::clone(&view));
         self.peers.publish(addresses);
         self.setup.pubsub_peers.set_addresses(addresses);
         self.peers.send_away(&view);

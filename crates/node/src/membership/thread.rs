@@ -45,18 +45,19 @@ pub(crate) fn spawn(setup: Setup) -> io::Result<JoinHandle<()>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     std::thread::Builder::new().name("stator-members".to_owned()).spawn(move || {
         let tasks = tokio::task::LocalSet::new();
-        let me = Arc::clone(&setup.me);
+        let (me, shards) = (Arc::clone(&setup.me), Arc::clone(&setup.shards));
         let _guard = me.failure.guard();
         runtime.block_on(tasks.run_until(async move {
             let machine =
                 Membership::new(setup.config.clone(), setup.restored.clone(), setup.random.clone());
             tokio::select! {
-                biased;
-                () = me.shutdown.begun() => {}
-                _ = me.failure.wait() => {}
-                () = me.watchdog.run() => {}
-                () = Actor::new(setup, machine).run() => {}
-            }
+                            biased;
+                            () = me.shutdown.begun() => {}
+                            _ = me.failure.wait() => shards.close_calls(),
+                            () = me.watchdog.run() => {}
+            () = shards.expire_calls() => {}
+                            () = Actor::new(setup, machine).run() => {}
+                        }
         }));
     })
 }

@@ -372,6 +372,7 @@ impl Parts {
             clock: self.clock,
             cluster,
             view: ArcSwap::from_pointee(View::alone(identity.node)),
+            is_restricted: false.into(),
             failure: Failure::none(),
             watchdog: Watchdog::new(config.shards),
             shutdown: Shutdown::new(),

@@ -5,20 +5,19 @@
 //! to a peer that isn't connected, it gets that back as an input of the same turn.
 
 use std::collections::{HashMap, VecDeque};
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use foldhash::fast::RandomState;
 use stator_core::protocol::effect::{Effect, Effects, Input, Scan, Ticket, Timer};
 use stator_core::protocol::message::ShardMessage;
 use stator_core::protocol::query::{Answer, Query, QueryId};
-use stator_core::protocol::request::{ClientReply, ClientRequest, ClientRequestId, RequestError};
+use stator_core::protocol::request::{ClientRequest, RequestError};
 use stator_core::protocol::store::{Batch, NextPage};
 use stator_core::shard::Shard;
 use stator_core::time::{Instant, Now};
 use stator_wire::hello::Lane;
-use stator_wire::proto;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -30,8 +29,8 @@ use super::traffic::Traffic;
 use super::unsynced::Unsynced;
 use crate::disk::DiskGauge;
 use crate::inbox::Inbox;
-use crate::links::{LinkEvent, Links};
-use crate::mail::{ClientCall, ShardEvent, ShardMail, Stages};
+use crate::links::{LinkEvent, Links, NotQueued};
+use crate::mail::{ShardEvent, ShardMail};
 use crate::store_writer::Job;
 use crate::trace::ShardTracer;
 use stator_core::identity::NodeId;
@@ -42,6 +41,8 @@ const INBOX: usize = 4096;
 const PER_TURN: usize = 1024;
 /// After this time a turn takes no more calls. Otherwise a thousand reads would load their values before the first is sent.
 const MAX_TURN: Duration = Duration::from_millis(5);
+/// How many calls a turn takes between two looks at the clock.
+const MAX_BATCH: usize = 8;
 /// With this many bytes of all shards on their way to the disk, nothing more is read from peers.
 const UNSYNCED_LIMIT: usize = 128 * 1024 * 1024;
 /// How long a stopping shard lets puts finish that peers have forwarded to it.
@@ -50,12 +51,6 @@ const LAST_REQUESTS: Duration = Duration::from_secs(3);
 const LOOKS_EVERY: Duration = Duration::from_millis(5);
 /// How long a stopping shard waits for the disk.
 const LAST_SYNC: Duration = Duration::from_secs(5);
-
-/// A client request that waits for its reply.
-struct Waits {
-    reply: oneshot::Sender<(ClientReply, Stages)>,
-    taken: Instant,
-}
 
 /// The shard's one long task.
 pub(super) struct CoreLoop {
@@ -73,20 +68,28 @@ pub(super) struct CoreLoop {
     /// This turn's batches, and the ticket of the last.
     batches: Vec<Batch>,
     ticket: Ticket,
-    waiting: HashMap<ClientRequestId, Waits, RandomState>,
-    next_client: u64,
+    /// An empty list for the next batch of client requests.
+    requests: Vec<ClientRequest>,
+    last_query: u64,
     effects: Effects,
     /// Bytes that background work has sent.
     traffic: Traffic,
     tracer: ShardTracer,
     queries: HashMap<QueryId, oneshot::Sender<Answer>>,
-    /// Inputs to step next: new requests, and what this turn itself has produced.
+    /// Inputs to step next: events from other threads, and those that this turn itself has produced.
     pending: VecDeque<Input>,
     /// Whether requests with default settings could ever be carried out.
     has_served: bool,
     /// Whether the node is stopping: puts forwarded by peers are refused, so that the peers try other
     /// replicas.
     is_leaving: bool,
+}
+
+/// Shared by all steps of a turn.
+struct Turn {
+    now: Now,
+    /// Empty between steps.
+    effects: Effects,
 }
 
 impl CoreLoop {
@@ -117,8 +120,8 @@ impl CoreLoop {
             unsynced: Unsynced::default(),
             batches: Vec::new(),
             ticket: Ticket::default(),
-            waiting: HashMap::default(),
-            next_client: 0,
+            requests: Vec::new(),
+            last_query: 0,
             effects: Effects::new(),
             traffic: Traffic::default(),
             tracer,
@@ -132,10 +135,17 @@ impl CoreLoop {
     /// Takes turns until the node stops or fails.
     pub(super) async fn run(mut self) {
         let me = Arc::clone(&self.setup.me);
+        // A task of its own, so that a turn need not poll both signals.
+        let has_failed = tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                _ = me.failure.wait() => true,
+                () = me.shutdown.begun() => false,
+            }
+        });
         tokio::select! {
             biased;
-            _ = me.failure.wait() => return,
-            () = me.shutdown.begun() => {}
+            has_failed = has_failed => if has_failed.unwrap_or(true) { return },
             () = self.take_turns() => {}
         }
         self.leave().await;
@@ -196,11 +206,9 @@ impl CoreLoop {
         let next = next.map(|at| self.setup.me.clock.wake_at(at));
         tokio::select! {
             biased;
+            () = poll_fn(|context| self.mail.calls.poll_queued(context)) => {}
             () = self.inbox.pushed() => {}
             Some(event) = self.mail.events.recv() => self.take_event(event),
-            Some(call) = self.mail.calls.recv() => {
-                self.take_call(call);
-            }
             () = self.alarm.rings(next) => {}
         }
     }
@@ -211,44 +219,55 @@ impl CoreLoop {
     }
 
     fn take_inputs(&mut self) {
-        for _ in 0..PER_TURN {
+        for _ in 0..self.mail.events.len().min(PER_TURN) {
             let Ok(event) = self.mail.events.try_recv() else { break };
             self.take_event(event);
         }
         // Read after all messages of this turn have arrived, so that a deadline is never judged by an earlier time.
-        let now = self.setup.me.clock.now();
-        self.step_returned(now);
+        let turn = &mut Turn {
+            now: self.setup.me.clock.now(),
+            effects: std::mem::take(&mut self.effects),
+        };
+        self.step_returned(turn);
         let mut arrived = self.inbox.replace(std::mem::take(&mut self.spare));
         while let Some(input) = arrived.pop_front() {
-            self.step(now, input);
+            self.step(turn, input);
         }
         self.spare = arrived;
-        for _ in 0..PER_TURN {
-            let Ok(call) = self.mail.calls.try_recv() else { break };
-            let taken = self.take_call(call);
-            self.step_returned(now);
-            if taken.is_some_and(|taken| taken.since(now.instant) > MAX_TURN) {
-                break;
-            }
-        }
-        self.step_timers(now);
+        self.step_requests(turn);
+        self.step_timers(turn);
+        self.effects = std::mem::take(&mut turn.effects);
         self.flush();
     }
 
-    fn step_timers(&mut self, now: Now) {
-        while let Some(timer) = self.timers.pop_due(now.instant) {
-            if timer == Timer::Tick {
-                self.look_at_the_disk(now);
+    fn step_requests(&mut self, turn: &mut Turn) {
+        let mut batch = std::mem::take(&mut self.requests);
+        for _ in 0..PER_TURN / MAX_BATCH {
+            let has_more = self.mail.calls.take(MAX_BATCH, turn.now.instant, &mut batch);
+            for request in batch.drain(..) {
+                self.step(turn, Input::Client(request));
             }
-            self.step(now, Input::Timer(timer));
+            if !has_more || self.setup.me.clock.instant().since(turn.now.instant) > MAX_TURN {
+                break;
+            }
+        }
+        self.requests = batch;
+    }
+
+    fn step_timers(&mut self, turn: &mut Turn) {
+        while let Some(timer) = self.timers.pop_due(turn.now.instant) {
+            if timer == Timer::Tick {
+                self.look_at_the_disk(turn);
+            }
+            self.step(turn, Input::Timer(timer));
         }
         if self.setup.disk.as_ref().is_some_and(DiskGauge::is_due) {
-            self.look_at_the_disk(now);
+            self.look_at_the_disk(turn);
         }
     }
 
     /// A failed read must stop the node even while nothing is being written.
-    fn look_at_the_disk(&mut self, now: Now) {
+    fn look_at_the_disk(&mut self, turn: &mut Turn) {
         let store = &*self.setup.parts.store;
         if let Err(error) = store.health() {
             self.setup.me.failure.store_failed(&error);
@@ -259,22 +278,24 @@ impl CoreLoop {
             self.setup.counters.set_disk_space(space);
         }
         if let Some(room) = changed {
-            self.step(now, Input::Disk(room));
+            self.step(turn, Input::Disk(room));
         }
     }
 
-    fn step_returned(&mut self, now: Now) {
+    fn step_returned(&mut self, turn: &mut Turn) {
         while let Some(input) = self.pending.pop_front() {
-            self.step_one(now, input);
+            self.step_one(turn, input);
         }
     }
 
-    fn step(&mut self, now: Now, input: Input) {
-        self.step_one(now, input);
-        self.step_returned(now);
+    fn step(&mut self, turn: &mut Turn, input: Input) {
+        self.step_one(turn, input);
+        if !self.pending.is_empty() {
+            self.step_returned(turn);
+        }
     }
 
-    fn step_one(&mut self, now: Now, input: Input) {
+    fn step_one(&mut self, turn: &mut Turn, input: Input) {
         if self.is_leaving
             && let Input::Peer { from, message: ShardMessage::ForwardPut { request, .. } } = input
         {
@@ -285,7 +306,7 @@ impl CoreLoop {
             self.unsynced.synced(ticket);
         }
         if input.is_for_a_client() {
-            self.setup.counters.serves(now.instant);
+            self.setup.counters.serves(turn.now.instant);
         }
         self.tracer.takes(&input);
         let may_serve_now = !self.has_served
@@ -298,12 +319,10 @@ impl CoreLoop {
                     | Input::Timer(Timer::Tick | Timer::Probe)
                     | Input::Peer { message: ShardMessage::ProbeAnswered { .. }, .. }
             );
-        let mut effects = std::mem::take(&mut self.effects);
-        self.core.step(now, input, &self.setup.parts.store, &mut effects);
-        for effect in effects.drain() {
+        self.core.step(turn.now, input, &self.setup.parts.store, &mut turn.effects);
+        for effect in turn.effects.drain() {
             self.apply(effect);
         }
-        self.effects = effects;
         if may_serve_now && self.core.serves() {
             self.has_served = true;
             self.mail.has_served.store(true, Ordering::Release);
@@ -334,37 +353,20 @@ impl CoreLoop {
             let (messages, links) = (self.inbox.len(), self.links.connected());
             self.setup.counters.waiting(messages, self.unsynced.bytes(), links);
         }
-        self.next_client += 1;
-        let id = QueryId(self.next_client);
+        self.last_query += 1;
+        let id = QueryId(self.last_query);
         self.queries.insert(id, reply);
         self.pending.push_back(Input::Query { id, query });
     }
 
-    /// Returns when the call was taken; none if its client has gone.
-    fn take_call(&mut self, call: ClientCall) -> Option<Instant> {
-        if call.reply.is_closed() {
-            return None;
-        }
-        self.next_client += 1;
-        let id = ClientRequestId(self.next_client);
-        let taken = self.setup.me.clock.instant();
-        self.waiting.insert(id, Waits { reply: call.reply, taken });
-        let (operation, deadline) = (call.operation, call.deadline);
-        self.pending.push_back(Input::Client(ClientRequest { id, operation, deadline }));
-        Some(taken)
-    }
-
+    #[inline]
     fn apply(&mut self, effect: Effect) {
         let membership = &self.setup.parts.membership;
         match effect {
             Effect::Send { to, message } => self.send(to, message),
             Effect::Reply { request, reply } => {
                 let trace = self.tracer.replies(request, &reply);
-                if let Some(Waits { reply: waits, taken }) = self.waiting.remove(&request) {
-                    let stages = Stages { taken, answered: self.setup.me.clock.instant(), trace };
-                    // The client may have gone; its request was carried out all the same.
-                    let _ = waits.send((reply, stages));
-                }
+                self.mail.calls.reply(request, reply, trace);
             }
             Effect::Write { batch, ticket } => {
                 let bytes = self.unsynced.add(ticket, &batch);
@@ -378,21 +380,11 @@ impl CoreLoop {
             Effect::ReadAhead { scan, page } => self.read_ahead(scan, page),
             Effect::SetTimer { at, timer } => self.set_timer(at, timer),
             Effect::Suspect(peer) => membership.suspect(peer),
-            Effect::RolledBack { witness } => {
-                self.setup.me.failure.rolled_back(&self.setup.me.name_of(witness));
-            }
+            Effect::RolledBack { witness } => self.rolled_back(witness),
             Effect::NewerRing { at, version } => membership.newer_ring(at, version),
             Effect::BucketCreated(bucket) => membership.bucket_created(bucket),
             Effect::Moved(progress) => membership.shard_moved(self.setup.index.0, progress),
-            Effect::Answered { id, mut answer } => {
-                if let Answer::Status(status) = &mut answer {
-                    self.traffic.tell(&mut status.upkeep);
-                }
-                if let Some(reply) = self.queries.remove(&id) {
-                    // The caller may have gone.
-                    let _ = reply.send(answer);
-                }
-            }
+            Effect::Answered { id, answer } => self.answer(id, answer),
             Effect::Observe(observation) => {
                 let setup = &self.setup;
                 setup.counters.observe(&observation, |node| setup.me.name_of(node));
@@ -400,6 +392,23 @@ impl CoreLoop {
         }
     }
 
+    #[cold]
+    fn rolled_back(&self, witness: NodeId) {
+        self.setup.me.failure.rolled_back(&self.setup.me.name_of(witness));
+    }
+
+    #[cold]
+    fn answer(&mut self, id: QueryId, mut answer: Answer) {
+        if let Answer::Status(status) = &mut answer {
+            self.traffic.tell(&mut status.upkeep);
+        }
+        if let Some(reply) = self.queries.remove(&id) {
+            // The caller may have gone.
+            let _ = reply.send(answer);
+        }
+    }
+
+    #[cold]
     fn read_ahead(&self, scan: Scan, page: Box<NextPage>) {
         let (store, inbox) = (Arc::clone(&self.setup.parts.store), Arc::clone(&self.inbox));
         let read = tokio::task::spawn_blocking(move || page.read_ahead(&store));
@@ -418,25 +427,25 @@ impl CoreLoop {
     /// Queues a message. A message that can't be queued returns at once as [`Input::NotSent`].
     fn send(&mut self, to: NodeId, message: ShardMessage) {
         self.tracer.sends(to, &message);
-        let mut bytes = 0;
-        let queued = self.links.send_by_protocol(to, |protocol, out| {
-            let before = out.len();
-            proto::encode_shard_for(protocol, &message, out);
-            bytes = out.len() - before;
-        });
-        if let Err(reason) = queued {
-            self.setup.counters.not_sent();
-            tracing::trace!(peer = %self.setup.me.name_of(to), ?reason, "a message was not sent");
-            self.pending.push_back(Input::NotSent { to, message });
-        } else {
-            self.traffic.sent(&message, bytes);
+        match self.links.send_shard(to, &message) {
+            Ok(bytes) => self.traffic.sent(&message, bytes),
+            Err(reason) => self.not_sent(to, message, reason),
         }
     }
 
+    #[cold]
+    fn not_sent(&mut self, to: NodeId, message: ShardMessage, reason: NotQueued) {
+        self.setup.counters.not_sent();
+        tracing::trace!(peer = %self.setup.me.name_of(to), ?reason, "a message was not sent");
+        self.pending.push_back(Input::NotSent { to, message });
+    }
+
     fn flush(&mut self) {
+        self.mail.calls.flush(|| self.setup.me.clock.now());
         self.links.flush();
         if !self.batches.is_empty() {
-            let batches = std::mem::take(&mut self.batches);
+            let room = Vec::with_capacity(self.batches.len().clamp(8, 256));
+            let batches = std::mem::replace(&mut self.batches, room);
             let waits = Some((self.setup.index, self.ticket));
             self.setup.parts.writes.push(Job { waits, batches });
         }

@@ -1,13 +1,14 @@
 //! Reads a peer's connection to a shard: decodes frames into messages and passes each to the shard that
 //! it is for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::iter::{from_fn, once};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use stator_core::identity::NodeId;
 use stator_core::protocol::effect::Input;
+use stator_core::protocol::message::ShardMessage;
 use stator_wire::{WireError, proto};
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::OwnedSemaphorePermit;
@@ -105,7 +106,7 @@ pub(super) struct Reader {
 
 impl Reader {
     async fn run(self, from: NodeId, mut incoming: Incoming, _permit: OwnedSemaphorePermit) {
-        let (mut own, mut others) = (Vec::new(), Vec::new());
+        let (mut own, mut others) = (VecDeque::new(), Vec::new());
         loop {
             self.inbox.room().await;
             let first = match incoming.next_frame().await {
@@ -136,26 +137,27 @@ impl Reader {
         &self,
         from: NodeId,
         frames: impl Iterator<Item = Bytes>,
-        own: &mut Vec<Input>,
+        own: &mut VecDeque<Input>,
         others: &mut Vec<(ShardIndex, Box<Input>)>,
     ) -> Result<(), WireError> {
         let view = self.me.view.load();
-        for frame in frames {
-            let message = match proto::decode_shard(frame) {
-                Err(error) if error.is_from_newer_version() => {
-                    tracing::debug!(peer = %self.me.name_of(from), %error, "ignoring a message");
-                    continue;
-                }
-                decoded => decoded?,
-            };
+        let sort = |message: ShardMessage, own: &mut VecDeque<Input>, others: &mut Vec<_>| {
             match home(message.route(), view.ring.as_deref(), self.me.shards) {
                 Home::Shard(shard) if shard != self.shard => {
                     others.push((shard, Box::new(Input::Peer { from, message })));
                 }
-                Home::Shard(_) | Home::Any => own.push(Input::Peer { from, message }),
+                Home::Shard(_) | Home::Any => own.push_back(Input::Peer { from, message }),
                 Home::Nowhere => {
                     tracing::debug!(peer = %self.me.name_of(from), "an answer is for an unknown shard");
                 }
+            }
+        };
+        for frame in frames {
+            match proto::decode_shard_frame(frame, |message| sort(message, own, others)) {
+                Err(error) if error.is_from_newer_version() => {
+                    tracing::debug!(peer = %self.me.name_of(from), %error, "ignoring a message");
+                }
+                decoded => decoded?,
             }
         }
         Ok(())

@@ -1,5 +1,3 @@
-use std::time::Duration;
-
 use stator_core::hints::HintLimits;
 use stator_core::identity::NodeId;
 use stator_core::membership::facts::Addresses;

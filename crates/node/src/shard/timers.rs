@@ -25,11 +25,9 @@ pub(super) struct Timers {
 
 impl Timers {
     pub(super) fn set(&mut self, at: Instant, timer: Timer) {
-        // Append to the queue with the latest end that fits, so that the other queues can take earlier
-        // timers.
-        let last = |queue: &VecDeque<(Instant, Timer)>| queue.back().map(|(at, _)| *at);
-        let fits = self.queues.iter_mut().filter(|queue| last(queue) <= Some(at));
-        match fits.max_by_key(|queue| last(queue)) {
+        // The first queues get the latest timers, which leaves the others for earlier ones.
+        let fits = |queue: &&mut VecDeque<_>| queue.back().is_none_or(|(last, _)| *last <= at);
+        match self.queues.iter_mut().find(fits) {
             Some(queue) => queue.push_back((at, timer)),
             None => self.heap.push(Reverse((at, timer))),
         }

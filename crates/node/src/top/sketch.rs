@@ -136,7 +136,9 @@ impl Largest {
     pub(super) fn see(&mut self, seen: &mut Seen<'_>, figure: u64) {
         let token = seen.token();
         if figure < 2 {
-            self.seen.remove(&token);
+            if !self.seen.is_empty() {
+                self.seen.remove(&token);
+            }
             return;
         }
         if let Some((known, _)) = self.seen.get_mut(&token) {

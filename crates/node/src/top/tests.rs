@@ -6,7 +6,7 @@ use super::*;
 use crate::me::tests::key;
 
 fn get(name: &str) -> Operation {
-    Operation::Get { key: key(name), quorum: QuorumOptions::default() }
+    Operation::Get { key: key(name), quorum: QuorumOptions::default(), with_context: true }
 }
 
 fn put(name: &str, value: &'static [u8]) -> Operation {
@@ -23,7 +23,7 @@ fn put(name: &str, value: &'static [u8]) -> Operation {
 const REFUSED: ClientReply = Err(RequestError::Overloaded);
 
 fn written() -> Done {
-    let context = stator_core::object::context::SealedContext(Bytes::new());
+    let context = stator_core::object::context::SealedContext::new(Bytes::new());
     let answered = stator_core::protocol::request::Answered::default();
     Done::Written(stator_core::protocol::request::PutReply {
         context,

@@ -167,11 +167,11 @@ impl ShardTracer {
         self.origins.get(&request).map_or(Step::Other, |&origin| Step::Concerns(origin))
     }
 
-    /// Notes that the core sets a timer. Each coordinated request has one for its deadline. It is set in
+    /// Notes that the core sets a timer. Each coordinated request has one for its deadline or its hedge. It is set in
     /// the step that gives the request its id, and again if a put that was to be forwarded is minted
     /// here instead.
     pub(crate) fn sets(&mut self, timer: Timer) {
-        let Timer::Deadline(request) = timer else { return };
+        let (Timer::Deadline(request) | Timer::Hedge(request)) = timer else { return };
         let (origin, title) = match self.step {
             Step::Begins(origin, title) => (origin, Some(title)),
             Step::Concerns(origin) => (origin, None),

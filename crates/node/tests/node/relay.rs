@@ -15,7 +15,7 @@ use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_va
 use stator_wire::frame::{FrameReader, append_frame};
 use stator_wire::handshake::{HandshakeError, Initiator, Responder, take_message};
 use stator_wire::hello::{Hello, Lane, ProtocolRange, Refusal, has_pieces};
-use stator_wire::proto::{decode_shard, encode_shard};
+use stator_wire::proto::{decode_shard_frame, encode_shard};
 use stator_wire::secret::Keyring;
 use stator_wire::transport::{Opener, Sealer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -96,10 +96,15 @@ fn with_more_fields(mut message: Bytes, shape: &Shape) -> BytesMut {
     out
 }
 
-fn as_protobuf(frame: Bytes) -> Bytes {
-    let mut out = BytesMut::new();
-    encode_shard(&decode_shard(frame).expect("nodes send messages"), &mut out);
-    out.freeze()
+fn as_protobuf(frame: Bytes) -> Vec<Bytes> {
+    let mut frames = Vec::new();
+    let encode = |message| {
+        let mut out = BytesMut::new();
+        encode_shard(&message, &mut out);
+        frames.push(out.freeze());
+    };
+    decode_shard_frame(frame, encode).expect("nodes send messages");
+    frames
 }
 
 /// A message of a kind that nobody knows.
@@ -244,11 +249,12 @@ impl Carrier {
             while let Some(frame) = frames.next_frame().expect("nodes send frames") {
                 // Older versions must get protobuf. Later ones send it whenever they add fields.
                 let may_be_compact = lane != Lane::Membership && self.protocols.max >= 4;
-                let frame = if may_be_compact { as_protobuf(frame) } else { frame };
-                let changed = with_more_fields(frame, &shape);
-                append_frame(&mut plain, unknown_kind).expect("it is short");
-                append_frame(&mut plain, |out| out.put(changed)).expect("a little longer");
-                count.fetch_add(1, Ordering::SeqCst);
+                for frame in if may_be_compact { as_protobuf(frame) } else { vec![frame] } {
+                    let changed = with_more_fields(frame, &shape);
+                    append_frame(&mut plain, unknown_kind).expect("it is short");
+                    append_frame(&mut plain, |out| out.put(changed)).expect("a little longer");
+                    count.fetch_add(1, Ordering::SeqCst);
+                }
             }
             let mut sealed = BytesMut::new();
             sealer.seal(&plain, &mut sealed).expect("there are numbers left");

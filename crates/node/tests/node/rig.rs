@@ -189,7 +189,8 @@ pub(crate) async fn put_with(
 }
 
 pub(crate) async fn get(node: &NodeHandle, name: &str) -> Result<GetReply, RequestError> {
-    let operation = Operation::Get { key: key(name), quorum: QuorumOptions::default() };
+    let operation =
+        Operation::Get { key: key(name), quorum: QuorumOptions::default(), with_context: true };
     match node.request(operation, TIMEOUT).await? {
         Done::Got(reply) => Ok(*reply),
         other => panic!("a get was answered with {other:?}"),

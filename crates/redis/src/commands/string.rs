@@ -95,7 +95,11 @@ pub(super) async fn rewrite(call: Call<'_>, found: Found, bytes: Bytes) -> Resul
 
 /// `GET key`.
 async fn get(call: Call<'_>) -> Answer {
-    Ok(Reply::bulk(call.find_string().await?.value.map(|value| value.bytes)))
+    let Some(key) = call.key_to_read(call.arg(1))? else { return Ok(Reply::Null) };
+    match call.db.value(&key).await? {
+        Some(value) if has_members(&value) => Err(Failure::WrongType),
+        value => Ok(Reply::bulk(value.map(|value| value.bytes))),
+    }
 }
 
 /// `MGET key …`. If one key can't be read, the whole command fails, since an unreadable value is not an absent one.

@@ -45,7 +45,11 @@ fn a_key_is_the_same_key_by_either_name() {
     let touched = |database: u8, words: &str| {
         let arguments = request(words);
         let command = Command::of(&arguments).expect("it is a command");
-        command.keys.qualified(database, &arguments)
+        command
+            .keys
+            .qualified(database, &arguments)
+            .map(|key| format!("{key:?}"))
+            .collect::<Vec<_>>()
     };
     assert_eq!(touched(3, "GET k"), touched(0, "STATOR.GET redis.3 k"));
     assert_ne!(touched(0, "GET k"), touched(1, "GET k"));

@@ -13,7 +13,7 @@ use stator_core::membership::admin::{AdminDone, AdminError, AdminReply, AdminReq
 use stator_core::object::context::{ContextError, SealedContext};
 use stator_core::object::{BucketName, Key, ObjectKey};
 use stator_core::protocol::query::{Answer, Answers, Query};
-use stator_core::protocol::request::{ClientReply, Done, NewValue, Operation};
+use stator_core::protocol::request::{Done, NewValue, Operation};
 use stator_core::ring::view::View;
 use stator_core::strong::{Change, Condition, Work};
 use stator_db::KeyLock;
@@ -21,7 +21,7 @@ use stator_node::{NodeStats, Readiness, TopKeys};
 use tokio::runtime::Handle;
 
 use super::{AccessControl, BackupStep, Caller, Credentials, Needs, On, Wrong};
-use crate::backend::{Backend, Reply};
+use crate::backend::{Backend, OperationReply, Reply};
 
 /// The node, with the rights of one client. A connection has one, whose caller may sign in later.
 pub(crate) struct Guarded {
@@ -118,13 +118,13 @@ impl Guarded {
 
     /// The node's users, if rights count.
     fn enforced(&self) -> Option<Arc<Access>> {
-        let view = self.node.view();
+        let view = self.node.is_restricted().then(|| self.node.view())?;
         view.access.is_enforced().then(|| Arc::clone(&view.access))
     }
 
     /// Whether the cluster has users, whose rights count.
     pub(crate) fn is_enforced(&self) -> bool {
-        self.node.view().access.is_enforced()
+        self.node.is_restricted() && self.node.view().access.is_enforced()
     }
 
     fn noted(
@@ -187,8 +187,7 @@ impl Guarded {
     }
 
     pub(super) fn may_execute(&self, operation: &Operation) -> Result<(), Denied> {
-        let view = self.node.view();
-        if !view.access.is_enforced() {
+        if !self.is_enforced() {
             return Ok(());
         }
         match (object(operation), operation) {
@@ -203,11 +202,7 @@ impl Guarded {
     }
 
     /// Executes an operation that [`Self::may_execute`] has allowed.
-    pub(super) fn execute(
-        &self,
-        operation: Operation,
-        timeout: Duration,
-    ) -> Reply<'_, ClientReply> {
+    pub(super) fn execute(&self, operation: Operation, timeout: Duration) -> OperationReply<'_> {
         if let Some(audit) = self.control.audit() {
             audit.operation(&self.caller.load(), self.from, &operation);
         }
@@ -220,14 +215,14 @@ impl Guarded {
         if caller.may(&access, Right::List, On::All(&request.bucket)).is_ok() {
             return self.node.request(operation, timeout);
         }
-        Box::pin(async move {
+        OperationReply::Right(Box::pin(async move {
             let mut done = self.node.request(operation, timeout).await?;
             if let Done::Listed(page) = &mut done {
                 page.entries
                     .retain(|entry| caller.may(&access, Right::List, On::Key(&entry.key)).is_ok());
             }
             Ok(done)
-        })
+        }))
     }
 
     pub(crate) fn audit_backup(&self, step: BackupStep) {
@@ -294,10 +289,12 @@ const fn required_right(query: &Query) -> Option<(Right, On<'_>)> {
 }
 
 impl Backend for Guarded {
-    fn request(&self, operation: Operation, timeout: Duration) -> Reply<'_, ClientReply> {
+    fn request(&self, operation: Operation, timeout: Duration) -> OperationReply<'_> {
         match self.may_execute(&operation) {
             Ok(()) => self.execute(operation, timeout),
-            Err(denied) => Box::pin(async move { Err(Box::new(denied).into()) }),
+            Err(denied) => {
+                OperationReply::Right(Box::pin(async move { Err(Box::new(denied).into()) }))
+            }
         }
     }
 
@@ -382,6 +379,10 @@ impl Backend for Guarded {
 
     fn view(&self) -> Arc<View> {
         self.node.view()
+    }
+
+    fn is_restricted(&self) -> bool {
+        self.node.is_restricted()
     }
 
     fn readiness(&self) -> Readiness {

@@ -24,10 +24,12 @@ pub(crate) struct Admission {
     client: Arc<Guarded>,
     /// Within the user's share.
     pub(crate) memory: Memory,
+    /// Whether it was counted with its batch.
+    is_counted: bool,
     /// Decided at the first operation, unless [`Self::admit`] came before.
     rate: OnceLock<Result<(), Denied>>,
     /// For each bucket with `max_bytes`, decided at the first write.
-    room: Mutex<BTreeMap<BucketName, Result<(), Denied>>>,
+    room: Mutex<Vec<(BucketName, Result<(), Denied>)>>,
     /// The size of the strong key that the request has read last.
     read_bytes: AtomicU64,
 }
@@ -38,6 +40,7 @@ impl Admission {
         Self {
             client,
             memory,
+            is_counted: false,
             rate: OnceLock::new(),
             room: Mutex::default(),
             read_bytes: AtomicU64::new(0),
@@ -45,8 +48,8 @@ impl Admission {
     }
 
     /// The same for a request that was counted with its batch.
-    pub(crate) fn counted(self) -> Self {
-        Self { rate: OnceLock::from(Ok(())), ..self }
+    pub(crate) fn counted(client: &Arc<Guarded>, memory: &Memory) -> Self {
+        Self { is_counted: true, ..Self::new(client, memory) }
     }
 
     pub(crate) fn client(&self) -> &Arc<Guarded> {
@@ -55,26 +58,37 @@ impl Admission {
 
     /// Counts the request as a batch.
     pub(crate) fn admit(&self, counts: impl FnOnce() -> Counts) -> Result<(), Denied> {
+        if self.is_counted {
+            return Ok(());
+        }
         self.rate.get_or_init(|| self.client.count(counts)).clone()
     }
 
     /// Executes an operation within the client's rights and limits.
     pub(crate) async fn request(&self, operation: Operation, timeout: Duration) -> ClientReply {
-        self.client.may_execute(&operation).map_err(Box::new)?;
-        if self.client.has_limits() {
+        if self.client.node.is_restricted() {
             Box::pin(self.check(&operation)).await.map_err(Box::new)?;
         }
         let throttle = self.memory.throttle();
-        let _permit = throttle.enter(throttle.cost(&operation)).await?;
-        self.client.execute(operation, timeout).await.inspect(|done| {
-            throttle.record(done);
-            if let Done::Strong(done) = done
-                && let StrongReply::State(state) = &done.reply
-            {
-                let bytes = state.value().map_or(0, |value| value.bytes.len() as u64);
-                self.read_bytes.store(bytes, Ordering::Relaxed);
-            }
-        })
+        let _permit = match throttle.cost(&operation) {
+            0 => None,
+            cost => Box::pin(throttle.enter(cost)).await?,
+        };
+        let reply = self.client.execute(operation, timeout).await;
+        if let Ok(done) = &reply {
+            self.record(done);
+        }
+        reply
+    }
+
+    fn record(&self, done: &Done) {
+        self.memory.throttle().record(done);
+        if let Done::Strong(done) = done
+            && let StrongReply::State(state) = &done.reply
+        {
+            let bytes = state.value().map_or(0, |value| value.bytes.len() as u64);
+            self.read_bytes.store(bytes, Ordering::Relaxed);
+        }
     }
 
     /// Whether a write makes the strong key smaller that the request has read, as `SREM` does. A full bucket allows that.
@@ -87,6 +101,7 @@ impl Admission {
     }
 
     async fn check(&self, operation: &Operation) -> Result<(), Denied> {
+        self.client.may_execute(operation)?;
         let (bucket, stored) = (bucket(operation), stored_bytes(operation));
         self.client.check_value(bucket, stored.unwrap_or(0))?;
         self.admit(|| [(bucket.clone(), 1)].into())?;
@@ -103,7 +118,12 @@ impl Admission {
             None => Ok(()),
         };
         let mut room = self.room.lock().unwrap_or_else(PoisonError::into_inner);
-        room.entry(bucket.clone()).or_insert_with(decide).clone()
+        if let Some((_, decided)) = room.iter().find(|(name, _)| name == bucket) {
+            return decided.clone();
+        }
+        let decided = decide();
+        room.push((bucket.clone(), decided.clone()));
+        decided
     }
 }
 
@@ -130,11 +150,6 @@ impl Guarded {
         memory.of_user(self.caller().user().map(UserName::as_str))
     }
 
-    fn has_limits(&self) -> bool {
-        let view = self.node.view();
-        view.access.is_enforced() || !view.access.limits.is_empty()
-    }
-
     fn user_limits(&self) -> Option<(String, Limits)> {
         let (caller, view) = (self.caller(), self.node.view());
         let name = caller.user()?;
@@ -149,7 +164,7 @@ impl Guarded {
 
     /// Counts requests against the limits of the user and of their buckets: all of them, or none.
     pub(crate) fn count(&self, counts: impl FnOnce() -> Counts) -> Result<(), Denied> {
-        if !self.has_limits() {
+        if !self.node.is_restricted() {
             return Ok(());
         }
         let (counts, access, caller) =
@@ -173,7 +188,7 @@ impl Guarded {
 
     /// Refuses a value above the limit of the user or the bucket.
     pub(crate) fn check_value(&self, bucket: &BucketName, bytes: u64) -> Result<(), Denied> {
-        if bytes == 0 || !self.has_limits() {
+        if bytes == 0 || !self.node.is_restricted() {
             return Ok(());
         }
         for (whose, limits) in self.user_limits().into_iter().chain(self.bucket_limits(bucket)) {

@@ -10,17 +10,17 @@ use stator_core::membership::admin::{AdminReply, AdminRequest};
 use stator_core::object::context::{ContextError, SealedContext};
 use stator_core::object::{BucketName, ObjectKey};
 use stator_core::protocol::query::{Answers, Query};
-use stator_core::protocol::request::{ClientReply, Operation};
+use stator_core::protocol::request::Operation;
 use stator_core::ring::view::View;
 use stator_db::KeyLock;
 use stator_node::{NodeHandle, NodeStats, PubSub, Readiness, Subscribers, TopKeys};
 use tokio::runtime::Handle;
 
-use super::{Backend, Reply};
+use super::{Backend, OperationReply, Reply};
 
 impl Backend for NodeHandle {
-    fn request(&self, operation: Operation, timeout: Duration) -> Reply<'_, ClientReply> {
-        Box::pin(NodeHandle::request(self, operation, timeout))
+    fn request(&self, operation: Operation, timeout: Duration) -> OperationReply<'_> {
+        OperationReply::Left(NodeHandle::request(self, operation, timeout))
     }
 
     fn lock(&self, key: ObjectKey) -> Reply<'_, KeyLock> {
@@ -70,6 +70,10 @@ impl Backend for NodeHandle {
 
     fn view(&self) -> Arc<View> {
         NodeHandle::view(self)
+    }
+
+    fn is_restricted(&self) -> bool {
+        NodeHandle::is_restricted(self)
     }
 
     fn readiness(&self) -> Readiness {

@@ -61,9 +61,6 @@ impl Throttle {
         &self,
         cost: u32,
     ) -> Result<Option<SemaphorePermit<'_>>, RequestError> {
-        if cost == 0 {
-            return Ok(None);
-        }
         if let Ok(permit) = self.units.try_acquire_many(cost) {
             return Ok(Some(permit));
         }

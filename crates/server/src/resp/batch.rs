@@ -4,13 +4,16 @@
 //! time only if neither writes a key that the other touches.
 
 use std::collections::{HashMap, VecDeque};
+use std::hash::BuildHasher;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use foldhash::fast::RandomState;
+use foldhash::fast::{FixedState, RandomState};
 use futures_util::stream::{FuturesOrdered, StreamExt};
-use stator_redis::{Access, Answer};
+use smallvec::SmallVec;
+use stator_redis::{Access, Answer, Command};
 
 use crate::memory::Workspace;
 
@@ -41,9 +44,24 @@ const fn is_of_all(access: Access) -> bool {
 /// The keys that a command accesses.
 #[derive(Clone, Debug)]
 pub(super) struct Touched {
-    pub(super) access: Access,
-    pub(super) keys: Vec<Bytes>,
-    pub(super) bytes: usize,
+    access: Access,
+    /// Their hashes. A collision only makes a command wait.
+    keys: SmallVec<[u64; 2]>,
+    bytes: usize,
+}
+
+impl Touched {
+    /// For a command that runs alone.
+    pub(super) const fn everything() -> Self {
+        Self { access: Access::Clears, keys: SmallVec::new_const(), bytes: 0 }
+    }
+
+    pub(super) fn by(command: &Command, database: u8, arguments: &[Bytes]) -> Self {
+        let mut keys = SmallVec::new();
+        let qualified = command.keys.qualified(database, arguments);
+        qualified.for_each(|key| keys.push(FixedState::default().hash_one(key)));
+        Self { access: command.access, keys, bytes: arguments.iter().map(Bytes::len).sum() }
+    }
 }
 
 /// Commands that run at the same time, in the order of their replies.
@@ -55,7 +73,7 @@ pub(super) struct Batch {
     /// Answers that came while the connection waited for its client.
     answered: VecDeque<Response>,
     /// The keys that these commands access, and whether they are written.
-    keys: HashMap<Bytes, Access, RandomState>,
+    keys: HashMap<u64, Access, RandomState>,
     scans: bool,
     bytes: usize,
 }
@@ -108,21 +126,25 @@ impl Batch {
     }
 
     /// Waits for the next command's answer; none if all were answered.
-    pub(super) async fn next(&mut self) -> Option<Response> {
+    pub(super) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Response>> {
         if let Some((_, command)) = &mut self.alone {
-            let answer = command.await;
+            let answer = ready!(command.as_mut().poll(context));
             self.alone = None;
-            return Some(answer);
+            return Poll::Ready(Some(answer));
         }
-        if let Some(answer) = self.answered.pop_front() {
-            return Some(answer);
-        }
-        let answer = self.under_way.next().await;
-        if answer.is_none() {
+        let answer = match self.answered.pop_front() {
+            None => ready!(self.under_way.poll_next_unpin(context)),
+            answered => answered,
+        };
+        if self.is_empty() {
             self.keys.clear();
             (self.scans, self.bytes) = (false, 0);
         }
-        answer
+        Poll::Ready(answer)
+    }
+
+    pub(super) fn next(&mut self) -> impl Future<Output = Option<Response>> {
+        std::future::poll_fn(|context| self.poll_next(context))
     }
 
     /// Waits for something else while the commands go on, and keeps their answers.

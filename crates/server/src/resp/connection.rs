@@ -11,15 +11,17 @@
 
 mod stream;
 
+use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use stator_core::protocol::request::RequestError;
 use stator_db::STEPS_PER_PAUSE;
-use stator_redis::{Access, Answer, Command, Elements, Failure, Plan, Queued, Reply};
+use stator_redis::{Answer, Command, Elements, Failure, Plan, Queued, Reply, Session};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -255,8 +257,11 @@ impl Connection {
             self.standing.holds(false);
             (self.read, self.written) = (BytesMut::new(), BytesMut::new());
         }
-        shrink(&mut self.read, SENT_AT);
-        shrink(&mut self.written, 2 * SENT_AT);
+        // Only much traffic can have made them large.
+        if self.stream.take_traffic(FREE_BYTES) {
+            shrink(&mut self.read, SENT_AT);
+            shrink(&mut self.written, 2 * SENT_AT);
+        }
     }
 
     /// Carries out all commands that have arrived, and sends their replies.
@@ -316,8 +321,8 @@ impl Connection {
         match self.client.next.take() {
             Some(Plan::Atomic(step)) => {
                 // No other command runs meanwhile, whichever key this is about.
-                let touched = Touched { access: Access::Clears, keys: Vec::new(), bytes: 0 };
-                self.batch.add(touched, Arc::clone(&self.executor).run(database, step));
+                let step = Arc::clone(&self.executor).run(database, step);
+                self.batch.add(Touched::everything(), step);
             }
             Some(Plan::InOrder(queued)) => {
                 for Queued { command, arguments } in queued {
@@ -353,27 +358,38 @@ impl Connection {
     /// Starts a command: at once, or after those that it must not overtake.
     async fn start(&mut self, command: &'static Command, arguments: Vec<Bytes>) -> io::Result<()> {
         if let Some(session) = command.session() {
-            self.settle().await?;
-            let node = Arc::clone(&self.client.node);
-            if let Err(failure) = sign_in(&node, command, &arguments).await {
-                return self.answer(Err(failure)).await;
-            }
-            self.spend(commands::max_steps(session, &self.front, &self.client, &arguments)).await;
-            let answer = commands::answer(session, &self.front, &mut self.client, &arguments).await;
-            self.client.subscriptions.begun().await;
-            return self.answer(answer).await;
+            return Box::pin(self.execute_session(session, command, &arguments)).await;
         }
         let database = self.front.database(self.client.database);
-        let touched = Touched {
-            access: command.access,
-            keys: command.keys.qualified(database, &arguments),
-            bytes: arguments.iter().map(Bytes::len).sum(),
+        let is_alone = self.batch.is_empty() && self.read.is_empty();
+        let touched = if is_alone {
+            Touched::everything()
+        } else {
+            Touched::by(command, database, &arguments)
         };
         if !self.batch.has_room_for(&touched) {
             self.settle().await?;
         }
         self.batch.add(touched, Arc::clone(&self.executor).execute(database, command, arguments));
         Ok(())
+    }
+
+    /// Executes a command that is about the connection, after all earlier ones.
+    async fn execute_session(
+        &mut self,
+        session: Session,
+        command: &Command,
+        arguments: &[Bytes],
+    ) -> io::Result<()> {
+        self.settle().await?;
+        let node = Arc::clone(&self.client.node);
+        if let Err(failure) = sign_in(&node, command, arguments).await {
+            return self.answer(Err(failure)).await;
+        }
+        self.spend(commands::max_steps(session, &self.front, &self.client, arguments)).await;
+        let answer = commands::answer(session, &self.front, &mut self.client, arguments).await;
+        self.client.subscriptions.begun().await;
+        self.answer(answer).await
     }
 
     /// The database of the next command, which a `SELECT` may have chosen that waits for `EXEC`.
@@ -397,21 +413,33 @@ impl Connection {
 
     /// Waits for all commands under way, and adds their replies to the buffer.
     async fn settle(&mut self) -> io::Result<()> {
-        while let Some(response) = self.next_answer().await? {
+        while !self.batch.is_empty() {
+            let response = match self.ready_response().await {
+                Poll::Ready(response) => response,
+                Poll::Pending => Box::pin(self.slow_response()).await?,
+            };
+            let Some(response) = response else { break };
             self.send(response).await?;
             self.executor.has_answered();
         }
         Ok(())
     }
 
-    /// Waits for the next command under way. If that takes long, the replies before its own are sent.
-    async fn next_answer(&mut self) -> io::Result<Option<Response>> {
-        if !self.written.is_empty() {
-            let heard_nothing = sleep_until(self.stream.moved() + HELD_BACK);
-            tokio::select! {
-                biased;
-                answer = self.batch.next() => return Ok(answer),
-                () = heard_nothing => self.stream.write_at_once(&mut self.written)?,
+    /// Waits for the next command in flight, unless that would hold back other replies.
+    fn ready_response(&mut self) -> impl Future<Output = Poll<Option<Response>>> {
+        poll_fn(|context| match self.batch.poll_next(context) {
+            Poll::Pending if self.written.is_empty() => Poll::Pending,
+            polled => Poll::Ready(polled),
+        })
+    }
+
+    /// Waits for the next command in flight. If that takes long, the replies before its own are sent.
+    async fn slow_response(&mut self) -> io::Result<Option<Response>> {
+        tokio::select! {
+            biased;
+            response = self.batch.next() => return Ok(response),
+            () = sleep_until(self.stream.moved() + HELD_BACK) => {
+                self.stream.write_at_once(&mut self.written)?;
             }
         }
         Ok(self.batch.next().await)

@@ -1,7 +1,7 @@
 //! The node and the host of one connection's commands ([`stator_redis`]), within the API's limits of concurrency and memory.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,14 +14,14 @@ use stator_core::protocol::request::{ClientReply, NewValue, Operation};
 use stator_core::ring::view::View;
 use stator_core::strong::Work;
 use stator_core::time::{Instant, WallTime};
-use stator_db::{Db, KeyLock, Node, response_bytes};
+use stator_db::{Db, KeyLock, Meter, Node, Resources, response_bytes};
 use stator_redis::{
     Answer, AtomicStep, Client, Command, Failure, Host, Reply, Script, ScriptCommands,
 };
 
 use super::batch::{InFlight, Response};
 use super::front::Shared;
-use super::window::{Window, acquire};
+use super::window::Window;
 use crate::access::{Admission, Guarded, On};
 use crate::local::LocalNode;
 use crate::memory::Workspace;
@@ -33,6 +33,7 @@ const SLICED_BYTES: usize = 8 << 20;
 pub(super) struct Executor {
     front: Shared,
     client: Arc<Guarded>,
+    local: LocalNode,
     pub(super) window: Window,
     /// Of the connection with all its commands.
     pub(super) placement: Placement,
@@ -43,13 +44,22 @@ pub(super) struct Executor {
 /// The node for one command.
 struct CommandNode<'a> {
     executor: &'a Executor,
-    node: LocalNode,
+    admission: Admission,
+}
+
+/// The memory and the thread of one command. Most commands are too small to need a workspace.
+struct CommandResources {
+    executor: Arc<Executor>,
+    /// The command's position among those of its connection.
+    number: u64,
+    workspace: OnceLock<Arc<Workspace>>,
 }
 
 impl Executor {
     pub(super) fn new(front: Shared, client: Arc<Guarded>) -> Self {
         let (placement, started, answered) = Default::default();
-        Self { front, client, window: Window::new(), placement, started, answered }
+        let local = LocalNode::Own(Arc::<Guarded>::clone(&client));
+        Self { front, client, local, window: Window::new(), placement, started, answered }
     }
 
     pub(super) fn execute(
@@ -58,22 +68,24 @@ impl Executor {
         command: &'static Command,
         arguments: Vec<Bytes>,
     ) -> InFlight {
-        let (admission, workspace) = self.begin();
+        let meter = self.begin();
         Box::pin(async move {
-            let (node, budget) = (self.node(admission), workspace.budget());
-            let db = self.db(&node).with_budget(&budget);
-            let answer =
-                Client { db: &db, host: &*self, database }.execute(command, &arguments).await;
-            response(answer, workspace)
+            let host = &*meter.resources().executor;
+            let (node, budget) = (host.node(), meter.budget());
+            let db = host.db(&node).with_budget(&budget);
+            let answer = Client { db: &db, host, database }.execute(command, &arguments).await;
+            meter.resources().response(answer)
         })
     }
 
     pub(super) fn run(self: Arc<Self>, database: u8, step: AtomicStep) -> InFlight {
-        let (admission, workspace) = self.begin();
+        let meter = self.begin();
         Box::pin(async move {
-            let (node, budget) = (self.node(admission), workspace.budget());
-            let db = self.db(&node).with_budget(&budget);
-            response(step.run(Client { db: &db, host: &*self, database }).await, workspace)
+            let host = &*meter.resources().executor;
+            let (node, budget) = (host.node(), meter.budget());
+            let db = host.db(&node).with_budget(&budget);
+            let answer = step.run(Client { db: &db, host, database }).await;
+            meter.resources().response(answer)
         })
     }
 
@@ -82,17 +94,16 @@ impl Executor {
         self.answered.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Only the oldest command may take a turn. The replies of later ones would hold the memory that it needs.
-    fn begin(self: &Arc<Self>) -> (Admission, Arc<Workspace>) {
-        let admission = Admission::new(&self.client, &self.front.memory).counted();
-        let (number, executor) = (self.started.fetch_add(1, Ordering::Relaxed), Arc::clone(self));
-        let is_next = move || executor.answered.load(Ordering::Relaxed) >= number;
-        let (memory, placement) = (admission.memory.clone(), self.placement.clone());
-        (admission, Workspace::new(memory, placement, Some(Box::new(is_next))))
+    fn begin(self: Arc<Self>) -> Arc<Meter<CommandResources>> {
+        let number = self.started.fetch_add(1, Ordering::Relaxed);
+        Meter::new(CommandResources { executor: self, number, workspace: OnceLock::new() })
     }
 
-    fn node(&self, admission: Admission) -> CommandNode<'_> {
-        CommandNode { executor: self, node: LocalNode::Request(Arc::new(admission)) }
+    fn node(&self) -> CommandNode<'_> {
+        CommandNode {
+            executor: self,
+            admission: Admission::counted(&self.client, &self.front.memory),
+        }
     }
 
     fn db<'a>(&self, node: &'a CommandNode<'a>) -> Db<'a> {
@@ -100,13 +111,43 @@ impl Executor {
     }
 }
 
-fn response(answer: Answer, workspace: Arc<Workspace>) -> Response {
-    let bytes = match &answer {
-        Err(_) | Ok(Reply::Simple(_) | Reply::Integer(_) | Reply::Null) => return answer.into(),
-        Ok(reply) => reply.bytes(),
-    };
-    workspace.finish(bytes.saturating_add(SLICED_BYTES));
-    Response { answer, memory: workspace.holds_memory().then_some(workspace) }
+impl CommandResources {
+    fn workspace(&self) -> &Workspace {
+        self.workspace.get_or_init(|| {
+            let (executor, number) = (Arc::clone(&self.executor), self.number);
+            let memory = executor.client.share_of(&executor.front.memory);
+            let placement = executor.placement.clone();
+            // Only the oldest command may take a turn. The replies of later ones would hold the memory that it needs.
+            let is_next = move || executor.answered.load(Ordering::Relaxed) >= number;
+            Workspace::new(memory, placement, Some(Box::new(is_next)))
+        })
+    }
+
+    fn response(&self, answer: Answer) -> Response {
+        let Some(workspace) = self.workspace.get() else { return answer.into() };
+        let bytes = match &answer {
+            Err(_) | Ok(Reply::Simple(_) | Reply::Integer(_) | Reply::Null) => {
+                return answer.into();
+            }
+            Ok(reply) => reply.bytes(),
+        };
+        workspace.finish(bytes.saturating_add(SLICED_BYTES));
+        Response { answer, memory: workspace.holds_memory().then(|| Arc::clone(workspace)) }
+    }
+}
+
+impl Resources for CommandResources {
+    fn try_grow(&self, total: usize) -> bool {
+        self.workspace().try_grow(total)
+    }
+
+    fn grow(&self, total: usize) -> BoxFuture<'_, bool> {
+        self.workspace().grow(total)
+    }
+
+    fn pause(&self) -> BoxFuture<'_, ()> {
+        self.workspace().pause()
+    }
 }
 
 /// How an operation waits for room.
@@ -137,48 +178,49 @@ impl Node for CommandNode<'_> {
     fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientReply> {
         let (queue, Executor { front, window, .. }) = (Queue::of(&operation), self.executor);
         Box::pin(async move {
-            let place = if queue == Queue::Row { None } else { window.enter().await };
+            let place = if queue == Queue::Row { None } else { Some(window.enter().await) };
             let _reading = if queue == Queue::Read {
                 Some(front.reads.enter(window.expects()).await)
             } else {
                 None
             };
-            let _in_flight = acquire(&front.under_way).await;
-            let done = self.node.execute(operation, timeout).await?;
-            if queue != Queue::Row {
-                window
-                    .answered(place, if queue == Queue::Read { response_bytes(&done) } else { 0 });
+            let _in_flight = front.under_way.acquire().await;
+            let reply = self.admission.request(operation, timeout).await;
+            match (&reply, queue) {
+                (Ok(done), Queue::Read) => window.answered(place, response_bytes(done)),
+                (Ok(_), Queue::Other) => window.answered(place, 0),
+                _ => {}
             }
-            Ok(done)
+            reply
         })
     }
 
     fn check_value(&self, bucket: &BucketName, bytes: usize) -> Result<(), Denied> {
-        self.node.check_value(bucket, bytes)
+        self.executor.client.check_value(bucket, bytes as u64)
     }
 
     fn enable_types(&self, timeout: Duration) -> BoxFuture<'_, AdminReply> {
-        self.node.enable_types(timeout)
+        self.executor.local.enable_types(timeout)
     }
 
     fn lock(&self, key: &ObjectKey, timeout: Duration) -> BoxFuture<'_, Option<KeyLock>> {
-        self.node.lock(key, timeout)
+        self.executor.local.lock(key, timeout)
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'_, ()> {
-        self.node.sleep(duration)
+        self.executor.local.sleep(duration)
     }
 
     fn view(&self) -> Arc<View> {
-        self.node.view()
+        self.executor.local.view()
     }
 
     fn wall(&self) -> WallTime {
-        self.node.wall()
+        self.executor.local.wall()
     }
 
     fn instant(&self) -> Instant {
-        self.node.instant()
+        self.executor.local.instant()
     }
 }
 

@@ -8,7 +8,6 @@ use std::time::Instant;
 
 use stator_node::PubSub;
 use stator_redis::database::FIRST_STRONG;
-use tokio::sync::Semaphore;
 
 use super::RespConfig;
 use super::channels::Channels;
@@ -16,6 +15,7 @@ use super::notifications::Notifier;
 use super::reads::Reads;
 use super::request::RequestLimits;
 use super::scripts::Scripts;
+use super::semaphore::Semaphore;
 use crate::backend::Backend;
 use crate::listener::ConnectionLimits;
 use crate::memory::Memory;
@@ -36,7 +36,7 @@ pub(super) struct Front {
     pub(super) listens_on: IpAddr,
     pub(super) memory: Memory,
     /// Limits the operations under way at the node.
-    pub(super) under_way: Arc<Semaphore>,
+    pub(super) under_way: Semaphore,
     /// Limits the reads among them.
     pub(super) reads: Reads,
     pub(super) scripts: Scripts,
@@ -69,7 +69,7 @@ impl Front {
             limits,
             listens_on,
             memory: config.memory.clone(),
-            under_way: Arc::new(Semaphore::new(config.max_under_way.max(1))),
+            under_way: Semaphore::new(config.max_under_way.max(1)),
             reads: Reads::new(&config),
             config,
             scripts: Scripts::new(),

@@ -6,10 +6,9 @@
 //! was large or because there was none yet, get only a quarter of these places, so that small reads
 //! can always go on.
 
-use tokio::sync::{Semaphore, SemaphorePermit};
-
 use super::RespConfig;
-use super::window::{Expected, acquire};
+use super::semaphore::{Permit, Semaphore};
+use super::window::Expected;
 
 /// The most reads, however small the values are.
 const MOST: usize = 64;
@@ -24,8 +23,8 @@ pub(super) struct Reads {
 
 /// The places that a read holds until it ends.
 pub(super) struct Reading<'a> {
-    _large: Option<SemaphorePermit<'a>>,
-    _any: Option<SemaphorePermit<'a>>,
+    _large: Option<Permit<'a>>,
+    _any: Permit<'a>,
 }
 
 impl Reads {
@@ -39,8 +38,8 @@ impl Reads {
     pub(super) async fn enter(&self, expected: Expected) -> Reading<'_> {
         let large = match expected {
             Expected::Small => None,
-            Expected::Unknown | Expected::Large(_) => acquire(&self.large).await,
+            Expected::Unknown | Expected::Large(_) => Some(self.large.acquire().await),
         };
-        Reading { _large: large, _any: acquire(&self.all).await }
+        Reading { _large: large, _any: self.all.acquire().await }
     }
 }

@@ -1,7 +1,7 @@
 //! Parses requests from the bytes of a connection as they arrive: arrays of bulk strings, and inline
 //! commands.
 //!
-//! The rule: the bytes of a complete argument are never scanned twice, and a declared length
+//! The rule: only the first 4 KiB of a request are ever scanned twice, and a declared length
 //! allocates nothing: only received bytes are stored. An argument above its limit is skipped instead
 //! of stored, so that the connection stays in step and the client learns which limit it exceeded.
 //!
@@ -9,8 +9,11 @@
 
 mod inline;
 
+use std::ops::Range;
+
 use bytes::{Buf, Bytes, BytesMut};
 use memchr::memchr;
+use smallvec::SmallVec;
 use stator_redis::integer;
 
 /// The longest line that declares a count or a length, as in Redis.
@@ -120,7 +123,12 @@ impl Parser {
         self.under_way.is_some()
     }
 
+    #[inline]
     pub(super) fn next(&mut self, buffer: &mut BytesMut) -> Result<Option<Taken>, ProtocolError> {
+        if buffer.is_empty() && self.under_way.is_none() { Ok(None) } else { self.parse(buffer) }
+    }
+
+    fn parse(&mut self, buffer: &mut BytesMut) -> Result<Option<Taken>, ProtocolError> {
         loop {
             if let Some(request) = &mut self.under_way {
                 if !request.advance(buffer, self.limits)? {
@@ -138,6 +146,9 @@ impl Parser {
                     }
                 }
             }
+            if let Some(arguments) = self.small(buffer) {
+                return Ok(Some(Taken::Request(Request { arguments })));
+            }
             let count = match head(buffer) {
                 Head::Incomplete => return Ok(None),
                 Head::TooLong => return Err(ProtocolError::LongCount),
@@ -152,6 +163,29 @@ impl Parser {
             }
             self.under_way = Some(UnderWay::new(count));
         }
+    }
+
+    /// Takes a small, valid request that has arrived whole, as most do. Its arguments share one copy.
+    fn small(&self, buffer: &mut BytesMut) -> Option<Vec<Bytes>> {
+        let RequestLimits { arguments, argument_bytes, request_bytes } = self.limits;
+        let bytes =
+            &buffer[..buffer.len().min(COPIED_BYTES.min(argument_bytes).min(request_bytes))];
+        let (count, mut rest) =
+            short_head(b'*', bytes).filter(|(count, _)| (1..=arguments).contains(count))?;
+        let mut ranges = SmallVec::<[Range<usize>; 8]>::new();
+        for _ in 0..count {
+            let (length, argument) = short_head(b'$', rest)?;
+            let start = bytes.len() - argument.len();
+            rest = argument.get(length..)?.strip_prefix(b"\r\n")?;
+            ranges.push(start..start + length);
+        }
+        let copy = Bytes::copy_from_slice(&bytes[..bytes.len() - rest.len()]);
+        if copy.len() == buffer.len() {
+            buffer.clear()
+        } else {
+            buffer.advance(copy.len())
+        }
+        Some(ranges.iter().map(|range| copy.slice(range.clone())).collect())
     }
 
     fn inline(&self, buffer: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
@@ -294,6 +328,21 @@ fn head(buffer: &mut BytesMut) -> Head {
     let number = integer(line.strip_suffix(b"\r").unwrap_or(line));
     buffer.advance(end + 1);
     Head::Number(number)
+}
+
+/// The number in a line of this kind with up to four digits, and the bytes after the line.
+#[inline]
+fn short_head(kind: u8, bytes: &[u8]) -> Option<(usize, &[u8])> {
+    let (mut number, mut rest) = match bytes {
+        [first, digit @ b'0'..=b'9', rest @ ..] if *first == kind => {
+            (usize::from(digit - b'0'), rest)
+        }
+        _ => return None,
+    };
+    while let (1..1000, [digit @ b'0'..=b'9', more @ ..]) = (number, rest) {
+        (number, rest) = (number * 10 + usize::from(digit - b'0'), more);
+    }
+    Some((number, rest.strip_prefix(b"\r\n")?))
 }
 
 /// Where the first line ends, if it ends within this many bytes.

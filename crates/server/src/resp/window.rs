@@ -8,7 +8,9 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::sync::Notify;
+
+use super::semaphore::{Permit, Semaphore};
 
 const WIDEST: usize = 32;
 /// Answers up to this size are small.
@@ -50,10 +52,10 @@ impl Window {
     }
 
     /// Waits for a place, which is free again once the result is dropped.
-    pub(super) async fn enter(&self) -> Option<SemaphorePermit<'_>> {
-        let place = acquire(&self.room).await;
+    pub(super) async fn enter(&self) -> Permit<'_> {
+        let place = self.room.acquire().await;
         while self.is_closed.load(Ordering::Relaxed) {
-            self.opens.notified().await;
+            Box::pin(self.opens.notified()).await;
         }
         place
     }
@@ -78,7 +80,7 @@ impl Window {
     }
 
     /// Adapts the number of places to the size of an answer, whose operation had this place.
-    pub(super) fn answered(&self, place: Option<SemaphorePermit<'_>>, bytes: usize) {
+    pub(super) fn answered(&self, place: Option<Permit<'_>>, bytes: usize) {
         let width = self.width.load(Ordering::Relaxed);
         self.last.store(bytes, Ordering::Relaxed);
         if bytes > SMALL_BYTES {
@@ -94,16 +96,8 @@ impl Window {
             self.width.fetch_sub(lost, Ordering::Relaxed);
         } else if width < WIDEST {
             self.width.fetch_add(1, Ordering::Relaxed);
-            self.room.add_permits(1);
+            self.room.add_permit();
         }
-    }
-}
-
-/// Takes a permit, without building a waiter if one is free. None only if the semaphore is closed, which ours never are.
-pub(super) async fn acquire(semaphore: &Semaphore) -> Option<SemaphorePermit<'_>> {
-    match semaphore.try_acquire() {
-        Ok(permit) => Some(permit),
-        Err(_) => semaphore.acquire().await.ok(),
     }
 }
 

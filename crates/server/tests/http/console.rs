@@ -329,7 +329,7 @@ async fn siblings_are_resolved_by_keeping_one_or_deleting_all() {
     let form = format!("bucket=carts&key=alice&context=AAEC&action=keep&etag={tag}");
     assert_eq!(send(&api, "key", &form).await.status, 303);
     let request = put_request(&fake);
-    let shown = SealedContext(vec![0, 1, 2].into());
+    let shown = SealedContext::new(vec![0, 1, 2].into());
     assert_eq!(request.context, Some(shown), "of what was shown, not of what is there now");
     assert_eq!(request.value, value(b"\xff\x00tea").into(), "byte for byte, with its metadata");
 

@@ -25,7 +25,7 @@ use stator_core::time::{Stamp, WallTime};
 use stator_core::token::PartitionCount;
 use stator_core::version::Dot;
 use stator_node::{Readiness, TopKeys};
-use stator_server::{Backend, Reply};
+use stator_server::backend::{Backend, OperationReply, Reply};
 
 use crate::gate::Gate;
 
@@ -159,14 +159,14 @@ impl Fake {
 }
 
 impl Backend for Fake {
-    fn request(&self, operation: Operation, timeout: Duration) -> Reply<'_, ClientReply> {
-        Box::pin(async move {
+    fn request(&self, operation: Operation, timeout: Duration) -> OperationReply<'_> {
+        OperationReply::Right(Box::pin(async move {
             self.gate.enter(&operation).await;
             let answer = lock(&self.answers)(&operation);
             lock(&self.operations).push((operation, timeout));
             self.gate.leave();
             answer
-        })
+        }))
     }
 
     fn has_seen(
@@ -175,7 +175,7 @@ impl Backend for Fake {
         found: Option<&SealedContext>,
         wanted: &SealedContext,
     ) -> Result<bool, ContextError> {
-        if wanted.0.is_empty() {
+        if wanted.to_bytes().is_empty() {
             return Err(ContextError::Malformed);
         }
         Ok(found == Some(wanted))
@@ -243,7 +243,7 @@ pub(crate) fn ring() -> Ring {
 }
 
 pub(crate) fn sealed() -> SealedContext {
-    SealedContext(Bytes::from_static(b"\xff\xfecontext"))
+    SealedContext::new(Bytes::from_static(b"\xff\xfecontext"))
 }
 
 /// [`sealed`] as clients see it.

@@ -36,7 +36,9 @@ async fn one_value_comes_as_its_own_bytes() {
     assert_eq!(answer.header("cache-control"), Some("no-cache"));
     assert_eq!(answer.header("content-security-policy"), Some("sandbox"));
     let asked = fake.operations();
-    let [Operation::Get { key: asked, quorum }] = &asked[..] else { panic!("{asked:?}") };
+    let [Operation::Get { key: asked, quorum, with_context: true }] = &asked[..] else {
+        panic!("{asked:?}")
+    };
     assert_eq!((asked, *quorum), (&key("carts", b"alice"), QuorumOptions::default()));
     assert_eq!(fake.timeouts(), [std::time::Duration::from_secs(2)]);
 }

@@ -91,7 +91,7 @@ async fn a_padded_context_is_the_same_context() {
     let headers = [("Stator-Context", padded.as_str())];
     let answer = Api::open(fake.clone()).await.send("PUT /v1/kv/b/k", &headers, b"v").await;
     assert_eq!(answer.status, 204);
-    assert_eq!(only_put(&fake).context.expect("one was sent").0, &b"\0"[..]);
+    assert_eq!(only_put(&fake).context.expect("one was sent").to_bytes(), &b"\0"[..]);
 }
 
 fn seconds_left(value: &Value) -> u64 {

@@ -34,7 +34,7 @@ impl Cluster {
         let key = self.setting.layout.keys[0].clone();
         let call = CallId(self.history.calls.len() as u64);
         let begun = self.begun(usize::MAX, THROUGH);
-        let operation = Operation::Get { key, quorum };
+        let operation = Operation::Get { key, quorum, with_context: true };
         self.note(|| format!("at the end n{} reads from all replicas", THROUGH + 1));
         self.begin(begun, &operation, &Seen::default());
         self.history().last_reads.push(call);

@@ -57,8 +57,8 @@ impl Cluster {
     /// Records which requests and minted writes belong to the call.
     fn look_on(&mut self, at: usize, call: Option<CallId>, effects: &[Effect]) {
         for effect in effects {
-            if let (Effect::SetTimer { timer: Timer::Deadline(request), .. }, Some(call)) =
-                (effect, call)
+            if let (Effect::SetTimer { timer, .. }, Some(call)) = (effect, call)
+                && let Timer::Deadline(request) | Timer::Hedge(request) = timer
             {
                 self.host(at).requests.insert(request.to_bits(), call);
             }
@@ -144,7 +144,7 @@ impl Cluster {
         let quorum = self.setting.scenario.quorum;
         let key = self.setting.layout.keys[KEY].clone();
         let operation = match step {
-            Step::Get(_) => Operation::Get { key, quorum },
+            Step::Get(_) => Operation::Get { key, quorum, with_context: true },
             Step::Delete(_) => Operation::Delete { key, quorum },
             Step::PutBlindly(_) | Step::PutOver(_) => Operation::Put(Box::new(PutRequest {
                 key,

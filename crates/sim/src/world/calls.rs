@@ -78,7 +78,7 @@ impl World {
             let read =
                 properties.read_quorum(existing, &quorum).expect("clients ask for what can be");
             let call = self.history.begin_get(begun, (read.r(), read.pr()), read.mode());
-            return (call, Operation::Get { key, quorum });
+            return (call, Operation::Get { key, quorum, with_context: true });
         }
         let write =
             properties.write_quorum(existing, &quorum).expect("clients ask for what can be");

@@ -82,6 +82,7 @@ impl World {
         for effect in effects {
             if let Effect::Send { message: ShardMessage::AskStrong { question, .. }, .. } = effect
                 && let Question::Accept { state, .. } = &**question
+                && let Ok(state) = state.decode()
             {
                 self.judge_time(node, state.written);
             }

@@ -90,7 +90,7 @@ impl Promises {
         };
         let (ballot, next) = match &**question {
             Question::Prepare(ballot) => (*ballot, *ballot),
-            Question::Accept { state, next } => (state.ballot, *next),
+            Question::Accept { state, next } => (state.ballot(), *next),
             Question::Read | Question::ReadBallot | Question::Copy(_) => return,
         };
         let owner = (at.node, epoch.ring, key.clone());

@@ -143,7 +143,9 @@ impl World {
             }
             Effect::SetTimer { at: when, timer } => {
                 // A request that waits for a connection has sent no frame that would reveal its id.
-                if let (Timer::Deadline(request), Some(call)) = (timer, call) {
+                if let (Timer::Deadline(request) | Timer::Hedge(request), Some(call)) =
+                    (timer, call)
+                {
                     self.requests.entry((at, request.to_bits())).or_insert(call);
                 }
                 let when = self.nodes[at.node].world_time(when).max(self.now);

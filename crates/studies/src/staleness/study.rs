@@ -198,7 +198,7 @@ impl Run<'_> {
         let after = Duration::from_millis(AFTER_MS[trial.cell % AFTER_MS.len()]);
         let r = Some(Level::Count(self.setting_of(trial.cell).r()));
         let quorum = QuorumOptions { r, ..QuorumOptions::default() };
-        let operation = Operation::Get { key: key(written / 2), quorum };
+        let operation = Operation::Get { key: key(written / 2), quorum, with_context: true };
         self.trials.insert(written + 1, trial);
         cluster.call(reader, cluster.now().after(after), written + 1, operation);
     }

@@ -16,6 +16,8 @@ use crate::transport::{MAX_PLAINTEXT, Sealer, TransportError};
 pub const LARGE: usize = 256 * 1024;
 /// The longest piece in bytes: with its header it fills one record.
 const MOST_OF_PIECE: usize = MAX_PLAINTEXT - HEADER;
+/// A batch of this many bytes takes no more messages, since none of them is read before all have arrived.
+pub const MAX_BATCH: usize = 32 * 1024;
 /// An empty buffer keeps at most this much memory for its next use.
 const KEPT_CAPACITY: usize = 1024 * 1024;
 
@@ -29,18 +31,21 @@ pub struct FrameQueue {
     /// What is left of each large message, with room for a header before it.
     large: VecDeque<BytesMut>,
     large_bytes: usize,
+    /// Where the last frame in `whole` begins, if it is a batch.
+    batch: Option<usize>,
 }
 
 impl FrameQueue {
     /// An empty queue. Large messages are cut if the peer supports `pieces`.
     pub fn new(pieces: bool) -> Self {
-        Self { pieces, whole: BytesMut::new(), large: VecDeque::new(), large_bytes: 0 }
+        Self { pieces, whole: BytesMut::new(), large: VecDeque::new(), large_bytes: 0, batch: None }
     }
 
     /// Queues one message; `encode` appends its payload. A message that is too long is dropped
     /// completely.
     pub fn push(&mut self, encode: impl FnOnce(&mut BytesMut)) -> Result<(), FrameError> {
         let start = self.whole.len();
+        self.batch = None;
         append_frame(&mut self.whole, encode)?;
         if self.pieces && self.whole.len() - start - HEADER > LARGE {
             let large = self.whole.split_off(start);
@@ -48,6 +53,25 @@ impl FrameQueue {
             self.large.push_back(large);
         }
         Ok(())
+    }
+
+    /// Queues a small message in one frame with the small ones just before it. `encode` is told whether it begins the frame.
+    #[inline]
+    pub fn push_batched(&mut self, encode: impl FnOnce(bool, &mut BytesMut)) {
+        let open = self.batch.filter(|start| self.whole.len() - start < MAX_BATCH);
+        let start = open.unwrap_or(self.whole.len());
+        if open.is_none() {
+            self.whole.extend_from_slice(&[0; HEADER]);
+        }
+        encode(open.is_none(), &mut self.whole);
+        let len = (self.whole.len() - start - HEADER) as u32;
+        self.whole[start..][..HEADER].copy_from_slice(&len.to_le_bytes());
+        self.batch = Some(start);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn whole(&self) -> &[u8] {
+        &self.whole
     }
 
     /// The number of waiting bytes, including headers.
@@ -69,6 +93,7 @@ impl FrameQueue {
         if !self.whole.is_empty() {
             sealer.seal(&self.whole, out)?;
             clear(&mut self.whole);
+            self.batch = None;
         }
         self.seal_piece(sealer, out)
     }

@@ -38,7 +38,7 @@ impl From<&Ask> for AskKind {
             Ask::Get { key, quorum, seen } => {
                 let (bucket, key) = from_object_key(key);
                 let (quorum, seen) =
-                    (Some(quorum.into()), seen.as_ref().map(|seen| seen.0.clone()));
+                    (Some(quorum.into()), seen.as_ref().map(SealedContext::to_bytes));
                 Self::Get(GetMessage { bucket, key, quorum, seen })
             }
             Ask::Put { asked, ttl } => {
@@ -82,7 +82,7 @@ impl TryFrom<AskKind> for Ask {
             AskKind::Get(GetMessage { bucket, key, quorum, seen }) => Self::Get {
                 key: object_key("call.get.key", (bucket, key))?,
                 quorum: required("call.get.quorum", quorum)?.try_into()?,
-                seen: seen.map(SealedContext),
+                seen: seen.map(SealedContext::new),
             },
             AskKind::Put(PutMessage { asked, ttl }) => Self::Put {
                 asked: required("call.put.asked", asked)?.try_into()?,

@@ -73,7 +73,7 @@ impl From<&Got> for GotMessage {
     fn from(got: &Got) -> Self {
         Self {
             siblings: got.siblings.iter().map(SiblingMessage::from).collect(),
-            context: got.context.as_ref().map(|context| context.0.clone()),
+            context: got.context.as_ref().map(SealedContext::to_bytes),
             digest: from_digest(&got.digest),
             answered: Some((&got.answered).into()),
             deletions: got.deletions,
@@ -88,7 +88,7 @@ impl TryFrom<GotMessage> for Got {
         let siblings = message.siblings.into_iter().map(GotSibling::try_from);
         Ok(Self {
             siblings: siblings.collect::<Result<_, _>>()?,
-            context: message.context.map(SealedContext),
+            context: message.context.map(SealedContext::new),
             digest: digest("got.digest", &message.digest)?,
             answered: required("got.answered", message.answered)?.try_into()?,
             deletions: message.deletions,

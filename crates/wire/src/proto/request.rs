@@ -19,7 +19,7 @@ impl From<&PutRequest> for PutRequestMessage {
         Self {
             bucket,
             key,
-            context: asked.context.as_ref().map(|sealed| sealed.0.clone()),
+            context: asked.context.as_ref().map(SealedContext::to_bytes),
             value: Some((&asked.value).into()),
             quorum: Some((&asked.quorum).into()),
             is_above_seen: asked.precedence == Precedence::AboveSeen,
@@ -33,7 +33,7 @@ impl TryFrom<PutRequestMessage> for PutRequest {
     fn try_from(asked: PutRequestMessage) -> Result<Self, WireError> {
         Ok(Self {
             key: object_key("put_order.key", (asked.bucket, asked.key))?,
-            context: asked.context.map(SealedContext),
+            context: asked.context.map(SealedContext::new),
             value: required("put_order.value", asked.value)?.try_into()?,
             quorum: required("put_order.quorum", asked.quorum)?.try_into()?,
             precedence: if asked.is_above_seen {
@@ -50,7 +50,7 @@ impl From<&PutReply> for PutReplyMessage {
         let Versions { values, deletions } = reply.versions.unwrap_or_default();
         let answered = Some((&reply.answered).into());
         Self {
-            context: reply.context.0.clone(),
+            context: reply.context.to_bytes(),
             answered,
             values,
             deletions,
@@ -65,7 +65,7 @@ impl TryFrom<PutReplyMessage> for PutReply {
     fn try_from(reply: PutReplyMessage) -> Result<Self, WireError> {
         let answered = required("put_reply.answered", reply.answered)?.try_into()?;
         let versions = Versions { values: reply.values, deletions: reply.deletions }.several();
-        Ok(Self { context: SealedContext(reply.context), answered, versions, row: reply.row })
+        Ok(Self { context: SealedContext::new(reply.context), answered, versions, row: reply.row })
     }
 }
 

@@ -1,6 +1,7 @@
 //! Messages between shards for gets and puts. [`read`] decodes them.
 
 pub(super) mod compact;
+pub(super) mod encoder;
 mod read;
 mod strong;
 
@@ -129,14 +130,19 @@ impl From<&ShardMessage> for ShardKind {
             ShardMessage::StrongAnswered { request, number, answer, mark } => {
                 Self::StrongAnswered(StrongAnswered::of(*request, *number, answer, *mark))
             }
-            ShardMessage::ForwardStrong { request, ring, asked, remaining, expires } => {
-                Self::ForwardStrong(ForwardStrong::of(
-                    *request,
-                    *ring,
-                    asked,
-                    (*remaining, *expires),
-                ))
-            }
+            ShardMessage::ForwardStrong {
+                request,
+                ring,
+                asked,
+                remaining,
+                expires,
+                keeps_value,
+            } => Self::ForwardStrong(ForwardStrong::of(
+                *request,
+                *ring,
+                (asked, *keeps_value),
+                (*remaining, *expires),
+            )),
             ShardMessage::StrongReplied { request, result } => {
                 Self::StrongReplied(StrongReplied::of(*request, result))
             }

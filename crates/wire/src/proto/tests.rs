@@ -29,6 +29,8 @@ use stator_core::ring::transfer::Epoch;
 use stator_core::token::{Partition, Token};
 
 use super::*;
+use crate::frame::FrameReader;
+use crate::frame::queue::FrameQueue;
 
 fn encoded<T>(value: &T, encode: impl Fn(&T, &mut BytesMut)) -> Bytes {
     let mut out = BytesMut::new();
@@ -94,8 +96,59 @@ fn decode_as<T: Debug + PartialEq, E: Debug + PartialEq>(
     }
 }
 
+/// The messages of each frame that a peer receives.
+fn through_a_queue(messages: &[ShardMessage]) -> Vec<Vec<ShardMessage>> {
+    let (mut queue, mut encoder) = (FrameQueue::new(true), ShardEncoder::new(4));
+    for message in messages {
+        encoder.push(message, &mut queue).expect("it fits");
+    }
+    let mut frames = FrameReader::new();
+    frames.input().extend_from_slice(queue.whole());
+    let decode = |frame| {
+        let mut batch = Vec::new();
+        decode_shard_frame(frame, |message| batch.push(message)).expect("it is valid");
+        batch
+    };
+    std::iter::from_fn(|| frames.next_frame().expect("a frame")).map(decode).collect()
+}
+
+#[test]
+fn a_turns_answers_share_one_frame_and_one_mark() {
+    use stator_core::identity::BootNumber;
+    use stator_core::protocol::mark::Mark;
+    use stator_core::protocol::message::RequestId;
+    use stator_core::strong::Answer;
+
+    let accepted = |number| ShardMessage::StrongAnswered {
+        request: RequestId::from_bits(1),
+        number,
+        answer: Box::new(Ok(Answer::Accepted)),
+        mark: Mark { boot: BootNumber(2), syncs: 300 },
+    };
+    let (mut queue, mut encoder) = (FrameQueue::new(true), ShardEncoder::new(4));
+    for number in [5, 6] {
+        encoder.push(&accepted(number), &mut queue).expect("it fits");
+    }
+    let record = |number| [10, 1, 0, 0, 0, 0, 0, 0, 0, number];
+    assert_eq!(
+        queue.whole(),
+        [&[25, 0, 0, 0, 0, 1, 2, 0xac, 2][..], &record(5), &record(6)].concat()
+    );
+    let many: Vec<_> = (0..10_000).map(accepted).collect();
+    let frames = through_a_queue(&many);
+    assert_eq!((frames.len(), frames.concat()), (4, many), "each batch has a header of its own");
+}
+
+/// The last message of a frame in either encoding.
+fn decode_only(frame: Bytes) -> Result<ShardMessage, WireError> {
+    let mut last = None;
+    decode_shard_frame(frame, |message| last = Some(message))?;
+    last.ok_or(WireError::Missing { field: "message" })
+}
+
 fn decode_as_everything(bytes: &Bytes) {
     decode_as(bytes, decode_shard, encode_shard);
+    decode_as(bytes, decode_only, |message, out| encode_shard_for(4, message, out));
     decode_as(bytes, decode_membership, encode_membership);
     decode_as(bytes, decode_votes, encode_votes);
     decode_as(bytes, decode_facts, encode_facts);
@@ -106,10 +159,33 @@ fn decode_as_everything(bytes: &Bytes) {
 
 proptest! {
     #[test]
+    fn batches_come_back_in_order_with_their_manifests(
+        messages in proptest::collection::vec((values::shard_message(), 0..3_u32), 0..12),
+    ) {
+        let hashed = |(mut message, form)| {
+            if form > 0 && let ShardMessage::Replicate { key, state, .. } = &mut message {
+                let supersedes = (form == 2).then_some(stator_core::object::ObjectDigest::new([7; 16]));
+                let manifest = stator_core::protocol::message::Manifest { supersedes, ..stator_core::protocol::message::Manifest::new(key, state, 100 * form) };
+                *state = state.clone().with_manifest(manifest);
+            }
+            message
+        };
+        let messages: Vec<_> = messages.into_iter().map(hashed).collect();
+        let received = through_a_queue(&messages).concat();
+        prop_assert_eq!(&received, &messages);
+        for pair in received.iter().zip(&messages) {
+            if let (ShardMessage::Replicate { state, .. }, sent @ ShardMessage::Replicate { state: own, .. }) = pair {
+                let expected = own.manifest().filter(|_| compact::state_bytes(sent).is_some());
+                prop_assert_eq!(state.manifest(), expected);
+            }
+        }
+    }
+
+    #[test]
     fn shard_messages_come_back(message in values::shard_message()) {
         let for_protocol = |protocol| encoded(&message, |message, out| encode_shard_for(protocol, message, out));
         prop_assert_eq!(for_protocol(3), encoded(&message, encode_shard), "older peers get protobuf");
-        prop_assert_eq!(decode_shard(for_protocol(4)), Ok(message.clone()));
+        prop_assert_eq!(decode_only(for_protocol(4)), Ok(message.clone()));
         prop_assert_eq!(decode_shard(encoded(&message, encode_shard)), Ok(message));
     }
 

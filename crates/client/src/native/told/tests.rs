@@ -23,7 +23,7 @@ fn got(contents: impl IntoIterator<Item = Content>) -> Got {
     };
     Got {
         siblings: (1..).zip(contents).map(sibling).collect(),
-        context: Some(SealedContext(Bytes::from_static(b"\xff\xfecontext"))),
+        context: Some(SealedContext::new(Bytes::from_static(b"\xff\xfecontext"))),
         digest: ObjectDigest::new([0xd1; 16]),
         answered: Answered::default(),
         deletions: 0,
@@ -82,7 +82,7 @@ fn tombstones_alone_are_nothing_with_a_context() {
 #[test]
 fn contexts_are_read_with_padding_and_without() {
     for text in ["_w", "_w=="] {
-        assert_eq!(sealed(&Context(text.to_owned())).expect("base64url").0, b"\xff"[..]);
+        assert_eq!(sealed(&Context(text.to_owned())).expect("base64url").to_bytes(), b"\xff"[..]);
     }
     for text in ["", "!", "a b"] {
         let refused = sealed(&Context(text.to_owned())).expect_err("no context");

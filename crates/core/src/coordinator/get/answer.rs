@@ -35,13 +35,15 @@ impl Get {
     pub(super) fn outcome(&self, turn: &Turn<'_>) -> Outcome {
         let is_primary = |node: &&NodeId| self.role_of(**node) == Role::Primary;
         let primaries = self.answered().primaries;
+        if primaries >= self.tally.needs().total {
+            return Outcome::Answer;
+        }
         let is_fetched = |node: NodeId| self.tally.awaits(node) && is_primary(&&node);
         if primaries == 0 && self.replies.heard().any(|(node, ..)| is_fetched(node)) {
             // A primary has sent a digest, so it has something else than the fallbacks.
             return Outcome::Wait;
         }
-        let is_found = self.replies.resolved().any(|(_, heard)| heard.digest().is_some());
-        if is_found || primaries >= self.tally.needs().total {
+        if self.replies.resolved().any(|(_, heard)| heard.digest().is_some()) {
             return Outcome::Answer;
         }
         if let Some(&primary) = self.spare.iter().find(is_primary) {
@@ -67,8 +69,15 @@ impl Get {
         self.primaries().iter().any(|&node| node != me && turn.peers.connecting(turn.view, node))
     }
 
-    /// All states that have arrived, merged.
-    pub(super) fn merged(&self, turn: &Turn<'_>) -> Result<GetReply, RequestError> {
+    /// Adds the context with which a write replaces the versions of a reply.
+    pub(in crate::coordinator) fn add_context(&self, reply: &mut GetReply, turn: &Turn<'_>) {
+        if !reply.state.is_unwritten() {
+            reply.context = Some(turn.sealer.seal(&self.key, Context::of(&reply.state)));
+        }
+    }
+
+    /// All states that have arrived, merged. The reply has no context yet.
+    pub(super) fn merged(&self) -> Result<Box<GetReply>, RequestError> {
         let mut merged: Option<(ObjectDigest, ObjectState)> = None;
         for (_, _, heard) in self.replies.heard() {
             let Heard::State(Some((digest, encoded))) = heard else { continue };
@@ -89,15 +98,13 @@ impl Get {
             let unwritten = ObjectState::default();
             (EncodedState::of(&unwritten).digest(), unwritten)
         });
-        let context =
-            (!state.is_unwritten()).then(|| turn.sealer.seal(&self.key, &Context::of(&state)));
-        Ok(GetReply {
+        Ok(Box::new(GetReply {
             state,
-            context,
+            context: None,
             digest,
             answered: self.answered(),
             round: self.round.unwrap_or_default(),
-        })
+        }))
     }
 
     /// The work that remains after the reply: repairing replicas that are behind, and hearing those that have
@@ -134,7 +141,7 @@ impl Get {
 
     pub(super) fn finish(
         &self,
-        result: Result<GetReply, RequestError>,
+        result: Result<Box<GetReply>, RequestError>,
         turn: &mut Turn<'_>,
     ) -> GetProgress {
         let observed = match &result {

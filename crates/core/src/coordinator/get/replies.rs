@@ -1,4 +1,6 @@
-//! What a get has asked each replica for, and what each has answered. The list is short and sorted by node id.
+//! What a get has asked each replica for, and what each has answered.
+
+use smallvec::SmallVec;
 
 use crate::identity::NodeId;
 use crate::object::ObjectDigest;
@@ -38,23 +40,21 @@ struct Reply {
     heard: Option<(CollectRound, Heard)>,
 }
 
+/// In the order in which the replicas were asked.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Replies(Vec<Reply>);
+pub(super) struct Replies(SmallVec<[Reply; 2]>);
 
 impl Replies {
     fn of(&self, node: NodeId) -> Option<&Reply> {
         self.0.iter().find(|reply| reply.node == node)
     }
 
+    #[inline]
     fn of_mut(&mut self, node: NodeId) -> &mut Reply {
-        let at = match self.0.binary_search_by_key(&node, |reply| reply.node) {
-            Ok(at) => at,
-            Err(at) => {
-                let fresh = Reply { node, asked_state: None, asked_digest: None, heard: None };
-                self.0.insert(at, fresh);
-                at
-            }
-        };
+        let at = self.0.iter().position(|reply| reply.node == node).unwrap_or_else(|| {
+            self.0.push(Reply { node, asked_state: None, asked_digest: None, heard: None });
+            self.0.len() - 1
+        });
         &mut self.0[at]
     }
 
@@ -73,6 +73,12 @@ impl Replies {
             ReadKind::State => reply.asked_state,
             ReadKind::Digest => reply.asked_digest,
         }
+    }
+
+    /// The first of the `wanted` replicas that has answered, and has no request for its state pending.
+    pub(super) fn unfetched(&self, wanted: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+        let is_unfetched = |reply: &&Reply| reply.heard.is_some() && reply.asked_state.is_none();
+        self.0.iter().filter(is_unfetched).map(|reply| reply.node).find(|&node| wanted(node))
     }
 
     /// Whether a state has been requested and has not arrived.
@@ -182,7 +188,7 @@ mod tests {
         let mut replies = Replies::default();
         replies.ask(OTHER, ReadKind::Digest, LATE);
         replies.ask(NODE, ReadKind::State, EARLY);
-        assert_eq!(replies.silent().collect::<Vec<_>>(), [(NODE, EARLY), (OTHER, LATE)]);
+        assert_eq!(replies.silent().collect::<Vec<_>>(), [(OTHER, LATE), (NODE, EARLY)]);
         assert_eq!(replies.asked(OTHER, ReadKind::State), None);
         replies.hear(NODE, CollectRound::default(), Heard::Digest(None));
         assert_eq!(replies.silent().collect::<Vec<_>>(), [(OTHER, LATE)]);

@@ -22,7 +22,7 @@ impl Get {
         id: RequestId,
         ring: &Ring,
         turn: &mut Turn<'_>,
-    ) -> Result<(Self, GetProgress), RequestError> {
+    ) -> Result<(Box<Self>, GetProgress), RequestError> {
         let info = RequestInfo { id, ..self.info };
         let required = self.required.filter(|required| required.ring <= ring.version);
         Self::start_at(required, self.at_least, info, self.key.clone(), &self.quorum, ring, turn)

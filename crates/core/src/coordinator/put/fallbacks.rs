@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::collections::Nodes;
 use crate::identity::NodeId;
 
 /// A fallback, and the primary for which it stores the put.
@@ -14,7 +15,7 @@ pub(super) struct Fallback {
 /// The fallbacks of one put in one ring. Each is used once, and each primary has one at a time.
 #[derive(Clone, Debug)]
 pub(super) struct Fallbacks {
-    primaries: Vec<NodeId>,
+    primaries: Nodes,
     /// Fallbacks that have not been asked, best first.
     left: Vec<NodeId>,
     /// The owner for which each fallback that was asked stores the put, if it ever accepts it.
@@ -31,7 +32,7 @@ impl Fallbacks {
         minter: Option<Fallback>,
     ) -> Self {
         let mut fallbacks = Self {
-            primaries: primaries.to_vec(),
+            primaries: Nodes::from_slice(primaries),
             left: fallbacks,
             owners: BTreeMap::new(),
             current: BTreeMap::new(),

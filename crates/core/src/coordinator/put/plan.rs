@@ -2,9 +2,9 @@
 //! Quorum, ownership and disk space are checked here; `mint` checks the object. Nothing is written before both have
 //! passed (rule 9, three outcomes).
 
+use crate::bucket::BucketProperties;
 use crate::coordinator::tally::Needs;
 use crate::identity::NodeId;
-use crate::object::BucketName;
 use crate::protocol::effect::DiskRoom;
 use crate::protocol::request::{PutRequest, RequestError};
 use crate::quorum::{QuorumMode, QuorumOptions, WriteQuorum};
@@ -23,7 +23,7 @@ pub(super) struct WritePlan<'a> {
     /// The replicas in the other ring, while the partition moves.
     pub(super) other: Option<Replicas<'a>>,
     pub(super) minter: MintersCopy,
-    pub(super) n: u8,
+    pub(super) properties: BucketProperties,
 }
 
 /// The replicas of a partition in one ring, and the quorum that the put needs among them.
@@ -71,9 +71,10 @@ pub(super) fn plan_write<'r>(
     let view: &'r View = turn.view;
     let partition = ring.partition_of(request.key.token());
     let place = view.placement(ring, partition, None);
-    let bucket = (request.key.bucket(), &request.quorum);
-    let mut serving = Replicas::of(place.reads, partition, bucket, view)?;
-    let other = place.second.map(|ring| Replicas::of(ring, partition, bucket, view));
+    let properties = view.bucket(request.key.bucket());
+    let bucket = (&properties, &request.quorum);
+    let mut serving = Replicas::of(place.reads, partition, bucket)?;
+    let other = place.second.map(|ring| Replicas::of(ring, partition, bucket));
     let mut other = other.transpose()?;
     if let Some(other) = &mut other {
         // While a cluster grows, one of the two rings may have fewer nodes than the put needs.
@@ -82,7 +83,7 @@ pub(super) fn plan_write<'r>(
             let smaller = if mine < others { &mut serving } else { other };
             let existing = smaller.primaries.len() as u8;
             let asked = request.quorum.lowered_to(existing);
-            smaller.quorum = view.bucket(bucket.0).write_quorum(existing, &asked)?;
+            smaller.quorum = properties.write_quorum(existing, &asked)?;
         }
     }
     if turn.disk != DiskRoom::Enough && request.value.needs_room() {
@@ -101,8 +102,7 @@ pub(super) fn plan_write<'r>(
     if let Some(other) = &mut other {
         other.check_reachable(me, may_answer, usize::from(minter.other_for.is_some()))?;
     }
-    let n = view.bucket(request.key.bucket()).fixed.n;
-    Ok(WritePlan { partition, epoch: place.epoch, serving, other, minter, n })
+    Ok(WritePlan { partition, epoch: place.epoch, serving, other, minter, properties })
 }
 
 impl<'a> Replicas<'a> {
@@ -110,10 +110,8 @@ impl<'a> Replicas<'a> {
     pub(super) fn of(
         ring: &'a Ring,
         partition: Partition,
-        (bucket, asked): (&BucketName, &QuorumOptions),
-        view: &View,
+        (properties, asked): (&BucketProperties, &QuorumOptions),
     ) -> Result<Self, RequestError> {
-        let properties = view.bucket(bucket);
         let n = properties.fixed.n;
         let primaries = ring.primaries(partition, n);
         let quorum = properties.write_quorum(primaries.len() as u8, asked)?;

@@ -146,8 +146,8 @@ impl Put {
         let (me, view) = (turn.view.me, turn.view);
         let place = view.placement(ring, self.partition, Some(required));
         let others_in = |ring| {
-            let bucket = (self.key.bucket(), &self.asked);
-            let mut replicas = Replicas::of(ring, self.partition, bucket, view)?;
+            let properties = view.bucket(self.key.bucket());
+            let mut replicas = Replicas::of(ring, self.partition, (&properties, &self.asked))?;
             // This node has the write already.
             replicas.fallbacks.retain(|&node| node != me);
             Ok::<_, RequestError>(replicas)

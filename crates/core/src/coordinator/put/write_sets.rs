@@ -1,6 +1,7 @@
 //! The replicas that a put needs acknowledgements from. Usually that is one set. While the partition moves there
 //! are two, one for each ring, and the put needs its quorum in both (rules 8 and 17).
 
+use crate::collections::Nodes;
 use crate::coordinator::tally::{Needs, Role, Tally, Verdict};
 use crate::identity::NodeId;
 use crate::protocol::message::Purpose;
@@ -78,8 +79,16 @@ impl WriteSets {
     }
 
     /// The primaries of all sets for which `so` is true.
-    pub(super) fn primaries(&self, so: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
-        distinct(self.all().flat_map(WriteSet::primaries).copied().filter(|&node| so(node)))
+    pub(super) fn primaries(&self, so: impl Fn(NodeId) -> bool) -> Nodes {
+        let mut found = Nodes::new();
+        for set in self.all() {
+            for &node in set.primaries() {
+                if so(node) && found.iter().all(|&other| other != node) {
+                    found.push(node);
+                }
+            }
+        }
+        found
     }
 
     /// Records that these primaries are asked.
@@ -156,6 +165,9 @@ impl WriteSets {
     /// How many replicas have answered. With two sets, this describes the one in which more primaries are
     /// missing, since a later read may use either. One ring may have fewer nodes than the other.
     pub(super) fn answered(&self, wanted: u8) -> Answered {
+        if !self.is_moving() {
+            return self.serving.answered(wanted);
+        }
         let sets = self.all().map(|set| set.answered(wanted));
         let lacks = |answered: &Answered| {
             (answered.existing.saturating_sub(answered.primaries), answered.existing)

@@ -4,9 +4,12 @@
 //! learns that its peers remember higher numbers than its own, it runs on a copy or an old state of its
 //! identity. It may have forgotten votes, so it stops.
 
+use std::sync::Arc;
+
 use super::Membership;
 use crate::membership::effect::MembershipEffect;
 use crate::membership::facts::{FactVersion, Facts, FactsDigest, NodeFact};
+use crate::ring::transfer::Transition;
 
 const COPY: &str = "another process uses, or has used, a copy of this node's identity: stop it, or \
                     give this node an empty data directory and let it join as a new node";
@@ -19,14 +22,20 @@ const OLD: &str = "this node's identity is older than what its peers remember of
 pub(super) struct OwnFact {
     sequence: u64,
     said: Option<NodeFact>,
+    /// The transition from which its progress was derived.
+    transition: Option<Arc<Transition>>,
+    /// Whether a shard has reported since.
+    pub(super) has_new_report: bool,
 }
 
 impl Membership {
     /// Updates what this node says about itself, if anything has changed.
     pub(super) fn renew_own_fact(&mut self) {
-        if self.cluster.is_none() {
+        if self.cluster.is_none() || self.is_own_fact_current() {
             return;
         }
+        (self.own.transition, self.own.has_new_report) =
+            (self.disk.facts.transition.clone(), false);
         let version = FactVersion { boot: self.config.boot, sequence: self.own.sequence };
         let fact = NodeFact {
             version,
@@ -48,6 +57,16 @@ impl Membership {
             self.disk.facts_changed();
         }
         self.own.said = Some(fact);
+    }
+
+    /// Whether the inputs of the fact are unchanged. Building it takes a pass over all partitions.
+    fn is_own_fact_current(&self) -> bool {
+        let OwnFact { said: Some(said), transition, has_new_report: false, .. } = &self.own else {
+            return false;
+        };
+        let address = |transition: &Option<Arc<Transition>>| transition.as_ref().map(Arc::as_ptr);
+        (said.ring, said.votes) == (self.disk.ring_version(), self.disk.votes)
+            && address(transition) == address(&self.disk.facts.transition)
     }
 
     /// Whether the restored facts come from an earlier start, as they must.

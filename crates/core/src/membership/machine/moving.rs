@@ -48,6 +48,7 @@ impl Membership {
     /// A shard reports what it has confirmed and handed over with its present store.
     pub(super) fn shard_moved(&mut self, shard: u8, progress: MoveReport) {
         self.moving.shards.insert(shard, progress);
+        self.own.has_new_report = true;
     }
 
     /// What this node says about its part in the change: its levels as far as they are durable, and what its

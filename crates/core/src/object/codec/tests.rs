@@ -1,3 +1,5 @@
+use bytes::BytesMut;
+
 use super::*;
 use crate::object::{Metadata, Value};
 use crate::version::VersionVector;

@@ -8,9 +8,12 @@
 //!           format, key id and payload
 //! ```
 
-use bytes::{BufMut, Bytes, BytesMut};
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 
-use super::{Context, ContextError, SealedContext};
+use bytes::{BufMut, Bytes};
+
+use super::{Context, ContextError};
 use crate::identity::{ActorId, ClusterId};
 use crate::object::fields::{Reader, put_number, put_vector};
 use crate::object::{ObjectKey, hash_with_name};
@@ -47,6 +50,74 @@ impl ContextKey {
     }
 }
 
+/// A context as clients see it: opaque bytes.
+#[derive(Clone, Debug)]
+pub struct SealedContext(Form);
+
+#[derive(Clone, Debug)]
+enum Form {
+    Bytes(Bytes),
+    /// Sealed only if it leaves the node. Most contexts never do: Redis clients get none.
+    Deferred(Arc<Unsealed>),
+}
+
+#[derive(Debug)]
+struct Unsealed {
+    with: ContextKey,
+    key: ObjectKey,
+    context: Context,
+}
+
+impl SealedContext {
+    /// Bytes from a client or a peer. They are checked when they are opened.
+    pub const fn new(bytes: Bytes) -> Self {
+        Self(Form::Bytes(bytes))
+    }
+
+    pub fn to_bytes(&self) -> Bytes {
+        match &self.0 {
+            Form::Bytes(bytes) => bytes.clone(),
+            Form::Deferred(unsealed) => unsealed.seal(),
+        }
+    }
+}
+
+impl PartialEq for SealedContext {
+    fn eq(&self, other: &Self) -> bool {
+        self.to_bytes() == other.to_bytes()
+    }
+}
+
+impl Eq for SealedContext {}
+
+impl Hash for SealedContext {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.to_bytes().hash(state);
+    }
+}
+
+impl Unsealed {
+    fn seal(&self) -> Bytes {
+        let Self { with, key, context } = self;
+        let mut out = Vec::with_capacity(HEADER + 16 + context.vector.len() * 12 + MAC);
+        out.put_u8(FORMAT);
+        out.put_u8(with.id);
+        out.put_u64(context.stamp.to_bits());
+        put_vector(&mut out, &context.vector);
+        put_number(&mut out, context.dots.len() as u64);
+        for dot in &context.dots {
+            out.put_u64(dot.actor.get());
+            put_number(&mut out, dot.counter);
+        }
+        if context.is_typed {
+            out.put_u8(1);
+        }
+        let mac = mac(with, key, &out);
+        out.put_slice(mac.as_bytes().split_at(MAC).0);
+        out.into()
+    }
+}
+
 /// Seals with the current key, and opens with any key. To rotate a secret, put the new one first, and drop
 /// the old one when no client can have its contexts any more.
 #[derive(Clone, Debug)]
@@ -60,28 +131,20 @@ impl Sealer {
         Self { current, older }
     }
 
-    pub fn seal(&self, key: &ObjectKey, context: &Context) -> SealedContext {
-        let mut out = BytesMut::with_capacity(HEADER + 16 + context.vector.len() * 12 + MAC);
-        out.put_u8(FORMAT);
-        out.put_u8(self.current.id);
-        out.put_u64(context.stamp.to_bits());
-        put_vector(&mut out, &context.vector);
-        put_number(&mut out, context.dots.len() as u64);
-        for dot in &context.dots {
-            out.put_u64(dot.actor.get());
-            put_number(&mut out, dot.counter);
-        }
-        if context.is_typed {
-            out.put_u8(1);
-        }
-        let mac = mac(&self.current, key, &out);
-        out.put_slice(mac.as_bytes().split_at(MAC).0);
-        SealedContext(out.freeze())
+    pub fn seal(&self, key: &ObjectKey, context: Context) -> SealedContext {
+        let unsealed = Unsealed { with: self.current.clone(), key: key.clone(), context };
+        SealedContext(Form::Deferred(Arc::new(unsealed)))
     }
 
     /// Opens a context that was sealed for this object.
     pub fn open(&self, key: &ObjectKey, sealed: &SealedContext) -> Result<Context, ContextError> {
-        let SealedContext(bytes) = sealed;
+        if let Form::Deferred(own) = &sealed.0
+            && own.key == *key
+            && own.with.key == self.current.key
+        {
+            return Ok(own.context.clone());
+        }
+        let bytes = sealed.to_bytes();
         if bytes.len() < HEADER + MAC {
             return Err(ContextError::Malformed);
         }

@@ -34,7 +34,10 @@ proptest! {
     #[test]
     fn what_is_sealed_opens_for_its_object_alone(context in context()) {
         let sealer = sealer("s");
-        let sealed = sealer.seal(&object("carts", "alice"), &context);
+        let deferred = sealer.seal(&object("carts", "alice"), context.clone());
+        prop_assert_eq!(sealer.open(&object("carts", "alice"), &deferred), Ok(context.clone()));
+        prop_assert_eq!(sealer.open(&object("carts", "bob"), &deferred), Err(ContextError::Forged));
+        let sealed = SealedContext::new(deferred.to_bytes());
         prop_assert_eq!(sealer.open(&object("carts", "alice"), &sealed), Ok(context));
         for other in [object("carts", "bob"), object("cart", "salice"), object("carts", "alic")] {
             prop_assert_eq!(sealer.open(&other, &sealed), Err(ContextError::Forged));
@@ -48,18 +51,18 @@ proptest! {
     ) {
         let sealer = sealer("s");
         let key = object("carts", "alice");
-        let SealedContext(sealed) = sealer.seal(&key, &context);
+        let sealed = sealer.seal(&key, context.clone()).to_bytes();
         let mut forged = sealed.to_vec();
         let at = at.index(forged.len());
         forged[at] ^= bits;
-        prop_assert!(sealer.open(&key, &SealedContext(forged.into())).is_err());
-        let cut = SealedContext(sealed.slice(..at));
+        prop_assert!(sealer.open(&key, &SealedContext::new(forged.into())).is_err());
+        let cut = SealedContext::new(sealed.slice(..at));
         prop_assert!(sealer.open(&key, &cut).is_err());
     }
 
     #[test]
     fn arbitrary_bytes_are_refused(bytes in prop::collection::vec(any::<u8>(), 0..100)) {
-        let sealed = SealedContext(bytes.into());
+        let sealed = SealedContext::new(bytes.into());
         prop_assert!(sealer("s").open(&object("b", "k"), &sealed).is_err());
     }
 }
@@ -67,7 +70,7 @@ proptest! {
 #[test]
 fn another_cluster_or_secret_is_told_apart_from_a_forgery() {
     let key = object("carts", "alice");
-    let sealed = sealer("s").seal(&key, &Context::default());
+    let sealed = sealer("s").seal(&key, Context::default());
     let other_cluster = ContextKey::derive(b"s", ClusterId::new(8));
     let opened = Sealer::new(other_cluster, Vec::new()).open(&key, &sealed);
     assert_eq!(opened, Err(ContextError::UnknownKey));
@@ -78,11 +81,11 @@ fn another_cluster_or_secret_is_told_apart_from_a_forgery() {
 #[test]
 fn a_rotated_secret_still_opens_what_it_sealed() {
     let key = object("carts", "alice");
-    let before = sealer("old").seal(&key, &Context::default());
+    let before = sealer("old").seal(&key, Context::default());
     let rotated =
         Sealer::new(ContextKey::derive(b"new", CLUSTER), vec![ContextKey::derive(b"old", CLUSTER)]);
     assert_eq!(rotated.open(&key, &before), Ok(Context::default()));
-    let after = rotated.seal(&key, &Context::default());
+    let after = rotated.seal(&key, Context::default());
     assert_eq!(sealer("new").open(&key, &after), Ok(Context::default()));
     assert!(sealer("old").open(&key, &after).is_err());
 }
@@ -90,10 +93,10 @@ fn a_rotated_secret_still_opens_what_it_sealed() {
 #[test]
 fn a_format_of_the_future_says_so() {
     let key = object("carts", "alice");
-    let SealedContext(sealed) = sealer("s").seal(&key, &Context::default());
+    let sealed = sealer("s").seal(&key, Context::default()).to_bytes();
     let mut future = sealed.to_vec();
     future[0] = 9;
-    let opened = sealer("s").open(&key, &SealedContext(future.into()));
+    let opened = sealer("s").open(&key, &SealedContext::new(future.into()));
     assert_eq!(opened, Err(ContextError::UnknownFormat));
 }
 

@@ -83,7 +83,7 @@ impl Heal {
             id,
             partition,
             objects: objects.into_iter().map(|key| (key, None)).collect(),
-            owners: owners.into(),
+            owners: owners.into_iter().collect(),
             tokens: VecDeque::new(),
             asked: None,
             waits: None,

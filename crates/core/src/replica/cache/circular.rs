@@ -6,7 +6,7 @@
 //! not fragment the heap. A lookup touches two places in memory: the index entry and the row.
 //!
 //! ```text
-//! row = room (4 bytes) state length (4) kept (4) key length (2) marks (1) 0 (1) digest (16)
+//! row = room (4 bytes) state length (4) kept (4) key length (2) marks (1) values (1) digest (16)
 //!       tree sum (16) key kept-bytes room-to-spare
 //! ```
 
@@ -20,6 +20,7 @@ const LEN: usize = 4;
 const KEPT: usize = 8;
 const KEY_LEN: usize = 12;
 const MARKS: usize = 14;
+const VALUES: usize = 15;
 const DIGEST: usize = 16;
 const SUM: usize = 32;
 const HEADER: usize = 48;
@@ -45,6 +46,8 @@ pub(super) struct Header {
     pub(super) sum: TreeSum,
     /// The size of the encoded state.
     pub(super) len: u32,
+    /// How many different values the state has.
+    pub(super) values: u8,
 }
 
 /// The position of a row, in units of [`ALIGN`].
@@ -178,7 +181,8 @@ impl CircularLog {
         let digest = self.bytes[row + DIGEST..].first_chunk().copied().unwrap_or_default();
         let sum = self.bytes[row + SUM..].first_chunk().copied().unwrap_or_default();
         let sum = TreeSum::from_bits(u128::from_ne_bytes(sum));
-        Header { digest: ObjectDigest::new(digest), sum, len: self.number(row + LEN) as u32 }
+        let (len, values) = (self.number(row + LEN) as u32, self.bytes[row + VALUES]);
+        Header { digest: ObjectDigest::new(digest), sum, len, values }
     }
 
     fn fill(&mut self, row: usize, room: usize, key: &[u8], header: Header, kept: &[u8]) {
@@ -187,7 +191,7 @@ impl CircularLog {
         bytes[LEN..LEN + 4].copy_from_slice(&header.len.to_ne_bytes());
         bytes[KEPT..KEPT + 4].copy_from_slice(&(kept.len() as u32).to_ne_bytes());
         bytes[KEY_LEN..KEY_LEN + 2].copy_from_slice(&(key.len() as u16).to_ne_bytes());
-        bytes[MARKS] = LIVE;
+        (bytes[MARKS], bytes[VALUES]) = (LIVE, header.values);
         bytes[DIGEST..DIGEST + 16].copy_from_slice(header.digest.as_bytes());
         bytes[SUM..SUM + 16].copy_from_slice(&header.sum.to_bits().to_ne_bytes());
         bytes[HEADER..HEADER + key.len()].copy_from_slice(key);

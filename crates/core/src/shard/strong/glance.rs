@@ -39,7 +39,7 @@ pub(super) fn second_owner(key: &ObjectKey, host: &mut Host<'_, '_>) -> Option<N
         return None;
     }
     let asked = (now.instant, RequestKind::Read);
-    peers.healthy_by_speed(view, asked, (owners, TieBreak::from(key))).into_iter().next()
+    peers.healthy_by_speed(view, asked, (owners, TieBreak::from(key))).first().copied()
 }
 
 impl StrongKeys {
@@ -74,7 +74,7 @@ impl StrongKeys {
         answer: Result<Answer, Epoch>,
         host: &mut Host<'_, '_>,
     ) {
-        let Some(Pending { at: Place::Glance(glance), call }) = self.requests.get_mut(id) else {
+        let Some(Pending { at: Place::Glance(glance), call }) = self.requests.get_mut(&id) else {
             return;
         };
         let ballot = match answer {
@@ -99,8 +99,8 @@ impl StrongKeys {
 
     /// Leaves a read to the key's proposer, if it is still a glance.
     pub(super) fn end_glance(&mut self, id: RequestId, host: &mut Host<'_, '_>) {
-        if self.requests.get(id).is_some_and(|pending| matches!(pending.at, Place::Glance(_)))
-            && let Some(pending) = self.requests.remove(id)
+        if self.requests.get(&id).is_some_and(|pending| matches!(pending.at, Place::Glance(_)))
+            && let Some(pending) = self.requests.remove(&id)
         {
             self.route(pending.call, Work::Read, Tried::default(), host);
         }

@@ -12,7 +12,7 @@ use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{DiskRoom, Ticket};
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError};
-use crate::replica::{PROMISED_AT_MOST, StoreKey, Waiter};
+use crate::replica::{PROMISED_AT_MOST, Waiter};
 use crate::ring::transfer::Epoch;
 use crate::ring::view::View;
 use crate::shard::partition_of;
@@ -73,7 +73,7 @@ impl StrongKeys {
             return;
         }
         let Ok(held) = replica.strong(&asked.key, store, out) else { return };
-        let at = StoreKey::of(&asked.key);
+        let at = asked.key.store_key();
         let ticket = match self.acceptor.on(at.as_bytes(), &asked.question, &held, collected.0) {
             Verdict::Answer(answer) => return self.answer(asked.asker, Ok(answer), host),
             Verdict::Write(state) => {
@@ -175,7 +175,7 @@ fn required_epoch(view: &View, partition: Partition, theirs: Epoch) -> Option<Ep
 fn required_round(question: &strong::Question, current: CollectRound) -> CollectRound {
     let ballot = match question {
         strong::Question::Prepare(ballot) => *ballot,
-        strong::Question::Accept { state, .. } => state.ballot,
+        strong::Question::Accept { state, .. } => state.ballot(),
         _ => return CollectRound::default(),
     };
     let is_far = ballot.round > current.0 + PROMISED_AT_MOST / 2;
@@ -183,7 +183,7 @@ fn required_round(question: &strong::Question, current: CollectRound) -> Collect
 }
 
 fn brings_value(question: &strong::Question) -> bool {
-    matches!(question, strong::Question::Accept { state, .. } if state.value().is_some())
+    matches!(question, strong::Question::Accept { state, .. } if state.decode().is_ok_and(|state| state.value().is_some()))
 }
 
 fn row(shard: u8) -> Bytes {

@@ -49,7 +49,11 @@ pub(super) fn result_of(outcome: Outcome, needed: u8) -> Result<StrongReply, Req
 
 impl Call {
     /// Sends the result to where the request came from.
-    pub(super) fn reply(self, result: Result<StrongReply, RequestError>, host: &mut Host<'_, '_>) {
+    pub(super) fn reply(
+        self,
+        mut result: Result<StrongReply, RequestError>,
+        host: &mut Host<'_, '_>,
+    ) {
         let Self { info, origin, key } = self;
         let mut turn = host.turn();
         if may_exist(&result) && !turn.view.buckets.contains_key(key.bucket()) {
@@ -58,7 +62,10 @@ impl Call {
         let (request, form) = match origin {
             Origin::Client(request, form) => (request, form),
             Origin::Task(task) => return host.tell_task(task, Event::Decided(result.is_ok())),
-            Origin::Forwarded { node, request } => {
+            Origin::Forwarded { node, request, keeps_value } => {
+                if keeps_value && let Ok(StrongReply::State(state)) = &mut result {
+                    state.trim_for_writer();
+                }
                 return turn
                     .send(node, ShardMessage::StrongReplied { request, result: Box::new(result) });
             }
@@ -98,7 +105,7 @@ fn answered(view: &View, key: &ObjectKey) -> Answered {
 
 fn seal_version(key: &ObjectKey, version: u64, turn: &Turn<'_>) -> SealedContext {
     let vector = VersionVector::from_entries([(VERSION, version)]);
-    turn.sealer.seal(key, &Context { vector, ..Context::default() })
+    turn.sealer.seal(key, Context { vector, ..Context::default() })
 }
 
 fn get_reply(key: &ObjectKey, reply: StrongReply, answered: Answered, turn: &Turn<'_>) -> GetReply {

@@ -25,6 +25,8 @@ pub(in crate::shard) enum Origin {
     Forwarded {
         node: NodeId,
         request: RequestId,
+        /// Whether the reply may leave out the value of a put.
+        keeps_value: bool,
     },
     /// As a put, by a node of a release that knows no strong keys.
     ForwardedPut {

@@ -4,17 +4,16 @@
 //! owners refuses a forwarded request, and the next one is asked. So a request succeeds even if the client's node reaches
 //! no majority itself. A read that takes long goes to the next node as well; a write waits for its answer.
 
-use std::collections::BTreeSet;
-
 use super::{Call, Host, Pending, Place, StrongKeys, majority, voters};
+use crate::collections::{NodeSet, Nodes};
 use crate::identity::NodeId;
-use crate::object::{ConflictRule, ObjectKey};
+use crate::object::{ConflictRule, Content, ObjectKey, Value};
 use crate::protocol::effect::Timer;
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::request::{RequestError, StrongReply, StrongRequest};
 use crate::ring::view::View;
 use crate::shard::partition_of;
-use crate::strong::{Condition, Work};
+use crate::strong::{Change, Condition, Work, Write};
 use crate::turn::Turn;
 
 /// A request that another node proposes.
@@ -28,7 +27,7 @@ pub(super) struct Forwarded {
 /// The nodes that a request was forwarded to.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tried {
-    nodes: Vec<NodeId>,
+    nodes: Nodes,
     /// The first one that took long with a read. It may answer yet.
     slow: Option<NodeId>,
 }
@@ -75,6 +74,7 @@ impl StrongKeys {
                 }),
                 remaining: info.deadline.remaining(now),
                 expires: turn.peers.probes.deadline_at(to, info.deadline),
+                keeps_value: put_value(&work).is_some(),
             };
             turn.send(to, message);
             if work == Work::Read {
@@ -99,7 +99,7 @@ impl StrongKeys {
     }
 
     fn forwarded(&self, id: RequestId) -> Option<(&ObjectKey, &Forwarded)> {
-        match self.requests.get(id)? {
+        match self.requests.get(&id)? {
             Pending { call, at: Place::Forwarded(forwarded) } => Some((&call.key, forwarded)),
             Pending { .. } => None,
         }
@@ -112,14 +112,14 @@ impl StrongKeys {
             Some((_, forwarded)) if forwarded.to != node => return,
             Some(_) => {}
         }
-        if let Some(Pending { call, at: Place::Forwarded(forwarded) }) = self.requests.remove(id) {
+        if let Some(Pending { call, at: Place::Forwarded(forwarded) }) = self.requests.remove(&id) {
             self.route(call, forwarded.work, forwarded.tried, host);
         }
     }
 
     /// A read takes longer than usual, so the next proposer is asked, if there is one.
     pub(super) fn hedge_read(&mut self, id: RequestId, host: &mut Host<'_, '_>) {
-        let Some(Pending { call, at: Place::Forwarded(forwarded) }) = self.requests.get_mut(id)
+        let Some(Pending { call, at: Place::Forwarded(forwarded) }) = self.requests.get_mut(&id)
         else {
             return self.end_glance(id, host);
         };
@@ -166,7 +166,7 @@ impl StrongKeys {
 
     /// The forwarded requests and glances that wait for a node.
     fn waiting_for(&self, node: NodeId) -> Vec<RequestId> {
-        self.requests.ids(|pending| match &pending.at {
+        self.requests.keys(|pending| match &pending.at {
             Place::Forwarded(forwarded) => forwarded.to == node,
             Place::Glance(glance) => glance.other == node,
             Place::Here(_) => false,
@@ -182,11 +182,17 @@ impl StrongKeys {
         &mut self,
         id: RequestId,
         from: NodeId,
-        result: Result<StrongReply, RequestError>,
+        mut result: Result<StrongReply, RequestError>,
         host: &mut Host<'_, '_>,
     ) {
-        if self.forwarded(id).is_none_or(|(_, forwarded)| forwarded.to != from && result.is_err()) {
+        let Some((_, forwarded)) = self.forwarded(id) else { return };
+        if forwarded.to != from && result.is_err() {
             return;
+        }
+        if let (Ok(StrongReply::State(state)), Some(value)) =
+            (&mut result, put_value(&forwarded.work))
+        {
+            state.replace(Content::Value(value.clone()));
         }
         match result {
             Err(RequestError::Expired) => {
@@ -201,6 +207,14 @@ impl StrongKeys {
             ) => self.reroute(id, from, host),
             result => self.finish(id, result, host),
         }
+    }
+}
+
+/// The value of a put, which its proposer need not send back.
+const fn put_value(work: &Work) -> Option<&Value> {
+    match work {
+        Work::Write(Write { change: Change::Put(value), .. }) => Some(value),
+        _ => None,
     }
 }
 
@@ -261,7 +275,7 @@ fn is_answering(peer: NodeId, turn: &Turn<'_>) -> bool {
 /// The majority that this node has with these peers. While a partition moves, the one that lacks more.
 fn majority_among(view: &View, key: &ObjectKey, counts: impl Fn(NodeId) -> bool) -> Majority {
     let (_, owners) = voters(view, key, None);
-    let majority = |owners: &BTreeSet<NodeId>| {
+    let majority = |owners: &NodeSet| {
         let counted = owners.iter().filter(|&&node| node == view.me || counts(node));
         Majority { needed: owners.len() as u8 / 2 + 1, reachable: counted.count() as u8 }
     };

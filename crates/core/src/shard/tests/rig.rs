@@ -142,7 +142,11 @@ impl Rig {
             }
             ["get", at, key, options @ ..] => {
                 let quorum = quorum(options);
-                self.ask(node(at), Operation::Get { key: object(key), quorum }, options);
+                self.ask(
+                    node(at),
+                    Operation::Get { key: object(key), quorum, with_context: true },
+                    options,
+                );
             }
             ["list", at, bucket, options @ ..] => {
                 let bucket = BucketName::new(Bytes::copy_from_slice(bucket.as_bytes()));
@@ -631,9 +635,13 @@ fn brief(message: &ShardMessage) -> String {
             Question::ReadBallot => "which ballot do you have on disk?".to_owned(),
             Question::Prepare(ballot) => format!("prepare {}", ballot.round),
             Question::Accept { state, next } => {
-                format!("accept {}, then prepare {}", strong(state), next.round)
+                format!(
+                    "accept {}, then prepare {}",
+                    strong(&state.decode().expect("a state")),
+                    next.round
+                )
             }
-            Question::Copy(state) => format!("copy {}", strong(state)),
+            Question::Copy(state) => format!("copy {}", strong(&state.decode().expect("a state"))),
         },
         ShardMessage::StrongAnswered { answer, .. } => match &**answer {
             Ok(Answer::Has { state, is_durable: true }) => format!("{} on disk", strong(state)),

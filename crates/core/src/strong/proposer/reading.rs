@@ -3,15 +3,16 @@
 //! If it has, that is the answer, and nothing is written or promised. If owners differ, a write is probably under way,
 //! so they are asked again after a moment. If they still differ, a write was left half done, and is finished first.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{
     Applied, LEGACY_TIMEOUT, Outcome, PATIENCE, Proposer, Request, Step, Work, attempt_ends,
 };
+use crate::collections::NodeSet;
 use crate::identity::NodeId;
 use crate::object::{Ballot, StrongState};
-use crate::strong::{Answer, Question};
+use crate::strong::{Answer, EncodedStrong, Question};
 use crate::time::{Instant, Now};
 
 /// How often owners that differ are asked again.
@@ -40,7 +41,7 @@ pub(super) struct Reading {
     asks_all: bool,
     pub(super) requests: Vec<Request>,
     got: BTreeMap<NodeId, Seen>,
-    copied: BTreeSet<NodeId>,
+    copied: NodeSet,
 }
 
 /// What an owner has: the whole state, or only its ballot.
@@ -71,12 +72,12 @@ impl Proposer {
         step: &mut Step,
     ) -> Reading {
         let mut others = self.all_owners();
-        let is_owner = others.remove(&self.me);
+        let is_owner = others.remove(self.me);
         let asks_all = asks_all || !is_owner;
         let question = if asks_all { Question::Read } else { Question::ReadBallot };
         let ask = self.ask(others, question, step);
         if is_owner {
-            let to = BTreeSet::from([self.me]);
+            let to = NodeSet::from_iter([self.me]);
             step.asks.push(super::Ask { number: ask, to, question: Question::Read });
         }
         Reading {
@@ -88,7 +89,7 @@ impl Proposer {
             asks_all,
             requests,
             got: BTreeMap::new(),
-            copied: BTreeSet::new(),
+            copied: NodeSet::default(),
         }
     }
 
@@ -160,11 +161,11 @@ impl Proposer {
                 return self.put_back(reading);
             }
             let newest = StrongState::newest(states, now.wall);
-            let late: BTreeSet<NodeId> = got.keys().copied().filter(|it| !has_it(it)).collect();
-            let late: BTreeSet<NodeId> = late.difference(&reading.copied).copied().collect();
+            let is_late = |owner: &NodeId| !has_it(owner) && !reading.copied.contains(owner);
+            let late: NodeSet = got.keys().copied().filter(is_late).collect();
             if !late.is_empty() {
-                reading.copied.extend(&late);
-                self.ask(late, Question::Copy(newest.clone()), step);
+                reading.copied.extend(late.iter().copied());
+                self.ask(late, Question::Copy(EncodedStrong::of(&newest)), step);
             }
             if reading.scope == Scope::Majority || have_all || is_due {
                 return self.tell(reading.requests, &newest, now, step);

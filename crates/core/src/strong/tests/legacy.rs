@@ -6,8 +6,8 @@ use crate::identity::NodeId;
 use crate::object::legacy_tests::{NOW, values, written};
 use crate::object::{ObjectState, StrongState, WriteId};
 use crate::strong::{
-    Acceptor, Answer, Change, Condition, Held, Outcome, Proposer, Refusal, Request, Step, Verdict,
-    Work, Write,
+    Acceptor, Answer, Change, Condition, EncodedStrong, Held, Outcome, Proposer, Refusal, Request,
+    Step, Verdict, Work, Write,
 };
 use crate::time::{Instant, Now};
 
@@ -37,7 +37,7 @@ impl Owners {
     /// Has a new proposer at the first owner carry out a request.
     fn run(&mut self, work: Work) -> Outcome {
         let nodes = [1, 2, 3].map(NodeId::new);
-        let mut proposer = Proposer::new(nodes[0], vec![nodes.into()], 0);
+        let mut proposer = Proposer::new(nodes[0], vec![nodes.into_iter().collect()], 0);
         let (mut now, mut step) = (Now { instant: Instant::default(), wall: NOW }, Step::default());
         proposer.request(Request { number: 1, deadline: super::never(), work }, 7, now, &mut step);
         while step.outcomes.is_empty() {
@@ -50,13 +50,13 @@ impl Owners {
             for (place, node) in nodes.into_iter().enumerate().take(self.up) {
                 for ask in asks.iter().filter(|ask| ask.to.contains(&node)) {
                     let stored = &mut self.stored[place];
-                    let held = Held { newest: stored.clone(), durable: stored.clone() };
+                    let state = EncodedStrong::of(stored);
+                    let held = Held { newest: state.clone(), durable: state };
                     let answer =
                         match self.acceptors[place].on(&Bytes::new(), &ask.question, &held, 0) {
                             Verdict::Answer(answer) => answer,
                             Verdict::Write(state) => {
-                                *stored =
-                                    StrongState::decode(&state.encode()).expect("it is canonical");
+                                *stored = state.decode().expect("it is canonical");
                                 Answer::Accepted
                             }
                             _ => continue,

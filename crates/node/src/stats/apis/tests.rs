@@ -101,6 +101,7 @@ fn each_api_counts_for_itself() {
     assert_eq!((at(Api::Http).slow, at(Api::Resp).slow), (1, 0));
     let of_http: u64 = at(Api::Http).requests.iter().map(|kind| kind.micros.count()).sum();
     assert_eq!(of_http, 0);
-    let get = Operation::Get { key: key("k"), quorum: QuorumOptions::default() };
+    let get =
+        Operation::Get { key: key("k"), quorum: QuorumOptions::default(), with_context: true };
     assert_eq!(OperationKind::of(&get), OperationKind::Get);
 }

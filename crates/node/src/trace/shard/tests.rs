@@ -69,7 +69,8 @@ fn replicated(request: RequestId, stage: AckStage) -> ShardMessage {
 }
 
 fn get(client: u64) -> Input {
-    let operation = Operation::Get { key: key("milk"), quorum: QuorumOptions::default() };
+    let operation =
+        Operation::Get { key: key("milk"), quorum: QuorumOptions::default(), with_context: true };
     let deadline = Deadline::after(Instant::default(), Duration::from_secs(1));
     Input::Client(ClientRequest { id: ClientRequestId(client), operation, deadline })
 }

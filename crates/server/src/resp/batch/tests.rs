@@ -4,7 +4,7 @@ use stator_redis::Reply;
 use super::*;
 
 fn touched(access: Access, keys: &[&'static str]) -> Touched {
-    let keys = keys.iter().map(|key| Bytes::from_static(key.as_bytes())).collect();
+    let keys = keys.iter().map(|key| FixedState::default().hash_one(key)).collect();
     Touched { access, keys, bytes: 1 }
 }
 

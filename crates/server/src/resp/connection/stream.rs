@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
@@ -13,9 +13,10 @@ use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
+use tokio::task::coop::has_budget_remaining;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
-use crate::listener::{ConnectionLimits, closed};
+use crate::listener::{ConnectionLimits, QUIET};
 use crate::memory::Standing;
 use crate::socket::Socket;
 
@@ -63,15 +64,66 @@ pub(super) struct Stream {
     stream: Socket,
     limits: ConnectionLimits,
     closing: watch::Receiver<()>,
-    /// Ready once the server stops. Like `timer`, it stays registered from one read to the next.
-    stopped: MaybeDone<BoxFuture<'static, ()>>,
-    /// Rings no later than a read times out.
-    timer: Pin<Box<Sleep>>,
+    timeouts: Timeouts,
     standing: Arc<Standing>,
     /// When bytes were last sent or received.
     moved: Instant,
     /// Since when the node is busy and doesn't wait for the client.
     busy: Instant,
+    /// Bytes sent and received since [`Self::take_traffic`] last took them.
+    traffic: usize,
+}
+
+/// Ends a read after too much silence, which is much less once the server stops. The timer and the signal stay registered
+/// from one read to the next, so most reads need not poll them.
+struct Timeouts {
+    /// Rings no later than a read times out. If that is too early, it is moved only then.
+    timer: Pin<Box<Sleep>>,
+    stopped: MaybeDone<BoxFuture<'static, ()>>,
+    /// The task that both will wake, and the limit for which the timer was set.
+    registered: Option<(Waker, Duration)>,
+}
+
+impl Timeouts {
+    fn new(mut closing: watch::Receiver<()>) -> Self {
+        let stopped = maybe_done(async move { drop(closing.changed().await) }.boxed());
+        Self { timer: Box::pin(sleep_until(Instant::now())), stopped, registered: None }
+    }
+
+    /// Whether the timer will wake this task in time for a read with this limit.
+    fn is_registered(&self, context: &Context<'_>, limit: Duration) -> bool {
+        let is_enough = |(waker, set_for): &(Waker, Duration)| {
+            *set_for <= limit && waker.will_wake(context.waker())
+        };
+        self.registered.as_ref().is_some_and(is_enough) && !self.timer.is_elapsed()
+    }
+
+    /// Ready once a read has timed out. Bytes last `moved` before it `began`.
+    fn poll(
+        &mut self,
+        context: &mut Context<'_>,
+        (moved, began): (Instant, Instant),
+        limit: Duration,
+    ) -> Poll<()> {
+        // Without a budget, tokio registers nothing and polls the task again.
+        self.registered = has_budget_remaining().then(|| (context.waker().clone(), limit));
+        let quiet = self.stopped.poll_unpin(context).is_ready().then(|| moved + QUIET);
+        let Some(deadline) = began.checked_add(limit).into_iter().chain(quiet).min() else {
+            return Poll::Pending;
+        };
+        let rings = self.timer.deadline();
+        if deadline < rings || rings < deadline && self.timer.is_elapsed() {
+            self.timer.as_mut().reset(deadline);
+        }
+        ready!(self.timer.poll_unpin(context));
+        if self.timer.deadline() < deadline {
+            // It has only just rung, for an earlier read.
+            self.timer.as_mut().reset(deadline);
+            self.registered = None;
+            return self.timer.poll_unpin(context);
+        }
+        Poll::Ready(())
+    }
 }
 
 impl Stream {
@@ -85,10 +137,17 @@ impl Stream {
         let _ = stream.tcp().set_nodelay(true);
         // If this fails, a client that is gone is noticed when the connection was idle for too long.
         let _ = SockRef::from(stream.tcp()).set_tcp_keepalive(&PROBES);
-        let now = Instant::now();
-        let (mut watcher, timer) = (closing.clone(), Box::pin(sleep_until(now)));
-        let stopped = maybe_done(async move { drop(watcher.changed().await) }.boxed());
-        Self { stream, limits, closing, stopped, timer, standing, moved: now, busy: now }
+        let (now, timeouts) = (Instant::now(), Timeouts::new(closing.clone()));
+        Self { stream, limits, closing, timeouts, standing, moved: now, busy: now, traffic: 0 }
+    }
+
+    /// Whether this many bytes have moved since the answer was last yes.
+    pub(super) const fn take_traffic(&mut self, bytes: usize) -> bool {
+        let is_reached = self.traffic >= bytes;
+        if is_reached {
+            self.traffic = 0;
+        }
+        is_reached
     }
 
     /// When bytes were last sent or received.
@@ -116,19 +175,27 @@ impl Stream {
     pub(super) async fn read(&mut self, buffer: &mut BytesMut, waits: Waits) -> io::Result<usize> {
         buffer.reserve(PIECE);
         self.standing.is_awaited_again(self.busy);
-        let limit = match waits {
-            Waits::ForACommand => Some(self.limits.idle),
-            Waits::ForTheRest => Some(self.limits.head),
-            Waits::AsSubscriber => None,
+        let (limit, began) = match waits {
+            Waits::ForACommand => (self.limits.idle, self.moved),
+            Waits::ForTheRest => (self.limits.head, Instant::now()),
+            Waits::AsSubscriber => (Duration::MAX, self.moved),
         };
-        let deadline = limit.and_then(|limit| Instant::now().checked_add(limit));
-        let Self { stream, closing, stopped, timer, standing, moved, .. } = self;
-        let read = tokio::select! {
-            biased;
-            read = stream.read_buf(buffer) => read?,
-            () = reaches(timer.as_mut(), deadline) => 0,
-            () = async { stopped.await; closed(closing, moved.into_std()).await } => 0,
-            () = standing.is_cut_off() => 0,
+        let times = (self.moved, began);
+        let read = {
+            let Self { stream, closing, timeouts, standing, .. } = self;
+            let mut cut_off = pin!(standing.is_cut_off());
+            let read = poll_fn(|context| {
+                if let Poll::Ready(read) = pin!(stream.read_buf(buffer)).poll(context) {
+                    return Poll::Ready(read);
+                }
+                let is_covered =
+                    closing.has_changed().is_ok() && timeouts.is_registered(context, limit);
+                if !is_covered && timeouts.poll(context, times, limit).is_ready() {
+                    return Poll::Ready(Ok(0));
+                }
+                cut_off.as_mut().poll(context).map(|()| Ok(0))
+            });
+            read.await?
         };
         self.is_busy();
         self.has_moved(read, self.busy);
@@ -141,17 +208,17 @@ impl Stream {
     }
 
     fn has_moved(&mut self, bytes: usize, now: Instant) {
-        self.moved = now;
+        (self.moved, self.traffic) = (now, self.traffic.saturating_add(bytes));
         self.standing.moved(bytes);
     }
 
     /// Sends what the client accepts at once.
-    pub(super) fn write_at_once(&mut self, buffer: &mut impl Buf) -> io::Result<()> {
+    pub(super) fn write_at_once(&mut self, buffer: &mut BytesMut) -> io::Result<()> {
         while buffer.has_remaining() {
             match self.stream.try_write(buffer.chunk()) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => {
-                    buffer.advance(written);
+                    consume(buffer, written);
                     self.has_moved(written, Instant::now());
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
@@ -229,14 +296,9 @@ impl Stream {
     }
 }
 
-/// Waits until a deadline, if there is one. A timer that rings too early is moved only then, so most reads leave it alone.
-async fn reaches(mut timer: Pin<&mut Sleep>, deadline: Option<Instant>) {
-    let Some(deadline) = deadline else { return std::future::pending().await };
-    if timer.deadline() < deadline {
-        timer.as_mut().await;
-    }
-    timer.as_mut().reset(deadline);
-    timer.await;
+/// Removes bytes from the front of a buffer. If those are all, it is filled from its start again.
+fn consume(buffer: &mut BytesMut, bytes: usize) {
+    if bytes == buffer.len() { buffer.clear() } else { buffer.advance(bytes) }
 }
 
 #[cfg(test)]

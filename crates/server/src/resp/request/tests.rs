@@ -150,6 +150,18 @@ proptest! {
         prop_assert_eq!(in_pieces(&bytes, size), Ok(expected));
     }
 
+    /// A request that arrives whole is parsed in one pass; one that arrives byte by byte never is.
+    #[test]
+    fn a_small_request_with_one_wrong_byte_is_parsed_alike_whole_and_in_pieces(
+        arguments in prop::collection::vec(prop::collection::vec(b'a'..=b'z', 0..12), 1..8),
+        at in any::<prop::sample::Index>(),
+        wrong in prop::sample::select(b"*$\r\n019-a".to_vec()),
+    ) {
+        let mut bytes = written(&arguments);
+        *at.get_mut(&mut bytes) = wrong;
+        prop_assert_eq!(all(&bytes), in_pieces(&bytes, 1));
+    }
+
     #[test]
     fn no_bytes_make_it_panic(bytes in prop::collection::vec(
         prop_oneof![any::<u8>(), Just(b'*'), Just(b'$'), Just(b'\r'), Just(b'\n'), Just(b'1')],

@@ -36,7 +36,7 @@ async fn a_large_answer_narrows_it_while_others_wait_for_a_place() {
     let (first, second) = (window.enter().await, window.enter().await);
     let mut third = std::pin::pin!(window.enter());
     assert!(third.as_mut().now_or_never().is_none());
-    window.answered(first, SMALL_BYTES + 1);
+    window.answered(Some(first), SMALL_BYTES + 1);
     assert!(third.as_mut().now_or_never().is_none(), "the first one's place is gone");
     drop(second);
     assert!(third.now_or_never().is_some(), "one always goes on");

@@ -46,7 +46,9 @@ async fn a_get_tells_every_version_and_the_expired_as_tombstones() {
     assert_eq!(contents, [&value(b"apple"), gone, gone, &value(b"plum")]);
     assert_eq!(got.context, Some(sealed()));
     let operations = fake.operations();
-    let [Operation::Get { key: asked, quorum }] = &operations[..] else { panic!("{operations:?}") };
+    let [Operation::Get { key: asked, quorum, with_context: true }] = &operations[..] else {
+        panic!("{operations:?}")
+    };
     assert_eq!((asked, quorum.r), (&key("carts", b"alice"), Some(Level::One)));
     assert!(fake.timeouts()[0] <= Duration::from_secs(5), "the deadline travels");
     api.close().await;

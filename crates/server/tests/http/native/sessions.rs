@@ -17,7 +17,7 @@ fn get(seen: &SealedContext) -> Ask {
 }
 
 fn newer() -> SealedContext {
-    SealedContext(bytes::Bytes::from_static(b"newer"))
+    SealedContext::new(bytes::Bytes::from_static(b"newer"))
 }
 
 /// A node whose first reads do not have what the reader has seen; the one with `r=all` is answered
@@ -88,7 +88,7 @@ async fn what_all_primaries_say_is_the_answer() {
 #[tokio::test]
 async fn a_context_that_can_not_be_opened_is_refused() {
     let (fake, _) = behind(Ok(all_primaries(sealed())));
-    let refused = ask(fake, &SealedContext(bytes::Bytes::new())).await;
+    let refused = ask(fake, &SealedContext::new(bytes::Bytes::new())).await;
     let malformed = RequestError::Context(ContextError::Malformed);
     assert_eq!(refused, Err(CallError::Request(malformed)));
 }

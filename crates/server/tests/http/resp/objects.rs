@@ -27,7 +27,9 @@ async fn a_get_tells_the_context_then_each_sibling() {
         let line = "STATOR.GET carts alice R 3 pr one QUORUM strict TIMEOUT 70";
         assert_eq!(api.connect().await.say(line).await, told);
         let asked = fake.operations();
-        let [Operation::Get { key: asked, quorum }] = &asked[..] else { panic!("{asked:?}") };
+        let [Operation::Get { key: asked, quorum, with_context: true }] = &asked[..] else {
+            panic!("{asked:?}")
+        };
         let expected = QuorumOptions {
             r: Some(Level::Count(3)),
             pr: Some(Level::One),

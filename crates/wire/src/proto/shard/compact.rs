@@ -1,300 +1,386 @@
-//! A compact encoding of the most frequent messages between shards, from protocol 4 on. Protobuf took a fifteenth of the
-//! instructions of a get or a put. All other messages, and rare forms of these, are still protobuf.
+//! A compact encoding of the most frequent messages between shards, from protocol 4 on. One frame carries a batch of them.
+//! All other messages, and rare forms of these, are protobuf.
 //!
 //! ```text
-//! read       = 0 request round ring level kind bucket-length bucket key
-//! replicate  = 1 request round ring level acks bucket-length key-length bucket key state     for a client's write
-//! replicated = 2 request round stage microseconds-held boot syncs                            for the replica's own copy
-//! digest     = 3 request round digest
-//! state      = 4 request round state
-//! ask ballot = 5 request round ring level number bucket-length bucket key
-//! ballot     = 6 request number boot syncs ballot-round ballot-draw
-//! accepted   = 7 request number boot syncs
+//! batch      = 0 record…
+//! record     = 0 ring                                                     for the requests that follow
+//!            | 1 boot syncs                                               the mark of the answers that follow
+//!            | 2 request round level kind key                             a read
+//!            | 3 request round digest
+//!            | 4 request round state
+//!            | 5 request round level acks key state                       a client's write
+//!            | 6 request round stage microseconds-held                    for the replica's own copy
+//!            | 7 request number round level key                           a question for a ballot
+//!            | 8 request number ballot
+//!            | 9 request number round level next-ballot key state         an accept
+//!            | 10 request number                                          accepted
+//! key        = length, the store key
+//! state      = length, bytes, manifest
+//! manifest   = 0 | 1 digest tree-sum values | 2 digest tree-sum values superseded-digest
+//! ballot     = round draw
 //! ```
 //!
-//! The first byte is the kind. No protobuf message begins with one below 8, since that would be field 0. `request` has 8
-//! bytes, little-endian, and the other numbers are LEB128. There is no room for new fields: a message that has one must be sent as
-//! protobuf.
+//! No protobuf message begins with 0, which would be field 0. `request` and `draw` have 8 bytes, little-endian, and the other
+//! numbers are LEB128. There is no room for new fields: a message that has one must be sent as protobuf.
 
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use stator_core::identity::BootNumber;
-use stator_core::object::{Ballot, ObjectKey};
+use stator_core::merkle::TreeSum;
+use stator_core::object::{Ballot, ObjectDigest, ObjectKey, StoreKey};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::mark::Mark;
-use stator_core::protocol::message::{EncodedState, Purpose, ReadAnswer, RequestId, ShardMessage};
+use stator_core::protocol::message::{
+    EncodedState, Manifest, Purpose, ReadAnswer, RequestId, ShardMessage,
+};
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
-use stator_core::strong::{Answer, Question};
+use stator_core::strong::{Answer, EncodedStrong, Question};
 
 use super::super::code::Code;
-use super::super::field::{Field, digest, object_key, required};
 use crate::error::WireError;
 
-const READ: u8 = 0;
-const REPLICATE: u8 = 1;
-const REPLICATED: u8 = 2;
+/// The first byte of a batch.
+pub(crate) const BATCH: u8 = 0;
+
+const RING: u8 = 0;
+const MARK: u8 = 1;
+const READ: u8 = 2;
 const DIGEST: u8 = 3;
 const STATE: u8 = 4;
-const ASK_BALLOT: u8 = 5;
-const BALLOT: u8 = 6;
-const ACCEPTED: u8 = 7;
+const REPLICATE: u8 = 5;
+const REPLICATED: u8 = 6;
+const ASK_BALLOT: u8 = 7;
+const BALLOT: u8 = 8;
+const ACCEPT: u8 = 9;
+const ACCEPTED: u8 = 10;
 
-/// The kind, the request and six numbers of ten bytes.
-const MAX_HEAD: usize = 69;
-
-pub(in crate::proto) fn is_compact(frame: &[u8]) -> bool {
-    frame.first().is_some_and(|&kind| kind <= ACCEPTED)
+/// What the messages of a batch share. It is written only when it changes, usually once.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Header {
+    ring: RingVersion,
+    mark: Mark,
 }
 
-/// Appends a message if it has a compact form, and returns whether it has.
-pub(in crate::proto) fn encode(message: &ShardMessage, out: &mut BytesMut) -> bool {
+/// The size of a message's state, or 0; none if the message has no compact form.
+#[inline]
+pub(crate) fn state_bytes(message: &ShardMessage) -> Option<usize> {
+    let spelled = |key: &ObjectKey, bytes| (!key.store_key().is_hashed()).then_some(bytes);
+    match message {
+        ShardMessage::Read { key, .. } => spelled(key, 0),
+        ShardMessage::ReadAnswered { answer: ReadAnswer::Digest(Some(_)), .. }
+        | ShardMessage::Replicated { kept_for: None, held: Some(_), stage: Ok(_), .. } => Some(0),
+        ShardMessage::ReadAnswered { answer: ReadAnswer::State(Some(state)), .. } => {
+            Some(state.as_bytes().len())
+        }
+        ShardMessage::Replicate { purpose: Purpose::Write, key, state, .. } => {
+            spelled(key, state.as_bytes().len())
+        }
+        ShardMessage::AskStrong { key, question, .. } => match &**question {
+            Question::ReadBallot => spelled(key, 0),
+            Question::Accept { state, .. } => spelled(key, state.encoded().as_bytes().len()),
+            _ => None,
+        },
+        ShardMessage::StrongAnswered { answer, .. } => {
+            matches!(**answer, Ok(Answer::At(_) | Answer::Accepted)).then_some(0)
+        }
+        _ => None,
+    }
+}
+
+/// Appends a message to a batch. It must have a compact form ([`state_bytes`]).
+pub(crate) fn encode(message: &ShardMessage, header: &mut Header, out: &mut BytesMut) {
+    let mut out = Writer { header, out };
     match message {
         ShardMessage::Read { request, epoch, round, key, kind } => {
-            let (bucket, key) = key.spelling();
-            let (level, kind) = (epoch.level.code().into(), kind.code().into());
-            put_head(READ, *request, [round.0, epoch.ring.0, level, kind, length(bucket)], out);
-            out.extend_from_slice(bucket);
-            out.extend_from_slice(key);
+            out.ring(epoch.ring).head(READ, *request).number(round.0);
+            out.codes(epoch.level, *kind).key(key);
         }
-        ShardMessage::Replicate {
-            request,
-            epoch,
-            round,
-            purpose: Purpose::Write,
-            key,
-            state,
-            acks,
-        } => {
-            let (bucket, key) = key.spelling();
-            let (level, acks) = (epoch.level.code().into(), acks.code().into());
-            let numbers = [round.0, epoch.ring.0, level, acks, length(bucket), length(key)];
-            put_head(REPLICATE, *request, numbers, out);
-            out.extend_from_slice(bucket);
-            out.extend_from_slice(key);
-            out.extend_from_slice(state.as_bytes());
+        ShardMessage::ReadAnswered { request, round, answer: ReadAnswer::Digest(Some(digest)) } => {
+            out.head(DIGEST, *request).number(round.0).fixed(digest.as_bytes());
+        }
+        ShardMessage::ReadAnswered { request, round, answer: ReadAnswer::State(Some(state)) } => {
+            out.head(STATE, *request).number(round.0).state(state);
+        }
+        ShardMessage::Replicate { request, epoch, round, key, state, acks, .. } => {
+            out.ring(epoch.ring).head(REPLICATE, *request).number(round.0);
+            out.codes(epoch.level, *acks).key(key).state(state);
         }
         ShardMessage::Replicated {
             request,
             round,
-            kept_for: None,
             held: Some(held),
             stage: Ok(stage),
             mark,
+            ..
         } => {
-            let held = u64::try_from(held.as_micros()).unwrap_or(u64::MAX);
-            let numbers = [round.0, stage.code().into(), held, mark.boot.0, mark.syncs];
-            put_head(REPLICATED, *request, numbers, out);
+            out.mark(*mark).head(REPLICATED, *request).number(round.0).code(*stage);
+            out.number(u64::try_from(held.as_micros()).unwrap_or(u64::MAX));
         }
-        ShardMessage::ReadAnswered { request, round, answer: ReadAnswer::Digest(Some(digest)) } => {
-            put_head(DIGEST, *request, [round.0], out);
-            out.extend_from_slice(digest.as_bytes());
+        ShardMessage::AskStrong { request, number, epoch, round, key, question } => {
+            let kind = if matches!(**question, Question::ReadBallot) { ASK_BALLOT } else { ACCEPT };
+            out.ring(epoch.ring).head(kind, *request).number(*number);
+            out.number(round.0).code(epoch.level);
+            match &**question {
+                Question::Accept { state, next } => {
+                    out.ballot(*next).key(key).state(state.encoded())
+                }
+                _ => out.key(key),
+            };
         }
-        ShardMessage::ReadAnswered { request, round, answer: ReadAnswer::State(Some(state)) } => {
-            put_head(STATE, *request, [round.0], out);
-            out.extend_from_slice(state.as_bytes());
-        }
-        ShardMessage::AskStrong { request, number, epoch, round, key, question }
-            if matches!(**question, Question::ReadBallot) =>
-        {
-            let (bucket, key) = key.spelling();
-            let numbers =
-                [round.0, epoch.ring.0, epoch.level.code().into(), *number, length(bucket)];
-            put_head(ASK_BALLOT, *request, numbers, out);
-            out.extend_from_slice(bucket);
-            out.extend_from_slice(key);
-        }
-        ShardMessage::StrongAnswered { request, number, answer, mark: Mark { boot, syncs } } => {
+        ShardMessage::StrongAnswered { request, number, answer, mark } => {
             match **answer {
-                Ok(Answer::At(Ballot { round, draw })) => {
-                    put_head(BALLOT, *request, [*number, boot.0, *syncs, round, draw], out);
+                Ok(Answer::At(at)) => {
+                    out.mark(*mark).head(BALLOT, *request).number(*number).ballot(at)
                 }
-                Ok(Answer::Accepted) => {
-                    put_head(ACCEPTED, *request, [*number, boot.0, *syncs], out);
-                }
-                _ => return false,
-            }
+                _ => out.mark(*mark).head(ACCEPTED, *request).number(*number),
+            };
         }
-        _ => return false,
+        _ => unreachable!("the message has no compact form"),
     }
-    true
 }
 
-const fn length(bytes: &[u8]) -> u64 {
-    bytes.len() as u64
+struct Writer<'a> {
+    header: &'a mut Header,
+    out: &'a mut BytesMut,
 }
 
-fn put_head<const N: usize>(kind: u8, request: RequestId, numbers: [u64; N], out: &mut BytesMut) {
-    let (mut head, mut len) = ([kind; MAX_HEAD], 9);
-    head[1..9].copy_from_slice(&request.to_bits().to_le_bytes());
-    for mut number in numbers {
+impl Writer<'_> {
+    #[inline]
+    fn fixed<const N: usize>(&mut self, bytes: &[u8; N]) -> &mut Self {
+        self.out.extend_from_slice(bytes);
+        self
+    }
+
+    #[inline]
+    fn number(&mut self, mut number: u64) -> &mut Self {
         while number >= 0x80 {
-            head[len] = number as u8 | 0x80;
-            (number, len) = (number >> 7, len + 1);
+            self.fixed(&[number as u8 | 0x80]);
+            number >>= 7;
         }
-        head[len] = number as u8;
-        len += 1;
+        self.fixed(&[number as u8])
     }
-    out.extend_from_slice(&head[..len]);
-}
 
-pub(in crate::proto) fn decode(frame: &Bytes) -> Result<ShardMessage, WireError> {
-    let mut reader = Reader { frame, rest: frame };
-    let [kind] = reader.fixed("compact.kind")?;
-    let request = RequestId::from_bits(u64::from_le_bytes(reader.fixed("compact.request")?));
-    if let BALLOT | ACCEPTED = kind {
-        let (number, mark) = (reader.number("strong_answered.number")?, reader.mark()?);
-        let answer = if kind == ACCEPTED {
-            Answer::Accepted
-        } else {
-            Answer::At(Ballot {
-                round: reader.number("ballot.round")?,
-                draw: reader.number("ballot.draw")?,
-            })
+    fn code(&mut self, value: impl Code) -> &mut Self {
+        self.fixed(&[value.code() as u8])
+    }
+
+    fn codes(&mut self, first: impl Code, second: impl Code) -> &mut Self {
+        self.fixed(&[first.code() as u8, second.code() as u8])
+    }
+
+    #[inline]
+    fn head(&mut self, kind: u8, request: RequestId) -> &mut Self {
+        let mut head = [kind; 9];
+        head[1..].copy_from_slice(&request.to_bits().to_le_bytes());
+        self.fixed(&head)
+    }
+
+    #[inline]
+    fn ring(&mut self, ring: RingVersion) -> &mut Self {
+        if std::mem::replace(&mut self.header.ring, ring) != ring {
+            self.fixed(&[RING]).number(ring.0);
+        }
+        self
+    }
+
+    #[inline]
+    fn mark(&mut self, mark: Mark) -> &mut Self {
+        if std::mem::replace(&mut self.header.mark, mark) != mark {
+            self.fixed(&[MARK]).number(mark.boot.0).number(mark.syncs);
+        }
+        self
+    }
+
+    fn ballot(&mut self, ballot: Ballot) -> &mut Self {
+        self.number(ballot.round).fixed(&ballot.draw.to_le_bytes())
+    }
+
+    #[inline]
+    fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
+        self.number(bytes.len() as u64).out.extend_from_slice(bytes);
+        self
+    }
+
+    fn key(&mut self, key: &ObjectKey) -> &mut Self {
+        self.bytes(key.store_key().as_bytes())
+    }
+
+    fn state(&mut self, state: &EncodedState) -> &mut Self {
+        self.bytes(state.as_bytes());
+        let Some(Manifest { digest, sum, values, supersedes }) = state.manifest() else {
+            return self.fixed(&[0]);
         };
-        return Ok(ShardMessage::StrongAnswered {
-            request,
-            number,
-            answer: Box::new(Ok(answer)),
-            mark,
-        });
+        self.fixed(&[1 + u8::from(supersedes.is_some())]).fixed(digest.as_bytes());
+        self.fixed(&sum.to_bits().to_le_bytes()).number((*values).into());
+        if let Some(superseded) = supersedes {
+            self.fixed(superseded.as_bytes());
+        }
+        self
     }
-    let round = CollectRound(reader.number("compact.round")?);
-    Ok(match kind {
-        READ => {
-            let (epoch, kind) = (reader.epoch()?, reader.code("read.kind")?);
-            ShardMessage::Read { request, epoch, round, key: reader.last_key("read.key")?, kind }
-        }
-        ASK_BALLOT => {
-            let (epoch, number) = (reader.epoch()?, reader.number("ask_strong.number")?);
-            let (key, question) =
-                (reader.last_key("ask_strong.key")?, Box::new(Question::ReadBallot));
-            ShardMessage::AskStrong { request, number, epoch, round, key, question }
-        }
-        REPLICATE => {
-            let (epoch, acks) = (reader.epoch()?, reader.code("replicate.acks")?);
-            let (bucket, key) =
-                (reader.number("replicate.bucket")?, reader.number("replicate.key")?);
-            let (key, purpose) = (reader.key("replicate.key", bucket, key)?, Purpose::Write);
-            ShardMessage::Replicate {
-                request,
-                epoch,
-                round,
-                purpose,
-                key,
-                state: reader.state(),
-                acks,
-            }
-        }
-        REPLICATED => {
-            let stage = Ok(reader.code("replicated.stage")?);
-            let held = Some(Duration::from_micros(reader.number("replicated.held")?));
-            let mark = reader.mark()?;
-            ShardMessage::Replicated { request, round, kept_for: None, held, stage, mark }
-        }
-        DIGEST => {
-            let answer = ReadAnswer::Digest(Some(digest("read_answered.digest", reader.rest)?));
-            ShardMessage::ReadAnswered { request, round, answer }
-        }
-        _ => {
-            let answer = ReadAnswer::State(Some(reader.state()));
-            ShardMessage::ReadAnswered { request, round, answer }
-        }
-    })
 }
 
-/// Reads fields from the front of a frame. Names and states share its bytes.
+/// Decodes the messages of a batch, up to the first invalid one.
+#[inline]
+pub(crate) fn decode(frame: &Bytes, mut each: impl FnMut(ShardMessage)) -> Result<(), WireError> {
+    let rest = frame.get(1..).unwrap_or_default();
+    let mut reader = Reader { frame, rest, header: Header::default() };
+    while !reader.rest.is_empty() {
+        match reader.message() {
+            Some(message) => each(message),
+            None => return Err(WireError::Missing { field: "batch.record" }),
+        }
+    }
+    Ok(())
+}
+
+/// Reads fields from the front of a frame; none if they are invalid. Names and states share its bytes.
 struct Reader<'a> {
     frame: &'a Bytes,
     rest: &'a [u8],
+    header: Header,
 }
 
 impl Reader<'_> {
-    fn fixed<const N: usize>(&mut self, field: Field) -> Result<[u8; N], WireError> {
-        let (bytes, rest) = required(field, self.rest.split_first_chunk())?;
-        self.rest = rest;
-        Ok(*bytes)
+    #[inline]
+    fn message(&mut self) -> Option<ShardMessage> {
+        let kind = loop {
+            match self.fixed()? {
+                [RING] => self.header.ring = RingVersion(self.number()?),
+                [MARK] => {
+                    self.header.mark =
+                        Mark { boot: BootNumber(self.number()?), syncs: self.number()? };
+                }
+                [kind] => break kind,
+            }
+        };
+        let request = RequestId::from_bits(u64::from_le_bytes(self.fixed()?));
+        if kind >= ASK_BALLOT {
+            return self.strong(kind, request);
+        }
+        let round = CollectRound(self.number()?);
+        Some(match kind {
+            READ => {
+                let (epoch, kind) = (self.epoch()?, self.code()?);
+                ShardMessage::Read { request, epoch, round, key: self.key()?, kind }
+            }
+            DIGEST => {
+                let answer = ReadAnswer::Digest(Some(ObjectDigest::new(self.fixed()?)));
+                ShardMessage::ReadAnswered { request, round, answer }
+            }
+            STATE => {
+                let answer = ReadAnswer::State(Some(self.state()?));
+                ShardMessage::ReadAnswered { request, round, answer }
+            }
+            REPLICATE => {
+                let (epoch, acks, key) = (self.epoch()?, self.code()?, self.key()?);
+                let (purpose, state) = (Purpose::Write, self.state()?);
+                ShardMessage::Replicate { request, epoch, round, purpose, key, state, acks }
+            }
+            _ => {
+                let (stage, mark) = (Ok(self.code()?), self.header.mark);
+                let held = Some(Duration::from_micros(self.number()?));
+                ShardMessage::Replicated { request, round, kept_for: None, held, stage, mark }
+            }
+        })
     }
 
-    fn number(&mut self, field: Field) -> Result<u64, WireError> {
+    fn strong(&mut self, kind: u8, request: RequestId) -> Option<ShardMessage> {
+        let (number, mark) = (self.number()?, self.header.mark);
+        let answer = match kind {
+            BALLOT => Answer::At(self.ballot()?),
+            ACCEPTED => Answer::Accepted,
+            ASK_BALLOT | ACCEPT => {
+                let (round, epoch) = (CollectRound(self.number()?), self.epoch()?);
+                let next = if kind == ACCEPT { Some(self.ballot()?) } else { None };
+                let key = self.key()?;
+                let question = Box::new(match next {
+                    Some(next) => {
+                        Question::Accept { state: EncodedStrong::new(self.state()?).ok()?, next }
+                    }
+                    None => Question::ReadBallot,
+                });
+                return Some(ShardMessage::AskStrong {
+                    request,
+                    number,
+                    epoch,
+                    round,
+                    key,
+                    question,
+                });
+            }
+            _ => return None,
+        };
+        Some(ShardMessage::StrongAnswered { request, number, answer: Box::new(Ok(answer)), mark })
+    }
+
+    #[inline]
+    fn fixed<const N: usize>(&mut self) -> Option<[u8; N]> {
+        let (bytes, rest) = self.rest.split_first_chunk()?;
+        self.rest = rest;
+        Some(*bytes)
+    }
+
+    #[inline]
+    fn number(&mut self) -> Option<u64> {
+        if let [byte @ ..0x80, rest @ ..] = self.rest {
+            self.rest = rest;
+            return Some((*byte).into());
+        }
+        self.long_number()
+    }
+
+    fn long_number(&mut self) -> Option<u64> {
         let (mut number, mut shift) = (0, 0);
         while shift < u64::BITS {
-            let [byte] = self.fixed(field)?;
+            let [byte] = self.fixed()?;
             number |= u64::from(byte & 0x7f) << shift;
             if byte < 0x80 {
-                return Ok(number);
+                return Some(number);
             }
             shift += 7;
         }
-        Err(WireError::Missing { field })
+        None
     }
 
-    fn code<T: Code>(&mut self, field: Field) -> Result<T, WireError> {
-        T::of_code(field, u32::try_from(self.number(field)?).unwrap_or(u32::MAX))
+    #[inline]
+    fn code<T: Code>(&mut self) -> Option<T> {
+        let [code] = self.fixed()?;
+        T::of_code("batch.code", code.into()).ok()
     }
 
-    fn epoch(&mut self) -> Result<Epoch, WireError> {
-        let ring = RingVersion(self.number("epoch.ring")?);
-        Ok(Epoch { ring, level: self.code("epoch.level")? })
+    #[inline]
+    fn epoch(&mut self) -> Option<Epoch> {
+        Some(Epoch { ring: self.header.ring, level: self.code()? })
     }
 
-    fn bytes(&mut self, field: Field, len: u64) -> Result<Bytes, WireError> {
-        let split = usize::try_from(len).ok().and_then(|len| self.rest.split_at_checked(len));
-        let (bytes, rest) = required(field, split)?;
-        self.rest = rest;
-        Ok(self.frame.slice_ref(bytes))
+    fn ballot(&mut self) -> Option<Ballot> {
+        Some(Ballot { round: self.number()?, draw: u64::from_le_bytes(self.fixed()?) })
     }
 
-    fn key(&mut self, field: Field, bucket: u64, key: u64) -> Result<ObjectKey, WireError> {
-        object_key(field, (self.bytes(field, bucket)?, self.bytes(field, key)?))
+    #[inline]
+    fn bytes(&mut self) -> Option<Bytes> {
+        let len = usize::try_from(self.number()?).ok()?;
+        let start = self.frame.len() - self.rest.len();
+        self.rest = self.rest.get(len..)?;
+        Some(self.frame.slice(start..start + len))
     }
 
-    /// A name that ends its frame, so that only the bucket has a length.
-    fn last_key(&mut self, field: Field) -> Result<ObjectKey, WireError> {
-        let bucket = self.number(field)?;
-        self.key(field, bucket, length(self.rest).saturating_sub(bucket))
+    #[inline]
+    fn key(&mut self) -> Option<ObjectKey> {
+        ObjectKey::from_store_key(StoreKey::from_bytes(self.bytes()?))
     }
 
-    fn mark(&mut self) -> Result<Mark, WireError> {
-        Ok(Mark { boot: BootNumber(self.number("mark.boot")?), syncs: self.number("mark.syncs")? })
-    }
-
-    fn state(&self) -> EncodedState {
-        EncodedState::from_bytes(self.frame.slice_ref(self.rest))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use stator_core::protocol::message::AckStage;
-
-    use super::*;
-
-    #[test]
-    fn answers_with_marks_keep_their_bytes() {
-        let (request, mark) = (RequestId::from_bits(1), Mark { boot: BootNumber(2), syncs: 300 });
-        let (round, held) = (CollectRound(4), Some(Duration::from_micros(5)));
-        let stage = Ok(AckStage::Durable);
-        let replicated =
-            ShardMessage::Replicated { request, round, kept_for: None, held, stage, mark };
-        let strong = |answer| ShardMessage::StrongAnswered {
-            request,
-            number: 6,
-            answer: Box::new(Ok(answer)),
-            mark,
-        };
-        for (message, kind, numbers) in [
-            (replicated, 2, &[4, 2, 5, 2, 0xac, 2][..]),
-            (strong(Answer::At(Ballot { round: 7, draw: 8 })), 6, &[6, 2, 0xac, 2, 7, 8]),
-            (strong(Answer::Accepted), 7, &[6, 2, 0xac, 2]),
-        ] {
-            let mut out = BytesMut::new();
-            assert!(encode(&message, &mut out));
-            let frame = out.freeze();
-            assert_eq!(frame, [&[kind, 1, 0, 0, 0, 0, 0, 0, 0], numbers].concat());
-            assert!((0..frame.len()).all(|len| decode(&frame.slice(..len)).is_err()));
-            assert_eq!(decode(&frame), Ok(message));
+    fn state(&mut self) -> Option<EncodedState> {
+        let (state, [form]) = (EncodedState::from_bytes(self.bytes()?), self.fixed()?);
+        if form == 0 {
+            return Some(state);
         }
+        let digest = ObjectDigest::new(self.fixed()?);
+        let sum = TreeSum::from_bits(u128::from_le_bytes(self.fixed()?));
+        let values = u32::try_from(self.number()?).ok()?;
+        let supersedes = if form == 2 { Some(ObjectDigest::new(self.fixed()?)) } else { None };
+        Some(state.with_manifest(Manifest { digest, sum, values, supersedes }))
     }
 }

@@ -11,7 +11,9 @@ use stator_core::protocol::probe::ProcessTime;
 use stator_core::protocol::request::{RequestError, StrongReply, StrongRequest};
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
-use stator_core::strong::{Answer, Change, Condition, Question, Refusal, Revision, Work, Write};
+use stator_core::strong::{
+    Answer, Change, Condition, EncodedStrong, Question, Refusal, Revision, Work, Write,
+};
 use stator_core::time::WallTime;
 
 use super::read::epoch;
@@ -85,17 +87,23 @@ impl From<StrongBallotMessage> for Ballot {
     }
 }
 
-impl From<&Question> for QuestionKind {
-    fn from(question: &Question) -> Self {
-        match question {
-            Question::Read => Self::Read(()),
-            Question::ReadBallot => Self::ReadBallot(()),
-            Question::Prepare(ballot) => Self::Prepare((*ballot).into()),
-            Question::Accept { state, next } => Self::Accept(AcceptMessage {
-                state: state.encode_without_legacy(),
-                next: Some((*next).into()),
-            }),
-            Question::Copy(state) => Self::Copy(state.encode_without_legacy()),
+/// A question, and the siblings of its state.
+fn from_question(question: &Question) -> (QuestionKind, Option<Bytes>) {
+    let parts = |encoded: &EncodedStrong| match encoded.decode() {
+        Ok(state) if state.legacy.is_some() => (state.encode_without_legacy(), legacy(&state)),
+        _ => (encoded.encoded().as_bytes().clone(), None),
+    };
+    match question {
+        Question::Read => (QuestionKind::Read(()), None),
+        Question::ReadBallot => (QuestionKind::ReadBallot(()), None),
+        Question::Prepare(ballot) => (QuestionKind::Prepare((*ballot).into()), None),
+        Question::Accept { state, next } => {
+            let (state, legacy) = parts(state);
+            (QuestionKind::Accept(AcceptMessage { state, next: Some((*next).into()) }), legacy)
+        }
+        Question::Copy(state) => {
+            let (state, legacy) = parts(state);
+            (QuestionKind::Copy(state), legacy)
         }
     }
 }
@@ -106,10 +114,12 @@ fn question(kind: QuestionKind, legacy: Option<&Bytes>) -> Result<Question, Wire
         QuestionKind::ReadBallot(()) => Question::ReadBallot,
         QuestionKind::Prepare(ballot) => Question::Prepare(ballot.into()),
         QuestionKind::Accept(accept) => Question::Accept {
-            state: state("ask_strong.accept", &accept.state, legacy)?,
+            state: EncodedStrong::of(&state("ask_strong.accept", &accept.state, legacy)?),
             next: required("ask_strong.next", accept.next)?.into(),
         },
-        QuestionKind::Copy(bytes) => Question::Copy(state("ask_strong.copy", &bytes, legacy)?),
+        QuestionKind::Copy(bytes) => {
+            Question::Copy(EncodedStrong::of(&state("ask_strong.copy", &bytes, legacy)?))
+        }
     })
 }
 
@@ -120,7 +130,7 @@ impl AskStrong {
         key: &ObjectKey,
         question: &Question,
     ) -> Self {
-        let (bucket, key) = from_object_key(key);
+        let ((bucket, key), (question, legacy)) = (from_object_key(key), from_question(question));
         Self {
             request: request.to_bits(),
             number,
@@ -129,11 +139,8 @@ impl AskStrong {
             round: round.0,
             bucket,
             key,
-            question: Some(question.into()),
-            legacy: match question {
-                Question::Accept { state, .. } | Question::Copy(state) => legacy(state),
-                Question::Read | Question::ReadBallot | Question::Prepare(_) => None,
-            },
+            question: Some(question),
+            legacy,
         }
     }
 }
@@ -296,7 +303,7 @@ impl ForwardStrong {
     pub(super) fn of(
         request: RequestId,
         ring: RingVersion,
-        asked: &StrongRequest,
+        (asked, keeps_value): (&StrongRequest, bool),
         (remaining, expires): (Duration, Option<ProcessTime>),
     ) -> Self {
         let (bucket, key) = from_object_key(&asked.key);
@@ -313,6 +320,7 @@ impl ForwardStrong {
             key,
             write,
             expires: expires.map(Into::into),
+            keeps_value,
         }
     }
 }
@@ -334,6 +342,7 @@ impl TryFrom<ForwardStrong> for ShardMessage {
             remaining: required("forward_strong.remaining", message.remaining)?
                 .duration("forward_strong.remaining")?,
             expires: message.expires.map(Into::into),
+            keeps_value: message.keeps_value,
         })
     }
 }

@@ -7,7 +7,9 @@ use stator_core::object::{Ballot, Content, Remembered, StrongState, WriteId};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::message::{RequestId, ShardMessage};
 use stator_core::protocol::request::{StrongReply, StrongRequest};
-use stator_core::strong::{Answer, Change, Condition, Question, Refusal, Revision, Work, Write};
+use stator_core::strong::{
+    Answer, Change, Condition, EncodedStrong, Question, Refusal, Revision, Work, Write,
+};
 use stator_core::time::WallTime;
 
 use super::values;
@@ -59,8 +61,9 @@ fn question() -> BoxedStrategy<Question> {
         Just(Question::Read),
         Just(Question::ReadBallot),
         ballot().prop_map(Question::Prepare),
-        (state(), ballot()).prop_map(|(state, next)| Question::Accept { state, next }),
-        state().prop_map(Question::Copy),
+        (state(), ballot())
+            .prop_map(|(state, next)| Question::Accept { state: EncodedStrong::of(&state), next }),
+        state().prop_map(|state| Question::Copy(EncodedStrong::of(&state))),
     ]
     .boxed()
 }
@@ -168,6 +171,7 @@ pub(super) fn message() -> BoxedStrategy<ShardMessage> {
             proptest::option::of(values::process_time())
         )
             .prop_map(|(request, ring, key, work, remaining, expires)| {
+                let keeps_value = matches!(work, Work::Write(_));
                 let asked = StrongRequest { key, work, context: None };
                 ShardMessage::ForwardStrong {
                     request,
@@ -175,6 +179,7 @@ pub(super) fn message() -> BoxedStrategy<ShardMessage> {
                     asked: Box::new(asked),
                     remaining,
                     expires,
+                    keeps_value,
                 }
             }),
         (request(), result).prop_map(|(request, result)| ShardMessage::StrongReplied {

@@ -140,7 +140,7 @@ pub(super) fn quorum() -> BoxedStrategy<QuorumOptions> {
 }
 
 pub(super) fn sealed() -> impl Strategy<Value = SealedContext> {
-    bytes(60).prop_map(SealedContext)
+    bytes(60).prop_map(SealedContext::new)
 }
 
 pub(super) fn put_request() -> impl Strategy<Value = PutRequest> {

@@ -48,7 +48,11 @@ fn ask(world: &mut World, gets: u64, takes: Duration) {
         let began = world.now;
         let request = ClientRequest {
             id: ClientRequestId(number),
-            operation: Operation::Get { key: object("key"), quorum: QuorumOptions::default() },
+            operation: Operation::Get {
+                key: object("key"),
+                quorum: QuorumOptions::default(),
+                with_context: true,
+            },
             deadline: Deadline::after(began, Duration::from_secs(5)),
         };
         world.step(node(1), Input::Client(request));

@@ -14,7 +14,7 @@ fn key(number: u16) -> Vec<u8> {
 
 fn header(number: u8) -> Header {
     let sum = TreeSum::from_bits(u128::from(number) << 70);
-    Header { digest: ObjectDigest::new([number; 16]), sum, len: u32::from(number) * 3 }
+    Header { digest: ObjectDigest::new([number; 16]), sum, len: u32::from(number) * 3, values: 1 }
 }
 
 #[derive(Clone, Debug)]

@@ -1,0 +1,87 @@
+//! The state of a strong key in the form in which owners store it and proposers send it.
+
+use bytes::Bytes;
+
+use crate::object::{Ballot, DecodeError, ObjectKey, ObjectState, STRONG_FORMAT, StrongState};
+use crate::protocol::message::{EncodedState, Manifest};
+
+/// The encoding of [`StrongState::default`].
+const UNWRITTEN: &[u8] = &[STRONG_FORMAT, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+
+/// An owner decides by the ballot alone, so the rest is decoded only on demand.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EncodedStrong {
+    ballot: Ballot,
+    version: u64,
+    encoded: EncodedState,
+}
+
+impl Default for EncodedStrong {
+    fn default() -> Self {
+        let encoded = EncodedState::from_bytes(Bytes::from_static(UNWRITTEN));
+        Self { ballot: Ballot::default(), version: 0, encoded }
+    }
+}
+
+impl EncodedStrong {
+    pub fn of(state: &StrongState) -> Self {
+        let encoded = EncodedState::from_bytes(state.encode());
+        Self { ballot: state.ballot, version: state.version, encoded }
+    }
+
+    /// Reads the beginning of a stored or received state. A legacy object is the first state of its key.
+    pub fn new(encoded: EncodedState) -> Result<Self, DecodeError> {
+        if !encoded.is_strong() {
+            return Ok(Self::of(&StrongState::of_legacy(encoded.decode()?)));
+        }
+        let (ballot, version) = StrongState::ballot_and_version(encoded.as_bytes())?;
+        Ok(Self { ballot, version, encoded })
+    }
+
+    /// Attaches a manifest for the owners of this key.
+    pub fn with_manifest(self, key: &ObjectKey) -> Self {
+        let Ok(values) = ObjectState::values_in(self.encoded.as_bytes()) else { return self };
+        let manifest = Manifest::new(key, &self.encoded, values);
+        Self { encoded: self.encoded.with_manifest(manifest), ..self }
+    }
+
+    pub const fn ballot(&self) -> Ballot {
+        self.ballot
+    }
+
+    pub const fn encoded(&self) -> &EncodedState {
+        &self.encoded
+    }
+
+    pub fn decode(&self) -> Result<StrongState, DecodeError> {
+        StrongState::decode(self.encoded.as_bytes())
+    }
+
+    /// See [`StrongState::is_legacy`].
+    pub fn is_legacy(&self) -> bool {
+        self.ballot.round == 0 && self.decode().is_ok_and(|state| state.is_legacy())
+    }
+
+    /// Whether readers see no difference between the two.
+    pub fn shows_the_same(&self, other: &Self) -> bool {
+        let content = |state: &Self| state.decode().map(|state| state.content);
+        self.version == other.version && content(self) == content(other)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_is_the_encoding_of_an_unwritten_key() {
+        assert_eq!(EncodedStrong::default(), EncodedStrong::of(&StrongState::default()));
+    }
+
+    #[test]
+    fn ballot_and_version_are_read_from_the_bytes() {
+        let ballot = Ballot { round: 300, draw: 7 };
+        let state = EncodedStrong::of(&StrongState { ballot, version: 299, ..Default::default() });
+        assert_eq!(EncodedStrong::new(state.encoded().clone()), Ok(state));
+    }
+}

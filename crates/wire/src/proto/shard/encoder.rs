@@ -1,0 +1,43 @@
+//! Queues a shard's messages for one connection, in the cheapest form that the peer can read.
+
+use super::compact::{self, Header};
+use crate::frame::FrameError;
+use crate::frame::queue::{FrameQueue, MAX_BATCH};
+use crate::hello::PROTOCOL_WITH_COMPACT;
+use crate::proto::encode_shard_for;
+use stator_core::protocol::message::ShardMessage;
+
+#[derive(Debug)]
+pub struct ShardEncoder {
+    /// The version that both sides have agreed on.
+    protocol: u32,
+    /// Of the batch that was queued last.
+    header: Header,
+}
+
+impl ShardEncoder {
+    pub fn new(protocol: u32) -> Self {
+        Self { protocol, header: Header::default() }
+    }
+
+    /// Consecutive reads, writes and answers share a frame, and the ring version and the mark in it.
+    #[inline]
+    pub fn push(
+        &mut self,
+        message: &ShardMessage,
+        queue: &mut FrameQueue,
+    ) -> Result<(), FrameError> {
+        let is_small = compact::state_bytes(message).is_some_and(|bytes| bytes <= MAX_BATCH);
+        if !is_small || self.protocol < PROTOCOL_WITH_COMPACT {
+            return queue.push(|out| encode_shard_for(self.protocol, message, out));
+        }
+        queue.push_batched(|is_first, out| {
+            if is_first {
+                out.extend_from_slice(&[compact::BATCH]);
+                self.header = Header::default();
+            }
+            compact::encode(message, &mut self.header, out);
+        });
+        Ok(())
+    }
+}
