@@ -22,9 +22,9 @@ const PUT: Bounds = Bounds {
     // none is worth it.
     messages: &[("acknowledged", 2), ("write", 2)],
     // Twice the value, and of each of the four messages the key, an epoch, a round, two versions:
-    // a state that travels with more than one value is not what this put asked for. Each acknowledgement has 9 bytes
-    // for its store's mark (rule 19).
-    message_bytes_at_most: 2 * SIZE + 166,
+    // a state that travels with more than one value is not what this put asked for. Each write has the token and a
+    // manifest, which spare its replica all hashing. Each message is alone in its frame here, and pays a whole header.
+    message_bytes_at_most: 2 * SIZE + 308,
     // One on each replica: object, tree and cache change together (rule 12). A second batch is a
     // second record in the journal, and perhaps a second sync.
     batches: 3,
@@ -41,19 +41,17 @@ const PUT: Bounds = Bounds {
     // The deadline. With three nodes nobody is left to stand in for a slow one, so that there is no
     // timer for that. Timers are never taken back, so that each is paid for twice.
     timers: 1,
-    // All three replicas and the request. They were 89 when counting began; none is needed for its
-    // own sake. Those of more than 1 KiB are the dearest, since glibc keeps no list of them for each
-    // thread. `cargo bench --bench hot -- shards` says what a put takes with them.
-    step_allocations_at_most: 38,
-    // None to encode into memory that is there, two to decode each state: one to share the
-    // frame's bytes, and one for the key, so that messages stay small. More means that something is copied.
-    codec_allocations_at_most: 4,
+    // All three replicas and the request. `cargo bench --bench hot -- shards` says what a put takes with them.
+    step_allocations_at_most: 11,
+    // None to encode into memory that is there, three to decode each state: one to share the frame's
+    // bytes, and one each for the key and the manifest, so that messages stay small. More means that something is copied.
+    codec_allocations_at_most: 6,
 };
 
 /// A put without a context where the last write wins.
 const LAST_WRITE: Bounds = Bounds {
-    // As counted. No context is opened.
-    step_allocations_at_most: 38,
+    // The bucket's name is longer.
+    message_bytes_at_most: PUT.message_bytes_at_most + 4,
     ..PUT
 };
 
@@ -62,8 +60,10 @@ const FIRST_PUT: Bounds = Bounds {
     // Nobody remembers what is not there: each replica has to look, once. The engine answers from
     // its filters. A second look-up on any replica is one too many.
     look_ups: 3,
-    // Nothing is there to be decoded and compared.
-    step_allocations_at_most: 31,
+    // The manifests name no superseded state.
+    message_bytes_at_most: PUT.message_bytes_at_most - 32,
+    // As counted.
+    step_allocations_at_most: 14,
     ..PUT
 };
 
@@ -71,11 +71,11 @@ const FIRST_PUT: Bounds = Bounds {
 const PUT_AFTER_PAUSE: Bounds = Bounds {
     // The coordinator sends its mark to both replicas, and they answer (rule 19).
     messages: &[("acknowledged", 2), ("probe", 4), ("write", 2)],
-    message_bytes_at_most: FIRST_PUT.message_bytes_at_most + 46,
+    message_bytes_at_most: FIRST_PUT.message_bytes_at_most + 50,
     // The deadline, and the coordinator's timer for probes.
     timers: 2,
     // As counted: most maps and lists get their first entry.
-    step_allocations_at_most: 66,
+    step_allocations_at_most: 49,
     ..FIRST_PUT
 };
 
@@ -85,15 +85,15 @@ const FORWARDED_PUT: Bounds = Bounds {
     messages: &[("acknowledged", 2), ("forward", 1), ("forward answered", 1), ("write", 2)],
     // The value travels once more. The next replica in turn may mint, so that a state names two. The deadline on
     // the replica's clock takes 9 bytes (rule 2).
-    message_bytes_at_most: 3 * SIZE + 345,
+    message_bytes_at_most: 3 * SIZE + 491,
     written_bytes_at_most: 3 * (SIZE + 76),
     // The coordinator's deadline and the replica's own; and with a fourth node there is somebody to stand
     // in for a slow replica.
     timers: 3,
     // As a put, and what the coordinator and the list of remembered puts take.
-    step_allocations_at_most: 44,
-    // One for each message that carries a value or a context, one for each key, and the forwarded put's box.
-    codec_allocations_at_most: 8,
+    step_allocations_at_most: 17,
+    // As a put, and seven for the forwarded put and its answer, which are protobuf.
+    codec_allocations_at_most: 13,
     ..PUT
 };
 
@@ -102,8 +102,8 @@ const GET: Bounds = Bounds {
     // One other replica is asked, and only for a digest (rule 10, reads). A whole state here would be 1
     // KiB more on the wire, a third replica a third more work for everybody.
     messages: &[("digest", 1), ("read digest", 1)],
-    // A key there, a digest back.
-    message_bytes_at_most: 55,
+    // A key with its token there, a digest back.
+    message_bytes_at_most: 76,
     batches: 0,
     changes: 0,
     written_bytes_at_most: 0,
@@ -112,9 +112,8 @@ const GET: Bounds = Bounds {
     look_ups: 0,
     // When to ask the third replica. The deadline gets a timer only after that.
     timers: 1,
-    // Of all that has a part in it; a put says what an allocation is worth. Two are of the copy that
-    // the cache gives out, in place of a look-up.
-    step_allocations_at_most: 15,
+    // Of both replicas and the request, including the copy that the cache gives out.
+    step_allocations_at_most: 6,
     // The question's key, and the frame whose bytes it shares.
     codec_allocations_at_most: 2,
 };
@@ -128,9 +127,7 @@ const GET_ELSEWHERE: Bounds = Bounds {
     // One replica is asked for its state and one for a digest.
     messages: &[("digest", 1), ("read digest", 1), ("read state", 1), ("state", 1)],
     // The value travels once.
-    message_bytes_at_most: SIZE + 128,
-    // As a get, and what is remembered of a second question.
-    step_allocations_at_most: 16,
+    message_bytes_at_most: SIZE + 173,
     // As a get, the state, which shares its frame's bytes, and what the copy of the cache shares.
     codec_allocations_at_most: 5,
     ..GET
@@ -140,8 +137,8 @@ const GET_ELSEWHERE: Bounds = Bounds {
 const UNCACHED_PUT: Bounds = Bounds {
     // Once on every replica, for the versions. The state that is read is as good as cached.
     look_ups: 3,
-    // As counted: two more on each replica, for what is read.
-    step_allocations_at_most: 52,
+    // As counted: each replica reads and decodes its state.
+    step_allocations_at_most: 34,
     ..PUT
 };
 
@@ -150,7 +147,7 @@ const UNCACHED_GET: Bounds = Bounds {
     // The coordinator for the state, and the other replica to make a digest of it.
     look_ups: 2,
     // As counted. The states that are read are cached, if there is room for any.
-    step_allocations_at_most: 20,
+    step_allocations_at_most: 10,
     ..GET
 };
 
