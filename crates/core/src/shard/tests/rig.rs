@@ -653,6 +653,9 @@ fn brief(message: &ShardMessage) -> String {
         },
         ShardMessage::ForwardStrong { .. } => "propose this".to_owned(),
         ShardMessage::StrongReplied { result, .. } => match &**result {
+            Ok(StrongReply::State(state)) if state.value().is_some_and(|v| v.bytes.is_empty()) => {
+                format!("your value has version {}, ballot {}", state.version, state.ballot.round)
+            }
             Ok(StrongReply::State(state)) => format!("it is {}", strong(state)),
             other => format!("{other:?}"),
         },

@@ -435,7 +435,6 @@ pub(crate) struct ForwardStrong {
     pub(crate) write: ::core::option::Option<WriteMessage>,
     #[prost(message, optional, tag = "7")]
     pub(crate) expires: ::core::option::Option<ProcessTimeMessage>,
-    /// The reply to a put may leave out its value.
     #[prost(bool, tag = "8")]
     pub(crate) keeps_value: bool,
 }

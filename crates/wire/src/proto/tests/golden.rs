@@ -15,8 +15,10 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use stator_core::merkle::TreeSum;
 use stator_core::protocol::copy::{CopiedLeaves, CopyAnswer};
-use stator_core::protocol::request::RequestError;
+use stator_core::protocol::message::RequestId;
+use stator_core::protocol::request::{RequestError, StrongRequest};
 use stator_core::ring::transfer::MoveLevel;
+use stator_core::strong::Work;
 use stator_core::types::{Kind, TypeError};
 
 use super::*;
@@ -190,6 +192,19 @@ fn answers_to_backups(golden: &mut Golden) {
     }
 }
 
+/// Fields that the seeded samples leave out, so that their digests stay those of released nodes.
+fn later_fields(golden: &mut Golden) {
+    let forward = ShardMessage::ForwardStrong {
+        request: RequestId::from_bits(1),
+        ring: RingVersion(2),
+        asked: Box::new(StrongRequest { key: key(), work: Work::Read, context: None }),
+        remaining: Duration::from_secs(3),
+        expires: None,
+        keeps_value: true,
+    };
+    golden.sample("forward, keeps its value", forward, encode_shard, decode_shard);
+}
+
 #[test]
 fn messages_have_the_recorded_bytes() {
     let mut golden = Golden::default();
@@ -197,6 +212,7 @@ fn messages_have_the_recorded_bytes() {
     greetings(&mut golden);
     calls_and_answers(&mut golden);
     answers_to_backups(&mut golden);
+    later_fields(&mut golden);
 
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/src/proto/tests/golden.txt");
     if std::env::var_os("UPDATE_GOLDEN").is_some() {

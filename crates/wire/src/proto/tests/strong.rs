@@ -171,7 +171,6 @@ pub(super) fn message() -> BoxedStrategy<ShardMessage> {
             proptest::option::of(values::process_time())
         )
             .prop_map(|(request, ring, key, work, remaining, expires)| {
-                let keeps_value = matches!(work, Work::Write(_));
                 let asked = StrongRequest { key, work, context: None };
                 ShardMessage::ForwardStrong {
                     request,
@@ -179,7 +178,7 @@ pub(super) fn message() -> BoxedStrategy<ShardMessage> {
                     asked: Box::new(asked),
                     remaining,
                     expires,
-                    keeps_value,
+                    keeps_value: false,
                 }
             }),
         (request(), result).prop_map(|(request, result)| ShardMessage::StrongReplied {
