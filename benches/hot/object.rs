@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use divan::{Bencher, black_box};
+use stator_core::encoded::EncodedState;
 use stator_core::identity::{ActorId, ClusterId};
 use stator_core::object::context::{Context, ContextKey, SealedContext, Sealer};
 use stator_core::object::{
     ConflictRule, Content, DecodeError, Metadata, ObjectDigest, ObjectState, Sibling, Value,
 };
-use stator_core::protocol::message::EncodedState;
 use stator_core::time::{Stamp, WallTime};
 use stator_core::version::Dot;
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use divan::Bencher;
-use stator_core::protocol::message::EncodedState;
+use stator_core::encoded::EncodedState;
 use stator_core::protocol::store::{Batch, Keyspace, ReadStore, Store};
 use stator_core::replica::{StoreKey, encode_record};
 use stator_store::LogStore;

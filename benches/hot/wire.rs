@@ -5,9 +5,10 @@ use std::cell::RefCell;
 
 use bytes::{Bytes, BytesMut};
 use divan::Bencher;
+use stator_core::encoded::EncodedState;
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use stator_core::protocol::collect::CollectRound;
-use stator_core::protocol::message::{AckMode, EncodedState, Purpose, RequestId, ShardMessage};
+use stator_core::protocol::message::{AckMode, Purpose, RequestId, ShardMessage};
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
 use stator_wire::cipher::Cipher;

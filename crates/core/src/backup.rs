@@ -19,6 +19,7 @@ use bytes::Bytes;
 
 pub use survey::{HintsReport, Survey};
 
+use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::merkle::{LEAVES, LeafIndex, TreeSum};
 use crate::object::{DecodeError, ObjectKey};
@@ -26,7 +27,6 @@ use crate::protocol::collect::CollectRound;
 use crate::protocol::copy::{
     Copied, CopiedLeaves, CopyAnswer, CopyAsk, CopyRequest, MAX_LEAVES_COPIED,
 };
-use crate::protocol::message::EncodedState;
 use crate::ring::transfer::Epoch;
 use crate::token::{Partition, PartitionCount};
 

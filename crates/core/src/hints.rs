@@ -22,10 +22,10 @@ pub use record::{Hint, HintKey};
 pub use store::Page;
 use store::StoredHints;
 
+use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::object::{ObjectDigest, ObjectKey, ObjectState};
 use crate::protocol::effect::{Effect, Effects, Ticket};
-use crate::protocol::message::EncodedState;
 use crate::protocol::observe::Observation;
 use crate::protocol::store::ReadStore;
 use crate::random::Random;

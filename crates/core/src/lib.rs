@@ -22,13 +22,16 @@ pub mod object;
 // Maps and lists for the path of a request.
 pub mod collections;
 
-// Beyond the paper: keys on which a majority agrees, and values that merge themselves.
-pub mod strong;
-pub mod types;
-
 // Settings of a bucket, and the tree by which replicas are compared (4.7).
 pub mod bucket;
 pub mod merkle;
+
+// States as they are sent and stored.
+pub mod encoded;
+
+// Beyond the paper: keys on which a majority agrees, and values that merge themselves.
+pub mod strong;
+pub mod types;
 
 // Who may do what.
 pub mod access;

@@ -52,10 +52,10 @@ pub use crate::object::StoreKey;
 
 use std::collections::BTreeSet;
 
+use crate::encoded::{EncodedState, Manifest};
 use crate::identity::ActorId;
 use crate::object::{ObjectKey, ObjectState};
 use crate::protocol::effect::{Effects, Ticket};
-use crate::protocol::message::{EncodedState, Manifest};
 use crate::protocol::status::CacheCounts;
 use crate::protocol::store::{Batch, Keyspace};
 use crate::random::Random;

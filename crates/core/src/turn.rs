@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use crate::encoded::EncodedState;
 use crate::hints::Hints;
 use crate::identity::NodeId;
 use crate::object::context::Sealer;
@@ -12,9 +13,7 @@ use crate::peers::delivery::{self, Deliveries, Delivery, Reason};
 use crate::peers::{DelaySampler, Peers, RequestKind};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{DiskRoom, Effect, Effects, Timer};
-use crate::protocol::message::{
-    AckMode, EncodedState, Purpose, RequestId, RequestIds, ShardMessage,
-};
+use crate::protocol::message::{AckMode, Purpose, RequestId, RequestIds, ShardMessage};
 use crate::protocol::observe::Observation;
 use crate::protocol::request::RequestError;
 use crate::protocol::status::BackgroundCounts;

@@ -1,8 +1,8 @@
 //! Objects with contexts and siblings, as in the paper (4.1). A typed object is read and replaced as one JSON value.
 
+use stator_core::encoded::EncodedState;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Amount, Content, ObjectKey, Value, WriteId};
-use stator_core::protocol::message::EncodedState;
 use stator_core::protocol::request::{
     GetReply, NewValue, Operation, Precedence, PutReply, StrongDone,
 };

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use stator_core::encoded::EncodedState;
 use stator_core::hints::{Hint, HintKey};
 use stator_core::identity::NodeId;
 use stator_core::object::{ObjectKey, ObjectState};
-use stator_core::protocol::message::EncodedState;
 use stator_core::protocol::store::{KeyRange, Keyspace, ScanItem, Store, StoreError};
 use stator_core::replica::{Rounds, StoreKey, decode_record};
 use stator_core::token::PartitionCount;

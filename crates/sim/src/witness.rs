@@ -2,11 +2,12 @@
 //! state, and what is on a disk.
 
 use bytes::Bytes;
+use stator_core::encoded::EncodedState;
 use stator_core::hints::{Hint, HintKey};
 use stator_core::identity::NodeId;
 use stator_core::object::{ConflictRule, ObjectKey, ObjectState, StrongState};
 use stator_core::protocol::effect::Effect;
-use stator_core::protocol::message::{EncodedState, ShardMessage};
+use stator_core::protocol::message::ShardMessage;
 use stator_core::protocol::observe::Observation;
 use stator_core::protocol::store::{Keyspace, ReadStore, WriteOp};
 use stator_core::replica::{StoreKey, decode_record};

@@ -2,6 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{CopiedLeaf, HintsReport, Next, PartitionCopy, Survey};
+use crate::encoded::EncodedState;
 use crate::identity::{ActorId, NodeId};
 use crate::merkle::{LEAVES, LeafIndex, Tree, TreeSum};
 use crate::object::context::Context;
@@ -10,7 +11,6 @@ use crate::protocol::collect::CollectRound;
 use crate::protocol::copy::{
     Copied, CopiedLeaves, CopyAnswer, CopyAsk, CopyRequest, MAX_LEAVES_COPIED,
 };
-use crate::protocol::message::EncodedState;
 use crate::ring::RingVersion;
 use crate::ring::transfer::Epoch;
 use crate::time::Stamp;

@@ -154,9 +154,10 @@ mod tests {
             let (mut table, mut model) = (Table::default(), BTreeMap::new());
             for (index, value) in steps {
                 let key = Partition::new(index * 16);
-                match value {
-                    Some(value) => prop_assert_eq!(table.insert(key, value), model.insert(key, value)),
-                    None => prop_assert_eq!(table.remove(&key), model.remove(&key)),
+                if let Some(value) = value {
+                    prop_assert_eq!(table.insert(key, value), model.insert(key, value));
+                } else {
+                    prop_assert_eq!(table.remove(&key), model.remove(&key));
                 }
                 prop_assert_eq!(table.get(&key), model.get(&key));
             }

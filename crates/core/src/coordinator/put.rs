@@ -15,6 +15,7 @@ mod write_sets;
 
 use bytes::Bytes;
 
+use crate::encoded::EncodedState;
 use crate::hints::HintWriter;
 use crate::identity::NodeId;
 use crate::object::context::{Context, SealedContext};
@@ -22,9 +23,7 @@ use crate::object::{ObjectKey, ObjectState, Versions};
 use crate::peers::RequestKind;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effect, Timer};
-use crate::protocol::message::{
-    AckMode, AckStage, EncodedState, Purpose, ReplicateRefusal, ShardMessage,
-};
+use crate::protocol::message::{AckMode, AckStage, Purpose, ReplicateRefusal, ShardMessage};
 use crate::protocol::request::{NewValue, PutReply, PutRequest, RequestError};
 use crate::quorum::{QuorumOptions, WriteQuorum};
 use crate::replica::{MintError, Minted, Replica, Waiter, Write};

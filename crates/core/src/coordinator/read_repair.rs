@@ -7,12 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::object::{ObjectDigest, ObjectKey};
 use crate::peers::delivery::Reason;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::Effect;
-use crate::protocol::message::{EncodedState, ReadAnswer, RequestId, ShardMessage};
+use crate::protocol::message::{ReadAnswer, RequestId, ShardMessage};
 use crate::protocol::observe::Observation;
 use crate::replica::Waiter;
 use crate::token::Partition;

@@ -1,10 +1,10 @@
 //! Mints a put into a hint, because no primary can be reached (rules 1 and 2).
 
 use super::{Hint, HintKey, HintWriter, Hints};
+use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::object::ObjectState;
 use crate::protocol::effect::Effect;
-use crate::protocol::message::EncodedState;
 use crate::protocol::observe::Observation;
 use crate::replica::{MintError, Minted, Stamps, Unreadable, Waiter, Write};
 

@@ -12,10 +12,10 @@ use std::fmt;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::object::ObjectKey;
 use crate::object::fields::{DecodeError, Reader, put_name};
-use crate::protocol::message::EncodedState;
 use crate::protocol::store::KeyRange;
 use crate::time::WallTime;
 use crate::token::Token;

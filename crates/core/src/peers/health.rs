@@ -172,16 +172,17 @@ impl Peers {
         (nodes, tie_break): (&[NodeId], TieBreak),
     ) -> Nodes {
         let count = (nodes.len() - usize::from(nodes.contains(&view.me))) as u64;
-        let mut position = count - tie_break.0.checked_rem(count).unwrap_or_default();
+        let first_position = count - tie_break.0.checked_rem(count).unwrap_or_default();
         let (mut healthy, mut fastest) = (SmallVec::<[Candidate; 4]>::new(), u64::MAX);
-        for &node in nodes.iter().filter(|&&node| node != view.me) {
+        for (position, &node) in
+            (first_position..).zip(nodes.iter().filter(|&&node| node != view.me))
+        {
             if self.healthy(view, now, node) {
                 let micros = self.usual((node, kind)).map(|usual| usual.micros(now));
                 fastest = fastest.min(micros.unwrap_or(u64::MAX));
                 let (is_slow, position) = (self.probes.is_slow(node), position % count);
                 healthy.push(Candidate { is_slow, micros, position, node });
             }
-            position += 1;
         }
         let healthy = healthy.as_mut_slice();
         match healthy {

@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::merkle::{LeafIndex, TreeSum};
 use crate::object::ObjectKey;
 use crate::protocol::collect::CollectRound;
-use crate::protocol::message::EncodedState;
 use crate::ring::transfer::Epoch;
 use crate::token::Partition;
 

@@ -3,16 +3,13 @@
 //! Every request between nodes names the sender's ring version (rule 16), and a forwarded put also its
 //! deadline. States are sent whole (rule 3) and already encoded.
 
-use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use crate::collections::Spread;
+use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::merkle::{BranchSet, LeafIndex, TreeSum};
-use crate::object::{Ballot, DecodeError, ObjectDigest, ObjectKey, ObjectState, StrongState};
+use crate::object::{ObjectDigest, ObjectKey};
 use crate::protocol::changes::{ChangesPage, ChangesRequest};
 use crate::protocol::collect::{CollectAnswer, CollectAsk, CollectRound};
 use crate::protocol::mark::Mark;
@@ -81,99 +78,6 @@ impl RequestIds {
     pub const fn next(&mut self) -> RequestId {
         self.last = self.last.wrapping_add(1);
         RequestId::new(self.shard, self.last)
-    }
-}
-
-/// A whole object state in its canonical encoding: the same bytes on the wire and on disk.
-#[derive(Clone)]
-pub struct EncodedState {
-    bytes: Bytes,
-    manifest: Option<Arc<Manifest>>,
-}
-
-/// What the node that wrote a state knows about it. It is sent with the state, so that replicas need neither hash nor
-/// decode it. Each replica's scrub does both later.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Manifest {
-    pub digest: ObjectDigest,
-    /// What the object adds to its tree.
-    pub sum: TreeSum,
-    /// How many different values the state has.
-    pub values: u32,
-    /// The digest of the writer's previous state, if this one has a single sibling and supersedes it.
-    pub supersedes: Option<ObjectDigest>,
-}
-
-impl Manifest {
-    pub fn new(key: &ObjectKey, state: &EncodedState, values: u32) -> Self {
-        let digest = state.digest();
-        Self { digest, sum: TreeSum::of(key, digest), values, supersedes: None }
-    }
-}
-
-impl PartialEq for EncodedState {
-    fn eq(&self, other: &Self) -> bool {
-        self.bytes == other.bytes
-    }
-}
-
-impl Eq for EncodedState {}
-
-impl fmt::Debug for EncodedState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("EncodedState").field(&self.bytes).finish()
-    }
-}
-
-impl EncodedState {
-    pub fn of(state: &ObjectState) -> Self {
-        Self::from_bytes(state.encode())
-    }
-
-    /// Bytes from a peer or from disk. They are checked when they are decoded.
-    pub const fn from_bytes(bytes: Bytes) -> Self {
-        Self { bytes, manifest: None }
-    }
-
-    pub fn with_manifest(self, manifest: Manifest) -> Self {
-        Self { bytes: self.bytes, manifest: Some(Arc::new(manifest)) }
-    }
-
-    pub const fn as_bytes(&self) -> &Bytes {
-        &self.bytes
-    }
-
-    #[inline]
-    pub fn manifest(&self) -> Option<&Manifest> {
-        self.manifest.as_deref()
-    }
-
-    pub fn digest(&self) -> ObjectDigest {
-        self.manifest().map_or_else(|| ObjectDigest::of_encoded(&self.bytes), |it| it.digest)
-    }
-
-    /// Whether this is the state of a strong key.
-    pub fn is_strong(&self) -> bool {
-        StrongState::is_encoded(&self.bytes)
-    }
-
-    /// The merged state (rule 5, merging). Strong keys are not merged: the state with the higher ballot is the result.
-    pub fn merge(&self, other: &Self) -> Result<Self, DecodeError> {
-        if !self.is_strong() && !other.is_strong() {
-            return Ok(Self::of(&self.decode()?.merge(other.decode()?)));
-        }
-        let ballot = |state: &Self| {
-            if !state.is_strong() {
-                return Ok(Ballot::default());
-            }
-            StrongState::decode(&state.bytes).map(|state| state.ballot)
-        };
-        Ok(if ballot(self)? >= ballot(other)? { self.clone() } else { other.clone() })
-    }
-
-    /// Decodes the state. Its values share these bytes.
-    pub fn decode(&self) -> Result<ObjectState, DecodeError> {
-        ObjectState::decode(&self.bytes)
     }
 }
 

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::encoded::EncodedState;
 use crate::identity::{ActorId, NodeId};
 use crate::merkle::TreeSum;
 use crate::object::BucketName;
 use crate::protocol::collect::CollectRound;
-use crate::protocol::message::EncodedState;
 use crate::protocol::stored::BucketPart;
 use crate::staleness::WriteDelays;
 use crate::time::{Instant, WallTime};

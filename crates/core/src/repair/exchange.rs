@@ -34,12 +34,13 @@ pub use schedule::{
     EXCHANGE_EVERY, MOST_EXCHANGES, Pair, Schedule, TRY_AGAIN, begins, pairs, shard_of,
 };
 
+use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::merkle::{LeafIndex, TreeSum};
 use crate::object::ObjectKey;
 use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{
-    Completeness, EncodedState, ExchangeAnswer, ExchangeAsk, LeafItem, RequestId, ShardMessage,
+    Completeness, ExchangeAnswer, ExchangeAsk, LeafItem, RequestId, ShardMessage,
 };
 use crate::protocol::observe::Observation;
 use crate::ring::Ring;

@@ -16,9 +16,9 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::StoreKey;
+use crate::encoded::{EncodedState, Manifest};
 use crate::merkle::TreeSum;
 use crate::object::{ObjectDigest, ObjectState};
-use crate::protocol::message::{EncodedState, Manifest};
 use crate::protocol::status::CacheCounts;
 use circular::{CircularLog, Header};
 

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{Replica, StoreKey, Unreadable};
+use crate::encoded::EncodedState;
 use crate::merkle::LeafIndex;
 use crate::object::ObjectKey;
 use crate::protocol::copy::{CopyAsk, CopyRequest};
-use crate::protocol::message::EncodedState;
 use crate::protocol::store::{KeyRange, Keyspace, ReadStore, ScanItem, scan_within};
 use crate::token::{Partition, PartitionCount};
 

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 
 use super::{After, Cause, Replica, StoreKey, Unreadable};
+use crate::encoded::EncodedState;
 use crate::object::{BucketName, Content, ObjectKey, StrongState};
 use crate::protocol::effect::Effects;
-use crate::protocol::message::EncodedState;
 use crate::protocol::request::ListRequest;
 use crate::protocol::store::{KeyRange, ReadStore};
 use crate::strong::{Change, Condition, Work, Write};

@@ -3,9 +3,9 @@
 use super::read::decoded;
 use super::trees::Before;
 use super::{After, Cause, Replica, Unreadable, Waiter};
+use crate::encoded::EncodedState;
 use crate::object::{ObjectKey, ObjectState};
 use crate::protocol::effect::{Effect, Effects, Ticket};
-use crate::protocol::message::EncodedState;
 use crate::protocol::observe::Observation;
 use crate::protocol::store::ReadStore;
 

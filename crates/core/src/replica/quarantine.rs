@@ -17,11 +17,11 @@ use super::{
     Cause, Durability, MergeError, Replica, StoreKey, Unreadable, Waiter, decode_record,
     delete_snapshot,
 };
+use crate::encoded::EncodedState;
 use crate::merkle::LeafIndex;
 use crate::object::fields::{Reader, put_bytes, put_name};
 use crate::object::{ObjectKey, ObjectState};
 use crate::protocol::effect::{Effect, Effects, Ticket};
-use crate::protocol::message::EncodedState;
 use crate::protocol::observe::Observation;
 use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError};
 use crate::time::{Deadline, Instant};

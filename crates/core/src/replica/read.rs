@@ -8,9 +8,9 @@ use super::cache::ObjectCache;
 use super::rows::Damaged;
 use super::trees::Before;
 use super::{Replica, StoreKey, Unreadable, Write, decode_record};
+use crate::encoded::EncodedState;
 use crate::object::{DecodeError, ObjectDigest, ObjectKey, ObjectState};
 use crate::protocol::effect::Effects;
-use crate::protocol::message::EncodedState;
 use crate::protocol::store::{Keyspace, ReadStore, StoreError};
 
 impl Replica {

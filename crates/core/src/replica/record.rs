@@ -9,9 +9,9 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::encoded::EncodedState;
 use crate::object::fields::{DecodeError, Reader, put_name};
 use crate::object::{ObjectKey, StoreKey};
-use crate::protocol::message::EncodedState;
 use crate::protocol::store::KeyRange;
 use crate::token::{Partition, PartitionCount, Token};
 

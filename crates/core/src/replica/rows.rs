@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{Replica, StoreKey, Unreadable, decode_record};
+use crate::encoded::EncodedState;
 use crate::object::ObjectKey;
-use crate::protocol::message::EncodedState;
 use crate::protocol::store::{
     KeyRange, Keyspace, PAGE_BYTES, ReadStore, ScanItem, StoreError, scan_within,
 };

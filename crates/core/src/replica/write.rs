@@ -3,10 +3,10 @@
 
 use super::members::Members;
 use super::{After, Cause, Replica, Unreadable, Waiter};
+use crate::encoded::{EncodedState, Manifest};
 use crate::object::context::Context;
 use crate::object::{Amount, ConflictRule, Content, ObjectKey, ObjectState, Sibling, Versions};
 use crate::protocol::effect::{Effect, Effects};
-use crate::protocol::message::{EncodedState, Manifest};
 use crate::protocol::observe::Observation;
 use crate::protocol::request::{NewValue, Precedence};
 use crate::protocol::store::ReadStore;

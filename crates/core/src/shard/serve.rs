@@ -1,13 +1,14 @@
 //! Serves peers: stores the states that they send, and answers their reads and listings, as a replica of the key or as a
 //! fallback that stores hints for one (rules 8 to 11).
 
+use crate::encoded::EncodedState;
 use crate::hints::{HintRefused, HintWriter, NewHint};
 use crate::identity::NodeId;
 use crate::object::ObjectKey;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::DiskRoom;
 use crate::protocol::message::{
-    AckMode, AckStage, EncodedState, Purpose, ReadAnswer, ReadKind, ReplicateRefusal, RequestId,
+    AckMode, AckStage, Purpose, ReadAnswer, ReadKind, ReplicateRefusal, RequestId,
 };
 use crate::protocol::request::{ListPage, ListRequest};
 use crate::replica::{Durability, MergeError, Waiter};

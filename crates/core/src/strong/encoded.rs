@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::encoded::{EncodedState, Manifest};
 use crate::object::{Ballot, DecodeError, ObjectKey, ObjectState, STRONG_FORMAT, StrongState};
-use crate::protocol::message::{EncodedState, Manifest};
 
 /// The encoding of [`StrongState::default`].
 const UNWRITTEN: &[u8] = &[STRONG_FORMAT, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];

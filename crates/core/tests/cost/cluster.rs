@@ -235,7 +235,7 @@ impl<W: Watch> Cluster<W> {
                 let mut message = None;
                 self.watch.codec(|| {
                     proto::decode_shard_frame(bytes, |decoded| message = Some(decoded))
-                        .expect("it was encoded here")
+                        .expect("it was encoded here");
                 });
                 let message = message.expect("what an encoder wrote");
                 self.step(to, Input::Peer { from, message });

@@ -37,11 +37,12 @@ impl Traffic {
 mod tests {
     use super::*;
     use crate::me::tests::key;
+    use stator_core::encoded::EncodedState;
     use stator_core::merkle::TreeSum;
     use stator_core::object::ObjectState;
     use stator_core::protocol::collect::CollectRound;
     use stator_core::protocol::message::{
-        AckMode, Completeness, EncodedState, ExchangeAnswer, ExchangeAsk, RequestId,
+        AckMode, Completeness, ExchangeAnswer, ExchangeAsk, RequestId,
     };
     use stator_core::ring::RingVersion;
     use stator_core::ring::transfer::Epoch;

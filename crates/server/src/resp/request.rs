@@ -181,9 +181,9 @@ impl Parser {
         }
         let copy = Bytes::copy_from_slice(&bytes[..bytes.len() - rest.len()]);
         if copy.len() == buffer.len() {
-            buffer.clear()
+            buffer.clear();
         } else {
-            buffer.advance(copy.len())
+            buffer.advance(copy.len());
         }
         Some(ranges.iter().map(|range| copy.slice(range.clone())).collect())
     }

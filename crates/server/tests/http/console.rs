@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use stator_core::encoded::EncodedState;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{
     AdminDone, AdminReply, AdminRequest, MemberState, MemberStatus,
@@ -10,7 +11,6 @@ use stator_core::membership::admin::{
 use stator_core::membership::facts::Addresses;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Content, Metadata, Value};
-use stator_core::protocol::message::EncodedState;
 use stator_core::protocol::request::{ClientReply, Done, NewValue, Operation, PutRequest};
 use stator_core::protocol::status::OwnCopy;
 use stator_core::quorum::Level;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
+use stator_core::encoded::EncodedState;
 use stator_core::identity::NodeId;
 use stator_core::object::Content;
 use stator_core::protocol::collect::CollectRound;
-use stator_core::protocol::message::EncodedState;
 use stator_core::protocol::status::OwnCopy;
 use stator_core::token::Partition;
 

@@ -1,10 +1,11 @@
 //! Judges a node's turns and disk, which no client can see, for the checker `bounds`.
 
+use stator_core::encoded::EncodedState;
 use stator_core::hints::Hint;
 use stator_core::identity::NodeId;
 use stator_core::object::{ConflictRule, Content, ObjectKey, ObjectState};
 use stator_core::protocol::effect::{Effect, Input, Timer};
-use stator_core::protocol::message::{EncodedState, Purpose, ShardMessage};
+use stator_core::protocol::message::{Purpose, ShardMessage};
 use stator_core::protocol::observe::Observation;
 use stator_core::time::Stamp;
 

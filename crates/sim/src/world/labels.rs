@@ -1,11 +1,12 @@
 //! Checks the collection rounds in frames (rule 13, collection): a state is sent with the round at which
 //! it was read, and no node accepts one that was read before the node's own round.
 
+use stator_core::encoded::EncodedState;
 use stator_core::object::ObjectKey;
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::effect::{Effect, Input};
 use stator_core::protocol::message::{
-    EncodedState, ExchangeAnswer, Purpose, ReadAnswer, RequestId, ShardMessage,
+    ExchangeAnswer, Purpose, ReadAnswer, RequestId, ShardMessage,
 };
 use stator_core::protocol::store::{Keyspace, WriteOp};
 use stator_core::replica::{StoreKey, decode_record};

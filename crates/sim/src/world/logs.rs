@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use stator_core::encoded::EncodedState;
 use stator_core::object::{BucketName, ObjectKey};
 use stator_core::protocol::changes::{ChangesPage, Offset};
 use stator_core::protocol::effect::{Effect, Input};
-use stator_core::protocol::message::{EncodedState, ShardMessage};
+use stator_core::protocol::message::ShardMessage;
 use stator_core::protocol::store::{Keyspace, WriteOp};
 use stator_core::replica::{StoreKey, decode_record};
 use stator_core::time::{Instant, WallTime};

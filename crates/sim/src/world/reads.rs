@@ -2,9 +2,10 @@
 //! `bounds`. A replica answers with what it has, durable or not. About data that it has lost or
 //! quarantined, it says nothing until that is restored (rule 19, lost data).
 
+use stator_core::encoded::EncodedState;
 use stator_core::object::{ObjectDigest, ObjectKey, ObjectState};
 use stator_core::protocol::effect::{Effect, Input};
-use stator_core::protocol::message::{EncodedState, ReadAnswer, ShardMessage};
+use stator_core::protocol::message::{ReadAnswer, ShardMessage};
 use stator_core::protocol::store::{Keyspace, ReadStore};
 use stator_core::replica::{StoreKey, quarantine_row};
 

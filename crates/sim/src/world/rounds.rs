@@ -14,12 +14,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use stator_core::encoded::EncodedState;
 use stator_core::hints::{Hint, HintKey};
 use stator_core::identity::{ActorId, NodeId};
 use stator_core::object::{ObjectKey, ObjectState};
 use stator_core::protocol::collect::{CollectAnswer, CollectAsk, CollectRound};
 use stator_core::protocol::effect::Effect;
-use stator_core::protocol::message::{EncodedState, RequestId, ShardMessage};
+use stator_core::protocol::message::{RequestId, ShardMessage};
 use stator_core::protocol::observe::Observation;
 use stator_core::protocol::store::{Keyspace, WriteOp};
 use stator_core::replica::{Entry, StoreKey, decode_entry, decode_record, entry_key};

@@ -4,12 +4,13 @@
 //! step of an exchange allows.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use stator_core::encoded::EncodedState;
 use stator_core::merkle::{BranchSet, FAN_OUT, LEAVES, LeafIndex, TreeSum};
 use stator_core::object::ObjectKey;
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::message::{
-    Completeness, EncodedState, ExchangeAnswer, ExchangeAsk, LeafItem, MAX_LEAVES_ASKED,
-    MAX_STATES_ASKED, RequestId, ShardMessage,
+    Completeness, ExchangeAnswer, ExchangeAsk, LeafItem, MAX_LEAVES_ASKED, MAX_STATES_ASKED,
+    RequestId, ShardMessage,
 };
 use stator_core::ring::RingVersion;
 use stator_core::token::{Partition, Token};

@@ -17,12 +17,13 @@ use proptest::prelude::{Strategy, any};
 use proptest::sample::Index;
 use proptest::{prop_assert_eq, proptest};
 use stator_core::access::SessionId;
+use stator_core::encoded::EncodedState;
+use stator_core::encoded::Manifest;
 use stator_core::merkle::LeafIndex;
 use stator_core::object::{BucketName, Key, ObjectKey};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::message::{
-    AckMode, EncodedState, ExchangeAsk, MAX_LEAVES_ASKED, MAX_STATES_ASKED, Purpose, ReadAnswer,
-    RequestId,
+    AckMode, ExchangeAsk, MAX_LEAVES_ASKED, MAX_STATES_ASKED, Purpose, ReadAnswer, RequestId,
 };
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
@@ -165,7 +166,7 @@ proptest! {
         let hashed = |(mut message, form)| {
             if form > 0 && let ShardMessage::Replicate { key, state, .. } = &mut message {
                 let supersedes = (form == 2).then_some(stator_core::object::ObjectDigest::new([7; 16]));
-                let manifest = stator_core::protocol::message::Manifest { supersedes, ..stator_core::protocol::message::Manifest::new(key, state, 100 * form) };
+                let manifest = Manifest { supersedes, ..Manifest::new(key, state, 100 * form) };
                 *state = state.clone().with_manifest(manifest);
             }
             message

@@ -2,10 +2,11 @@
 
 use smallvec::SmallVec;
 
+use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::object::ObjectDigest;
 use crate::protocol::collect::CollectRound;
-use crate::protocol::message::{EncodedState, ReadKind};
+use crate::protocol::message::ReadKind;
 use crate::time::Instant;
 
 /// The best answer of a replica so far.

@@ -1,6 +1,6 @@
 use super::*;
+use crate::encoded::EncodedState;
 use crate::object::ObjectState;
-use crate::protocol::message::EncodedState;
 
 const PEER: NodeId = NodeId::new(2);
 

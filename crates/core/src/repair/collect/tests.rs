@@ -5,13 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
+use crate::encoded::EncodedState;
 use crate::identity::{ActorId, NodeId};
 use crate::object::context::Context;
 use crate::object::{ConflictRule, Content, ObjectState, Sibling};
 use crate::protocol::collect::{CollectAnswer, CollectAsk, CollectRound};
-use crate::protocol::message::{
-    AckStage, EncodedState, ExchangeAsk, ReplicateRefusal, RequestId, ShardMessage,
-};
+use crate::protocol::message::{AckStage, ExchangeAsk, ReplicateRefusal, RequestId, ShardMessage};
 use crate::protocol::store::Batch;
 use crate::protocol::store::disk::Disk;
 use crate::repair::exchange::tests::world::{Weather, World, node, object, written};

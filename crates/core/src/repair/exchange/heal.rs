@@ -7,13 +7,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{PATIENCE, bytes_of};
+use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::object::ObjectKey;
 use crate::peers::{RequestKind, TieBreak};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::Timer;
 use crate::protocol::message::{
-    Completeness, EncodedState, ExchangeAnswer, ExchangeAsk, RequestId, ShardMessage,
+    Completeness, ExchangeAnswer, ExchangeAsk, RequestId, ShardMessage,
 };
 use crate::replica::Waiter;
 use crate::replica::readable::living_others;

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Aim;
 use super::compare::{Differences, Pull};
+use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::merkle::TreeSum;
 use crate::object::ObjectKey;
 use crate::peers::delivery::Reason;
 use crate::protocol::collect::CollectRound;
-use crate::protocol::message::{EncodedState, RequestId};
+use crate::protocol::message::RequestId;
 use crate::replica::{Durability, Waiter};
 use crate::token::{Partition, Token};
 use crate::turn::Turn;

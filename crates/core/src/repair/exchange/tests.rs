@@ -12,8 +12,8 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
+use crate::encoded::EncodedState;
 use crate::object::ObjectKey;
-use crate::protocol::message::EncodedState;
 use crate::replica::StoreKey;
 use crate::shard::StoreStanding;
 

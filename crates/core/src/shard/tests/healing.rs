@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::encoded::EncodedState;
 use crate::identity::{ClusterId, NodeId};
 use crate::merkle::TreeSum;
 use crate::object::ObjectKey;
@@ -10,7 +11,7 @@ use crate::object::context::{ContextKey, Sealer};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::message::{
-    Completeness, EncodedState, ExchangeAnswer, ExchangeAsk, RequestId, ShardMessage,
+    Completeness, ExchangeAnswer, ExchangeAsk, RequestId, ShardMessage,
 };
 use crate::protocol::store::disk::Disk;
 use crate::random::Random;

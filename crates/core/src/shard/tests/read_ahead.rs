@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::encoded::EncodedState;
 use crate::identity::{ActorId, ClusterId};
 use crate::object::context::{Context, ContextKey, Sealer};
 use crate::object::{ConflictRule, Content, ObjectState, Sibling};
 use crate::protocol::effect::{Effect, Effects, Input, Scan, Timer};
-use crate::protocol::message::{EncodedState, RequestId};
+use crate::protocol::message::RequestId;
 use crate::protocol::store::disk::Disk;
 use crate::random::Random;
 use crate::repair::exchange::tests::world::{node, object};

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::encoded::EncodedState;
 use crate::identity::{BootNumber, ClusterId, NodeId};
 use crate::object::context::{ContextKey, SealedContext, Sealer};
 use crate::protocol::collect::{CollectAnswer, CollectRound};
 use crate::protocol::effect::{DiskRoom, Effect, Effects, Input, Timer};
 use crate::protocol::mark::Mark;
 use crate::protocol::message::{
-    Completeness, EncodedState, ExchangeAnswer, ExchangeAsk, Purpose, ReadAnswer, RequestId,
-    ShardMessage,
+    Completeness, ExchangeAnswer, ExchangeAsk, Purpose, ReadAnswer, RequestId, ShardMessage,
 };
 
 use crate::hints::HintLimits;
@@ -589,8 +589,7 @@ fn by_role(answered: Answered) -> String {
 }
 
 fn brief(message: &ShardMessage) -> String {
-    let decoded =
-        |state: &crate::protocol::message::EncodedState| show(&state.decode().expect("a state"));
+    let decoded = |state: &crate::encoded::EncodedState| show(&state.decode().expect("a state"));
     match message {
         ShardMessage::Replicate { state, purpose, .. } => match purpose {
             Purpose::Write => format!("keep {}", decoded(state)),

@@ -1,9 +1,10 @@
 use std::sync::Mutex;
 
+use stator_core::encoded::EncodedState;
 use stator_core::object::ObjectState;
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::mark::Mark;
-use stator_core::protocol::message::{AckMode, EncodedState};
+use stator_core::protocol::message::AckMode;
 use stator_core::protocol::request::{ClientRequest, Operation};
 use stator_core::quorum::QuorumOptions;
 use stator_core::ring::RingVersion;

@@ -1,6 +1,7 @@
 //! Who holds a client key and says what a client does not say.
 
 use bytes::BytesMut;
+use stator_core::encoded::EncodedState;
 use stator_core::identity::NodeId;
 use stator_core::membership::MembershipMessage;
 use stator_core::membership::facts::Facts;
@@ -9,7 +10,7 @@ use stator_core::merkle::TreeSum;
 use stator_core::object::ObjectState;
 use stator_core::protocol::collect::{CollectAsk, CollectRound};
 use stator_core::protocol::message::{
-    AckMode, EncodedState, ExchangeAsk, Purpose, ReadKind, RequestId, ShardMessage,
+    AckMode, ExchangeAsk, Purpose, ReadKind, RequestId, ShardMessage,
 };
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;

@@ -26,14 +26,13 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use stator_core::encoded::{EncodedState, Manifest};
 use stator_core::identity::BootNumber;
 use stator_core::merkle::TreeSum;
 use stator_core::object::{Ballot, ObjectDigest, ObjectKey, StoreKey};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::mark::Mark;
-use stator_core::protocol::message::{
-    EncodedState, Manifest, Purpose, ReadAnswer, RequestId, ShardMessage,
-};
+use stator_core::protocol::message::{Purpose, ReadAnswer, RequestId, ShardMessage};
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
 use stator_core::strong::{Answer, EncodedStrong, Question};

@@ -4,10 +4,11 @@
 
 use std::time::Duration;
 
+use stator_core::encoded::EncodedState;
 use stator_core::identity::NodeId;
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::message::{
-    EncodedState, Purpose, ReadAnswer, ReplicateRefusal, RequestId, ShardMessage,
+    Purpose, ReadAnswer, ReplicateRefusal, RequestId, ShardMessage,
 };
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;

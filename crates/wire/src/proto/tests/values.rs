@@ -6,6 +6,7 @@ use bytes::Bytes;
 use proptest::collection::{btree_set, vec};
 use proptest::option;
 use proptest::prelude::{BoxedStrategy, Just, Strategy, any, prop_oneof};
+use stator_core::encoded::EncodedState;
 use stator_core::identity::BootNumber;
 use stator_core::identity::{ActorId, NodeId};
 use stator_core::merkle::{BranchSet, FAN_OUT, LEAVES, LeafIndex, TreeSum};
@@ -20,8 +21,8 @@ use stator_core::protocol::changes::{
 use stator_core::protocol::collect::{Candidate, CollectAnswer, CollectAsk, CollectRound};
 use stator_core::protocol::mark::Mark;
 use stator_core::protocol::message::{
-    AckMode, AckStage, Completeness, EncodedState, ExchangeAnswer, ExchangeAsk, LeafItem,
-    MAX_LEAVES_ASKED, Purpose, ReadAnswer, ReadKind, ReplicateRefusal, RequestId, ShardMessage,
+    AckMode, AckStage, Completeness, ExchangeAnswer, ExchangeAsk, LeafItem, MAX_LEAVES_ASKED,
+    Purpose, ReadAnswer, ReadKind, ReplicateRefusal, RequestId, ShardMessage,
 };
 use stator_core::protocol::probe::{ProbeAnswer, ProcessTime};
 use stator_core::protocol::request::{

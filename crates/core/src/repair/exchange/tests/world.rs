@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::encoded::EncodedState;
 use crate::identity::{ActorId, BootNumber, ClusterId, NodeId};
 use crate::object::context::{ContextKey, Sealer};
 use crate::object::{ConflictRule, Content, Metadata, ObjectKey, ObjectState, Sibling, Value};
@@ -14,7 +15,7 @@ use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effect, Effects, Input, Timer};
 use crate::protocol::mark::Mark;
 use crate::protocol::message::{
-    AckMode, AckStage, EncodedState, ExchangeAnswer, ExchangeAsk, Purpose, ReadAnswer, ReadKind,
+    AckMode, AckStage, ExchangeAnswer, ExchangeAsk, Purpose, ReadAnswer, ReadKind,
     ReplicateRefusal, RequestId, ShardMessage,
 };
 use crate::protocol::observe::Observation;
