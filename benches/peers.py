@@ -35,6 +35,10 @@ class Load:
     systems: tuple[str, ...] = (STATOR, VALKEY, KVROCKS)
     protocol: str = "resp"
 
+    def fill_flags(self) -> tuple[str, ...]:
+        # Puts over HTTP and the native protocol need each key's context, which is read before the timing starts.
+        return () if self.mix == "put" and self.protocol != "resp" else ("--no-fill",)
+
 
 SMALL_VALUES = [
     Load("put", "put"),
@@ -94,12 +98,13 @@ def measure(stator: str, loads: list[Load], rounds: int, seconds: int) -> list[R
         for load in (load for load in loads if load.mix == "get" and load.flags != PIPELINES):
             for system in load.systems:
                 servers[system].bench("--mix", "load", "--key-prefix", "k", *load.flags, protocol=load.protocol)
-        timing = ["--key-prefix", "k", "--no-fill", "--duration", f"{seconds}s", "--warm-up", "500ms"]
+        timing = ["--key-prefix", "k", "--duration", f"{seconds}s", "--warm-up", "500ms"]
         for number in range(rounds):
             say(f"round {number + 1} of {rounds}")
             for load in loads:
+                flags = ["--mix", load.mix, *load.flags, *load.fill_flags(), *timing]
                 for system in load.systems[:: -1 if number % 2 else 1]:
-                    found = servers[system].bench("--mix", load.mix, *load.flags, *timing, protocol=load.protocol)
+                    found = servers[system].bench(*flags, protocol=load.protocol)
                     runs[load, system].append({**figures(found), "errors": sum(found["errors"].values())})
     return [row(load, {system: runs[load, system] for system in load.systems}) for load in loads]
 
