@@ -385,3 +385,17 @@ fn the_dashboard_has_a_panel_for_each_target_and_a_title_for_each_panel() {
     }
     assert!(panels.len() >= 20);
 }
+
+#[test]
+fn reads_of_a_strong_database_count_like_others() {
+    let (_dir, node) = Node::alone(&[]);
+    let mut redis = Redis::connect(&node.resp);
+    for command in ["SELECT 16", "GET k", "SET k 0123456789", "GET k", "GET k", "DEL k"] {
+        assert!(!redis.say(command).starts_with('-'), "{command}");
+    }
+    let page = Page::of(&node);
+    let gets = ["done", "not_found"].map(|outcome| requests(&page, "resp", "get", outcome));
+    assert_eq!((gets, requests(&page, "resp", "put", "done")), ([2, 1], 2));
+    let top = node.send(&Request::get("/v1/cluster/top")).json();
+    assert_eq!(top["bytes"][0]["count"], 30, "one write and two reads: {top}");
+}

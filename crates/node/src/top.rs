@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use stator_core::object::{Content, ObjectKey};
-use stator_core::protocol::request::{Done, Operation};
+use stator_core::object::ObjectKey;
+use stator_core::protocol::request::{Done, Operation, StrongReply};
 use stator_core::strong::Work;
 use stator_core::time::Instant;
 use stator_core::token::Token;
@@ -128,11 +128,14 @@ impl Request {
     }
 }
 
-fn size(content: &Content) -> u64 {
-    match content {
-        Content::Value(value) => value.bytes.len() as u64,
-        Content::Tombstone => 0,
-    }
+/// The size of the values that a read has returned.
+fn read_bytes(done: &Done) -> u64 {
+    let bytes = match done {
+        Done::Got(found) => found.state.siblings().iter().map(|one| one.content.bytes()).sum(),
+        Done::Strong(done) if let StrongReply::State(state) = &done.reply => state.content.bytes(),
+        _ => 0,
+    };
+    bytes as u64
 }
 
 #[derive(Debug, Default)]
@@ -190,17 +193,15 @@ impl Spans {
         let mut seen = Seen { key: &request.key, name: None };
         let counts = &mut self.now;
         let weight = counts.next_weight();
-        let mut siblings = &[][..];
         if let Some(Done::Got(found)) = done {
-            siblings = found.state.siblings();
-            counts.siblings.see(&mut seen, siblings.len() as u64);
+            counts.siblings.see(&mut seen, found.state.siblings().len() as u64);
         }
         if weight == 0 {
             return;
         }
         let (requests, bytes) = match request.writes {
             Some(written) => (&mut counts.writes, done.map_or(0, |_| written)),
-            None => (&mut counts.reads, siblings.iter().map(|it| size(&it.content)).sum()),
+            None => (&mut counts.reads, done.map_or(0, read_bytes)),
         };
         requests.add(&mut seen, weight);
         counts.bytes.add(&mut seen, bytes * weight);

@@ -71,7 +71,7 @@ impl<'a> PendingReply<'a> {
             self.count_by_bucket(*shard, counted, reply.as_ref().ok());
         }
         let outcome =
-            RequestOutcome::of(reply, stages.map(|stages| stages.wall).unwrap_or_default());
+            RequestOutcome::of(asked, reply, stages.map(|stages| stages.wall).unwrap_or_default());
         let took = ended.since(began);
         shared.counters.apis.answered(*api, asked, outcome, took);
         let finished = Finished { api: *api, asked, outcome, began, ended, stages };

@@ -99,12 +99,18 @@ impl RequestOutcome {
         Self::Indeterminate,
     ];
 
-    pub(crate) fn of(reply: &ClientReply, at: WallTime) -> Self {
+    pub(crate) fn of(kind: OperationKind, reply: &ClientReply, at: WallTime) -> Self {
         match reply {
             Ok(Done::Got(got)) => Self::found(&got.state, at),
-            Ok(Done::Strong(done)) if matches!(done.reply, StrongReply::Refused(..)) => {
-                Self::Invalid
-            }
+            Ok(Done::Strong(done)) => match &done.reply {
+                StrongReply::Refused(..) => Self::Invalid,
+                StrongReply::State(state) if kind == OperationKind::Get => match &state.legacy {
+                    Some(object) => Self::found(object, at),
+                    None if state.value().is_none() => Self::NotFound,
+                    None => Self::Done,
+                },
+                StrongReply::State(_) | StrongReply::Before { .. } => Self::Done,
+            },
             Ok(_) => Self::Done,
             Err(RequestError::Forgotten) => Self::Indeterminate,
             Err(error) if error.came_too_late() => Self::Indeterminate,

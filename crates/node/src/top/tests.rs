@@ -1,4 +1,4 @@
-use stator_core::object::{Metadata, Value};
+use stator_core::object::{Content, Metadata, Value};
 use stator_core::protocol::request::{ClientReply, Precedence, PutRequest, RequestError};
 use stator_core::quorum::QuorumOptions;
 

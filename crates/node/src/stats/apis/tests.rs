@@ -36,7 +36,7 @@ fn got(versions: impl IntoIterator<Item = Content>) -> GetReply {
 
 #[test]
 fn what_a_get_found_is_told_as_clients_see_it() {
-    let of = |reply| RequestOutcome::of(&Ok(Done::Got(reply)), NOW);
+    let of = |reply| RequestOutcome::of(OperationKind::Get, &Ok(Done::Got(reply)), NOW);
     assert_eq!(of(Box::new(got([]))), RequestOutcome::NotFound);
     assert_eq!(of(Box::new(got([Content::Tombstone]))), RequestOutcome::NotFound);
     assert_eq!(
@@ -58,7 +58,7 @@ fn what_a_get_found_is_told_as_clients_see_it() {
 
 #[test]
 fn doubt_is_never_told_as_a_refusal_and_a_clients_fault_not_as_the_clusters() {
-    let of = |error| RequestOutcome::of(&Err(error), NOW);
+    let of = |error| RequestOutcome::of(OperationKind::Get, &Err(error), NOW);
     assert_eq!(
         of(RequestError::Indeterminate { needed: 2, acked: 1 }),
         RequestOutcome::Indeterminate
