@@ -125,7 +125,7 @@ pub(crate) struct BenchArgs {
     /// With --target redis: send WAIT after each SET or pipeline, which succeeds once N replicas have it
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub(crate) wait: Option<NonZeroU32>,
-    /// With --wait: send WAITAOF instead, which also waits for the disks of the primary and those replicas
+    /// With --wait: send WAITAOF instead, which also waits for the disks of the primary and those replicas (Valkey, Redis 7.2)
     #[arg(long, requires = "wait", help_heading = "Load")]
     pub(crate) wait_aof: bool,
     /// The number of threads of this program [default: a quarter of the machine's processors]

@@ -176,6 +176,10 @@ fn way_out(why: &str) -> &'static str {
         "name the port for the Redis protocol with --resp"
     } else if why.contains("too large") {
         "choose a smaller --value-size, or start every node with a larger --max-object-bytes"
+    } else if why.contains("WAITAOF") || why.contains("not synced") {
+        "--wait-aof needs Valkey, or Redis 7.2 or later, with `appendonly yes`"
+    } else if why.contains("replicas have it") {
+        "connect more replicas, or lower --wait; with --wait-aof, they need `appendonly yes`"
     } else {
         "check that the servers are up: `stator cluster status` or `redis-cli ping`"
     }
