@@ -3,7 +3,12 @@
 use std::path::Path;
 
 use stator_core::membership::admin::{AdminDone, AdminRequest, MemberState};
-use stator_core::protocol::request::{Outcome, RequestError};
+use stator_core::object::{Metadata, ObjectKey, Value};
+use stator_core::protocol::request::{
+    Done, Operation, Outcome, RequestError, StrongReply, StrongRequest,
+};
+use stator_core::strong::{Change, Condition, Work, Write};
+use stator_core::time::WallTime;
 use stator_node::{Founding, Node, NodeConfig, NodeHandle, Readiness};
 use tempfile::TempDir;
 
@@ -211,5 +216,30 @@ async fn a_copy_of_a_running_node_is_found_out() {
     assert!(reason.contains("identity"), "{reason}");
     until("the others go on", async || put(&three.handle(0), "cart", b"milk").await.ok()).await;
     three.nodes.extend([original, copy]);
+    three.stop().await;
+}
+
+/// The proposer sends no value back to a node that has forwarded it.
+#[tokio::test]
+async fn a_strong_put_returns_its_value_through_every_node() {
+    let three = three().await;
+    until_all_connected(&three).await;
+    for index in 0..3 {
+        let value =
+            Value { bytes: format!("holder {index}").into(), metadata: Metadata::default() };
+        let write =
+            Write::new(WallTime::from_millis(1), Condition::None, Change::Put(value.clone()));
+        let key = ObjectKey::named("strong.locks", "job").expect("short names");
+        let request = StrongRequest { key, work: Work::Write(write), context: None };
+        let state = until("the put is done", async || {
+            let put = Operation::Strong(Box::new(request.clone()));
+            let done = three.handle(index).request(put, TIMEOUT).await;
+            let Ok(Done::Strong(done)) = done else { return None };
+            let StrongReply::State(state) = done.reply else { return None };
+            Some(state)
+        })
+        .await;
+        assert_eq!(state.value(), Some(&value), "through node {index}");
+    }
     three.stop().await;
 }
