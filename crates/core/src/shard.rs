@@ -479,7 +479,7 @@ impl Shard {
     ) -> Result<(), RequestError> {
         let ring = self.ring()?;
         let (machine, step) = start(&ring, &mut self.turn(env))?;
-        self.carry_out(id, machine, step, env);
+        self.apply_step(id, machine, step, env);
         Ok(())
     }
 
@@ -574,7 +574,7 @@ impl Shard {
             Some(ring) => request.on(event, &ring, &mut self.turn(env)),
             None => Step::Waiting,
         };
-        self.carry_out(id, request, step, env);
+        self.apply_step(id, request, step, env);
     }
 
     fn step_task(&mut self, id: RequestId, event: Event, env: &mut Env<'_>) {
@@ -613,12 +613,12 @@ impl Shard {
         self.tell(id, Event::NotSent(to), env);
     }
 
-    /// Carries out the result of a machine's step: stores a machine that still waits, and continues a delete
+    /// Applies the result of a machine's step: stores a machine that still waits, and continues a delete
     /// after its read.
-    fn carry_out(&mut self, request: RequestId, machine: Machine, step: Step, env: &mut Env<'_>) {
+    fn apply_step(&mut self, request: RequestId, machine: Machine, step: Step, env: &mut Env<'_>) {
         match step {
             Step::Finished => {}
-            Step::Renamed(id, step) => self.carry_out(id, machine, *step, env),
+            Step::Renamed(id, step) => self.apply_step(id, machine, *step, env),
             Step::Postponed(postponed) => self.postpone(*postponed, env),
             Step::Repairing(repair) => {
                 if self.tasks.len() < MOST_TASKS {

@@ -160,8 +160,8 @@ impl Write<'_> {
     }
 }
 
-/// Whether a write has left one plain version, which outranks all that the state had before. The new state then supersedes the
-/// previous one under either conflict rule.
+/// Whether the state has a single plain version, stamped above all earlier ones. It then supersedes the
+/// previous state under either conflict rule.
 fn is_only_and_newer(state: &ObjectState, previous: Stamp) -> bool {
     state.entries().is_empty() && matches!(state.siblings(), [only] if only.stamp > previous)
 }

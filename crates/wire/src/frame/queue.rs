@@ -55,7 +55,7 @@ impl FrameQueue {
         Ok(())
     }
 
-    /// Queues a small message in one frame with the small ones just before it. `encode` is told whether it begins the frame.
+    /// Appends a message to the current batch. The first argument of `encode` is true for a batch's first message.
     #[inline]
     pub fn push_batched(&mut self, encode: impl FnOnce(bool, &mut BytesMut)) {
         let open = self.batch.filter(|start| self.whole.len() - start < MAX_BATCH);
