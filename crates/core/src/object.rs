@@ -16,6 +16,7 @@ mod shown;
 mod sketch;
 mod state;
 mod store_key;
+mod stripped;
 mod strong;
 
 pub use amount::Amount;

@@ -14,9 +14,11 @@ mod changes;
 mod collecting;
 mod commits;
 mod copying;
+mod expiry;
 mod forgetting;
 mod listing;
 mod lost;
+mod marks;
 mod members;
 mod merge;
 mod quarantine;
@@ -38,7 +40,9 @@ pub use changes::{ChangeLogs, LogSettings, change_log_rows};
 pub use collecting::{Agreement, Candidates};
 pub use commits::{CommitQueue, Waiter};
 pub use copying::{CopiedPage, read_ahead};
+pub use expiry::{EXPIRY_GRACE, Expired};
 pub use forgetting::Forgotten;
+pub use marks::Chore;
 pub use merge::{Durability, MergeError};
 pub use quarantine::{drop_set_aside, mark_set_aside, quarantine_row};
 pub use record::{decode_record, encode_record};
@@ -50,7 +54,7 @@ pub use write::{MintError, Minted, Stamps, Write};
 
 pub use crate::object::StoreKey;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::encoded::{EncodedState, Manifest};
 use crate::identity::ActorId;
@@ -81,6 +85,7 @@ pub struct Replica {
     pub commits: CommitQueue,
     trees: Trees,
     scrub: Scrub,
+    marks: BTreeMap<(Chore, Partition), marks::Marks>,
     quarantine: Quarantine,
     /// The partitions that have no other owner.
     sole: BTreeSet<Partition>,
@@ -137,6 +142,7 @@ impl Replica {
             commits: CommitQueue::default(),
             trees: Trees::default(),
             scrub: Scrub::default(),
+            marks: BTreeMap::new(),
             quarantine: Quarantine::default(),
             sole: BTreeSet::new(),
             rounds: Rounds::default(),
@@ -167,6 +173,7 @@ impl Replica {
             self.unsave_tree(partition, &mut batch);
             let counted = Counts::before(key, before);
             let counts = summary.map_or_else(Counts::default, |it| Counts::summarised(key, &it));
+            batch.freed = counted.map_or(0, |counted| counted.shrinks_to(counts));
             let bucket = self.trees.buckets.number_of(key.bucket());
             if let Some(kept) = self.trees.kept.get_mut(&partition) {
                 kept.changed((bucket, leaf), counted, counts);
@@ -199,6 +206,9 @@ impl Replica {
             batch.delete(Keyspace::Objects, at.as_bytes().clone());
             self.cache.remove(at);
             entry = self.changes.append((key, partition), None, cause, &mut batch);
+        }
+        if let Some(after) = after {
+            self.mark_written(key, before, after);
         }
         let ticket = self.commits.write(batch, out);
         self.changes.written(ticket, entry);

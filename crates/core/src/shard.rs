@@ -8,6 +8,7 @@ mod background;
 mod changes;
 mod collect;
 mod copying;
+mod expiry;
 mod handoff;
 mod messages;
 mod postpone;
@@ -92,7 +93,7 @@ pub struct ShardConfig {
     pub scrub_at_most: u64,
     /// Whether scans ask for [`Effect::ReadAhead`] before each page, which is of use only with a disk.
     pub reads_ahead: bool,
-    /// How often a partition is searched for data to collect (rule 13, collection).
+    /// How long garbage waits for a collection round, and the least time between two passes over a partition (rule 13, collection).
     pub collect_every: Duration,
     /// How long change logs keep their entries (rule 23, the change feed).
     pub change_retention: Duration,
@@ -628,6 +629,7 @@ impl Shard {
             Step::Waiting => {
                 self.requests.insert(request, machine);
             }
+            Step::ReadForExpiry(key, found) => self.delete_expired(key, &found, env),
             Step::ReadForDelete(DeleteRequest { client, key, quorum, deadline }, found) => {
                 let (value, context) = if Head::of(&found.state).value.is_some() {
                     (NewValue::Typed(Box::new(Change::delete(found.seen()))), None)

@@ -385,6 +385,11 @@ impl Engine {
         self.log.prepare().map_err(|error| self.fail("the log", &error))
     }
 
+    /// The size of all tables.
+    pub(crate) fn index_bytes(&self) -> u64 {
+        self.view().tables.tables().map(|table| table.bytes).sum()
+    }
+
     pub(crate) fn stats(&self) -> StoreStats {
         let view = self.view();
         let (mut disk_bytes, mut objects) = (self.log.used_bytes(), 0);

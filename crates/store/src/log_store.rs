@@ -145,6 +145,7 @@ impl LogStore {
         for group in limits::groups(&batches[count..], MOST_AT_ONCE) {
             self.write_by(|engine| engine.commit(group))
                 .inspect_err(|_| *committed() = batches[..count].to_vec())?;
+            self.threads.count(group);
             count += group.len();
         }
         Ok(())

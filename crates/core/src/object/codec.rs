@@ -120,24 +120,40 @@ impl ObjectState {
         if reader.byte()? == TYPED_FORMAT {
             return decoded();
         }
-        // The rule.
-        reader.byte()?;
-        for _ in 0..reader.count(9)? {
-            reader.fixed()?;
-            reader.number()?;
-        }
+        skip_rule_and_vector(&mut reader)?;
         match reader.count(18)? {
             0 => Ok(0),
             // Most objects have one sibling. This case allocates nothing.
             1 => {
-                // The dot and the stamp.
-                reader.fixed()?;
-                reader.number()?;
-                reader.fixed()?;
-                Ok(u32::from(reader.byte()? == 1))
+                skip_dot_and_stamp(&mut reader)?;
+                // The expiry of a stripped value is encoded as 1.
+                Ok(u32::from(reader.byte()? == 1 && reader.number()? != 1))
             }
             _ => decoded(),
         }
+    }
+
+    /// Whether an encoded state is one value without an expiry, and its vector has at most `max_vector` entries. Most
+    /// states are, and this finds out without decoding them.
+    #[inline]
+    pub fn is_permanent(encoded: &[u8], max_vector: usize) -> Result<bool, DecodeError> {
+        if StrongState::is_encoded(encoded) {
+            return StrongState::is_permanent(encoded);
+        }
+        let mut reader = Reader::new(encoded);
+        if reader.byte()? != FORMAT
+            || skip_rule_and_vector(&mut reader)? > max_vector
+            || reader.count(18)? != 1
+        {
+            return Ok(false);
+        }
+        skip_dot_and_stamp(&mut reader)?;
+        Ok(reader.byte()? == 1 && reader.number()? == 0)
+    }
+
+    /// Whether an encoded state has entries.
+    pub fn is_typed(encoded: &[u8]) -> bool {
+        encoded.first() == Some(&TYPED_FORMAT)
     }
 
     fn decode_with<B: Buf>(
@@ -171,6 +187,25 @@ impl ObjectState {
         }
         Ok(Self { rule, siblings, vector, entries: Vec::new() })
     }
+}
+
+/// Returns the length of the vector.
+#[inline]
+fn skip_rule_and_vector(reader: &mut Reader<&[u8]>) -> Result<usize, DecodeError> {
+    reader.byte()?;
+    let length = reader.count(9)?;
+    for _ in 0..length {
+        reader.fixed()?;
+        reader.number()?;
+    }
+    Ok(length)
+}
+
+#[inline]
+fn skip_dot_and_stamp(reader: &mut Reader<&[u8]>) -> Result<(), DecodeError> {
+    reader.fixed()?;
+    reader.number()?;
+    reader.fixed().map(drop)
 }
 
 fn put_sibling(out: &mut Vec<u8>, sibling: &Sibling) {

@@ -74,8 +74,14 @@ impl ObjectState {
         // Last-write-wins compares only (stamp, actor). If coverage counted as well, one
         // version could cover the other and be outranked by it, and both would vanish (rule 7).
         let keeps_all = rule == ConflictRule::LastWriteWins;
-        let siblings = joined((self.siblings, other.siblings), vectors, keeps_all, |it| it.dot);
-        let entries = joined((self.entries, other.entries), vectors, false, |it| it.dot);
+        let siblings = joined(
+            (self.siblings, other.siblings),
+            vectors,
+            keeps_all,
+            |it| it.dot,
+            Sibling::is_stripped,
+        );
+        let entries = joined((self.entries, other.entries), vectors, false, |it| it.dot, |_| false);
         let mut vector = self.vector;
         vector.join(&other.vector);
         let mut merged = Self { rule, siblings, vector, entries };
@@ -117,19 +123,24 @@ impl ObjectState {
     }
 }
 
-/// Joins two lists that are sorted by dot. An item that only one has stays if the other's vector has not seen it.
+/// Joins two lists that are sorted by dot. An item that only one has stays if the other's vector has not seen it. A
+/// value wins over its stripped copy, so that one wrong clock destroys nothing (rule 25).
 fn joined<T>(
     (ours, theirs): (Vec<T>, Vec<T>),
     (our_vector, their_vector): (&VersionVector, &VersionVector),
     keeps_all: bool,
     dot: impl Fn(&T) -> Dot,
+    is_stripped: impl Fn(&T) -> bool,
 ) -> Vec<T> {
     let mut all = Vec::with_capacity(ours.len().max(theirs.len()));
     let (mut ours, mut theirs) = (ours.into_iter().peekable(), theirs.into_iter().peekable());
     loop {
         let (next, is_gone) = match (ours.peek().map(&dot), theirs.peek().map(&dot)) {
             (None, None) => return all,
-            (Some(a), Some(b)) if a == b => (ours.next().or(theirs.next()), false),
+            (Some(a), Some(b)) if a == b => {
+                let (own, other) = (ours.next(), theirs.next());
+                (own.filter(|own| !is_stripped(own)).or(other), false)
+            }
             (Some(a), Some(b)) if a < b => (ours.next(), their_vector.covers(a)),
             (Some(a), None) => (ours.next(), their_vector.covers(a)),
             (_, Some(b)) => (theirs.next(), our_vector.covers(b)),

@@ -239,6 +239,10 @@ impl ObjectKey {
         self.0.member.is_some()
     }
 
+    pub fn is_member_of(&self, head: &Self) -> bool {
+        self.is_member() && self.key() == head.key() && self.bucket() == head.bucket()
+    }
+
     /// For a member, what it is a member of, and its name.
     pub fn member(&self) -> Option<(Container, Bytes)> {
         let mut rest =

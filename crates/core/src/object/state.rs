@@ -137,9 +137,10 @@ impl ObjectState {
         &self.entries
     }
 
-    /// Whether there is anything but tombstones and markers.
+    /// Whether there is anything but tombstones, stripped values and markers.
     pub fn has_values(&self) -> bool {
-        self.count_values() > 0 || self.entries.iter().any(|entry| entry.cell.is_value())
+        self.siblings.iter().any(Sibling::has_bytes)
+            || self.entries.iter().any(|entry| entry.cell.is_value())
     }
 
     /// The same vector with these siblings, and without entries.

@@ -268,24 +268,18 @@ impl StrongState {
 
     /// How many different values an encoded state has. A single one is not decoded.
     pub(super) fn values_in(encoded: &[u8]) -> Result<u32, DecodeError> {
-        let mut reader = Reader::new(encoded);
-        // The format and the ballot.
-        reader.byte()?;
-        reader.number()?;
-        reader.fixed()?;
-        // The version, the fence and three times.
-        for _ in 0..5 {
-            reader.number()?;
-        }
-        for _ in 0..reader.count(19)? {
-            take_remembered(&mut reader)?;
-        }
-        match reader.byte()? {
+        match skip_to_content(encoded)?.byte()? {
             2 => Ok(Self::decode(&Bytes::copy_from_slice(encoded))?
                 .as_object()
                 .count_different_values()),
             kind => Ok(u32::from(kind == 1)),
         }
+    }
+
+    /// Whether an encoded state has a value without an expiry.
+    pub(super) fn is_permanent(encoded: &[u8]) -> Result<bool, DecodeError> {
+        let mut reader = skip_to_content(encoded)?;
+        Ok(reader.byte()? == 1 && reader.number()? == 0)
     }
 
     /// Decodes a canonical encoding. The value shares its memory.
@@ -323,6 +317,22 @@ impl StrongState {
         reader.end()?;
         Ok(Self { content, ..state })
     }
+}
+
+fn skip_to_content(encoded: &[u8]) -> Result<Reader<&[u8]>, DecodeError> {
+    let mut reader = Reader::new(encoded);
+    // The format and the ballot.
+    reader.byte()?;
+    reader.number()?;
+    reader.fixed()?;
+    // The version, the fence and three times.
+    for _ in 0..5 {
+        reader.number()?;
+    }
+    for _ in 0..reader.count(19)? {
+        take_remembered(&mut reader)?;
+    }
+    Ok(reader)
 }
 
 #[inline]

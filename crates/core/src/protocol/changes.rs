@@ -67,8 +67,10 @@ impl Fingerprint {
     /// For a strong key, whose dot also changes with writes that are refused. A new expiry leaves its version as it is.
     pub fn with_version(state: &ObjectState, version: u64) -> Self {
         let expiry = state.siblings().iter().find_map(|sibling| match &sibling.content {
-            Content::Value(value) => Some(value.metadata.expires_at.unwrap_or_default()),
-            Content::Tombstone => None,
+            Content::Value(value) if !sibling.is_stripped() => {
+                Some(value.metadata.expires_at.unwrap_or_default())
+            }
+            _ => None,
         });
         match expiry {
             Some(at) => Self(xxh3_64_with_seed(&at.as_millis().to_be_bytes(), version) | 1),

@@ -51,7 +51,7 @@ impl CollectRound {
     }
 }
 
-/// How often a partition of a real node is searched for objects to collect.
+/// How long garbage waits for a round on a real node. Each round retires actor ids, so more of them would lengthen vectors.
 pub const COLLECT_EVERY: Duration = Duration::from_secs(30);
 /// The most objects in one round. The next round continues after them.
 pub const MAX_CANDIDATES: usize = 1024;

@@ -80,12 +80,14 @@ impl Input {
     }
 }
 
-/// Background work that reads all objects of a partition.
+/// Background work that reads many objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Scan {
     Scrub,
     /// The search for what can be collected.
     Search,
+    /// The search for values that have expired.
+    Expiry,
 }
 
 /// How much free space a disk has.

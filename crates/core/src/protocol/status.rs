@@ -27,6 +27,8 @@ pub struct ShardStatus {
     /// Whether the shard may have hints that belong on other nodes, as after a change of the ring.
     pub misplaced_hints: bool,
     pub upkeep: BackgroundCounts,
+    /// How many tombstones, stripped values and removed members wait for collection.
+    pub garbage: u64,
     /// How much background work is allowed at present, in bytes per second (rule 20, background budget).
     pub budget: u64,
     /// Whether new values are refused because only the disk's reserve is left.
@@ -49,6 +51,7 @@ impl ShardStatus {
         self.counting_hints |= other.counting_hints;
         self.misplaced_hints |= other.misplaced_hints;
         self.upkeep.absorb(other.upkeep);
+        self.garbage += other.garbage;
         self.budget += other.budget;
         self.disk_reserved |= other.disk_reserved;
         self.writes.absorb(&other.writes);

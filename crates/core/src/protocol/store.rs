@@ -57,21 +57,23 @@ pub enum WriteOp {
 pub struct Batch {
     /// Most have one.
     ops: SmallVec<[WriteOp; 1]>,
+    /// By how many bytes the stored data shrinks, as far as the writer knows. An engine can't tell without reading.
+    pub freed: u64,
 }
 
 impl FromIterator<WriteOp> for Batch {
     fn from_iter<I: IntoIterator<Item = WriteOp>>(ops: I) -> Self {
-        Self { ops: ops.into_iter().collect() }
+        Self { ops: ops.into_iter().collect(), freed: 0 }
     }
 }
 
 impl Batch {
     pub const fn new() -> Self {
-        Self { ops: SmallVec::new_const() }
+        Self { ops: SmallVec::new_const(), freed: 0 }
     }
 
     pub fn with_capacity(ops: usize) -> Self {
-        Self { ops: SmallVec::with_capacity(ops) }
+        Self { ops: SmallVec::with_capacity(ops), freed: 0 }
     }
 
     pub fn put(&mut self, keyspace: Keyspace, key: Bytes, value: Bytes) {
@@ -93,6 +95,7 @@ impl Batch {
 
     pub fn append(&mut self, mut other: Self) {
         self.ops.append(&mut other.ops);
+        self.freed += other.freed;
     }
 
     pub fn is_empty(&self) -> bool {
@@ -128,6 +131,12 @@ impl KeyRange {
     /// All keys that begin with this prefix.
     pub const fn of_prefix(prefix: &'static [u8]) -> Self {
         Self { from: Bytes::from_static(prefix), to: Bytes::from_static(prefix) }
+    }
+
+    /// The part of the range after a key.
+    #[must_use]
+    pub fn after(&self, key: &[u8]) -> Self {
+        Self { from: self.from.clone().max([key, &[0]].concat().into()), to: self.to.clone() }
     }
 
     pub fn contains(&self, key: &[u8]) -> bool {
@@ -249,6 +258,8 @@ pub(crate) fn scan_within(
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NextPage {
     pub(crate) range: KeyRange,
+    /// Further ranges, which are read while the page has room.
+    pub(crate) following: Vec<KeyRange>,
     /// The most objects in it.
     pub(crate) limit: usize,
 }
@@ -256,8 +267,18 @@ pub struct NextPage {
 impl NextPage {
     /// Reads the page and drops it. Done on another thread, this spares the shard the wait for the disk.
     pub fn read_ahead(&self, store: &dyn ReadStore) {
-        // The shard meets the same error, and reports it.
-        let _ = scan_page(store, Keyspace::Objects, &self.range, self.limit);
+        let (mut rows, mut bytes) = (self.limit, PAGE_BYTES);
+        for range in std::iter::once(&self.range).chain(&self.following) {
+            // The shard meets the same error, and reports it.
+            let Ok((found, _)) = scan_within(store, Keyspace::Objects, range, (rows, bytes)) else {
+                return;
+            };
+            rows -= found.len();
+            bytes = bytes.saturating_sub(found.iter().map(ScanItem::bytes).sum());
+            if rows == 0 || bytes == 0 {
+                return;
+            }
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use crate::protocol::observe::Observation;
 use crate::replica::Waiter;
 use crate::ring::Ring;
 use crate::time::Instant;
-use crate::token::Partition;
+use crate::token::{Partition, Token};
 use crate::turn::{Event, TaskStep, Turn};
 
 /// How long a round waits for one step before it fails.
@@ -26,6 +26,8 @@ pub struct Collection {
     phase: Phase,
     /// The candidates on which all nodes that have answered agree.
     candidates: Vec<Candidate>,
+    /// The tokens of all candidates with which it began.
+    proposed: Vec<Token>,
     live: BTreeSet<ActorId>,
     /// The other owners of the partition.
     owners: Vec<NodeId>,
@@ -33,7 +35,6 @@ pub struct Collection {
     holders: Vec<NodeId>,
     waits_for: BTreeMap<RequestId, NodeId>,
     agreed_here: bool,
-    dropped: bool,
     until: Instant,
 }
 
@@ -45,13 +46,13 @@ enum Phase {
     Dropping,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CollectionEnded {
     pub partition: Partition,
     /// Whether all nodes had agreed.
     pub decided: bool,
-    /// Whether anything was dropped here.
-    pub dropped: bool,
+    /// The candidates on which they had not.
+    pub disputed: Vec<Token>,
 }
 
 impl Collection {
@@ -94,13 +95,13 @@ impl Collection {
             partition,
             round,
             phase: Phase::Agreeing,
+            proposed: candidates.iter().map(|candidate| candidate.token).collect(),
             candidates: kept(candidates, &agreed.same),
             live: agreed.live.into_iter().collect(),
             owners,
             holders,
             waits_for: BTreeMap::new(),
             agreed_here: false,
-            dropped: false,
             until: now,
         };
         collection.ask_all(turn);
@@ -197,8 +198,7 @@ impl Collection {
             }
             Phase::Confirming => {
                 self.phase = Phase::Dropping;
-                self.dropped =
-                    turn.drop_collected(self.partition, self.round, &self.candidates, &self.live);
+                turn.drop_collected(self.partition, self.round, &self.candidates, &self.live);
             }
             Phase::Dropping => return self.end(),
         }
@@ -235,8 +235,11 @@ impl Collection {
 
     fn end(&self) -> TaskStep<CollectionEnded> {
         let decided = self.phase == Phase::Dropping;
-        let Self { partition, dropped, .. } = *self;
-        TaskStep::Ended(CollectionEnded { partition, decided, dropped })
+        let agreed: BTreeSet<Token> =
+            self.candidates.iter().filter(|_| decided).map(|it| it.token).collect();
+        let disputed =
+            self.proposed.iter().copied().filter(|token| !agreed.contains(token)).collect();
+        TaskStep::Ended(CollectionEnded { partition: self.partition, decided, disputed })
     }
 }
 
@@ -251,14 +254,14 @@ fn kept(candidates: Vec<Candidate>, same: &[bool]) -> Vec<Candidate> {
 }
 
 impl Turn<'_> {
-    /// Drops the data that all nodes have agreed on, and reports it. Returns whether there was any.
+    /// Drops the data that all nodes have agreed on, and reports it.
     pub(crate) fn drop_collected(
         &mut self,
         partition: Partition,
         round: CollectRound,
         candidates: &[Candidate],
         live: &BTreeSet<ActorId>,
-    ) -> bool {
+    ) {
         let owners = self.view.ring.as_ref().and_then(|ring| ring.table.get(partition.index()));
         let leads = owners.is_some_and(|owners| owners.first() == Some(&self.view.me))
             && self.replica.rounds.of(partition) == round;
@@ -275,7 +278,6 @@ impl Turn<'_> {
         let (dropped, pruned) = (dropped.tombstones, dropped.pruned);
         let collected = Observation::Collected { partition, round, dropped, pruned };
         self.out.push(Effect::Observe(collected));
-        dropped + pruned > 0
     }
 }
 

@@ -2,25 +2,24 @@
 //! have agreed on (rule 13, collection).
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
-use super::rows::Row;
+use super::expiry::{Due, extent_of};
+use super::marks::{Chore, Extent};
 use super::trees::Before;
-use super::{After, Cause, Replica, StoreKey, Unreadable};
+use super::{After, Cause, Replica, StoreKey};
 use crate::encoded::EncodedState;
 use crate::identity::ActorId;
 use crate::merkle::TreeSum;
 use crate::object::{Cell, Content, ObjectKey, ObjectState, StrongState};
 use crate::protocol::collect::{Candidate, CollectRound, Dropped, LONG_VECTOR, MAX_CANDIDATES};
 use crate::protocol::effect::{Effects, Ticket};
-use crate::protocol::store::{NextPage, ReadStore};
+use crate::protocol::store::ReadStore;
 use crate::strong::MEMORY;
 use crate::time::WallTime;
-use crate::token::{Partition, PartitionCount, Token};
-use crate::types::tidied;
-
-/// The most objects read in one search for candidates.
-const ROWS_AT_ONCE: usize = 2048;
+use crate::token::{Partition, Token};
+use crate::types::{spent_at, tidied};
 
 /// This replica's answer when it agrees to a round.
 #[derive(Clone, Debug)]
@@ -37,29 +36,20 @@ pub struct Agreement {
 #[derive(Clone, Debug, Default)]
 pub struct Candidates {
     pub found: Vec<Candidate>,
-    /// Where the search continues; none if it has reached the end of the partition.
-    pub next: Option<StoreKey>,
     /// How many bytes were read.
     pub bytes: u64,
     /// The highest round and version of the strong keys among them. A collection round above it keeps their versions
     /// growing.
     pub highest: u64,
-    /// Strong keys whose values have expired. Somebody has to delete them first.
-    pub expired: Vec<ObjectKey>,
 }
 
-/// How many expired strong keys one search finds.
-const EXPIRED_AT_ONCE: usize = 64;
 /// How long a strong key's deletion is kept: longer than a write may be repeated, also by clocks that differ.
-const STRONG_DELETION_KEPT: Duration = MEMORY.saturating_add(Duration::from_mins(2));
+pub(super) const STRONG_DELETION_KEPT: Duration = MEMORY.saturating_add(Duration::from_mins(2));
 
 impl Candidates {
-    /// Whether a strong key was deleted long enough ago. Notes an expired one.
-    fn may_drop_strong(&mut self, key: &ObjectKey, encoded: &EncodedState, wall: WallTime) -> bool {
+    /// Whether a strong key was deleted long enough ago.
+    fn may_drop_strong(&mut self, encoded: &EncodedState, wall: WallTime) -> bool {
         let Ok(state) = StrongState::decode(encoded.as_bytes()) else { return false };
-        if state.has_expired(wall) && self.expired.len() < EXPIRED_AT_ONCE {
-            self.expired.push(key.clone());
-        }
         // Without it, a lower fencing token would be accepted again.
         let has_fence = state.fence > 0;
         let is_old = state.written.after(STRONG_DELETION_KEPT) <= wall;
@@ -72,70 +62,73 @@ impl Candidates {
 }
 
 impl Replica {
-    /// The next page to search for candidates; none if the last scrub or a later complete search found no candidate.
-    pub fn next_to_search(
-        &self,
-        (partitions, partition): (PartitionCount, Partition),
-        after: Option<&StoreKey>,
-    ) -> Option<NextPage> {
-        self.is_worth_a_search(partition).then(|| NextPage {
-            range: StoreKey::range_after(partitions, partition, after.map(StoreKey::as_bytes)),
-            limit: ROWS_AT_ONCE,
-        })
-    }
-
-    /// Searches a page for objects that consist only of tombstones and expired values, or whose version vectors
-    /// may be pruned.
+    /// Takes one step of a partition's pass, and returns the rows that consist only of tombstones and expired values, or
+    /// may be tidied.
     pub fn candidates(
-        &self,
+        &mut self,
         wall: WallTime,
-        (partition, page): (Partition, &NextPage),
+        partition: Partition,
         store: &dyn ReadStore,
-    ) -> Result<Candidates, Unreadable> {
-        let page = self.page(&page.range, page.limit, store)?;
-        let bytes = page.rows.iter().map(Row::bytes).sum();
-        let mut found = Candidates { next: page.more_after, bytes, ..Candidates::default() };
-        let live = self.actors.of(&partition);
-        for row in page.rows {
-            let Ok((key, encoded)) = row.object else { continue };
-            if encoded.is_strong() && !found.may_drop_strong(&key, &encoded, wall) {
-                continue;
-            }
-            let Ok(state) = encoded.decode() else { continue };
-            let prunable = || state.vector().len() > LONG_VECTOR && state.has_prunable(live);
-            let has_many_runs = state.entries().len() > LONG_VECTOR
-                && state.entries().iter().any(|entry| matches!(entry.cell, Cell::Count(_)));
-            if !has_many_runs && !prunable() && !self.is_garbage((&key, &state), wall, store) {
-                continue;
-            }
-            if key.bucket().is_strong() && !encoded.is_strong() {
-                found.highest = found.highest.max(state.legacy_version());
-            }
-            let sum = TreeSum::of(&key, encoded.digest());
-            found.found.push(Candidate { token: key.token(), sum });
-            if found.found.len() == MAX_CANDIDATES {
-                found.next = Some(row.at);
-                break;
-            }
+    ) -> Candidates {
+        let (mut found, live) = (Candidates::default(), self.actors.of(&partition));
+        let bytes =
+            self.visit_marked((Chore::Collect, &[partition]), store, |replica, key, encoded| {
+                let Ok(state) = encoded.decode() else { return ControlFlow::Continue(()) };
+                let is_candidate = if encoded.is_strong() {
+                    found.may_drop_strong(&encoded, wall)
+                } else {
+                    let is_prunable =
+                        state.vector().len() > LONG_VECTOR && state.has_prunable(live);
+                    (is_prunable
+                        || has_many_runs(&state)
+                        || replica.is_garbage((&key, &state), wall, store))
+                        && replica.allows_collecting((&key, &state), wall, store)
+                };
+                if !is_candidate {
+                    replica.mark_for_later(&key, (&encoded, &state), wall, store);
+                    return ControlFlow::Continue(());
+                }
+                if key.bucket().is_strong() && !encoded.is_strong() {
+                    found.highest = found.highest.max(state.legacy_version());
+                }
+                found.found.push(Candidate {
+                    token: key.token(),
+                    sum: TreeSum::of(&key, encoded.digest()),
+                });
+                if found.found.len() < MAX_CANDIDATES {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                }
+            });
+        Candidates { bytes, ..found }
+    }
+
+    /// Marks a row that is no candidate yet, if time alone will make it one.
+    fn mark_for_later(
+        &mut self,
+        key: &ObjectKey,
+        row: (&EncodedState, &ObjectState),
+        wall: WallTime,
+        store: &dyn ReadStore,
+    ) {
+        let (state, place) = (row.1, (key, extent_of(key, row.1)));
+        let is_hidden =
+            !state.entries().is_empty() && self.shows_nothing((key, state), wall, store);
+        let due = if is_hidden { Some(spent_at(state)) } else { Due::of(key, row, wall).collect };
+        if let Some(due) = due.filter(|due| *due > wall) {
+            self.add_mark(Chore::Collect, place, due);
         }
-        Ok(found)
+        if is_hidden && key.is_member() && state.has_values() {
+            // A crash has lost the mark of its object's delete, for example.
+            self.add_mark(Chore::Expire, place, wall);
+        }
     }
 
-    fn is_worth_a_search(&self, partition: Partition) -> bool {
-        let kept = self.trees.kept.get(&partition);
-        kept.is_some_and(|kept| {
-            !kept.searched
-                && (kept.has_typed
-                    || kept.found.tombstones > 0
-                    || kept.found.longest_vector as usize > LONG_VECTOR)
-        })
-    }
-
-    /// Records that a search of the whole partition has found nothing. The next search waits for the next
-    /// scrub.
-    pub fn searched_in_vain(&mut self, partition: Partition) {
-        if let Some(kept) = self.trees.kept.get_mut(&partition) {
-            kept.searched = true;
+    /// Marks candidates again on which a round has not agreed.
+    pub fn retry_candidates(&mut self, tokens: &[Token], wall: WallTime) {
+        for &token in tokens {
+            self.mark_token(Chore::Collect, (token, Extent::Row), wall);
         }
     }
 
@@ -218,6 +211,10 @@ impl Replica {
             if self.is_garbage((&key, &state), wall, store) {
                 self.write_state(&key, &before, None, Cause::Changed, out);
                 dropped.tombstones += 1;
+                if key.is_member() {
+                    // The head may have waited for this.
+                    self.add_mark(Chore::Collect, (&key.head(), Extent::Row), wall);
+                }
                 continue;
             }
             let (state, floor) = (state.pruned(live), self.floor_of(&key, wall, store));
@@ -246,6 +243,16 @@ impl Replica {
         }
         dropped
     }
+}
+
+fn has_many_runs(state: &ObjectState) -> bool {
+    state.entries().len() > LONG_VECTOR
+        && state.entries().iter().any(|entry| matches!(entry.cell, Cell::Count(_)))
+}
+
+/// Whether a round may make a living row smaller.
+pub(super) fn may_be_tidied(state: &ObjectState) -> bool {
+    state.vector().len() > LONG_VECTOR || has_many_runs(state)
 }
 
 /// Whether an object consists only of tombstones and of values that have expired at this time.

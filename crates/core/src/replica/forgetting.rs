@@ -43,6 +43,7 @@ impl Replica {
         let mut last = None;
         for row in rows {
             batch.delete(Keyspace::Objects, row.key.clone());
+            batch.freed += row.bytes() as u64;
             let at = StoreKey::from_bytes(row.key);
             self.cache.remove(&at);
             last = Some(at);

@@ -93,7 +93,7 @@ impl Replica {
         is_spent(state, wall) && self.shows_nothing((key, state), wall, store)
     }
 
-    fn shows_nothing(
+    pub(super) fn shows_nothing(
         &self,
         (key, state): (&ObjectKey, &ObjectState),
         wall: WallTime,

@@ -170,12 +170,14 @@ fn merged(
         Before::Replaced(_) => Ok(Merged::Unclear),
         Before::Cached(cached) => {
             let ours = &cached.versions;
-            Ok(if ours.supersedes(their_state) {
-                Merged::Ours
-            } else if their_state.supersedes(ours) {
-                Merged::Theirs
-            } else {
-                Merged::Unclear
+            Ok(match (ours.supersedes(their_state), their_state.supersedes(ours)) {
+                // With the same versions, only one side can have been stripped.
+                (true, true) if cached.summary.len != theirs.as_bytes().len() as u64 => {
+                    Merged::Unclear
+                }
+                (true, _) => Merged::Ours,
+                (false, true) => Merged::Theirs,
+                (false, false) => Merged::Unclear,
             })
         }
     }

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::collecting::is_dead;
+use super::marks::{Chore, Extent};
 use super::rows::Row;
 use super::trees::{Counts, Kept};
 use super::{Replica, StoreKey, Unreadable};
@@ -79,20 +80,18 @@ impl UnderWay {
         &mut self,
         place: (Option<usize>, LeafIndex),
         key: &ObjectKey,
-        encoded: &EncodedState,
+        (encoded, state): (&EncodedState, Option<&ObjectState>),
         wall: WallTime,
     ) {
-        let state = encoded.decode();
-        let values = state.as_ref().map_or(0, ObjectState::count_different_values);
+        let values = state.map_or(0, ObjectState::count_different_values);
         let stored = Stored::object(values, encoded.as_bytes().len() as u64);
         let counts = Counts::of(key, encoded.digest(), stored);
         self.kept.changed(place, Some(Counts::default()), counts);
-        let Ok(state) = state else { return };
-        self.kept.has_typed |= !state.entries().is_empty();
+        let Some(state) = state else { return };
         let found = &mut self.kept.found;
         let vector = state.vector().len() as u32;
         found.longest_vector = found.longest_vector.max(vector);
-        if !is_dead(&state, wall) {
+        if !is_dead(state, wall) {
             return;
         }
         found.tombstones += 1;
@@ -145,7 +144,7 @@ impl Replica {
         let range = StoreKey::range_after(self.trees.partitions?, partition, reached);
         let usual = self.scrub.usual_bytes.unwrap_or(GUESSED_BYTES).max(1);
         let limit = (room / usual).clamp(1, ROWS_AT_ONCE as u64) as usize;
-        Some((partition, NextPage { range, limit }))
+        Some((partition, NextPage { range, following: Vec::new(), limit }))
     }
 
     /// Scrubs what [`Self::next_to_scrub`] has just named. Returns the result and the number of bytes read.
@@ -208,14 +207,21 @@ impl Replica {
     fn look_at(&mut self, row: Row, scrub: &mut UnderWay, wall: WallTime, out: &mut Effects) {
         match row.object {
             Err(damaged) => self.set_aside_unnamed(&row.at, scrub.partition, &damaged, out),
-            Ok((key, state)) => {
+            Ok((key, encoded)) => {
                 if !self.scrub.told.contains(key.bucket()) {
                     self.scrub.told.insert(key.bucket().clone());
                     out.push(Effect::BucketCreated(key.bucket().clone()));
                 }
                 let Some((_, leaf)) = self.trees.place_of(&key) else { return };
                 let bucket = self.trees.buckets.number_of(key.bucket());
-                scrub.add((bucket, leaf), &key, &state, wall);
+                let state = encoded.decode().ok();
+                scrub.add((bucket, leaf), &key, (&encoded, state.as_ref()), wall);
+                let Some(state) = state else { return };
+                self.mark_row(&key, (&encoded, &state), wall);
+                if !state.entries().is_empty() {
+                    // Whether it is garbage may depend on the rows beside it.
+                    self.add_mark(Chore::Collect, (&key, Extent::Leaf), wall);
+                }
             }
         }
     }

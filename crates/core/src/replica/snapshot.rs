@@ -9,6 +9,10 @@
 //! value = start that wrote it (8 bytes) whether there are too many buckets to count them all (1),
 //!         then for each bucket with objects: objects (8 bytes) conflicts (8) deletions (8) bytes of names and states (8)
 //!         length of the name (2) name
+//!
+//! key   = "trees/garbage/1/" partition (4 bytes)
+//! value = start that wrote it (8 bytes) rows that wait for collection (8),
+//!         then for each chore: when its first mark is due + 1, or 0 (8)
 //! ```
 //!
 //! A tree is saved when a stop begins, and the saved copy is deleted if a write changes the tree before the
@@ -17,8 +21,8 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::Replica;
 use super::trees::Kept;
+use super::{Chore, Replica};
 use crate::identity::BootNumber;
 use crate::merkle::{LeafIndex, TreeSum};
 use crate::object::BucketName;
@@ -26,6 +30,7 @@ use crate::protocol::effect::Effects;
 use crate::protocol::status::Found;
 use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore};
 use crate::protocol::stored::Stored;
+use crate::time::WallTime;
 use crate::token::Partition;
 
 const PREFIX: &[u8] = b"trees/";
@@ -34,6 +39,10 @@ const KIND: &[u8] = b"2/";
 /// Earlier releases have saved only sizes (`buckets/1/`), or sizes without names (`buckets/2/`). These are not read, and
 /// the objects are counted again.
 const BUCKETS: &[u8] = b"buckets/3/";
+
+const GARBAGE: &[u8] = b"garbage/1/";
+
+const CHORES: [Chore; 2] = [Chore::Expire, Chore::Collect];
 
 /// The range of all saved trees. They can be lost without harm, because trees can be built from the
 /// objects.
@@ -136,12 +145,29 @@ fn decode_buckets(boot: BootNumber, mut row: Bytes) -> Option<SavedBuckets> {
     Some(SavedBuckets { lacks_some, buckets })
 }
 
+fn garbage_key(partition: Partition) -> Bytes {
+    [PREFIX, GARBAGE, &partition.get().to_be_bytes()].concat().into()
+}
+
+/// The number of rows that wait for collection, and when each chore is due, if the start `boot` wrote the row.
+fn decode_garbage(boot: BootNumber, mut row: Bytes) -> Option<(u64, [Option<WallTime>; 2])> {
+    let mut number = || row.try_get_u64().ok();
+    let due = |number: u64| number.checked_sub(1).map(WallTime::from_millis);
+    (number()? == boot.0).then_some((number()?, [due(number()?), due(number()?)]))
+}
+
 impl Replica {
     /// Saves every complete tree.
     pub fn save_trees(&mut self, boot: BootNumber, out: &mut Effects) {
         let mut batch = Batch::new();
         for (partition, kept) in self.trees.kept.sorted(|kept| kept.dirty.is_empty()) {
             batch.put(Keyspace::Meta, row_key(partition), encode(boot, kept));
+            let due = CHORES.map(|chore| {
+                self.first_due(chore, partition).map_or(0, |due| due.as_millis().saturating_add(1))
+            });
+            let row =
+                [[boot.0, kept.garbage], due].into_iter().flatten().flat_map(u64::to_be_bytes);
+            batch.put(Keyspace::Meta, garbage_key(partition), row.collect());
             let counted = &self.trees.buckets;
             if let Some(buckets) = counted.named(&kept.buckets) {
                 // It counts only beside a tree of the same start, so a write need not delete it.
@@ -166,7 +192,7 @@ impl Replica {
     pub fn load_trees(&mut self, boot: BootNumber, store: &dyn ReadStore) {
         let Some(before) = boot.0.checked_sub(1).map(BootNumber) else { return };
         let mut lacks_some = false;
-        for &partition in &self.trees.owned {
+        for partition in self.trees.owned.clone() {
             let row = store.get(Keyspace::Meta, &row_key(partition)).ok().flatten();
             if let Some(mut kept) = row.and_then(|row| decode(before, row)) {
                 let row = store.get(Keyspace::Meta, &buckets_key(partition)).ok().flatten();
@@ -174,7 +200,18 @@ impl Replica {
                     kept.buckets = self.trees.buckets.restore(&saved.buckets);
                     lacks_some |= saved.lacks_some;
                 }
+                let row = store.get(Keyspace::Meta, &garbage_key(partition)).ok().flatten();
+                // Earlier releases saved no marks, so everything is visited once.
+                let unknown = (kept.found.tombstones, [Some(WallTime::default()); 2]);
+                let (garbage, due) =
+                    row.and_then(|row| decode_garbage(before, row)).unwrap_or(unknown);
+                kept.garbage = garbage;
                 self.trees.kept.insert(partition, kept);
+                for (chore, due) in CHORES.into_iter().zip(due) {
+                    if let Some(due) = due {
+                        self.mark_partition(chore, partition, due);
+                    }
+                }
             }
         }
         if lacks_some {

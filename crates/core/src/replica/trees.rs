@@ -55,6 +55,8 @@ impl From<Option<EncodedState>> for Before {
 pub(super) struct Counts {
     pub(super) sum: TreeSum,
     state_bytes: u64,
+    /// Whether it has no value, and only waits for collection.
+    is_garbage: bool,
     /// What it adds to its bucket, including its name.
     stored: Stored,
 }
@@ -71,10 +73,15 @@ impl Counts {
     }
 
     fn with_sum(key: &ObjectKey, sum: TreeSum, stored: Stored) -> Self {
-        let state_bytes = stored.bytes;
+        let (state_bytes, is_garbage) = (stored.bytes, stored.deletions > 0);
         let objects = if key.is_member() { Stored::default() } else { stored };
         let stored = Stored { bytes: state_bytes + key.counted_bytes(), ..objects };
-        Self { sum, state_bytes, stored }
+        Self { sum, state_bytes, is_garbage, stored }
+    }
+
+    /// How many bytes a write frees.
+    pub(super) const fn shrinks_to(self, after: Self) -> u64 {
+        self.stored.bytes.saturating_sub(after.stored.bytes)
     }
 
     /// The contribution before a write; none if it is not known.
@@ -108,10 +115,8 @@ pub(super) struct Kept {
     pub(super) bytes: u64,
     /// What each bucket has here.
     pub(super) buckets: ByBucket,
-    /// Whether a search for objects to collect has found none since the last scrub.
-    pub(super) searched: bool,
-    /// Whether the last scrub has found typed rows, of which only a search can tell if they are due.
-    pub(super) has_typed: bool,
+    /// How many rows have no value, and wait for collection.
+    pub(super) garbage: u64,
 }
 
 impl Kept {
@@ -123,6 +128,7 @@ impl Kept {
         after: Counts,
     ) {
         self.bytes += after.state_bytes;
+        self.garbage += u64::from(after.is_garbage);
         if let Some(bucket) = bucket {
             let before = before.unwrap_or_default().stored;
             self.buckets.replace(bucket, before, after.stored);
@@ -130,6 +136,7 @@ impl Kept {
         match before {
             Some(before) => {
                 self.bytes = self.bytes.saturating_sub(before.state_bytes);
+                self.garbage = self.garbage.saturating_sub(before.is_garbage.into());
                 self.tree.replace(leaf, before.sum, after.sum);
             }
             None => drop(self.dirty.insert(leaf)),
@@ -159,11 +166,15 @@ pub(super) struct Trees {
 impl Trees {
     /// The partition and the leaf of an object; none if this node is not a replica of the partition.
     pub(super) fn place_of(&self, key: &ObjectKey) -> Option<(Partition, LeafIndex)> {
+        self.place_at(key.token())
+    }
+
+    pub(super) fn place_at(&self, token: Token) -> Option<(Partition, LeafIndex)> {
         let partitions = self.partitions?;
-        let partition = partitions.partition_of(key.token());
+        let partition = partitions.partition_of(token);
         // Only owned partitions have trees, and those are found faster.
         let is_owned = self.kept.contains_key(&partition) || self.owned.contains(&partition);
-        is_owned.then(|| (partition, LeafIndex::of(partitions, key.token())))
+        is_owned.then(|| (partition, LeafIndex::of(partitions, token)))
     }
 }
 
@@ -172,6 +183,7 @@ impl Replica {
     pub fn own(&mut self, partitions: PartitionCount, owned: BTreeSet<Partition>) {
         self.trees.kept.retain(|partition| owned.contains(partition));
         self.scrub.own(&owned);
+        self.marks.retain(|(_, partition), _| owned.contains(partition));
         self.trees.partitions = Some(partitions);
         self.trees.owned = owned;
     }
@@ -190,6 +202,11 @@ impl Replica {
     /// The size of a partition's states, as far as the tree knows them.
     pub fn bytes(&self, partition: Partition) -> u64 {
         self.trees.kept.get(&partition).map_or(0, |kept| kept.bytes)
+    }
+
+    /// How many rows of a partition wait for collection.
+    pub fn garbage(&self, partition: Partition) -> u64 {
+        self.trees.kept.get(&partition).map_or(0, |kept| kept.garbage)
     }
 
     /// The contents of a leaf, in token order, without damaged objects.

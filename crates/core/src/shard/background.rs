@@ -150,6 +150,11 @@ impl Shard {
             // The trees were saved when the shard stopped, and must stay correct.
             _ if self.phase == Phase::Stopping => {}
             Scan::Search => self.begin_collection(env),
+            Scan::Expiry => {
+                if self.expire(env) {
+                    self.budget.wait();
+                }
+            }
             Scan::Scrub => {
                 if self.scrub(env) {
                     self.budget.wait();
@@ -176,6 +181,7 @@ impl Shard {
         self.report_hints_in_place(env.out);
         self.ask_for_rounds(|_| true, env.out);
         let sending = self.deliver_hints(env);
+        self.begin_expiry(env);
         let scrubbing = self.scrub(env);
         let dropping = !self.is_moving && self.drop_handed_over(env);
         self.cover_partitions(env);
@@ -245,6 +251,7 @@ enum Work {
     Hints,
     Tasks,
     Scrub,
+    Expiry,
 }
 
 impl Work {
@@ -252,7 +259,8 @@ impl Work {
         match self {
             Self::Hints => Self::Tasks,
             Self::Tasks => Self::Scrub,
-            Self::Scrub => Self::Hints,
+            Self::Scrub => Self::Expiry,
+            Self::Expiry => Self::Hints,
         }
     }
 }
@@ -264,10 +272,13 @@ impl Shard {
         let first = self.fairness.first;
         self.fairness.first = first.next();
         let mut more = false;
-        for work in [first, first.next(), first.next().next()] {
+        for work in std::iter::successors(Some(first), |work| {
+            Some(work.next()).filter(|next| *next != first)
+        }) {
             more |= match work {
                 Work::Hints => self.continue_hints(env),
                 Work::Scrub => self.scrub(env),
+                Work::Expiry => self.expire(env),
                 Work::Tasks => {
                     self.tell_tasks(&Event::Room, env);
                     self.begin_tasks(env);

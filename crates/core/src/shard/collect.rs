@@ -9,17 +9,14 @@ use crate::identity::NodeId;
 use crate::protocol::collect::{Candidate, CollectAnswer, CollectAsk, CollectRound};
 use crate::protocol::effect::{Effect, Effects, Scan, Ticket};
 use crate::protocol::message::{RequestId, ShardMessage};
-use crate::protocol::store::NextPage;
 use crate::repair::collect::{Collection, CollectionEnded};
-use crate::replica::{Candidates, PROMISED_AT_MOST, StoreKey};
-use crate::ring::Ring;
+use crate::replica::{Candidates, Chore, PROMISED_AT_MOST};
 use crate::shard::tasks::Task;
-use crate::time::{Instant, Now};
+use crate::time::{Instant, Now, WallTime};
 use crate::token::Partition;
 use crate::turn::Env;
 
-/// The pause before a failed round is repeated or an unfinished search continues, unless
-/// `collect_every` is shorter.
+/// The pause after a failed round, unless `collect_every` is shorter.
 const AGAIN: Duration = Duration::from_secs(5);
 /// For how many partitions the collection round is requested at once.
 const ASKED_AT_ONCE: usize = 64;
@@ -27,13 +24,8 @@ const ASKED_AT_ONCE: usize = 64;
 /// What collection remembers between two ticks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Collections {
+    /// When each partition may be searched next.
     due: BTreeMap<Partition, Instant>,
-    /// The last object that the search of a partition has reached.
-    after: BTreeMap<Partition, StoreKey>,
-    /// Partitions in which the current search has found something to drop, or something to look at again.
-    found_some: BTreeSet<Partition>,
-    /// Partitions whose search has reached the end, with a round for what it has found there.
-    last_rounds: BTreeSet<Partition>,
     /// Owners that have lost the round of a partition too.
     at_a_loss: BTreeMap<Partition, BTreeSet<NodeId>>,
     /// Agreements that will be sent once they are on disk.
@@ -41,119 +33,84 @@ pub(super) struct Collections {
 }
 
 impl Shard {
-    /// Begins the next round that is due, unless one is in progress.
+    /// Searches the next partition that is due, and begins a round for what it finds, unless one is in progress.
     pub(super) fn begin_collection(&mut self, env: &mut Env<'_>) {
         if self.tasks.values().any(Task::is_collection) {
             return;
         }
-        let Some(ring) = self.view.ring.clone() else { return };
-        for partition in self.due_partitions(env.now, &ring) {
-            if !self.budget.allows(env.now.instant) {
-                return;
-            }
-            if !Collection::is_possible(partition, &ring, &self.turn(env)) {
-                continue;
-            }
-            let after = self.collections.after.get(&partition);
-            let page = self.replica.next_to_search((ring.partitions, partition), after);
-            let page = match page.map(|page| self.read_ahead.take(Scan::Search, page, env.out)) {
-                Some(None) => return,
-                page => page.flatten(),
-            };
-            let (candidates, highest) = self.search(partition, page.as_ref(), env);
-            if candidates.is_empty() {
-                continue;
-            }
-            let id = self.ids.next();
-            let mut turn = self.turn(env);
-            let above = CollectRound(highest);
-            if let Some(round) = Collection::begin(id, (partition, above), candidates, &mut turn) {
-                self.tasks.insert(id, Task::Collection(round));
-                return;
-            }
+        // Young garbage waits, so that one round takes much of it.
+        let (every, now) = (self.config.collect_every, env.now);
+        let cutoff = now.wall.before(every);
+        let Some(partition) = self.next_to_collect(cutoff, env) else { return };
+        if !self.budget.allows(now.instant) {
+            return;
         }
-    }
-
-    /// The partitions whose rounds this node runs and that are due. The one that has waited longest comes
-    /// first, so that none is left out for ever if rounds take longer than the interval between them.
-    fn due_partitions(&mut self, now: Now, ring: &Ring) -> Vec<Partition> {
-        let mine: Vec<Partition> = self
-            .partitions_with_data()
-            .filter(|p| ring.table[p.index()].first() == Some(&self.config.me))
-            .filter(|p| !self.view.is_moving(*p))
-            .collect();
-        let first = now.instant.after(self.config.collect_every);
-        let mut due: Vec<(Instant, Partition)> = mine
-            .into_iter()
-            .map(|partition| (*self.collections.due.entry(partition).or_insert(first), partition))
-            .filter(|(due, _)| *due <= now.instant)
-            .collect();
-        due.sort_unstable();
-        due.into_iter().map(|(_, partition)| partition).collect()
-    }
-
-    /// Begins or continues the search through a partition. It has no page if nothing is worth a search.
-    fn search(
-        &mut self,
-        partition: Partition,
-        page: Option<&NextPage>,
-        env: &mut Env<'_>,
-    ) -> (Vec<Candidate>, u64) {
-        let (every, soon) = (self.config.collect_every, self.again());
-        let collections = &mut self.collections;
-        collections.last_rounds.remove(&partition);
-        collections.after.remove(&partition);
-        // If the partition can't be read now, the search is repeated later.
-        let found = page.and_then(|page| {
-            self.replica.candidates(env.now.wall, (partition, page), env.store).ok()
-        });
-        let Candidates { found, next, bytes, highest, expired } = found.unwrap_or_default();
-        // Nobody waits for these.
-        let nobody = self.ids.next();
-        let has_expired = !expired.is_empty();
-        self.undecided.extend(expired.into_iter().map(|key| (key, nobody)));
-        self.budget.spend(env.now.instant, bytes);
-        if has_expired {
-            collections.found_some.insert(partition);
+        self.replica.begin_pass(Chore::Collect, partition, cutoff);
+        let page = self.replica.next_to_visit(Chore::Collect, &[partition]);
+        if page.and_then(|page| self.read_ahead.take(Scan::Search, page, env.out)).is_none() {
+            return;
         }
-        let again = if next.is_some() { soon } else { every };
-        collections.due.insert(partition, env.now.instant.after(again));
-        match next {
-            Some(next) => drop(collections.after.insert(partition, next)),
-            None if !found.is_empty() => drop(collections.last_rounds.insert(partition)),
-            None if !collections.found_some.remove(&partition) => {
-                self.replica.searched_in_vain(partition);
-            }
-            None => {}
+        let Candidates { found, bytes, highest } =
+            self.replica.candidates(now.wall, partition, env.store);
+        self.budget.spend(now.instant, bytes);
+        let has_more = self.replica.passes(Chore::Collect).any(|other| other == partition);
+        self.collections
+            .due
+            .insert(partition, if has_more { now.instant } else { now.instant.after(every) });
+        if found.is_empty() {
+            return self.budget.wait();
         }
-        (found, highest)
-    }
-
-    pub(super) fn collection_ended(&mut self, now: Now, ended: CollectionEnded) {
-        let (partition, again) = (ended.partition, self.again());
-        let collections = &mut self.collections;
-        if !ended.decided {
-            collections.due.insert(partition, now.instant.after(again));
-        }
-        if !ended.decided || ended.dropped {
-            collections.found_some.insert(partition);
-        }
-        if collections.last_rounds.remove(&partition) && !collections.found_some.remove(&partition)
+        let (id, disputed) =
+            (self.ids.next(), found.iter().map(|candidate| candidate.token).collect());
+        match Collection::begin(id, (partition, CollectRound(highest)), found, &mut self.turn(env))
         {
-            // Long vectors of actors that are all in use, for example.
-            self.replica.searched_in_vain(partition);
+            Some(round) => drop(self.tasks.insert(id, Task::Collection(round))),
+            None => {
+                self.collection_ended(now, &CollectionEnded { partition, decided: false, disputed });
+            }
         }
+    }
+
+    /// Of the partitions that have garbage and can have a round now, the one that has waited longest. So none is left
+    /// out for ever if rounds take longer than the interval between them.
+    fn next_to_collect(&mut self, cutoff: WallTime, env: &mut Env<'_>) -> Option<Partition> {
+        let ring = self.view.ring.clone()?;
+        let has_garbage = |partition: &Partition| {
+            self.replica.first_due(Chore::Collect, *partition).is_some_and(|due| due <= cutoff)
+        };
+        let marked: Vec<Partition> = self.partitions_with_data().filter(has_garbage).collect();
+        let mut waiting = Vec::new();
+        for partition in marked {
+            let due = self.collections.due.get(&partition).copied().unwrap_or_default();
+            if ring.table[partition.index()].first() != Some(&self.config.me) {
+                self.replica.shelve_marks(Chore::Collect, partition);
+            } else if due <= env.now.instant && !self.view.is_moving(partition) {
+                waiting.push((due, partition));
+            }
+        }
+        waiting.sort_unstable();
+        let turn = self.turn(env);
+        waiting
+            .into_iter()
+            .map(|(_, partition)| partition)
+            .find(|&partition| Collection::is_possible(partition, &ring, &turn))
+    }
+
+    pub(super) fn collection_ended(&mut self, now: Now, ended: &CollectionEnded) {
+        let partition = ended.partition;
+        self.replica.retry_candidates(&ended.disputed, now.wall);
+        // The next round begins with the next slice of the budget.
+        self.budget.wait();
         if ended.decided {
             // Only this node has folded counters, and an owner may have missed the last message.
             let owners = self.view.ring.iter().flat_map(|ring| &ring.table[partition.index()]);
             for &owner in owners.filter(|&&owner| owner != self.config.me) {
                 self.schedule.after(now.instant, AGAIN, (partition, owner));
             }
+        } else {
+            let due = self.collections.due.entry(partition).or_default();
+            *due = now.instant.after(AGAIN.min(self.config.collect_every)).max(*due);
         }
-    }
-
-    fn again(&self) -> Duration {
-        AGAIN.min(self.config.collect_every)
     }
 
     /// Asks owners for the collection rounds that were lost with the store. Only the owners for which `asked`

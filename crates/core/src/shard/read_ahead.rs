@@ -50,7 +50,7 @@ mod tests {
     use crate::protocol::store::KeyRange;
 
     fn page(prefix: &'static [u8], limit: usize) -> NextPage {
-        NextPage { range: KeyRange::of_prefix(prefix), limit }
+        NextPage { range: KeyRange::of_prefix(prefix), following: Vec::new(), limit }
     }
 
     #[test]

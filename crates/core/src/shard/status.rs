@@ -99,6 +99,7 @@ impl Shard {
                 budgeted_bytes: self.budget.spent(),
                 ..self.counts
             },
+            garbage: self.kept_partitions().map(|partition| self.replica.garbage(partition)).sum(),
             budget: self.budget.allowance().get(),
             disk_reserved: self.disk != DiskRoom::Enough,
             writes: self.sampler.seen().clone(),

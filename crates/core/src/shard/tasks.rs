@@ -283,7 +283,7 @@ impl Shard {
                 self.make_readable(env.out);
                 self.begin_exchanges(env);
             }
-            TaskEnded::Collection(ended) => self.collection_ended(env.now, ended),
+            TaskEnded::Collection(ended) => self.collection_ended(env.now, &ended),
             // Objects that are still set aside are found again by the next scrub.
             TaskEnded::Quietly => {}
         }

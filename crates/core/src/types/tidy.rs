@@ -15,6 +15,26 @@ fn is_old(stamp: Stamp, wall: WallTime) -> bool {
     stamp.wall().after(REMEMBERED) <= wall
 }
 
+/// From when on a row [is spent](is_spent).
+pub fn spent_at(state: &ObjectState) -> WallTime {
+    let newest = state.entries().iter().map(|entry| entry.stamp).max();
+    newest.map_or_else(WallTime::default, |stamp| stamp.wall().after(REMEMBERED))
+}
+
+/// A member's row without the values that were deleted with its object; none if it has no such values. A row with
+/// increments stays as it is, since their writers may repeat them.
+pub fn without_deleted(state: &ObjectState, floor: Stamp) -> Option<ObjectState> {
+    let is_deleted = |entry: &Entry| entry.cell.is_value() && entry.since <= floor;
+    let entries = state.entries();
+    if !entries.iter().any(is_deleted) || entries.iter().any(|it| matches!(it.cell, Cell::Count(_)))
+    {
+        return None;
+    }
+    let mut state = state.clone();
+    state.take_entries(is_deleted);
+    Some(state)
+}
+
 /// Whether all entries are so old that no update which they concern can still arrive.
 pub fn is_spent(state: &ObjectState, wall: WallTime) -> bool {
     state.entries().iter().all(|entry| is_old(entry.stamp, wall))

@@ -179,17 +179,18 @@ impl Database {
     fn changed(&self, key: &ObjectKey, state: &ObjectState) {
         let (expiry, now) = (expiry(state), clock::now());
         let due = self.expiries().set(key, expiry).filter(|at| *at <= now);
+        let was_announced = self.expiries().announced.remove(key.key()).is_some();
         let was_due = due.is_some();
         if due.is_some_and(|due| is_written_after(state, due)) {
             self.notify(key, "expired");
         }
         match newest(state) {
             Some(Content::Value(_)) => self.notify(key, "set"),
-            // A strong key expires by being deleted.
-            Some(Content::Tombstone) if was_due => self.notify(key, "expired"),
-            Some(Content::Tombstone) => self.notify(key, "del"),
-            // Its tombstone was collected, long after its own event.
-            None => {}
+            // Replicas delete or strip a key that has expired.
+            _ if was_due => self.notify(key, "expired"),
+            Some(Content::Tombstone) if !was_announced => self.notify(key, "del"),
+            // It was stripped or collected after its own event.
+            _ => {}
         }
         if expiry.is_some() {
             self.notify(key, "expire");
@@ -202,8 +203,10 @@ impl Database {
     }
 }
 
+/// None if there is no version, or it was stripped.
 fn newest(state: &ObjectState) -> Option<&Content> {
-    state.siblings().iter().max_by_key(|it| (it.stamp, it.dot)).map(|it| &it.content)
+    let newest = state.siblings().iter().max_by_key(|it| (it.stamp, it.dot));
+    newest.filter(|it| !it.is_stripped()).map(|it| &it.content)
 }
 
 /// Whether a key got its value after this time, so that an earlier one has expired then. A renewal is no new value.

@@ -2,11 +2,12 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use stator_core::protocol::store::StoreError;
+use stator_core::protocol::store::{Batch, StoreError};
 
 use crate::directory::suspect;
 use crate::engine::Engine;
@@ -23,6 +24,12 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// Between two reclaims. One that takes long is followed by a pause that is nine times as long.
 const RECLAIM_EVERY: Duration = Duration::from_secs(10);
 
+/// Freed bytes are worth a reclaim once they are so many, and half as many as the index has, which a reclaim rewrites.
+const MIN_FREED_BYTES: u64 = 32 << 20;
+
+/// A reclaim ends once so much was written beside it. It would never catch up, and merges free the rest by themselves.
+const MAX_WRITTEN_BYTES: u64 = 256 << 20;
+
 pub(super) struct Threads {
     dir: PathBuf,
     shared: Arc<Shared>,
@@ -33,6 +40,9 @@ pub(super) struct Threads {
 struct Shared {
     state: Mutex<State>,
     changed: Condvar,
+    /// How many bytes batches have freed and written since the last reclaim began.
+    freed: AtomicU64,
+    written: AtomicU64,
 }
 
 #[derive(Default)]
@@ -60,14 +70,22 @@ impl Threads {
             if engine.is_log_short() { engine.prepare().map(|()| true) } else { Ok(false) }
         })?;
         threads.spawn("stator-index", engine, |engine, shared| {
+            let freed = shared.freed.load(Ordering::Relaxed);
+            if freed >= MIN_FREED_BYTES && freed >= engine.index_bytes() / 2 {
+                shared.lock().begin_reclaim();
+            }
             let (reclaims, is_new) = shared.reclaims();
             if is_new {
+                shared.freed.store(0, Ordering::Relaxed);
+                shared.written.store(0, Ordering::Relaxed);
                 // Deletions free what they hide once they are in a table.
                 engine.seal();
             }
             shared.begin_step(engine.is_late() || reclaims);
             let did_something = engine.work(reclaims)?;
-            if reclaims && !did_something {
+            if reclaims
+                && (!did_something || shared.written.load(Ordering::Relaxed) > MAX_WRITTEN_BYTES)
+            {
                 shared.end_reclaim();
             }
             Ok(did_something)
@@ -169,12 +187,26 @@ impl Threads {
 
     /// Begins to free all space that can be freed, unless that was done a moment ago.
     pub(super) fn reclaim(&self) {
-        self.shared.change(|state| {
-            let now = Instant::now();
-            if state.reclaims.is_none() && state.next_reclaim.is_none_or(|next| next <= now) {
-                (state.reclaims, state.is_reclaim_new) = (Some(now), true);
-            }
-        });
+        self.shared.change(State::begin_reclaim);
+    }
+
+    /// Counts committed batches towards the next reclaim.
+    pub(super) fn count(&self, batches: &[Batch]) {
+        self.shared
+            .freed
+            .fetch_add(batches.iter().map(|batch| batch.freed).sum(), Ordering::Relaxed);
+        self.shared
+            .written
+            .fetch_add(batches.iter().map(Batch::bytes).sum::<usize>() as u64, Ordering::Relaxed);
+    }
+}
+
+impl State {
+    fn begin_reclaim(&mut self) {
+        let now = Instant::now();
+        if self.reclaims.is_none() && self.next_reclaim.is_none_or(|next| next <= now) {
+            (self.reclaims, self.is_reclaim_new) = (Some(now), true);
+        }
     }
 }
 

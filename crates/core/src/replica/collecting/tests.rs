@@ -3,7 +3,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::super::Scrubbed;
-use super::super::tests::{Disk, ONE, WAITER, mint, object, replica_with_cache};
+use super::super::tests::{Disk, WAITER, mint, object, replica_with_cache};
 use super::*;
 use crate::object::context::Context;
 use crate::object::{Ballot, ConflictRule, Content, Metadata, Sibling, Value};
@@ -74,10 +74,9 @@ impl Held {
         {}
     }
 
-    fn search(&self, after: Option<&StoreKey>) -> Candidates {
-        let page = self.replica.next_to_search((ONE, WHOLE), after);
-        let found = page.map(|page| self.replica.candidates(self.wall, (WHOLE, &page), &self.disk));
-        found.transpose().expect("readable").unwrap_or_default()
+    fn search(&mut self) -> Candidates {
+        self.replica.begin_pass(Chore::Collect, WHOLE, self.wall);
+        self.replica.candidates(self.wall, WHOLE, &self.disk)
     }
 
     fn agree(&mut self, round: CollectRound, candidates: &[Candidate]) -> Option<Agreement> {
@@ -115,12 +114,12 @@ fn an_expired_value_is_collected_like_a_tombstone_and_not_before() {
         held.store(name, state);
     }
     held.scrub();
-    assert_eq!(held.search(None).found, [], "nothing has expired");
+    assert_eq!(held.search().found, [], "nothing has expired");
     held.wall = WallTime::from_millis(1000);
     held.scrub();
     assert_eq!(held.replica.found(WHOLE).tombstones, 1);
     let candidates = [candidate("early", &early)];
-    assert_eq!(held.search(None).found, candidates, "a living value beside it keeps an object");
+    assert_eq!(held.search().found, candidates, "a living value beside it keeps an object");
 
     let agreed = held.agree(CollectRound(1), &candidates).expect("it can tell");
     assert_eq!(agreed.same, [true]);
@@ -129,7 +128,7 @@ fn an_expired_value_is_collected_like_a_tombstone_and_not_before() {
     held.wall = WallTime::from_millis(1000);
     assert_eq!(held.drop_collected(&candidates), Dropped { tombstones: 1, pruned: 0 });
     held.scrub();
-    assert_eq!(held.search(None).found, [], "it is gone");
+    assert_eq!(held.search().found, [], "it is gone");
     let Held { mut replica, mut disk, mut out, .. } = held;
     let ticket = disk.carry_out(&mut out).expect("it was dropped");
     replica.synced(ticket);
@@ -146,11 +145,11 @@ fn what_is_dead_and_what_can_be_pruned_of_a_long_vector_may_be_collected() {
     held.store("not long", &state(2..long, [50], &value()));
     held.store("all siblings", &state([], 1..=long, &value()));
     held.scrub();
-    let found = held.search(None);
+    let found = held.search();
     let mut expected = [candidate("dead", &dead), candidate("prunable", &prunable)];
     expected.sort_by_key(|candidate| candidate.token);
     assert_eq!(found.found, expected);
-    assert_eq!(found.next, None);
+    assert_eq!(held.replica.passes(Chore::Collect).count(), 0);
 }
 
 /// The entry of the actor id that mints here must stay in the vector. Without it, the next dot would not be
@@ -170,23 +169,32 @@ fn a_vector_of_siblings_and_the_id_that_mints_here_is_left_alone() {
     assert_eq!(mine.vector().len(), LONG_VECTOR + 1);
     held.store("mine", &mine);
     held.scrub();
-    assert_eq!(held.search(None).found, []);
+    assert_eq!(held.search().found, []);
 }
 
-/// A search reads every object, so there is none if a scrub has found nothing to collect.
 #[test]
-fn a_partition_is_searched_only_where_a_look_has_found_something_and_once() {
+fn a_search_reads_only_where_a_write_or_a_scrub_has_left_a_mark_and_once() {
     let mut held = Held::new();
     held.store("value", &state(2..=LONG_VECTOR as u64, [1], &value()));
     held.scrub();
-    assert_eq!(held.search(None).bytes, 0, "its longest vector is not long");
-    held.store("all siblings", &state([], 1..=LONG_VECTOR as u64 + 1, &value()));
+    assert_eq!(held.search().bytes, 0, "its longest vector is not long");
+
+    let long = state([], 1..=LONG_VECTOR as u64 + 1, &value());
+    held.store("all siblings", &long);
+    assert_eq!(held.search().bytes, long.encode().len() as u64);
+    assert_eq!(held.search().bytes, 0, "until the next scrub");
     held.scrub();
-    assert!(held.search(None).bytes > 0);
-    held.replica.searched_in_vain(WHOLE);
-    assert_eq!(held.search(None).bytes, 0, "until the next look");
-    held.scrub();
-    assert!(held.search(None).bytes > 0);
+    assert!(held.search().bytes > 0);
+
+    held.store("dead", &tombstone(1));
+    assert_eq!(held.replica.garbage(WHOLE), 1);
+    let found = held.search().found;
+    assert_eq!(found, [candidate("dead", &tombstone(1))], "without a scrub");
+    assert_eq!(held.search().found, []);
+    held.replica.retry_candidates(&[found[0].token], held.wall);
+    assert_eq!(held.search().found, found, "after a round that has failed");
+    held.drop_collected(&found);
+    assert_eq!(held.replica.garbage(WHOLE), 0);
 }
 
 #[test]
@@ -196,11 +204,11 @@ fn a_round_takes_so_many_candidates_and_the_next_goes_on_after_them() {
     for number in 0..=MAX_CANDIDATES {
         held.buffer(&number.to_string(), &dead);
     }
-    held.scrub();
-    let first = held.search(None);
+    held.replica.mark_partition(Chore::Collect, WHOLE, held.wall);
+    let first = held.search();
     assert_eq!(first.found.len(), MAX_CANDIDATES);
-    let second = held.search(first.next.as_ref());
-    assert_eq!((second.found.len(), second.next), (1, None));
+    let second = held.search();
+    assert_eq!((second.found.len(), held.replica.passes(Chore::Collect).count()), (1, 0));
     assert!(!first.found.contains(&second.found[0]));
 }
 
@@ -264,11 +272,10 @@ fn the_deletion_of_a_strong_key_goes_when_nobody_can_need_it_any_more() {
     let old = StrongState { ballot, version: 12, ..StrongState::default() };
     let young = StrongState { written: wall, ..old.clone() };
     let fenced = StrongState { fence: 3, ..old.clone() };
-    let key = ObjectKey::named("strong.b", "k").expect("short names");
     for (state, is_dropped) in [(old, true), (young, false), (fenced, false)] {
         let mut candidates = Candidates::default();
         let encoded = EncodedState::from_bytes(state.encode());
-        assert_eq!(candidates.may_drop_strong(&key, &encoded, wall), is_dropped, "{state:?}");
+        assert_eq!(candidates.may_drop_strong(&encoded, wall), is_dropped, "{state:?}");
         // The next versions must be higher.
         assert_eq!(candidates.highest, if is_dropped { 12 } else { 0 });
     }

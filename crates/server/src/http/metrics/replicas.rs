@@ -236,6 +236,11 @@ fn collection(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
         "Age of the oldest tombstone or expired value; 0 if there are none.",
         oldest.map_or(0.0, |oldest| age(oldest, reading.at)),
     )?;
+    page.gauge(
+        "stator_collection_backlog",
+        "Tombstones, expired keys and removed members that wait for collection now.",
+        whole.garbage as f64,
+    )?;
     page.counter(
         "stator_tombstones_collected",
         "Tombstones dropped by collection.",

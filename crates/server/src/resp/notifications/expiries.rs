@@ -1,4 +1,4 @@
-//! The event `expired`. Nothing is written when a value expires, so no change log has it: the node that has subscribers
+//! The event `expired`. Change logs learn of an expiry only seconds later, so the node that has subscribers
 //! keeps the next expiries in memory, and lists the database to learn them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use stator_core::object::{Key, ObjectKey};
+use stator_core::object::{Key, ObjectKey, Sibling};
 use stator_core::time::WallTime;
 use stator_db::{Scan, ThrottledScan, outline};
 use tokio::time::sleep;
@@ -22,8 +22,16 @@ const BYTES_EACH: usize = 160;
 const CHECKED_AT_ONCE: usize = 16;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
+/// Replicas strip a value soon after its expiry, so a listing must find it before.
+const LISTED_AHEAD: Duration = Duration::from_secs(10);
+
+/// Within this time after its expiry, the deletion of a typed object is no news.
+const ANNOUNCED_FOR: Duration = Duration::from_mins(1);
+
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
+    /// Typed objects that were announced as expired, and when they did.
+    pub(super) announced: BTreeMap<Key, WallTime>,
     by_key: BTreeMap<Key, WallTime>,
     by_time: BTreeSet<(WallTime, Key)>,
     bytes: usize,
@@ -87,10 +95,14 @@ impl Database {
     /// Lists the database whenever the known expiries run out.
     pub(super) async fn learn_expiries(&self) {
         loop {
-            let unknown_from = self.expiries().unknown_from.take_if(|time| *time <= clock::now());
+            let unknown_from = self
+                .expiries()
+                .unknown_from
+                .take_if(|time| *time <= clock::now().after(LISTED_AHEAD));
             if let Some(from) = unknown_from {
                 self.list_expiries(from).await;
             }
+            self.expiries().announced.retain(|_, at| at.after(ANNOUNCED_FOR) > clock::now());
             sleep(RETRY_AFTER).await;
         }
     }
@@ -130,10 +142,17 @@ impl Database {
         if awaits_feed || expiries.by_key.get(key.key()) != Some(&due) {
             return;
         }
+        let is_typed = !reply.state.entries().is_empty();
         let state = outline(reply.state, false);
         let expiry = expiry(&state);
         expiries.set(&key, expiry.filter(|at| *at != due));
-        if expiry == Some(due) || is_written_after(&state, due) {
+        if is_typed && expiry == Some(due) {
+            expiries.announced.insert(key.key().clone(), due);
+        }
+        if expiry == Some(due)
+            || state.siblings().iter().any(Sibling::is_stripped)
+            || is_written_after(&state, due)
+        {
             self.notify(&key, "expired");
         }
     }

@@ -1,0 +1,48 @@
+//! Expired values without their bytes (rule 25, garbage).
+//!
+//! A replica *strips* an expired value by itself. The sibling keeps its dot and stamp, so it still replaces older versions.
+//! Its expiry becomes 0, so that a reader whose clock is behind does not see an empty value.
+
+use bytes::Bytes;
+
+use super::state::{Content, Metadata, ObjectState, Sibling, Value};
+use crate::time::WallTime;
+
+const STRIPPED: Value = Value {
+    bytes: Bytes::new(),
+    metadata: Metadata {
+        content_type: Bytes::new(),
+        user: Vec::new(),
+        expires_at: Some(WallTime::from_millis(0)),
+    },
+};
+
+impl Sibling {
+    pub fn is_stripped(&self) -> bool {
+        matches!(&self.content, Content::Value(value) if *value == STRIPPED)
+    }
+
+    /// Whether it is neither a tombstone nor stripped.
+    pub fn has_bytes(&self) -> bool {
+        self.content != Content::Tombstone && !self.is_stripped()
+    }
+}
+
+impl ObjectState {
+    /// When the last plain value expires; none if one never does, and 0 if there is none.
+    pub fn last_expiry(&self) -> Option<WallTime> {
+        self.siblings.iter().try_fold(WallTime::default(), |last, sibling| match &sibling.content {
+            Content::Value(value) => Some(last.max(value.metadata.expires_at?)),
+            Content::Tombstone => Some(last),
+        })
+    }
+
+    /// The state without the bytes and the metadata of its values, all of which must have expired.
+    #[must_use]
+    pub fn stripped(mut self) -> Self {
+        for sibling in self.siblings.iter_mut().filter(|sibling| sibling.has_bytes()) {
+            sibling.content = Content::Value(STRIPPED);
+        }
+        self
+    }
+}
