@@ -66,7 +66,10 @@ impl Shard {
         {
             Some(round) => drop(self.tasks.insert(id, Task::Collection(round))),
             None => {
-                self.collection_ended(now, &CollectionEnded { partition, decided: false, disputed });
+                self.collection_ended(
+                    now,
+                    &CollectionEnded { partition, decided: false, disputed },
+                );
             }
         }
     }
@@ -84,7 +87,10 @@ impl Shard {
             let due = self.collections.due.get(&partition).copied().unwrap_or_default();
             if ring.table[partition.index()].first() != Some(&self.config.me) {
                 self.replica.shelve_marks(Chore::Collect, partition);
-            } else if due <= env.now.instant && !self.view.is_moving(partition) {
+            } else if due <= env.now.instant
+                && !self.view.is_moving(partition)
+                && self.replica.tree(partition).is_some()
+            {
                 waiting.push((due, partition));
             }
         }
