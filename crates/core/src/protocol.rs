@@ -6,6 +6,7 @@ pub mod collect;
 pub mod copy;
 pub mod effect;
 pub mod mark;
+pub mod members;
 pub mod message;
 pub mod observe;
 mod position;

@@ -19,6 +19,7 @@ mod forgetting;
 mod listing;
 mod lost;
 mod marks;
+mod member_index;
 mod members;
 mod merge;
 mod quarantine;
@@ -85,6 +86,7 @@ pub struct Replica {
     pub commits: CommitQueue,
     trees: Trees,
     scrub: Scrub,
+    member_indexes: member_index::MemberIndexes,
     marks: BTreeMap<(Chore, Partition), marks::Marks>,
     quarantine: Quarantine,
     /// The partitions that have no other owner.
@@ -142,6 +144,7 @@ impl Replica {
             commits: CommitQueue::default(),
             trees: Trees::default(),
             scrub: Scrub::default(),
+            member_indexes: member_index::MemberIndexes::within(cache_bytes),
             marks: BTreeMap::new(),
             quarantine: Quarantine::default(),
             sole: BTreeSet::new(),
@@ -209,6 +212,9 @@ impl Replica {
         }
         if let Some(after) = after {
             self.mark_written(key, before, after);
+        }
+        if key.is_member() {
+            self.member_indexes.written(key, before, after.map(|after| after.encoded));
         }
         let ticket = self.commits.write(batch, out);
         self.changes.written(ticket, entry);

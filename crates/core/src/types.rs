@@ -8,6 +8,7 @@
 //! ```text
 //! document   values and updates as clients see them, and what an update means without concurrency
 //! row        the value that the entries of a row have together
+//! score      the order of a sorted set
 //! change     what the minting replica does to a row
 //! tidy       what a collection round does to a row
 //! ```
@@ -15,6 +16,7 @@
 mod change;
 mod document;
 mod row;
+mod score;
 mod tidy;
 
 use std::time::Duration;
@@ -23,6 +25,7 @@ pub use change::{Change, Edit, Minter, Seen};
 pub use document::{Document, Kind, Tally, TypeError, Update, score};
 pub(crate) use row::base;
 pub use row::{Head, member_value};
+pub use score::{Rank, Score, ScoreRange};
 pub use tidy::{is_spent, spent_at, tidied, without_deleted};
 
 /// For how long a client may repeat an increment.

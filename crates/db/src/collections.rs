@@ -2,11 +2,11 @@
 //! store rows that merge ([`crate::typed`]).
 
 use bytes::Bytes;
-use stator_core::object::{Metadata, ObjectKey, Value};
+use stator_core::object::{Container, Metadata, ObjectKey, Value};
 use stator_core::protocol::request::{Answered, GetReply, ListPosition};
 use stator_core::strong::{Change, Condition};
 use stator_core::time::WallTime;
-use stator_core::types::{Document, Kind, TypeError, Update};
+use stator_core::types::{Document, Kind, Rank, Score, ScoreRange, TypeError, Update, score};
 
 use crate::budget::NESTED_BYTES;
 use crate::typed::{self, TypedObject};
@@ -126,6 +126,34 @@ impl Db<'_> {
             return Ok(self.document(key, kind).await?.map_or(0, |document| document.len()));
         }
         TypedObject::read(self, key).await?.of_kind(kind).await?.count(usize::MAX).await
+    }
+
+    /// The first `limit` members of a sorted set in a range of scores.
+    pub async fn ranked(
+        &self,
+        key: &ObjectKey,
+        range: &ScoreRange,
+        limit: usize,
+    ) -> Result<Vec<Rank>, Error> {
+        let whole = if key.bucket().is_strong() {
+            self.document(key, Kind::Sorted).await?
+        } else {
+            let object = TypedObject::read(self, key).await?.of_kind(Kind::Sorted).await?;
+            if object.head.container(self.now()) != Some(Container::Sorted) {
+                return Ok(Vec::new());
+            }
+            if let Some(indexed) =
+                Box::pin(object.indexed(Container::Sorted, Some((range, limit)))).await?
+            {
+                let bytes = indexed.members.iter().map(|(_, name)| MEMBER_BYTES + name.len()).sum();
+                return self.budget.reserve(bytes).await.map(|()| indexed.members);
+            }
+            object.value(MAX_DOCUMENT_BYTES).await?
+        };
+        let Some(Document::Sorted(members)) = whole else { return Ok(Vec::new()) };
+        let rank =
+            |(name, text): (Bytes, Bytes)| (Score::of(score(&text).unwrap_or_default()), name);
+        Ok(range.select(members.into_iter().map(rank).collect(), limit))
     }
 
     /// About `limit` members from a cursor on, which is 0 at first. A strong key returns all members at once.

@@ -7,6 +7,7 @@ use futures_util::FutureExt;
 use stator_core::membership::admin::AdminError;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{BucketName, Entry, ObjectKey, ObjectState, Sibling};
+use stator_core::protocol::members::IndexAnswer;
 use stator_core::protocol::request::{
     Done, GetReply, ListPage, ListRequest, NewValue, Operation, Precedence, PutReply, PutRequest,
     RequestError, StrongDone, StrongReply, StrongRequest,
@@ -271,7 +272,12 @@ pub fn response_bytes(done: &Done) -> usize {
 
 #[inline(never)]
 fn page_bytes(page: &ListPage) -> usize {
-    page.entries.iter().map(|row| 2 * row.position.0.len() + state_bytes(&row.outline)).sum()
+    let ranked = page.answers.iter().flat_map(|answer| match answer {
+        IndexAnswer::Ready(page) => &page.members[..],
+        IndexAnswer::Building | IndexAnswer::Unavailable => &[],
+    });
+    let rows = page.entries.iter().map(|row| 2 * row.position.0.len() + state_bytes(&row.outline));
+    rows.chain(ranked.map(|rank| size_of_val(rank) + rank.1.len())).sum()
 }
 
 #[inline]

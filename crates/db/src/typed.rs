@@ -3,15 +3,17 @@
 //! ```text
 //! a counter:       get the head
 //! some members:    get the head and those members
-//! a set or a map:  get the head -> list its members
+//! a set or a map:  get the head -> list its members, or ask their index
 //! ```
 
+mod index;
 mod update;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use stator_core::object::{Container, Content, ObjectKey, ObjectState};
 use stator_core::protocol::collect::CollectRound;
+use stator_core::protocol::members::IndexQuery;
 use stator_core::protocol::request::{
     GetReply, ListEntry, ListPage, ListPosition, ListRequest, MembersOf, RequestError,
 };
@@ -120,8 +122,15 @@ impl<'a> TypedObject<'a> {
     /// Counts the members, until there are `enough`.
     pub(crate) async fn count(&self, enough: usize) -> Result<usize, Error> {
         let Some(container) = self.head.container(self.db.now()) else { return Ok(0) };
-        let (mut count, mut after) = (0, None);
+        let (mut count, mut after, mut may_use_index) = (0, None, true);
         loop {
+            // The first few rows usually show that there is a member.
+            if (enough > 1 || after.is_some())
+                && std::mem::take(&mut may_use_index)
+                && let Some(indexed) = Box::pin(self.indexed(container, None)).await?
+            {
+                return Ok(indexed.count);
+            }
             let limit = if after.is_none() && enough == 1 { FIRST_PAGE } else { PAGE };
             let scope = self.db.budget.scope();
             let page = self.rows(&self.db.with_budget(&scope), after, limit).await?;
@@ -181,6 +190,16 @@ impl<'a> TypedObject<'a> {
         after: Option<ListPosition>,
         limit: u32,
     ) -> Result<ListPage, Error> {
+        self.ask(db, (after, limit), None).await
+    }
+
+    /// Lists rows, or asks their index.
+    async fn ask(
+        &self,
+        db: &Db<'_>,
+        (after, limit): (Option<ListPosition>, u32),
+        query: Option<&IndexQuery>,
+    ) -> Result<ListPage, Error> {
         let (mut round, mut retries) = (CollectRound::default(), 1..MAX_ATTEMPTS);
         loop {
             let request = ListRequest {
@@ -189,7 +208,11 @@ impl<'a> TypedObject<'a> {
                 after: after.clone(),
                 limit,
                 quorum: self.db.quorum,
-                members: Some(MembersOf { key: self.key.key().clone(), round }),
+                members: Some(MembersOf {
+                    key: self.key.key().clone(),
+                    round,
+                    query: query.cloned(),
+                }),
             };
             match self.list(db, request).await {
                 Err(Error::Request(RequestError::LaterRound(later)))

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use crate::collections::Nodes;
 use crate::identity::NodeId;
 use crate::protocol::effect::Timer;
+use crate::protocol::members::IndexAnswer;
 use crate::protocol::message::ShardMessage;
 use crate::protocol::request::{ListEntry, ListPage, ListPosition, ListRequest, RequestError};
 use crate::ring::Ring;
@@ -216,7 +217,13 @@ fn learn(asked: impl Iterator<Item = (NodeId, Instant)>, turn: &mut Turn<'_>) {
 }
 
 /// Merges pages that begin at the same position, up to the position that all of them have reached.
-fn merge_pages(pages: Vec<ListPage>, limit: u32) -> ListPage {
+fn merge_pages(mut pages: Vec<ListPage>, limit: u32) -> ListPage {
+    let mut answers = Vec::new();
+    if pages.iter().any(|page| !page.answers.is_empty()) {
+        answers.extend(
+            pages.iter_mut().map(|page| page.answers.pop().unwrap_or(IndexAnswer::Unavailable)),
+        );
+    }
     let horizon: Option<ListPosition> = pages.iter().filter_map(|page| page.next.clone()).min();
     let round = pages.first().map(|page| page.round).unwrap_or_default();
     let mut entries: BTreeMap<ListPosition, ListEntry> = BTreeMap::new();
@@ -242,7 +249,7 @@ fn merge_pages(pages: Vec<ListPage>, limit: u32) -> ListPage {
         entries.truncate(limit);
         next = entries.last().map(|entry| entry.position.clone());
     }
-    ListPage { entries, next, round }
+    ListPage { entries, next, round, answers }
 }
 
 #[cfg(test)]

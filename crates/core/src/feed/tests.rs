@@ -106,11 +106,7 @@ impl Cluster {
                             bytes: 0,
                             is_emptied: false,
                         }];
-                        Ok(Done::Listed(ListPage {
-                            entries,
-                            next: None,
-                            round: crate::protocol::collect::CollectRound(0),
-                        }))
+                        Ok(Done::Listed(ListPage { entries, next: None, ..ListPage::default() }))
                     }
                     _ if self.version == 0 => Err(RequestError::Expired),
                     _ => Ok(Done::Got(Box::new(GetReply {
@@ -118,7 +114,7 @@ impl Cluster {
                         context: None,
                         digest: ObjectDigest::new([0; 16]),
                         answered: Answered::default(),
-                        round: crate::protocol::collect::CollectRound(0),
+                        ..ListPage::default()
                     }))),
                 };
                 reader.answered(now, asked, reply);

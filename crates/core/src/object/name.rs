@@ -143,6 +143,11 @@ pub enum Container {
     Sorted,
 }
 
+impl Container {
+    /// In the order of their numbers.
+    pub const ALL: [Self; 3] = [Self::Set, Self::Map, Self::Sorted];
+}
+
 /// The full name of an object, or of the row of one of its members, with its token and its store key, which are computed only once.
 /// It is one pointer, since every request, message and observation has a clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -247,8 +252,7 @@ impl ObjectKey {
     pub fn member(&self) -> Option<(Container, Bytes)> {
         let mut rest =
             self.0.member.as_ref()?.slice(8 + self.0.bucket.0.len() + self.0.key.0.len()..);
-        let container =
-            *[Container::Set, Container::Map, Container::Sorted].get(usize::from(rest.get_u8()))?;
+        let container = *Container::ALL.get(usize::from(rest.get_u8()))?;
         Some((container, rest))
     }
 

@@ -13,6 +13,7 @@ use crate::object::{
 };
 use crate::protocol::changes::{ChangesPage, ChangesRequest};
 use crate::protocol::collect::CollectRound;
+use crate::protocol::members::{IndexAnswer, IndexQuery};
 use crate::quorum::{ImpossibleQuorum, QuorumOptions};
 use crate::strong::{Refusal, Work};
 use crate::time::Deadline;
@@ -178,6 +179,8 @@ pub struct MembersOf {
     pub key: Key,
     /// Replicas advance to this collection round before they read.
     pub round: CollectRound,
+    /// Asks the replicas' indexes instead. Older releases ignore this, and list rows.
+    pub query: Option<IndexQuery>,
 }
 
 /// A position in a listing: the stored key, which begins with the token.
@@ -283,6 +286,8 @@ pub struct ListPage {
     pub next: Option<ListPosition>,
     /// For members, the collection round at which they were read.
     pub round: CollectRound,
+    /// After an [`IndexQuery`], the answer of each replica.
+    pub answers: Vec<IndexAnswer>,
 }
 
 /// One key of a listing.

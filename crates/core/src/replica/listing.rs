@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use super::lost::may_be_key_of;
 use super::{Replica, StoreKey, Unreadable};
-use crate::protocol::request::{ListEntry, ListPage, ListPosition, ListRequest};
+use crate::object::ObjectKey;
+use crate::protocol::request::{ListEntry, ListPage, ListPosition, ListRequest, MembersOf};
 use crate::protocol::store::ReadStore;
 use crate::token::{PartitionCount, Token};
 
@@ -16,7 +17,7 @@ impl Replica {
     /// The keys of a bucket in one partition on this replica, or the members of an object, after the position that the
     /// order names.
     pub fn list(
-        &self,
+        &mut self,
         partitions: PartitionCount,
         request: &ListRequest,
         store: &dyn ReadStore,
@@ -32,6 +33,16 @@ impl Replica {
             let members = StoreKey::range(first, last);
             (range.from, range.to) = (range.from.max(members.from), members.to);
             (page.round, rows) = (self.rounds.of(request.partition), rows.min(limit + 1));
+        }
+        if let Some(MembersOf { key, query: Some(query), .. }) = &request.members {
+            if self.quarantine.holds_any_in(&range) {
+                return Err(Unreadable("a member is damaged".to_owned()));
+            }
+            let head = ObjectKey::new(request.bucket.clone(), key.clone());
+            return Ok(ListPage {
+                answers: vec![self.query_members(&head, query, store)?],
+                ..page
+            });
         }
         let found = self.page(&range, rows, store)?;
         // Members are a value, and a replica that lacks a part of one doesn't count in a read (rule 19).

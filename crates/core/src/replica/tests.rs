@@ -75,7 +75,7 @@ pub(super) fn mint(replica: &mut Replica, disk: &mut Disk, key: &ObjectKey, text
 }
 
 /// All pages of the bucket `carts`.
-fn list(replica: &Replica, limit: u32, disk: &Disk) -> Vec<ListPage> {
+fn list(replica: &mut Replica, limit: u32, disk: &Disk) -> Vec<ListPage> {
     let mut request = ListRequest {
         bucket: BucketName::new("carts".into()).expect("a bucket"),
         partition: Partition::new(0),
@@ -140,7 +140,7 @@ proptest! {
             }
         }
         expected.sort();
-        let pages = list(&replica, limit, &disk);
+        let pages = list(&mut replica, limit, &disk);
         prop_assert!(pages.iter().all(|page| page.entries.len() <= limit as usize));
         let entries = pages.into_iter().flat_map(|page| page.entries);
         let found: Vec<Bytes> = entries.map(|entry| entry.position.0).collect();
@@ -156,7 +156,7 @@ fn a_listing_goes_on_past_many_objects_of_other_buckets_in_bounded_pages() {
         mint(&mut replica, &mut disk, &object("other", format!("{number}").as_bytes()), "x");
     }
     mint(&mut replica, &mut disk, &object("carts", b"only"), "x");
-    let pages = list(&replica, 10, &disk);
+    let pages = list(&mut replica, 10, &disk);
     let found: usize = pages.iter().map(|page| page.entries.len()).sum();
     assert_eq!(found, 1);
     assert!(pages.len() > 2, "one page must not scan everything");
@@ -324,7 +324,7 @@ fn a_listing_of_stored_and_buffered_objects_misses_none_at_a_page_end() {
         let write = write(key, "y", Context::default(), 100);
         replica.mint(WallTime::default(), write, WAITER, &disk, &mut out).expect("minted");
     }
-    let entries = list(&replica, 5000, &disk).into_iter().flat_map(|page| page.entries);
+    let entries = list(&mut replica, 5000, &disk).into_iter().flat_map(|page| page.entries);
     let found: Vec<ObjectKey> = entries.map(|entry| entry.key).collect();
     assert_eq!(found, keys);
 }

@@ -184,6 +184,7 @@ impl Replica {
         self.trees.kept.retain(|partition| owned.contains(partition));
         self.scrub.own(&owned);
         self.marks.retain(|(_, partition), _| owned.contains(partition));
+        self.member_indexes.retain(|head| owned.contains(&partitions.partition_of(head.token())));
         self.trees.partitions = Some(partitions);
         self.trees.owned = owned;
     }

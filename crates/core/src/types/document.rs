@@ -214,16 +214,17 @@ impl Document {
     pub fn insert(&mut self, name: Bytes, value: Self) {
         match self {
             Self::Set(members) => drop(members.insert(name)),
-            Self::Sorted(members) => {
-                let text = if let Self::Register(text) = value {
-                    text
-                } else {
-                    value.number().unwrap_or_default().to_string().into()
-                };
-                members.insert(name, text);
-            }
+            Self::Sorted(members) => drop(members.insert(name, value.score_text())),
             Self::Map(fields) => drop(fields.insert(name, value)),
             _ => {}
+        }
+    }
+
+    /// The value of a sorted set's member, as its score.
+    pub(super) fn score_text(&self) -> Bytes {
+        match self {
+            Self::Register(text) => text.clone(),
+            other => other.number().unwrap_or_default().to_string().into(),
         }
     }
 

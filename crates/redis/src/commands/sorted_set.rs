@@ -1,4 +1,4 @@
-//! Commands on sorted sets. Members are stored by name, so a command that needs their order reads them all.
+//! Commands on sorted sets. A command that needs their order reads the members from one end of its range on.
 
 mod range;
 
@@ -78,6 +78,9 @@ pub(crate) const COMMANDS: &[Command] = &[
     .keys(Keys::Stored),
 ];
 
+/// Among how many members `ZRANK` looks first.
+const TOP_RANKS: i64 = 1000;
+
 /// A member and its score.
 pub(super) type Scored = (Bytes, f64);
 
@@ -89,20 +92,22 @@ pub(super) fn rank(members: &mut [Member]) {
     });
 }
 
-/// All members of a key, from the lowest score on.
-async fn ranked(call: Call<'_>, name: &Bytes) -> Result<Vec<Scored>, Failure> {
-    let members = members::all(call.document(name, Kind::Sorted).await?).into_iter();
-    let mut all: Vec<Scored> =
-        members.map(|(name, text)| (name, score(&text).unwrap_or_default())).collect();
-    // Members with the same score keep the order of their names.
-    all.sort_by(|one, other| one.1.total_cmp(&other.1));
-    Ok(all)
+/// The members of a key that a range selects.
+async fn ranked(call: Call<'_>, name: &Bytes, range: Range) -> Result<Vec<Scored>, Failure> {
+    let Some(key) = call.key_to_read(name)? else { return Ok(Vec::new()) };
+    let (needed, limit) = range.needed();
+    let members = call.db.ranked(&key, &needed, limit).await?.into_iter();
+    let mut members: Vec<Scored> = members.map(|(score, name)| (name, score.get())).collect();
+    if needed.is_descending {
+        members.reverse();
+    }
+    Ok(range.select(members))
 }
 
-/// The same, or the members of a set with the score 1.
+/// All members of a sorted set, or those of a set with the score 1.
 pub(super) async fn scored(call: Call<'_>, name: &Bytes) -> Result<Vec<Scored>, Failure> {
     match call.document(name, Kind::Set).await {
-        Err(Failure::WrongType) => ranked(call, name).await,
+        Err(Failure::WrongType) => ranked(call, name, Range::first(-1, Ascending)).await,
         set => Ok(members::all(set?).into_iter().map(|(name, _)| (name, 1.0)).collect()),
     }
 }
@@ -267,7 +272,7 @@ async fn zrem(call: Call<'_>) -> Answer {
 /// `ZREMRANGEBYRANK` and `ZREMRANGEBYSCORE key start stop`.
 async fn zremrange(call: Call<'_>, by: By) -> Answer {
     let selected =
-        Range::parse(call.rest(2), Some((by, Ascending)))?.select(ranked(call, call.arg(1)).await?);
+        ranked(call, call.arg(1), Range::parse(call.rest(2), Some((by, Ascending)))?).await?;
     let names: Vec<Bytes> = selected.into_iter().map(|(name, _)| name).collect();
     remove(call, names).await
 }
@@ -275,7 +280,7 @@ async fn zremrange(call: Call<'_>, by: By) -> Answer {
 /// `ZPOPMIN` and `ZPOPMAX key [count]`.
 async fn zpop(call: Call<'_>, order: Order) -> Answer {
     let count = members::pop_count(call)?;
-    let popped = Range::first(count.unwrap_or(1), order).select(ranked(call, call.arg(1)).await?);
+    let popped = ranked(call, call.arg(1), Range::first(count.unwrap_or(1), order)).await?;
     let names: Vec<Bytes> = popped.iter().map(|(name, _)| name.clone()).collect();
     remove(call, names).await?;
     Ok(match count {
@@ -287,7 +292,7 @@ async fn zpop(call: Call<'_>, order: Order) -> Answer {
 /// `ZCOUNT key min max`.
 async fn zcount(call: Call<'_>) -> Answer {
     let range = Range::parse(call.rest(2), Some((By::Score, Ascending)))?;
-    Ok(Reply::count(range.select(ranked(call, call.arg(1)).await?).len()))
+    Ok(Reply::count(ranked(call, call.arg(1), range).await?.len()))
 }
 
 /// `ZSCORE key member`.
@@ -304,14 +309,21 @@ async fn zmscore(call: Call<'_>) -> Answer {
 
 /// `ZRANK` and `ZREVRANK key member`.
 async fn zrank(call: Call<'_>, order: Order) -> Answer {
-    let all = Range::first(-1, order).select(ranked(call, call.arg(1)).await?);
-    Ok(all.iter().position(|(name, _)| name == call.arg(2)).map_or(Reply::Null, Reply::count))
+    // The top of a large set is found without reading the rest.
+    for count in [TOP_RANKS, -1] {
+        let members = ranked(call, call.arg(1), Range::first(count, order)).await?;
+        let rank = members.iter().position(|(name, _)| name == call.arg(2));
+        if rank.is_some() || members.len() < TOP_RANKS as usize {
+            return Ok(rank.map_or(Reply::Null, Reply::count));
+        }
+    }
+    Ok(Reply::Null)
 }
 
 /// `ZRANGE key start stop [BYSCORE] [REV] [LIMIT offset count] [WITHSCORES]`, and the older commands for each form.
 async fn zrange(call: Call<'_>, form: Option<(By, Order)>) -> Answer {
     let range = Range::parse(call.rest(2), form)?;
-    let selected = range.select(ranked(call, call.arg(1)).await?);
+    let selected = ranked(call, call.arg(1), range).await?;
     if range.has_scores {
         return Ok(Reply::Pairs(pairs(selected)));
     }

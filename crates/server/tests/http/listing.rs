@@ -53,11 +53,7 @@ fn page(request: &ListRequest) -> ListPage {
     let next = entries.get(limit.saturating_sub(1)).map(|last| last.position.clone());
     let more = entries.len() > limit;
     entries.truncate(limit);
-    ListPage {
-        entries,
-        next: next.filter(|_| more),
-        round: stator_core::protocol::collect::CollectRound(0),
-    }
+    ListPage { entries, next: next.filter(|_| more), ..ListPage::default() }
 }
 
 fn listing() -> std::sync::Arc<Fake> {
@@ -188,11 +184,7 @@ async fn a_listed_key_can_stand_in_a_url() {
         let fake = Fake::answering(move |operation| match operation {
             Operation::List(request) if request.partition == Partition::new(0) => {
                 let entries = vec![entry(key("b", name), state([value(b"")]))];
-                Ok(Done::Listed(ListPage {
-                    entries,
-                    next: None,
-                    round: stator_core::protocol::collect::CollectRound(0),
-                }))
+                Ok(Done::Listed(ListPage { entries, next: None, ..ListPage::default() }))
             }
             other => Ok(crate::fake::acknowledged(other)),
         });

@@ -82,7 +82,7 @@ fn page(entries: &[ListEntry], request: &ListRequest) -> ListPage {
     ListPage {
         entries: entries.iter().filter(is_meant).cloned().collect(),
         next: None,
-        round: stator_core::protocol::collect::CollectRound(0),
+        ..ListPage::default()
     }
 }
 

@@ -107,6 +107,11 @@ impl From<&ListRequest> for ListRequestMessage {
             limit: asked.limit,
             members: asked.members.as_ref().map(|members| members.key.as_bytes().clone()),
             round: asked.members.as_ref().map_or(0, |members| members.round.0),
+            query: asked
+                .members
+                .as_ref()
+                .and_then(|members| members.query.as_ref())
+                .map(Into::into),
             quorum: Some((&asked.quorum).into()),
         }
     }
@@ -117,8 +122,9 @@ impl TryFrom<ListRequestMessage> for ListRequest {
 
     fn try_from(asked: ListRequestMessage) -> Result<Self, WireError> {
         let of = asked.members.map(|name| key("list_order.members", name)).transpose()?;
+        let query = asked.query.map(TryInto::try_into).transpose()?;
         Ok(Self {
-            members: of.map(|key| MembersOf { key, round: CollectRound(asked.round) }),
+            members: of.map(|key| MembersOf { key, round: CollectRound(asked.round), query }),
             bucket: bucket("list_order.bucket", asked.bucket)?,
             partition: partition("list_order.partition", asked.partition)?,
             after: asked.after.map(ListPosition),
@@ -134,6 +140,7 @@ impl From<&ListPage> for ListPageMessage {
             entries: page.entries.iter().map(ListEntryMessage::from).collect(),
             next: page.next.as_ref().map(|position| position.0.clone()),
             round: page.round.0,
+            answers: page.answers.iter().map(Into::into).collect(),
         }
     }
 }
@@ -144,7 +151,12 @@ impl TryFrom<ListPageMessage> for ListPage {
     fn try_from(page: ListPageMessage) -> Result<Self, WireError> {
         let entries =
             page.entries.into_iter().map(ListEntry::try_from).collect::<Result<_, _>>()?;
-        Ok(Self { entries, next: page.next.map(ListPosition), round: CollectRound(page.round) })
+        Ok(Self {
+            entries,
+            next: page.next.map(ListPosition),
+            round: CollectRound(page.round),
+            answers: page.answers.into_iter().map(Into::into).collect(),
+        })
     }
 }
 

@@ -18,7 +18,7 @@ fn page(names: &[&str], next: Option<&str>) -> ListPage {
     ListPage {
         entries: names.iter().map(|name| entry(name)).collect(),
         next,
-        round: crate::protocol::collect::CollectRound(0),
+        ..ListPage::default()
     }
 }
 

@@ -137,13 +137,14 @@ fn a_listing_adds_members_to_their_object_unless_the_page_ends_among_them() {
     bench.put(&head, "");
     let alone = bench.replica.bytes(WHOLE);
     (0..9).for_each(|name| drop(bench.put(&head.of_member(Container::Set, &[name; 100]), "")));
-    let listed = |after| {
+    let counted = bench.part().of(&bucket(0)).stored.bytes;
+    let mut listed = |after| {
         let (quorum, members) = (QuorumOptions::default(), None);
         let request =
             ListRequest { bucket: bucket(0), partition: WHOLE, after, limit: 9, quorum, members };
         bench.replica.list(ONE, &request, &bench.disk).expect("readable").entries[0].bytes
     };
-    assert_eq!(listed(None) + 1, bench.part().of(&bucket(0)).stored.bytes);
+    assert_eq!(listed(None) + 1, counted);
     let (first, _) = head.token().members();
     assert_eq!(listed(Some(ListPosition(first.to_be_bytes().to_vec().into()))), alone);
 }

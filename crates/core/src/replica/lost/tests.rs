@@ -40,8 +40,8 @@ fn a_typed_change_does_not_take_a_lost_value_for_none() {
 
 #[test]
 fn only_the_listing_of_its_own_bucket_lacks_a_lost_object() {
-    let (replica, disk) = having_lost(&object("carts", b"alice"));
-    let list = |bucket: &'static str| {
+    let (mut replica, disk) = having_lost(&object("carts", b"alice"));
+    let mut list = |bucket: &'static str| {
         let request = ListRequest {
             bucket: BucketName::new(bucket.into()).expect("a bucket"),
             partition: P,

@@ -53,7 +53,7 @@ impl Set {
         state.decode().expect("a state")
     }
 
-    fn can_list(&self) -> bool {
+    fn can_list(&mut self) -> bool {
         let request = ListRequest {
             bucket: self.head.bucket().clone(),
             partition: Partition::new(0),
@@ -63,6 +63,7 @@ impl Set {
             members: Some(MembersOf {
                 key: self.head.key().clone(),
                 round: CollectRound::default(),
+                query: None,
             }),
         };
         self.replica.list(ONE, &request, &self.disk).is_ok()

@@ -3,7 +3,7 @@
 use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
-use stator_core::types::score;
+use stator_core::types::{ScoreRange, score};
 
 use super::Scored;
 use crate::call::is;
@@ -88,6 +88,24 @@ impl Range {
         let limits =
             Limits::Scores { min: Bound::Unbounded, max: Bound::Unbounded, offset: 0, count };
         Self { order, limits, has_scores: true }
+    }
+
+    /// The members that [`Self::select`] needs: a range, and how many from its beginning.
+    pub(super) fn needed(self) -> (ScoreRange, usize) {
+        let is_descending = self.order == Order::Descending;
+        let size = |number: i64| usize::try_from(number).unwrap_or(usize::MAX);
+        match self.limits {
+            Limits::Scores { min, max, offset, count } => {
+                (ScoreRange::new(min, max, is_descending), size(offset).saturating_add(size(count)))
+            }
+            Limits::Ranks { first: first @ ..0, last: ..0 } => {
+                (ScoreRange::all(!is_descending), size(first.saturating_neg()))
+            }
+            Limits::Ranks { first: 0.., last } => {
+                (ScoreRange::all(is_descending), size(last).saturating_add(1))
+            }
+            Limits::Ranks { .. } => (ScoreRange::all(is_descending), usize::MAX),
+        }
     }
 
     /// Selects from members that are in ascending order.

@@ -32,7 +32,11 @@ pub(super) async fn measure(
         after: None,
         limit: PAGE,
         quorum,
-        members: Some(MembersOf { key: key.key().clone(), round: CollectRound::default() }),
+        members: Some(MembersOf {
+            key: key.key().clone(),
+            round: CollectRound::default(),
+            query: None,
+        }),
     };
     let (mut bytes, timeout) = (0, front.config.request_timeout);
     // A client that may list the key learns its size, even without the right to read the members.

@@ -53,7 +53,7 @@ impl Shelf {
                     state,
                     digest: ObjectDigest::new([0; 16]),
                     answered: Answered::default(),
-                    round: stator_core::protocol::collect::CollectRound(0),
+                    ..ListPage::default()
                 }))
             }
             Operation::Put(request) => match &request.value {
@@ -108,7 +108,7 @@ impl Shelf {
         let limit = request.limit as usize;
         let next = (entries.len() > limit).then(|| entries[limit - 1].position.clone());
         entries.truncate(limit);
-        ListPage { entries, next, round: stator_core::protocol::collect::CollectRound(0) }
+        ListPage { entries, next, ..ListPage::default() }
     }
 }
 

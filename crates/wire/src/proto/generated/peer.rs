@@ -276,6 +276,50 @@ pub(crate) struct ListRequestMessage {
     pub(crate) members: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(uint64, tag = "7")]
     pub(crate) round: u64,
+    #[prost(message, optional, tag = "8")]
+    pub(crate) query: ::core::option::Option<IndexQueryMessage>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub(crate) struct IndexQueryMessage {
+    #[prost(uint32, tag = "1")]
+    pub(crate) container: u32,
+    #[prost(fixed64, tag = "2")]
+    pub(crate) floor: u64,
+    #[prost(uint32, tag = "3")]
+    pub(crate) width: u32,
+    #[prost(message, optional, tag = "4")]
+    pub(crate) range: ::core::option::Option<ScoreRangeMessage>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub(crate) struct ScoreRangeMessage {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) min: u64,
+    #[prost(fixed64, tag = "2")]
+    pub(crate) max: u64,
+    #[prost(bool, tag = "3")]
+    pub(crate) is_descending: bool,
+    #[prost(message, optional, tag = "4")]
+    pub(crate) after: ::core::option::Option<RankMessage>,
+    #[prost(uint32, tag = "5")]
+    pub(crate) limit: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub(crate) struct RankMessage {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) score: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) name: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub(crate) struct IndexAnswerMessage {
+    #[prost(bool, tag = "1")]
+    pub(crate) is_building: bool,
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub(crate) filter: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(uint64, tag = "3")]
+    pub(crate) count: u64,
+    #[prost(message, repeated, tag = "4")]
+    pub(crate) members: ::prost::alloc::vec::Vec<RankMessage>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct ListPageMessage {
@@ -285,6 +329,8 @@ pub(crate) struct ListPageMessage {
     pub(crate) next: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(uint64, tag = "3")]
     pub(crate) round: u64,
+    #[prost(message, repeated, tag = "4")]
+    pub(crate) answers: ::prost::alloc::vec::Vec<IndexAnswerMessage>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct ListEntryMessage {

@@ -168,11 +168,11 @@ fn position() -> impl Strategy<Value = ListPosition> {
 }
 
 fn list_request() -> impl Strategy<Value = ListRequest> {
-    let members =
-        option::of((object_key(), any::<u64>()).prop_map(|(of, round)| MembersOf {
-            key: of.key().clone(),
-            round: CollectRound(round),
-        }));
+    let members = option::of((object_key(), any::<u64>()).prop_map(|(of, round)| MembersOf {
+        key: of.key().clone(),
+        round: CollectRound(round),
+        query: None,
+    }));
     (bucket(), partition(), option::of(position()), 1..=u32::MAX, quorum(), members).prop_map(
         |(bucket, partition, after, limit, quorum, members)| ListRequest {
             bucket,
@@ -195,8 +195,9 @@ fn list_page() -> impl Strategy<Value = ListPage> {
             is_emptied,
         },
     );
-    (vec(entry, 0..4), option::of(position()), any::<u64>())
-        .prop_map(|(entries, next, round)| ListPage { entries, next, round: CollectRound(round) })
+    (vec(entry, 0..4), option::of(position()), any::<u64>()).prop_map(|(entries, next, round)| {
+        ListPage { entries, next, round: CollectRound(round), ..ListPage::default() }
+    })
 }
 
 pub(super) fn put_reply() -> impl Strategy<Value = PutReply> {

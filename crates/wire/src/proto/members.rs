@@ -1,0 +1,90 @@
+//! Questions to the index of a collection, and its answers.
+
+use stator_core::object::Container;
+use stator_core::protocol::members::{Filter, IndexAnswer, IndexPage, IndexQuery, MAX_RANKED};
+use stator_core::time::Stamp;
+use stator_core::types::{Rank, Score, ScoreRange};
+
+use super::field::{known, within};
+use super::generated::peer::{
+    IndexAnswerMessage, IndexQueryMessage, RankMessage, ScoreRangeMessage,
+};
+use crate::error::WireError;
+
+impl From<&Rank> for RankMessage {
+    fn from((score, name): &Rank) -> Self {
+        Self { score: score.0, name: name.clone() }
+    }
+}
+
+fn rank(message: RankMessage) -> Rank {
+    (Score(message.score), message.name)
+}
+
+impl From<&IndexQuery> for IndexQueryMessage {
+    fn from(query: &IndexQuery) -> Self {
+        let range = query.range.as_ref().map(|(range, limit)| ScoreRangeMessage {
+            min: range.min.0,
+            max: range.max.0,
+            is_descending: range.is_descending,
+            after: range.after.as_ref().map(Into::into),
+            limit: *limit,
+        });
+        Self {
+            container: query.container as u32,
+            floor: query.floor.to_bits(),
+            width: query.width,
+            range,
+        }
+    }
+}
+
+impl TryFrom<IndexQueryMessage> for IndexQuery {
+    type Error = WireError;
+
+    fn try_from(query: IndexQueryMessage) -> Result<Self, WireError> {
+        let range =
+            query.range.map(|ScoreRangeMessage { min, max, is_descending, after, limit }| {
+                let range = ScoreRange {
+                    min: Score(min),
+                    max: Score(max),
+                    is_descending,
+                    after: after.map(rank),
+                };
+                Ok::<_, WireError>((range, within("index_query.limit", limit, 0, MAX_RANKED)?))
+            });
+        Ok(Self {
+            container: known(
+                "index_query.container",
+                Container::ALL.get(query.container as usize).copied(),
+            )?,
+            floor: Stamp::from_bits(query.floor),
+            width: within("index_query.width", query.width, 1, Filter::MAX_WIDTH)?
+                .next_power_of_two(),
+            range: range.transpose()?,
+        })
+    }
+}
+
+impl From<&IndexAnswer> for IndexAnswerMessage {
+    fn from(answer: &IndexAnswer) -> Self {
+        let IndexAnswer::Ready(page) = answer else {
+            return Self { is_building: *answer == IndexAnswer::Building, ..Self::default() };
+        };
+        let members = page.members.iter().map(Into::into).collect();
+        Self { is_building: false, filter: Some(page.filter.encode()), count: page.count, members }
+    }
+}
+
+impl From<IndexAnswerMessage> for IndexAnswer {
+    fn from(answer: IndexAnswerMessage) -> Self {
+        match answer.filter.as_deref().and_then(Filter::decode) {
+            Some(filter) => {
+                let members = answer.members.into_iter().map(rank).collect();
+                Self::Ready(IndexPage { count: answer.count, filter, members })
+            }
+            None if answer.is_building => Self::Building,
+            None => Self::Unavailable,
+        }
+    }
+}
