@@ -9,7 +9,7 @@
 //! put:  mint here -> state to the other replicas, own batch to disk -> W acks -> reply
 //! ```
 
-pub mod changes;
+pub mod fetch;
 pub mod forward;
 pub mod forwarded;
 pub mod get;

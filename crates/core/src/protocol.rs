@@ -5,6 +5,7 @@ pub mod changes;
 pub mod collect;
 pub mod copy;
 pub mod effect;
+pub mod keys;
 pub mod mark;
 pub mod members;
 pub mod message;

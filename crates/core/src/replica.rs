@@ -16,6 +16,7 @@ mod commits;
 mod copying;
 mod expiry;
 mod forgetting;
+mod key_index;
 mod listing;
 mod lost;
 mod marks;
@@ -43,6 +44,7 @@ pub use commits::{CommitQueue, Waiter};
 pub use copying::{CopiedPage, read_ahead};
 pub use expiry::{EXPIRY_GRACE, Expired};
 pub use forgetting::Forgotten;
+pub use key_index::key_index_rows;
 pub use marks::Chore;
 pub use merge::{Durability, MergeError};
 pub use quarantine::{drop_set_aside, mark_set_aside, quarantine_row};
@@ -86,6 +88,7 @@ pub struct Replica {
     pub commits: CommitQueue,
     trees: Trees,
     scrub: Scrub,
+    key_indexes: key_index::KeyIndexes,
     member_indexes: member_index::MemberIndexes,
     marks: BTreeMap<(Chore, Partition), marks::Marks>,
     quarantine: Quarantine,
@@ -144,6 +147,7 @@ impl Replica {
             commits: CommitQueue::default(),
             trees: Trees::default(),
             scrub: Scrub::default(),
+            key_indexes: key_index::KeyIndexes::default(),
             member_indexes: member_index::MemberIndexes::within(cache_bytes),
             marks: BTreeMap::new(),
             quarantine: Quarantine::default(),
@@ -185,10 +189,12 @@ impl Replica {
                 kept.changed((bucket, leaf), counted, counts);
             }
         }
+        let is_indexed = place.is_some() && self.key_indexes.has(key);
         let (partition, mut entry) = (place.map(|(partition, _)| partition), None);
         if let Some((After { encoded, decoded }, summary)) = after.zip(summary) {
             batch.put(Keyspace::Objects, at.as_bytes().clone(), encode_record(at, key, encoded));
             let needs_state = encoded.as_bytes().len() > WHOLE_BYTES
+                || is_indexed
                 || self.quarantine.holds(at)
                 || self.changes.is_logged(key.bucket());
             let late = (needs_state && decoded.is_none())
@@ -197,6 +203,11 @@ impl Replica {
             let state = decoded.or(late.as_deref()).filter(|_| needs_state);
             self.cache.insert(at, encoded, summary.known(), || Some(state?.clone().outline()));
             if let Some(state) = state {
+                if is_indexed {
+                    let is_new = matches!(before, Before::Nothing | Before::Unknown)
+                        || self.quarantine.holds(at);
+                    self.key_indexes.written((key, is_new), Some((encoded, state)), &mut batch);
+                }
                 self.quarantine.written(at, state);
                 entry = self.changes.append(
                     (key, partition),
@@ -208,6 +219,9 @@ impl Replica {
         } else {
             batch.delete(Keyspace::Objects, at.as_bytes().clone());
             self.cache.remove(at);
+            if is_indexed {
+                self.key_indexes.written((key, false), None, &mut batch);
+            }
             entry = self.changes.append((key, partition), None, cause, &mut batch);
         }
         if let Some(after) = after {
@@ -227,6 +241,7 @@ impl Replica {
     /// waiters.
     pub fn synced(&mut self, ticket: Ticket) -> Vec<Waiter> {
         self.buffer.release(ticket);
+        self.key_indexes.synced = ticket;
         self.unsynced_strong.release(ticket);
         self.changes.synced(ticket);
         self.commits.synced(ticket)

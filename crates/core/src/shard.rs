@@ -33,10 +33,10 @@ use self::read_ahead::ReadAhead;
 use self::strong::{Asker, Host, Origin, Parsed, StrongKeys};
 use self::unsent::WaitingAnswers;
 use crate::collections::Table;
-use crate::coordinator::changes::page_reply;
+use crate::coordinator::fetch::page_reply;
 use crate::coordinator::forwarded::{Admission, ForwardedPuts, REMEMBER_FORWARDED};
 use crate::coordinator::postponed::{Postponed, PostponedRequest};
-use crate::coordinator::start::{start_changes, start_delete, start_get, start_list, start_put};
+use crate::coordinator::start::{start_delete, start_fetch, start_get, start_list, start_put};
 use crate::coordinator::{DeleteRequest, GetOrigin, Machine, PutOrigin, RequestInfo, Step};
 use crate::hints::HintLimits;
 use crate::hints::Hints;
@@ -53,8 +53,8 @@ use crate::protocol::effect::{DiskRoom, Effect, Effects, Input, Ticket, Timer};
 use crate::protocol::mark::Mark;
 use crate::protocol::message::{RequestId, RequestIds, ShardMessage};
 use crate::protocol::request::{
-    ClientRequest, ClientRequestId, NewValue, Operation, Precedence, PutRequest, RequestError,
-    StrongRequest,
+    ClientRequest, ClientRequestId, Done, NewValue, Operation, Precedence, PutRequest,
+    RequestError, StrongRequest,
 };
 use crate::protocol::status::BackgroundCounts;
 use crate::protocol::store::ReadStore;
@@ -404,7 +404,7 @@ impl Shard {
             && asked.node == self.config.me
         {
             let page = self.serve_changes(asked, env).map_err(|denied| Box::new(denied).into());
-            let reply = page.and_then(|page| page_reply(page.map(Box::new)));
+            let reply = page.and_then(|page| page_reply(page.map(Box::new).map(Done::Changes)));
             return env.out.push(Effect::Reply { request: client, reply });
         }
         // The request is copied only if it may have to be postponed.
@@ -445,7 +445,16 @@ impl Shard {
                 self.start(info.id, env, |ring, turn| start_list(info, client, *asked, ring, turn))
             }
             Operation::Changes(asked) => {
-                self.start(info.id, env, |_, turn| start_changes(info, client, *asked, turn))
+                let question = (asked.node, ShardMessage::Changes { request: info.id, asked });
+                self.start(info.id, env, |_, turn| start_fetch(info, client, question, turn))
+            }
+            Operation::Keys(asked) if asked.node == self.config.me => {
+                let reply = page_reply(self.serve_keys(&asked, env).map(Done::Keys));
+                return env.out.push(Effect::Reply { request: client, reply });
+            }
+            Operation::Keys(asked) => {
+                let question = (asked.node, ShardMessage::Keys { request: info.id, asked });
+                self.start(info.id, env, |_, turn| start_fetch(info, client, question, turn))
             }
         };
         let Err(obstacle) = started else { return };

@@ -9,8 +9,8 @@ use stator_core::object::context::SealedContext;
 use stator_core::object::{BucketName, Entry, ObjectKey, ObjectState, Sibling};
 use stator_core::protocol::members::IndexAnswer;
 use stator_core::protocol::request::{
-    Done, GetReply, ListPage, ListRequest, NewValue, Operation, Precedence, PutReply, PutRequest,
-    RequestError, StrongDone, StrongReply, StrongRequest,
+    Done, GetReply, ListEntry, ListPage, ListRequest, NewValue, Operation, Precedence, PutReply,
+    PutRequest, RequestError, StrongDone, StrongReply, StrongRequest,
 };
 use stator_core::quorum::{QuorumMode, QuorumOptions};
 use stator_core::time::{Instant, WallTime};
@@ -265,6 +265,7 @@ pub fn response_bytes(done: &Done) -> usize {
     match done {
         Done::Got(reply) => state_bytes(&reply.state),
         Done::Listed(page) => page_bytes(page),
+        Done::Keys(page) => rows_bytes(&page.entries),
         Done::Strong(done) if let StrongReply::State(state) = &done.reply => state.bytes(),
         _ => 0,
     }
@@ -276,8 +277,13 @@ fn page_bytes(page: &ListPage) -> usize {
         IndexAnswer::Ready(page) => &page.members[..],
         IndexAnswer::Building | IndexAnswer::Unavailable => &[],
     });
-    let rows = page.entries.iter().map(|row| 2 * row.position.0.len() + state_bytes(&row.outline));
-    rows.chain(ranked.map(|rank| size_of_val(rank) + rank.1.len())).sum()
+    rows_bytes(&page.entries) + ranked.map(|rank| size_of_val(rank) + rank.1.len()).sum::<usize>()
+}
+
+#[inline(never)]
+fn rows_bytes(rows: &[ListEntry]) -> usize {
+    let name = |row: &ListEntry| row.position.0.len().max(row.key.key().as_bytes().len());
+    rows.iter().map(|row| 2 * name(row) + state_bytes(&row.outline)).sum()
 }
 
 #[inline]

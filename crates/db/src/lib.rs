@@ -13,7 +13,8 @@
 //! typed        the rows of a typed object in a bucket that is not strong
 //! session      reads that include what a client has seen
 //! rescue       merges typed rows that only a removed node has
-//! scan         a bucket's keys, page by page
+//! scan         a bucket's keys in token order, page by page
+//! keys         the same in key order, with a prefix
 //! context      contexts as text
 //! json         the JSON form of typed values, which strong keys also store
 //! ```
@@ -24,6 +25,7 @@ pub mod context;
 mod db;
 mod error;
 pub mod json;
+mod keys;
 mod node;
 mod objects;
 mod rescue;
@@ -37,6 +39,7 @@ pub use budget::{Budget, MEMBER_BYTES, Meter, Resources, STEPS_PER_PAUSE, UNRESE
 pub use collections::{MAX_DOCUMENT_BYTES, MemberPage, as_string, has_members};
 pub use db::{Db, Expiry, response_bytes};
 pub use error::{Error, HAS_SIBLINGS, MAX_REQUEST_BYTES, SizeLimit};
+pub use keys::KeyScan;
 pub use node::{KeyLock, Node};
 pub use objects::{Guard, Idempotency, Mutation, Put, Written};
 pub use rescue::{IfDoubtful, Rescued};

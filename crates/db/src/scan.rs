@@ -1,9 +1,10 @@
-//! A scan of a bucket's keys: all partitions in token order, one page at a time. It holds one page
-//! of one partition in memory, however large the bucket is.
+//! A scan of a bucket's keys: all partitions in token order, one page at a time. Where partitions have few keys, a page
+//! asks several of them at once, so that a small bucket takes a few round trips.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use stator_core::object::BucketName;
 use stator_core::protocol::request::{ListPage, ListPosition, ListRequest};
 use stator_core::ring::Ring;
@@ -11,12 +12,18 @@ use stator_core::token::{Partition, PartitionCount, Token};
 
 use crate::{Db, Error, outline};
 
+/// The most partitions that one page asks, and by how much that grows from one page to the next.
+const MAX_WIDTH: u32 = 32;
+const GROWTH: u32 = 4;
+
 #[derive(Clone, Debug)]
 pub struct Scan {
     bucket: BucketName,
     partition: u32,
     after: Option<ListPosition>,
     partitions: PartitionCount,
+    /// How many partitions the next page asks.
+    width: u32,
 }
 
 impl Scan {
@@ -24,7 +31,7 @@ impl Scan {
     pub fn new(ring: &Ring, bucket: BucketName, from: Option<(Token, ListPosition)>) -> Self {
         let partition = from.as_ref().map_or(0, |(token, _)| ring.partition_of(*token).get());
         let after = from.map(|(_, position)| position);
-        Self { bucket, partition, after, partitions: ring.partitions }
+        Self { bucket, partition, after, partitions: ring.partitions, width: 1 }
     }
 
     pub fn is_done(&self) -> bool {
@@ -33,6 +40,11 @@ impl Scan {
 
     pub fn partition(&self) -> Partition {
         Partition::new(self.partition)
+    }
+
+    /// Whether it has read nothing of its present partition.
+    pub const fn is_between_partitions(&self) -> bool {
+        self.after.is_none()
     }
 
     /// How far it has come around the ring, of [`u64::MAX`]. Keys are spread evenly, so that is also how much of the
@@ -57,22 +69,47 @@ impl Scan {
 
     /// Requests the next page, of at most `limit` keys, and moves past it.
     pub async fn page(&mut self, db: &Db<'_>, limit: u32) -> Result<ListPage, Error> {
-        let request = ListRequest {
-            bucket: self.bucket.clone(),
-            partition: self.partition(),
-            after: self.after.clone(),
-            limit,
-            quorum: db.quorum,
-            members: None,
-        };
         // The caller drops each page before it asks for the next.
         let scope = db.budget.scope();
-        let mut page = db.with_budget(&scope).list(request).await?;
+        let (db, first) = (db.with_budget(&scope), self.partition);
+        let ask = |partition| {
+            db.list(ListRequest {
+                bucket: self.bucket.clone(),
+                partition: Partition::new(partition),
+                after: self.after.clone().filter(|_| partition == first),
+                limit,
+                quorum: db.quorum,
+                members: None,
+            })
+        };
+        let end = (first + self.width).min(self.partitions.get()).max(first + 1);
+        let mut page = ListPage::default();
+        for part in join_all((first..end).map(ask)).await {
+            let part = match part {
+                Err(error) if self.partition == first => return Err(error),
+                Ok(part)
+                    if self.partition == first
+                        || page.entries.len() + part.entries.len() <= limit as usize =>
+                {
+                    part
+                }
+                // The next page asks this partition again.
+                _ => break,
+            };
+            page.entries.extend(part.entries);
+            page.next = part.next;
+            self.after.clone_from(&page.next);
+            if page.next.is_some() {
+                break;
+            }
+            self.partition += 1;
+        }
+        let fitting = (self.partition - first).saturating_mul(limit)
+            / (page.entries.len() as u32 * 4 / 3).max(1);
+        self.width = fitting.clamp(1, (GROWTH * self.width).min(MAX_WIDTH));
         for entry in &mut page.entries {
             entry.outline = outline(std::mem::take(&mut entry.outline), entry.is_emptied);
         }
-        self.after.clone_from(&page.next);
-        self.partition += u32::from(page.next.is_none());
         Ok(page)
     }
 }

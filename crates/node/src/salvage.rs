@@ -22,7 +22,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use stator_core::protocol::store::{Batch, KeyRange, Keyspace, Store, StoreError};
 use stator_core::replica::salvage::{Damage, Ownership, Treatment};
-use stator_core::replica::{Rounds, StoreKey, change_log_rows, mark_set_aside, snapshot_rows};
+use stator_core::replica::{
+    Rounds, StoreKey, change_log_rows, key_index_rows, mark_set_aside, snapshot_rows,
+};
 use stator_core::token::{Partition, Token};
 use stator_store::{
     DiskSettings, Opened, acquit, copy_range, copy_readable, damage_in, is_readable, open_on_disk,
@@ -238,7 +240,7 @@ fn readable_records(store: &dyn Store) -> Result<Records, StoreError> {
         return Ok(Records { readable: vec![everything()], is_whole: true, is_lost: false });
     }
     let mut records = Records::default();
-    let dispensable = [snapshot_rows(), change_log_rows()];
+    let dispensable = [snapshot_rows(), change_log_rows(), key_index_rows()];
     for first in 0..=u8::MAX {
         let range = KeyRange { from: vec![first].into(), to: vec![first].into() };
         if is_readable(store, Keyspace::Meta, &range)? {
@@ -260,6 +262,7 @@ fn copy_over(store: &dyn Store, copy: &dyn Store, found: &Findings) -> Result<()
     }
     // A reader notices a missing change log, but not a missing entry.
     copy.drop_range(Keyspace::Meta, &change_log_rows())?;
+    copy.drop_range(Keyspace::Meta, &key_index_rows())?;
     for range in &found.hints {
         copy_range(store, copy, Keyspace::Hints, range)?;
     }

@@ -110,7 +110,7 @@ impl Request {
             Operation::Get { key, .. } => (key, None),
             Operation::Delete { key, .. } => (key, Some(0)),
             Operation::Put(request) => (&request.key, Some(request.value.bytes() as u64)),
-            Operation::List(_) | Operation::Changes(_) => return None,
+            Operation::List(_) | Operation::Keys(_) | Operation::Changes(_) => return None,
             Operation::Strong(request) => match &request.work {
                 Work::Read | Work::Repair => (&request.key, None),
                 Work::Write(write) => (&request.key, Some(write.change.bytes())),

@@ -245,6 +245,7 @@ fn show_operation(operation: &Operation, f: &mut fmt::Formatter<'_>) -> fmt::Res
     match operation {
         Operation::Get { key, quorum, .. } => write!(f, "get {} {}", Short(key), Quorum(quorum)),
         Operation::Delete { key, quorum } => write!(f, "delete {} {}", Short(key), Quorum(quorum)),
+        Operation::Keys(order) => write!(f, "keys of {} after {:?}", order.node, order.after),
         Operation::Changes(order) => write!(f, "changes of {} after {:?}", order.node, order.after),
         Operation::List(order) => write!(f, "list {:?}", order.partition),
         Operation::Strong(order) => write!(f, "{} {:?}", Short(&order.key), order.work),
@@ -366,6 +367,7 @@ fn show_reply(reply: &ClientReply, f: &mut fmt::Formatter<'_>) -> fmt::Result {
             write!(f, "{} versions, digest {}", got.state.siblings().len(), got.digest)
         }
         Ok(Done::Written(reply)) => write!(f, "{:?}", reply.answered),
+        Ok(Done::Keys(page)) => write!(f, "{} keys in order", page.entries.len()),
         Ok(Done::Changes(page)) => write!(f, "{} changes", page.entries.len()),
         Ok(Done::Listed(page)) => write!(f, "{} keys", page.entries.len()),
         Ok(Done::Strong(done)) => show_strong(&done.reply, f),

@@ -28,6 +28,7 @@ mod facts;
 mod field;
 mod generated;
 pub(crate) mod hello;
+mod keys;
 mod members;
 mod membership;
 mod object;

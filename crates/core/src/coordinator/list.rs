@@ -90,7 +90,7 @@ impl List {
         if !turn.readable.contains(self.request.partition) {
             return self.tally.failed(node);
         }
-        match turn.replica.list(ring.partitions, &self.request, turn.store) {
+        match turn.replica.list(ring.partitions, &self.request, turn.store, turn.out) {
             Ok(page) => self.take(node, page),
             Err(_) => self.tally.failed(node),
         }
@@ -235,11 +235,7 @@ fn merge_pages(mut pages: Vec<ListPage>, limit: u32) -> ListPage {
             None => {
                 entries.insert(entry.position.clone(), entry);
             }
-            Some(known) => {
-                known.outline = std::mem::take(&mut known.outline).merge(entry.outline);
-                known.bytes = known.bytes.max(entry.bytes);
-                known.is_emptied &= entry.is_emptied;
-            }
+            Some(known) => known.merge(entry),
         }
     }
     let mut entries: Vec<ListEntry> = entries.into_values().collect();

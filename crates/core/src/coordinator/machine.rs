@@ -11,7 +11,7 @@ use crate::time::Deadline;
 
 use super::Progress;
 use super::RequestInfo;
-use super::changes::FetchChanges;
+use super::fetch::Fetch;
 use super::forward::{Forward, ForwardProgress};
 use super::get::{Get, GetProgress};
 use super::list::{List, ListProgress};
@@ -31,8 +31,8 @@ pub enum Machine {
     Forward(Box<Forward>),
     /// One page of a listing.
     List(Box<List>, ClientRequestId),
-    /// One page of another node's change log.
-    Changes(Box<FetchChanges>),
+    /// One page of another node's change log or keys.
+    Fetch(Box<Fetch>),
 }
 
 /// What a read is for.
@@ -117,7 +117,7 @@ impl Machine {
                     ForwardProgress::Finished | ForwardProgress::MintHere => Step::Finished,
                 }
             }
-            Self::Changes(fetch) => fetch.on(event, turn).into(),
+            Self::Fetch(fetch) => fetch.on(event, turn).into(),
             Self::List(list, client) => {
                 let progress = list.on(event, ring, turn);
                 end_list(list, progress, *client, turn)

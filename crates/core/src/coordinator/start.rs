@@ -4,8 +4,8 @@
 
 use crate::identity::NodeId;
 use crate::object::ObjectKey;
-use crate::protocol::changes::ChangesRequest;
 use crate::protocol::effect::DiskRoom;
+use crate::protocol::message::ShardMessage;
 use crate::protocol::request::{
     ClientRequestId, ListRequest, NewValue, Precedence, PutRequest, RequestError,
 };
@@ -18,7 +18,7 @@ use super::Machine;
 use super::PutOrigin;
 use super::RequestInfo;
 use super::Step;
-use super::changes::FetchChanges;
+use super::fetch::Fetch;
 use super::forward::Forward;
 use super::get::Get;
 use super::list::List;
@@ -74,17 +74,14 @@ pub fn start_list(
     Ok((Machine::List(Box::new(list), client), step))
 }
 
-/// Starts to read a page of another node's change log.
-pub fn start_changes(
+/// Sends another node a question for one page.
+pub fn start_fetch(
     info: RequestInfo,
     client: ClientRequestId,
-    request: ChangesRequest,
+    question: (NodeId, ShardMessage),
     turn: &mut Turn<'_>,
 ) -> Result<(Machine, Step), RequestError> {
-    Ok((
-        Machine::Changes(Box::new(FetchChanges::start((info, client), request, turn)?)),
-        Step::Waiting,
-    ))
+    Ok((Machine::Fetch(Box::new(Fetch::start((info, client), question, turn)?)), Step::Waiting))
 }
 
 /// Mints a put here if this node is one of its primaries. Forwards it to another primary if this node is

@@ -114,7 +114,7 @@ impl Cluster {
                         context: None,
                         digest: ObjectDigest::new([0; 16]),
                         answered: Answered::default(),
-                        ..ListPage::default()
+                        round: crate::protocol::collect::CollectRound(0),
                     }))),
                 };
                 reader.answered(now, asked, reply);

@@ -12,6 +12,7 @@ use crate::merkle::{BranchSet, LeafIndex, TreeSum};
 use crate::object::{ObjectDigest, ObjectKey};
 use crate::protocol::changes::{ChangesPage, ChangesRequest};
 use crate::protocol::collect::{CollectAnswer, CollectAsk, CollectRound};
+use crate::protocol::keys::{KeysPage, KeysRequest};
 use crate::protocol::mark::Mark;
 use crate::protocol::probe::{ProbeAnswer, ProcessTime};
 use crate::protocol::request::{
@@ -299,6 +300,14 @@ pub enum ShardMessage {
         /// One page; none if the replica can't tell.
         page: Option<ListPage>,
     },
+    /// List your keys in key order. Answered by [`Self::KeysAnswered`]; older releases ignore it.
+    Keys { request: RequestId, asked: Box<KeysRequest> },
+    /// The keys that a shard has.
+    KeysAnswered {
+        request: RequestId,
+        /// None if the shard can't tell.
+        page: Option<Box<KeysPage>>,
+    },
     /// Read your change log. Answered by [`Self::ChangesAnswered`].
     Changes { request: RequestId, asked: Box<ChangesRequest> },
     /// A page of a change log.
@@ -421,6 +430,8 @@ impl ShardMessage {
             | Self::PutAnswered { request, .. }
             | Self::List { request, .. }
             | Self::Listed { request, .. }
+            | Self::Keys { request, .. }
+            | Self::KeysAnswered { request, .. }
             | Self::Changes { request, .. }
             | Self::ChangesAnswered { request, .. }
             | Self::Exchange { request, .. }
@@ -448,12 +459,14 @@ impl ShardMessage {
             Self::Exchange { partition, .. } | Self::Collect { partition, .. } => {
                 Route::Partition(*partition)
             }
+            Self::Keys { asked, .. } => Route::Shard(asked.shard),
             Self::Changes { asked, .. } => Route::Shard(asked.shard),
             Self::Probe { shard, .. } => Route::Shard(*shard),
             Self::Replicated { request, .. }
             | Self::ReadAnswered { request, .. }
             | Self::PutAnswered { request, .. }
             | Self::Listed { request, .. }
+            | Self::KeysAnswered { request, .. }
             | Self::ChangesAnswered { request, .. }
             | Self::ExchangeAnswered { request, .. }
             | Self::Collected { request, .. }
@@ -479,6 +492,7 @@ impl ShardMessage {
             | Self::ForwardStrong { ring, .. }
             | Self::Exchange { ring, .. }
             | Self::Collect { ring, .. } => Some(*ring),
+            Self::Keys { asked, .. } => Some(asked.ring),
             _ => None,
         }
     }

@@ -13,6 +13,7 @@ use crate::object::{
 };
 use crate::protocol::changes::{ChangesPage, ChangesRequest};
 use crate::protocol::collect::CollectRound;
+use crate::protocol::keys::{KeysPage, KeysRequest};
 use crate::protocol::members::{IndexAnswer, IndexQuery};
 use crate::quorum::{ImpossibleQuorum, QuorumOptions};
 use crate::strong::{Refusal, Work};
@@ -54,6 +55,8 @@ pub enum Operation {
     },
     /// List a bucket's keys in one partition, in token order.
     List(Box<ListRequest>),
+    /// List the keys that one shard of any node has of a bucket, in key order.
+    Keys(Box<KeysRequest>),
     /// Read a page of one shard's change log, on any node.
     Changes(Box<ChangesRequest>),
     /// Read or change a strong key. Gets, puts and deletes of strong keys are allowed too.
@@ -210,6 +213,8 @@ pub enum Done {
     Written(PutReply),
     /// The answer to a listing.
     Listed(ListPage),
+    /// The answer to [`Operation::Keys`].
+    Keys(Box<KeysPage>),
     /// The answer to [`Operation::Changes`].
     Changes(Box<ChangesPage>),
     /// The answer to [`Operation::Strong`].
@@ -302,6 +307,15 @@ pub struct ListEntry {
     pub bytes: u64,
     /// Whether this is a set or a map that has no members.
     pub is_emptied: bool,
+}
+
+impl ListEntry {
+    /// Adds what another replica has of the same key.
+    pub fn merge(&mut self, other: Self) {
+        self.outline = std::mem::take(&mut self.outline).merge(other.outline);
+        self.bytes = self.bytes.max(other.bytes);
+        self.is_emptied &= other.is_emptied;
+    }
 }
 
 /// Why a request was not carried out. For a write, [`Self::outcome`] says whether it may still appear.

@@ -149,6 +149,13 @@ impl Replica {
         self.trees.buckets.stored(bucket, &self.trees.kept.get(&partition)?.buckets)
     }
 
+    /// Whether a partition is known to have no row of a bucket. Damaged rows are not counted.
+    pub(super) fn lacks_bucket(&self, partition: Partition, bucket: &BucketName) -> bool {
+        self.stored_of(partition, bucket) == Some(Stored::default())
+            && self.tree(partition).is_some()
+            && (self.quarantine.is_empty() || self.quarantined_count(partition) == 0)
+    }
+
     /// What this shard has of all buckets. `replicas` says how many replicas a bucket's objects have: usually
     /// `usual_replicas`. `partitions` are those that count for buckets with so many replicas.
     pub fn stored_part(

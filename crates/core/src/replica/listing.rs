@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::lost::may_be_key_of;
 use super::{Replica, StoreKey, Unreadable};
 use crate::object::ObjectKey;
+use crate::protocol::effect::Effects;
 use crate::protocol::request::{ListEntry, ListPage, ListPosition, ListRequest, MembersOf};
 use crate::protocol::store::ReadStore;
 use crate::token::{PartitionCount, Token};
@@ -21,6 +22,7 @@ impl Replica {
         partitions: PartitionCount,
         request: &ListRequest,
         store: &dyn ReadStore,
+        out: &mut Effects,
     ) -> Result<ListPage, Unreadable> {
         self.check_listing(request)?;
         let after = request.after.as_ref().map(|ListPosition(after)| after);
@@ -44,7 +46,18 @@ impl Replica {
                 ..page
             });
         }
-        let found = self.page(&range, rows, store)?;
+        let sparse = match of {
+            Some(_) => None,
+            None if self.lacks_bucket(request.partition, &request.bucket) => return Ok(page),
+            None => self.sparse_rows(
+                &request.bucket,
+                ((partitions, request.partition), &range),
+                (limit, rows),
+                store,
+                out,
+            )?,
+        };
+        let found = sparse.map_or_else(|| self.page(&range, rows, store), Ok)?;
         // Members are a value, and a replica that lacks a part of one doesn't count in a read (rule 19).
         if of.is_some()
             && (self.quarantine.holds_any_in(&range)

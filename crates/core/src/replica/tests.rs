@@ -86,7 +86,8 @@ fn list(replica: &mut Replica, limit: u32, disk: &Disk) -> Vec<ListPage> {
     };
     let mut pages = Vec::new();
     loop {
-        let page = replica.list(ONE, &request, disk).expect("a readable store");
+        let page =
+            replica.list(ONE, &request, disk, &mut Effects::new()).expect("a readable store");
         request.after.clone_from(&page.next);
         pages.push(page);
         if request.after.is_none() {

@@ -185,6 +185,7 @@ impl Replica {
         self.scrub.own(&owned);
         self.marks.retain(|(_, partition), _| owned.contains(partition));
         self.member_indexes.retain(|head| owned.contains(&partitions.partition_of(head.token())));
+        self.key_indexes.own(&self.trees.owned, &owned);
         self.trees.partitions = Some(partitions);
         self.trees.owned = owned;
     }

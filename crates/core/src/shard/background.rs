@@ -167,6 +167,12 @@ impl Shard {
         self.begin_check(env);
         self.recover(env);
         self.load_trees(env.store);
+        self.replica.load_key_indexes(
+            (self.config.shard, self.config.shards),
+            self.config.boot,
+            env.store,
+            env.out,
+        );
         self.cover_partitions(env);
         env.out.push(Effect::SetTimer { at: env.now.instant.after(EVERY), timer: Timer::Tick });
     }
@@ -186,6 +192,8 @@ impl Shard {
         let dropping = !self.is_moving && self.drop_handed_over(env);
         self.cover_partitions(env);
         let trimming = self.replica.changes.trim(env.store, (&mut self.replica.commits, env.out));
+        let trimming =
+            self.replica.maintain_key_indexes(!self.is_moving, env.store, env.out) || trimming;
         self.tell_tasks(&Event::Room, env);
         self.begin_tasks(env);
         if self.view.transition.as_ref().is_some_and(|moves| !moves.is_over()) {

@@ -79,6 +79,11 @@ impl Shard {
                     message: ShardMessage::Listed { request, page },
                 });
             }
+            ShardMessage::Keys { request, asked } => {
+                let message =
+                    ShardMessage::KeysAnswered { request, page: self.serve_keys(&asked, env) };
+                env.out.push(Effect::Send { to: from, message });
+            }
             ShardMessage::Changes { request, asked } => {
                 // Readers ask every member, so their own node tells them of the limit.
                 let page = self.serve_changes(&asked, env).unwrap_or_default().map(Box::new);
@@ -135,6 +140,7 @@ impl Shard {
             ShardMessage::Replicated { request, .. }
             | ShardMessage::ReadAnswered { request, .. }
             | ShardMessage::PutAnswered { request, .. }
+            | ShardMessage::KeysAnswered { request, .. }
             | ShardMessage::ChangesAnswered { request, .. }
             | ShardMessage::StrongAnswered { request, .. }
             | ShardMessage::StrongReplied { request, .. }

@@ -1,19 +1,22 @@
 //! Serves peers: stores the states that they send, and answers their reads and listings, as a replica of the key or as a
 //! fallback that stores hints for one (rules 8 to 11).
 
+use std::collections::BTreeSet;
+
 use crate::encoded::EncodedState;
 use crate::hints::{HintRefused, HintWriter, NewHint};
 use crate::identity::NodeId;
 use crate::object::ObjectKey;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::DiskRoom;
+use crate::protocol::keys::{KeysPage, KeysRequest};
 use crate::protocol::message::{
     AckMode, AckStage, Purpose, ReadAnswer, ReadKind, ReplicateRefusal, RequestId,
 };
 use crate::protocol::request::{ListPage, ListRequest};
 use crate::replica::{Durability, MergeError, Waiter};
 use crate::ring::RingVersion;
-use crate::ring::transfer::Epoch;
+use crate::ring::transfer::{Epoch, MoveLevel};
 use crate::shard::{Phase, Shard, partition_of};
 use crate::token::{Partition, Token};
 use crate::turn::Env;
@@ -203,7 +206,32 @@ impl Shard {
             }
             self.replica.advance_round(request.partition, members.round, env.out);
         }
-        self.replica.list(ring.partitions, request, env.store).ok()
+        self.replica.list(ring.partitions, request, env.store, env.out).ok()
+    }
+
+    /// Lists keys in key order, of those requested partitions that a get could read here.
+    pub(super) fn serve_keys(
+        &mut self,
+        request: &KeysRequest,
+        env: &mut Env<'_>,
+    ) -> Option<Box<KeysPage>> {
+        let ring = self
+            .view
+            .ring
+            .clone()
+            .filter(|ring| request.ring <= ring.version && self.phase == Phase::Running)?;
+        let unmoved: BTreeSet<Partition> = request.unmoved.iter().copied().collect();
+        let may_read = |partition: &Partition| {
+            let level = if unmoved.contains(partition) { MoveLevel::Both } else { MoveLevel::New };
+            partition.get() < ring.partitions.get()
+                && self.config.is_mine(*partition)
+                && self.view.is_replica(*partition)
+                && self.readable.contains(*partition)
+                && self.view.refuses_read(*partition, Epoch { ring: request.ring, level }).is_none()
+        };
+        let partitions = request.partitions.iter().copied().filter(may_read).collect();
+        let page = self.replica.list_keys(request, partitions, env.store, env.out).ok()?;
+        Some(Box::new(KeysPage { shards: self.config.shards, ..page }))
     }
 }
 

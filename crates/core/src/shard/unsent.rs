@@ -54,6 +54,9 @@ fn bytes_of(answer: &ShardMessage) -> usize {
         {
             state.bytes()
         }
+        ShardMessage::KeysAnswered { page: Some(page), .. } => {
+            page.entries.iter().map(|entry| entry.key.key().as_bytes().len()).sum()
+        }
         ShardMessage::ChangesAnswered { page: Some(page), .. } => {
             page.entries.iter().map(|entry| entry.key.as_bytes().len()).sum()
         }

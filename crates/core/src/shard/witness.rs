@@ -305,6 +305,7 @@ pub(super) fn refusal(message: &ShardMessage) -> Option<ShardMessage> {
             ShardMessage::ReadAnswered { request, round, answer: ReadAnswer::Unknown }
         }
         ShardMessage::List { request, .. } => ShardMessage::Listed { request, page: None },
+        ShardMessage::Keys { request, .. } => ShardMessage::KeysAnswered { request, page: None },
         ShardMessage::Changes { request, .. } => {
             ShardMessage::ChangesAnswered { request, page: None }
         }

@@ -86,6 +86,7 @@ const fn kind(message: &ShardMessage) -> &'static str {
         ShardMessage::ReadAnswered { .. } => "can't tell",
         ShardMessage::ForwardPut { .. } | ShardMessage::ForwardStrong { .. } => "forward",
         ShardMessage::PutAnswered { .. } | ShardMessage::StrongReplied { .. } => "forward answered",
+        ShardMessage::Keys { .. } | ShardMessage::KeysAnswered { .. } => "keys",
         ShardMessage::Changes { .. } | ShardMessage::ChangesAnswered { .. } => "changes",
         ShardMessage::List { .. } | ShardMessage::Listed { .. } => "listing",
         ShardMessage::Exchange { .. } | ShardMessage::ExchangeAnswered { .. } => "exchange",

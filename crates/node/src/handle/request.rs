@@ -141,6 +141,7 @@ fn partition_of(operation: &Operation, ring: &Ring) -> Partition {
         Operation::Put(request) => &request.key,
         Operation::Strong(request) => &request.key,
         Operation::List(request) => return request.partition,
+        Operation::Keys(request) => return request.partition(),
         Operation::Changes(request) => return request.partition(),
     };
     ring.partition_of(key.token())
@@ -154,6 +155,8 @@ fn written_bucket(operation: &Operation) -> Option<&BucketName> {
         Operation::Strong(request) => {
             matches!(request.work, Work::Write(_)).then(|| request.key.bucket())
         }
-        Operation::Get { .. } | Operation::List(_) | Operation::Changes(_) => None,
+        Operation::Get { .. } | Operation::List(_) | Operation::Keys(_) | Operation::Changes(_) => {
+            None
+        }
     }
 }

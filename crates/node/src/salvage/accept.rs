@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use stator_core::protocol::store::{Batch, Keyspace, Store, StoreError};
 use stator_core::replica::salvage::Ownership;
-use stator_core::replica::{change_log_rows, drop_set_aside};
+use stator_core::replica::{change_log_rows, drop_set_aside, key_index_rows};
 use stator_store::{DiskEngine, DiskSettings, open_on_disk};
 
 use super::{Loss, ownership, salvage};
@@ -49,6 +49,7 @@ fn drop_lost(store: &dyn Store, ownership: Ownership<'_>) -> Result<Vec<String>,
     if !dropped.is_empty() {
         // The feed has no entries for these deletions, so its readers must begin anew.
         store.drop_range(Keyspace::Meta, &change_log_rows())?;
+        store.drop_range(Keyspace::Meta, &key_index_rows())?;
         store.write(&[batch])?;
         store.sync()?;
     }

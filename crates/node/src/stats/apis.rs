@@ -54,7 +54,7 @@ impl OperationKind {
             Operation::Get { .. } => Self::Get,
             Operation::Put(_) => Self::Put,
             Operation::Delete { .. } => Self::Delete,
-            Operation::List(_) | Operation::Changes(_) => Self::List,
+            Operation::List(_) | Operation::Keys(_) | Operation::Changes(_) => Self::List,
             Operation::Strong(request) => match request.work {
                 Work::Read | Work::Repair => Self::Get,
                 Work::Write(_) => Self::Put,

@@ -286,7 +286,7 @@ impl ShardTracer {
             Done::Got(got) => Some(got.answered.total()),
             Done::Written(put) => Some(put.answered.total()),
             Done::Strong(done) => Some(done.answered.total()),
-            Done::Listed(_) | Done::Changes(_) => None,
+            Done::Listed(_) | Done::Keys(_) | Done::Changes(_) => None,
         });
         let first = self.has_coordinated(Origin::Client(client), acked)?;
         Some(SpanName::root(self.me.node, first))

@@ -7,7 +7,7 @@
 mod cursor;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use stator_core::access::Right;
 use stator_core::protocol::request::{ListEntry, ListPosition};
 use stator_core::ring::Ring;
@@ -56,6 +56,7 @@ const PAGE: u32 = 256;
 const PARTITIONS: usize = 64;
 /// Partitions that an estimate examines, spread over the ring.
 const SAMPLED: u32 = 256;
+const SAMPLED_AT_ONCE: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Options {
@@ -238,7 +239,7 @@ async fn piece(call: Call<'_>, ring: &Ring, options: &Options) -> Result<Piece, 
     while !scan.is_done() {
         // A group is never split between two partitions: there are fewer partitions than groups.
         let partition = scan.partition();
-        if partitions >= PARTITIONS {
+        if partitions >= PARTITIONS && scan.is_between_partitions() {
             let begin = upper(ring.partitions.range_of(partition).0);
             piece.next = Some(Cursor::before(group(begin)));
             return Ok(piece);
@@ -259,7 +260,7 @@ async fn piece(call: Call<'_>, ring: &Ring, options: &Options) -> Result<Piece, 
             }
             (looked_at, last) = (looked_at + 1, Some(group));
         }
-        partitions += usize::from(scan.is_done() || scan.partition() != partition);
+        partitions += scan.partition().index() - partition.index();
     }
     Ok(piece)
 }
@@ -271,11 +272,13 @@ async fn dbsize(call: Call<'_>) -> Answer {
     let ring = view.ring.as_ref().ok_or_else(Failure::not_member)?;
     let partitions = ring.partitions.get();
     let sampled = partitions.min(SAMPLED);
-    let mut estimated = 0.0;
-    for sample in 0..sampled {
+    let count = |sample| {
         let number = u64::from(sample) * u64::from(partitions) / u64::from(sampled);
-        estimated += keys_in(call, ring, Partition::new(number as u32)).await?;
-    }
+        keys_in(call, ring, Partition::new(number as u32))
+    };
+    let counts: Vec<f64> =
+        stream::iter(0..sampled).map(count).buffered(SAMPLED_AT_ONCE).try_collect().await?;
+    let estimated: f64 = counts.iter().sum();
     let all = estimated * f64::from(partitions) / f64::from(sampled);
     Ok(Reply::Integer(all.round() as i64))
 }

@@ -216,7 +216,10 @@ impl Audit {
             return;
         }
         let (what, key) = match operation {
-            Operation::Get { .. } | Operation::List(_) | Operation::Changes(_) => return,
+            Operation::Get { .. }
+            | Operation::List(_)
+            | Operation::Keys(_)
+            | Operation::Changes(_) => return,
             Operation::Put(put) => ("put", &put.key),
             Operation::Delete { key, .. } => ("delete", key),
             Operation::Strong(request) => match &request.work {

@@ -45,7 +45,7 @@ fn rights(operation: &Operation) -> &'static [Right] {
             NewValue::Typed(_) => &[Right::Read, Right::Write],
         },
         Operation::Delete { .. } => &[Right::Delete],
-        Operation::List(_) => &[Right::List],
+        Operation::List(_) | Operation::Keys(_) => &[Right::List],
         Operation::Changes(_) => WATCH,
         Operation::Strong(request) => match &request.work {
             Work::Write(write) => {
@@ -75,7 +75,7 @@ fn object(operation: &Operation) -> Option<&ObjectKey> {
         Operation::Get { key, .. } | Operation::Delete { key, .. } => Some(key),
         Operation::Put(put) => Some(&put.key),
         Operation::Strong(request) => Some(&request.key),
-        Operation::List(_) | Operation::Changes(_) => None,
+        Operation::List(_) | Operation::Keys(_) | Operation::Changes(_) => None,
     }
 }
 
@@ -86,6 +86,7 @@ pub(super) fn bucket(operation: &Operation) -> &BucketName {
         Operation::Put(put) => put.key.bucket(),
         Operation::Strong(request) => request.key.bucket(),
         Operation::List(request) => &request.bucket,
+        Operation::Keys(request) => &request.bucket,
         Operation::Changes(request) => &request.bucket,
     }
 }
@@ -206,21 +207,24 @@ impl Guarded {
         if let Some(audit) = self.control.audit() {
             audit.operation(&self.caller.load(), self.from, &operation);
         }
-        let request = match &operation {
-            Operation::List(request) if request.members.is_none() => request,
+        let listed = match &operation {
+            Operation::List(request) if request.members.is_none() => &request.bucket,
+            Operation::Keys(request) => &request.bucket,
             _ => return self.node.request(operation, timeout),
         };
         let Some(access) = self.enforced() else { return self.node.request(operation, timeout) };
         let caller = self.caller();
-        if caller.may(&access, Right::List, On::All(&request.bucket)).is_ok() {
+        if caller.may(&access, Right::List, On::All(listed)).is_ok() {
             return self.node.request(operation, timeout);
         }
         OperationReply::Right(Box::pin(async move {
             let mut done = self.node.request(operation, timeout).await?;
-            if let Done::Listed(page) = &mut done {
-                page.entries
-                    .retain(|entry| caller.may(&access, Right::List, On::Key(&entry.key)).is_ok());
-            }
+            let entries = match &mut done {
+                Done::Listed(page) => &mut page.entries,
+                Done::Keys(page) => &mut page.entries,
+                _ => return Ok(done),
+            };
+            entries.retain(|entry| caller.may(&access, Right::List, On::Key(&entry.key)).is_ok());
             Ok(done)
         }))
     }

@@ -259,6 +259,7 @@ pub(crate) fn acknowledged(operation: &Operation) -> Done {
             answered: Answered { durable: 0, ..answered },
             round: stator_core::protocol::collect::CollectRound(0),
         })),
+        Operation::Keys(_) => Done::Keys(Box::default()),
         Operation::Changes(_) => Done::Changes(Box::default()),
         Operation::List(_) => Done::Listed(ListPage::default()),
         _ => Done::Written(PutReply { context: sealed(), answered, versions: None, row: None }),

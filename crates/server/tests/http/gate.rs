@@ -86,6 +86,7 @@ fn shown(operation: &Operation) -> String {
         Operation::Get { key, .. } => format!("get {}", name(key)),
         Operation::Delete { key, .. } => format!("delete {}", name(key)),
         Operation::Put(put) => format!("put {}", name(&put.key)),
+        Operation::Keys(_) => "keys".to_owned(),
         Operation::Changes(_) => "changes".to_owned(),
         Operation::List(_) => "list".to_owned(),
         Operation::Strong(request) => format!("strong {}", name(&request.key)),

@@ -115,7 +115,7 @@ async fn a_key_may_be_named_in_the_query() {
     let asked = fake.operations().into_iter().map(|operation| match operation {
         Operation::Get { key, .. } | Operation::Delete { key, .. } => key,
         Operation::Put(request) => request.key,
-        Operation::List(_) | Operation::Changes(_) | Operation::Strong(_) => {
+        Operation::List(_) | Operation::Keys(_) | Operation::Changes(_) | Operation::Strong(_) => {
             panic!("it is no strong key, but a key is named")
         }
     });

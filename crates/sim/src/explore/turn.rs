@@ -189,7 +189,10 @@ impl Cluster {
             }
             Operation::Put(order) => (WriteKind::Value(VALUE_LEN), &order.quorum),
             Operation::Delete { quorum, .. } => (WriteKind::DeleteWhatIsRead, quorum),
-            Operation::List(_) | Operation::Changes(_) | Operation::Strong(_) => return,
+            Operation::List(_)
+            | Operation::Keys(_)
+            | Operation::Changes(_)
+            | Operation::Strong(_) => return,
         };
         let write = properties.write_quorum(existing, asked).expect("scripts ask for what can be");
         let needs = WriteNeeds { w: write.w(), dw: write.dw(), pw: write.pw(), mode: write.mode() };
@@ -229,7 +232,7 @@ impl Cluster {
                 self.hold(call, Some(Held { context: reply.context, seen }));
                 self.conclude(call, Fate::Done);
             }
-            Ok(Done::Listed(_) | Done::Changes(_) | Done::Strong(..)) => {
+            Ok(Done::Listed(_) | Done::Keys(_) | Done::Changes(_) | Done::Strong(..)) => {
                 self.conclude(call, Fate::Done);
             }
             Err(error) => self.conclude(call, Fate::of(&error)),

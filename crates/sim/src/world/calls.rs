@@ -227,7 +227,7 @@ impl World {
                 self.clients[client].wrote(key, Held { context: reply.context, seen });
                 self.conclude(call, Fate::Done);
             }
-            Ok(Done::Listed(_) | Done::Changes(_) | Done::Strong(..)) => {
+            Ok(Done::Listed(_) | Done::Keys(_) | Done::Changes(_) | Done::Strong(..)) => {
                 self.conclude(call, Fate::Done);
             }
             Err(error) => self.conclude(call, Fate::of(&error)),

@@ -375,6 +375,8 @@ fn is_a_check(message: &ShardMessage) -> bool {
             | ShardMessage::Collected { .. }
             | ShardMessage::Probe { .. }
             | ShardMessage::ProbeAnswered { .. }
+            | ShardMessage::Keys { .. }
+            | ShardMessage::KeysAnswered { .. }
             | ShardMessage::Changes { .. }
             | ShardMessage::ChangesAnswered { .. }
             | ShardMessage::Exchange { ask: ExchangeAsk::Root(_), .. }

@@ -185,7 +185,7 @@ impl Run<'_> {
                 self.reads[trial.cell] += 1;
                 self.stale[trial.cell] += u32::from(found.state.is_unwritten());
             }
-            Done::Listed(_) | Done::Changes(_) | Done::Strong(..) => {
+            Done::Listed(_) | Done::Keys(_) | Done::Changes(_) | Done::Strong(..) => {
                 unreachable!("nobody asks for that")
             }
         }

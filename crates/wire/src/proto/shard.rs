@@ -13,9 +13,9 @@ use super::code::{Code, from_refusal};
 use super::field::{from_digest, from_object_key};
 use super::generated::peer::{
     AskStrong, Changes, ChangesAnswered, Collect, Collected, Exchange, ExchangeAnswered,
-    FootingMessage, ForwardPut, ForwardStrong, List, ListPageMessage, Listed, Probe, ProbeAnswered,
-    PutAnswered, Read, ReadAnswered, Replicate, Replicated, ShardFrame, StrongAnswered,
-    StrongReplied, put_answered::Result as PutResult, read_answered::Answer,
+    FootingMessage, ForwardPut, ForwardStrong, Keys, KeysAnswered, List, ListPageMessage, Listed,
+    Probe, ProbeAnswered, PutAnswered, Read, ReadAnswered, Replicate, Replicated, ShardFrame,
+    StrongAnswered, StrongReplied, put_answered::Result as PutResult, read_answered::Answer,
     replicate::Purpose as PurposeKind, replicated::Stage, shard_frame::Kind as ShardKind,
 };
 use super::probe::from_mark;
@@ -109,6 +109,10 @@ impl From<&ShardMessage> for ShardKind {
                 request: request.to_bits(),
                 page: page.as_ref().map(ListPageMessage::from),
             }),
+            ShardMessage::Keys { request, asked } => Self::Keys(Keys::of(*request, asked)),
+            ShardMessage::KeysAnswered { request, page } => {
+                Self::KeysAnswered(KeysAnswered::of(*request, page.as_deref()))
+            }
             ShardMessage::Changes { request, asked } => Self::Changes(Changes::of(*request, asked)),
             ShardMessage::ChangesAnswered { request, page } => {
                 Self::ChangesAnswered(ChangesAnswered::of(*request, page.as_deref()))

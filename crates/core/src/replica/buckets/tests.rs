@@ -142,7 +142,12 @@ fn a_listing_adds_members_to_their_object_unless_the_page_ends_among_them() {
         let (quorum, members) = (QuorumOptions::default(), None);
         let request =
             ListRequest { bucket: bucket(0), partition: WHOLE, after, limit: 9, quorum, members };
-        bench.replica.list(ONE, &request, &bench.disk).expect("readable").entries[0].bytes
+        bench
+            .replica
+            .list(ONE, &request, &bench.disk, &mut Effects::new())
+            .expect("readable")
+            .entries[0]
+            .bytes
     };
     assert_eq!(listed(None) + 1, counted);
     let (first, _) = head.token().members();

@@ -50,7 +50,7 @@ fn only_the_listing_of_its_own_bucket_lacks_a_lost_object() {
             quorum: QuorumOptions::default(),
             members: None,
         };
-        replica.list(ONE, &request, &disk).map(drop)
+        replica.list(ONE, &request, &disk, &mut Effects::new()).map(drop)
     };
     assert_eq!(list("carts"), Err(Unreadable(LOST_KEY.to_owned())));
     assert_eq!(list("orders"), Ok(()));

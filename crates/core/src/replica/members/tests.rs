@@ -66,7 +66,7 @@ impl Set {
                 query: None,
             }),
         };
-        self.replica.list(ONE, &request, &self.disk).is_ok()
+        self.replica.list(ONE, &request, &self.disk, &mut Effects::new()).is_ok()
     }
 }
 

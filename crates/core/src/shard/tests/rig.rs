@@ -443,6 +443,7 @@ impl Rig {
                 let a = put.answered;
                 (format!("acked={} durable={}", by_role(a), a.durable), Some(put.context))
             }
+            Ok(Done::Keys(page)) => (format!("{page:?}"), None),
             Ok(Done::Changes(page)) => (format!("{page:?}"), None),
             Ok(Done::Listed(page)) => {
                 let keys: Vec<String> = page
@@ -612,6 +613,7 @@ fn brief(message: &ShardMessage) -> String {
             Ok(_) => "the put is acknowledged".to_owned(),
             Err(error) => format!("the put is {:?}", error.outcome()),
         },
+        ShardMessage::Keys { .. } | ShardMessage::KeysAnswered { .. } => "keys".to_owned(),
         ShardMessage::Changes { .. } | ShardMessage::ChangesAnswered { .. } => "changes".to_owned(),
         ShardMessage::Probe { .. } | ShardMessage::ProbeAnswered { .. } => "probe".to_owned(),
         ShardMessage::List { .. } => "list".to_owned(),

@@ -53,7 +53,7 @@ impl Shelf {
                     state,
                     digest: ObjectDigest::new([0; 16]),
                     answered: Answered::default(),
-                    ..ListPage::default()
+                    round: stator_core::protocol::collect::CollectRound(0),
                 }))
             }
             Operation::Put(request) => match &request.value {
@@ -62,7 +62,7 @@ impl Shelf {
             },
             Operation::Delete { key, .. } => self.write(key, Content::Tombstone),
             Operation::List(request) => Done::Listed(self.list(request)),
-            Operation::Strong(_) | Operation::Changes(_) => {
+            Operation::Strong(_) | Operation::Keys(_) | Operation::Changes(_) => {
                 panic!("these are tested with real nodes")
             }
         }

@@ -54,7 +54,7 @@ pub(crate) mod hello_message {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct ShardFrame {
-    #[prost(oneof = "shard_frame::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20")]
+    #[prost(oneof = "shard_frame::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22")]
     pub(crate) kind: ::core::option::Option<shard_frame::Kind>,
 }
 /// Nested message and enum types in `ShardFrame`.
@@ -101,6 +101,10 @@ pub(crate) mod shard_frame {
         Probe(super::Probe),
         #[prost(message, tag = "20")]
         ProbeAnswered(super::ProbeAnswered),
+        #[prost(message, tag = "21")]
+        Keys(super::Keys),
+        #[prost(message, tag = "22")]
+        KeysAnswered(super::KeysAnswered),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -259,6 +263,49 @@ pub(crate) struct Listed {
     pub(crate) request: u64,
     #[prost(message, optional, tag = "2")]
     pub(crate) page: ::core::option::Option<ListPageMessage>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub(crate) struct Keys {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) request: u64,
+    #[prost(fixed64, tag = "2")]
+    pub(crate) node: u64,
+    #[prost(uint32, tag = "3")]
+    pub(crate) shard: u32,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub(crate) bucket: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub(crate) prefix: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    pub(crate) after: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(uint32, tag = "7")]
+    pub(crate) limit: u32,
+    #[prost(uint64, tag = "8")]
+    pub(crate) ring: u64,
+    #[prost(uint32, repeated, tag = "9")]
+    pub(crate) partitions: ::prost::alloc::vec::Vec<u32>,
+    #[prost(uint32, repeated, tag = "10")]
+    pub(crate) unmoved: ::prost::alloc::vec::Vec<u32>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub(crate) struct KeysAnswered {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) request: u64,
+    #[prost(message, optional, tag = "2")]
+    pub(crate) page: ::core::option::Option<KeysPageMessage>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub(crate) struct KeysPageMessage {
+    #[prost(uint32, tag = "1")]
+    pub(crate) shards: u32,
+    #[prost(bool, tag = "2")]
+    pub(crate) is_building: bool,
+    #[prost(uint32, repeated, tag = "3")]
+    pub(crate) partitions: ::prost::alloc::vec::Vec<u32>,
+    #[prost(message, repeated, tag = "4")]
+    pub(crate) entries: ::prost::alloc::vec::Vec<ListEntryMessage>,
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub(crate) reached: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct ListRequestMessage {

@@ -93,6 +93,8 @@ impl TryFrom<ShardFrame> for ShardMessage {
             },
             ShardKind::Probe(message) => message.into(),
             ShardKind::ProbeAnswered(message) => message.into(),
+            ShardKind::Keys(message) => message.try_into()?,
+            ShardKind::KeysAnswered(message) => message.try_into()?,
             ShardKind::Changes(message) => message.try_into()?,
             ShardKind::ChangesAnswered(message) => message.try_into()?,
             ShardKind::Exchange(message) => message.try_into()?,

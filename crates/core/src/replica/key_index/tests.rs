@@ -1,0 +1,200 @@
+use bytes::Bytes;
+use proptest::prelude::*;
+
+use super::super::Scrubbed;
+use super::super::tests::{Disk, ONE, WAITER, object, replica, write};
+use super::*;
+use crate::identity::NodeId;
+use crate::object::Key;
+use crate::object::context::Context;
+use crate::protocol::keys::KeysRequest;
+use crate::protocol::request::ListRequest;
+use crate::quorum::QuorumOptions;
+use crate::ring::RingVersion;
+use crate::time::{Now, WallTime};
+
+const WHOLE: Partition = Partition::new(0);
+
+struct Node {
+    replica: Replica,
+    disk: Disk,
+    out: Effects,
+}
+
+impl Node {
+    fn start(disk: Disk, boot: u64) -> Self {
+        let mut node = Self { replica: replica(boot as u8), disk, out: Effects::new() };
+        node.replica.load_key_indexes((0, 1), BootNumber(boot), &node.disk, &mut node.out);
+        node
+    }
+
+    fn sync(&mut self) {
+        if let Some(ticket) = self.disk.carry_out(&mut self.out) {
+            self.replica.synced(ticket);
+        }
+    }
+
+    /// Writes a key, and leaves it unsynced.
+    fn put(&mut self, bucket: &str, key: &[u8]) {
+        let key = object(bucket, key);
+        let put = write(&key, "value", Context::default(), 100);
+        self.replica
+            .mint(WallTime::default(), put, WAITER, &self.disk, &mut self.out)
+            .expect("minted");
+    }
+
+    fn keys(&mut self, prefix: &[u8]) -> Vec<Vec<u8>> {
+        let mut request = KeysRequest {
+            node: NodeId::new(1),
+            shard: 0,
+            bucket: object("b", b"k").bucket().clone(),
+            prefix: Bytes::copy_from_slice(prefix),
+            after: None,
+            limit: 1,
+            ring: RingVersion(1),
+            partitions: vec![WHOLE],
+            unmoved: Vec::new(),
+        };
+        let mut keys = Vec::new();
+        loop {
+            let page = self
+                .replica
+                .list_keys(&request, [WHOLE].into(), &self.disk, &mut self.out)
+                .expect("readable");
+            if page.is_building {
+                self.sync();
+                continue;
+            }
+            keys.extend(page.entries.iter().map(|entry| entry.key.key().as_bytes().to_vec()));
+            let Some(reached) = page.reached else { return keys };
+            request.after = Some(reached);
+        }
+    }
+
+    fn by_token(&mut self, limit: u32) -> Vec<Key> {
+        let bucket = object("b", b"k").bucket().clone();
+        let mut request = ListRequest {
+            bucket,
+            partition: WHOLE,
+            after: None,
+            limit,
+            quorum: QuorumOptions::default(),
+            members: None,
+        };
+        let mut keys = Vec::new();
+        loop {
+            let page =
+                self.replica.list(ONE, &request, &self.disk, &mut self.out).expect("readable");
+            keys.extend(page.entries.iter().map(|entry| entry.key.key().clone()));
+            let Some(next) = page.next else { return keys };
+            request.after = Some(next);
+        }
+    }
+
+    fn maintain(&mut self) {
+        for _ in 0..4 {
+            self.replica.maintain_key_indexes(true, &self.disk, &mut self.out);
+            self.sync();
+        }
+    }
+
+    fn index_rows(&self) -> usize {
+        self.disk.rows(Keyspace::Meta).keys().filter(|key| key_index_rows().contains(key)).count()
+    }
+}
+
+/// Short keys, and long ones that differ only after the part by which rows are sorted.
+fn key() -> impl Strategy<Value = Vec<u8>> {
+    let bytes =
+        |length| prop::collection::vec(prop_oneof![Just(0_u8), Just(b'a'), Just(255)], length);
+    (bytes(1..3), prop_oneof![Just(0), Just(1998)], bytes(0..4))
+        .prop_map(|(first, gap, last)| [first, vec![b'-'; gap], last].concat())
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+    #[test]
+    fn keys_come_in_order_whenever_they_were_written(
+        [early, late, unsynced] in [(); 3].map(|()| prop::collection::vec(key(), 0..40)),
+        (prefix, cut) in (key(), prop_oneof![0..3_usize, 1999..2004_usize]),
+    ) {
+        let (mut node, prefix) = (Node::start(Disk::default(), 1), &prefix[..cut.min(prefix.len())]);
+        early.iter().for_each(|key| node.put("b", key));
+        node.put("other", b"a");
+        node.keys(b"");
+        late.iter().for_each(|key| node.put("b", key));
+        node.sync();
+        unsynced.iter().for_each(|key| node.put("b", key));
+        let all: BTreeSet<_> = [early, late, unsynced].concat().into_iter().filter(|key| key.starts_with(prefix)).collect();
+        prop_assert_eq!(node.keys(prefix), Vec::from_iter(all));
+    }
+}
+
+#[test]
+fn only_a_listed_bucket_has_an_index_and_only_while_it_is_listed() {
+    let mut node = Node::start(Disk::default(), 1);
+    node.put("b", b"one");
+    node.sync();
+    assert_eq!(node.index_rows(), 0);
+    node.keys(b"");
+    node.put("other", b"two");
+    node.maintain();
+    assert_eq!(node.index_rows(), 2, "a head and one key");
+    node.replica.changes.now.wall = WallTime::default().after(2 * KEPT_FOR);
+    node.maintain();
+    assert_eq!(node.index_rows(), 0);
+}
+
+#[test]
+fn an_index_outlives_a_restart_but_not_a_start_that_has_ignored_it() {
+    let mut node = Node::start(Disk::default(), 1);
+    node.put("b", b"one");
+    node.keys(b"");
+    node.maintain();
+    let mut node = Node::start(node.disk, 2);
+    node.disk.objects_read.set(0);
+    assert_eq!((node.keys(b""), node.disk.objects_read.get()), (vec![b"one".to_vec()], 0));
+    node.sync();
+
+    let mut older_release = Node { replica: replica(3), ..node };
+    older_release.put("b", b"two");
+    older_release.sync();
+    assert_eq!(Node::start(older_release.disk, 4).keys(b""), [b"one", b"two"]);
+}
+
+#[test]
+fn a_partition_that_returns_is_indexed_anew() {
+    let mut node = Node::start(Disk::default(), 1);
+    node.put("b", b"deleted elsewhere");
+    node.keys(b"");
+    node.replica.own(ONE, BTreeSet::new());
+    let forgotten = node.replica.forget(WHOLE, None, 10, &node.disk).expect("readable");
+    node.disk.write_now(forgotten.batch);
+    node.replica.own(ONE, [WHOLE].into());
+    node.put("b", b"new");
+    assert_eq!(node.keys(b""), [b"new"]);
+}
+
+#[test]
+fn a_listing_in_token_order_reads_no_rows_of_a_larger_bucket() {
+    let mut node = Node::start(Disk::default(), 1);
+    (0..1500_u32).for_each(|number| node.put("large", &number.to_be_bytes()));
+    node.sync();
+    while node.replica.scrub(Now::default(), Duration::ZERO, u64::MAX, &node.disk, &mut node.out)
+        != Some(Scrubbed::Finished(WHOLE))
+    {}
+    node.disk.objects_read.set(0);
+    assert_eq!((node.by_token(5), node.disk.objects_read.get()), (Vec::new(), 0));
+
+    (0..20_u8).for_each(|number| node.put("b", &[number]));
+    node.by_token(5);
+    node.sync();
+    node.put("b", &[20]);
+    let mut expected: Vec<_> = (0..=20).map(|number| object("b", &[number])).collect();
+    expected.sort();
+    for limit in [1, 5, 100] {
+        node.disk.objects_read.set(0);
+        assert!(node.by_token(limit).iter().eq(expected.iter().map(ObjectKey::key)));
+        assert!(node.disk.objects_read.get() < 100);
+    }
+}
