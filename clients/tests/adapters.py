@@ -5,6 +5,7 @@ import inspect
 import itertools
 import json
 import os
+import re
 import shutil
 import subprocess
 import threading
@@ -145,7 +146,9 @@ class TypeScript:
             args += ({camel_case(name): value for name, value in options.items()},)
         future, id = Future(), next(self.ids)
         self.pending[id] = future
-        message = json.dumps({"id": id, "handle": handle, "method": method, "args": args}, default=encode)
+        message = json.dumps({"id": id, "handle": handle, "method": camel_case(method), "args": args}, default=encode)
+        # JSON has no word for infinity.
+        message = re.sub(r"(?<=: )(-?)Infinity(?=[,}])", r"\g<1>1e999", message)
         with self.mutex:
             self.process.stdin.write(message.encode() + b"\n")
             self.process.stdin.flush()
@@ -165,8 +168,20 @@ class TypeScript:
                 return set(members)
             case {"bytes": data}:
                 return bytes(data)
-            case {"event": {"type": "put", "key": key, "value": value}}:
-                return stator.Put(key, SimpleNamespace(value=value))
+            case {"page": members}:
+                return stator.Page(self.decode(members), reply.get("next"))
+            case {"scores": scores}:
+                return stator.Page([(member, float(score)) for member, score in scores], reply.get("next"))
+            case {"event": {"key": key, "cursor": cursor, "entry": entry}}:
+                return stator.ListedEntry(key, cursor, self.decode(entry))
+            case {"event": {"key": key, "cursor": cursor}}:
+                return stator.ListedKey(key, cursor)
+            case {"event": {"type": "collection", "key": key, "kind": kind, "entry": entry}}:
+                return stator.Collection(key, kind, self.decode(entry))
+            case {"event": {"type": "members", "key": key, "members": members, "removed": removed}}:
+                return stator.Members(key, self.decode(members), removed)
+            case {"event": {"type": "put", "key": key, "entry": entry}}:
+                return stator.Put(key, self.decode(entry))
             case {"event": {"type": "delete", "key": key}}:
                 return stator.Delete(key)
             case {"event": {"position": position, "caughtUp": caught_up}}:

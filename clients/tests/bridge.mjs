@@ -54,7 +54,13 @@ function revive(_, value) {
 }
 
 function encode(method, value) {
-  if (method === "next") return { event: value.value && { ...value.value, value: value.value.entry?.value } };
+  if (method === "next") {
+    const { entry, members } = value.value ?? {};
+    const encoded = { entry: entry && encode("", entry), members: members && encode("", members) };
+    return { event: value.value && { ...value.value, ...encoded } };
+  }
+  if (method === "page") return { page: encode("", value.members), next: value.next };
+  if (method === "byScore") return { scores: value.members.map(([name, score]) => [name, `${score}`]), next: value.next };
   if (value instanceof Set) return { set: [...value] };
   if (value instanceof Uint8Array) return { bytes: [...value] };
   const isData = typeof value !== "object" || Array.isArray(value) || value.constructor === Object;

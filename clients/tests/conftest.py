@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 import adapters
-from nodes import BINARY, LossyProxy, cluster
+from nodes import BINARY, LineProxy, LossyProxy, cluster
 
 
 def pytest_collection_modifyitems(items):
@@ -92,3 +92,10 @@ def proxy(node):
 def proxied(language, proxy):
     """A client that knows only the proxy."""
     return language.connect(proxy.url, discover=False)
+
+
+@pytest.fixture
+def line_proxy(node):
+    with LineProxy(node) as proxy:
+        yield proxy
+        proxy.shutdown()

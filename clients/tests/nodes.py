@@ -1,4 +1,4 @@
-"""Real nodes on loopback, and a proxy that loses responses."""
+"""Real nodes on loopback, and proxies that lose responses or parts of them."""
 
 import contextlib
 import json
@@ -10,6 +10,9 @@ import socket
 import subprocess
 import threading
 import time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import httpx
 
 BINARY = os.environ["CLIENTS_BINARY"]
 # No setting of the developer's own cluster may reach the tests.
@@ -167,3 +170,38 @@ class LossyProxy:
                     break
                 client.sendall(data)
             client.shutdown(socket.SHUT_RDWR)
+
+
+class LineProxy(ThreadingHTTPServer):
+    """Forwards requests without a body to a node, and cuts the next responses short.
+
+    Each of `cuts` turns the lines of one response into those that are sent. `query` is added to each request.
+    """
+
+    def __init__(self, node):
+        super().__init__(("127.0.0.1", 0), LineHandler)
+        self.node, self.cuts, self.query, self.requests = node, [], "", 0
+        self.url = f"http://127.0.0.1:{self.server_port}"
+        threading.Thread(target=self.serve_forever, args=[0.01], daemon=True).start()
+
+
+class LineHandler(BaseHTTPRequestHandler):
+    def forward(self):
+        proxy = self.server
+        proxy.requests += 1
+        url = proxy.node.url + self.path + proxy.query
+        response = httpx.request(self.command, url, timeout=TIMEOUT, trust_env=False)
+        body, missing = response.content, 0
+        if proxy.cuts:
+            body, missing = b"".join(proxy.cuts.pop(0)(body.splitlines(keepends=True))), 1
+        self.send_response(response.status_code)
+        self.send_header("stator-request-id", response.headers["stator-request-id"])
+        self.send_header("content-length", len(body) + missing)
+        self.send_header("connection", "close")
+        self.end_headers()
+        self.wfile.write(body)
+
+    do_GET = do_DELETE = forward  # noqa: N815
+
+    def log_message(self, *_):
+        pass

@@ -38,3 +38,11 @@ def test_mistakes_are_named(node):
         stator.Client(url).lock("jobs", "report")
     with pytest.raises(TypeError, match="unknown options: tokn"):
         stator.Client(url, tokn="a")
+
+
+def test_a_deletion_reports_its_progress(node, name):
+    bucket, counts = stator.Client(node.url, timeout=TIMEOUT).bucket(name), []
+    for number in range(40):
+        bucket.put(f"a{number}", 1, context="")
+    assert bucket.delete_prefix("a", progress=counts.append) == 40
+    assert counts == sorted(counts) and counts[0] < counts[-1] == 40

@@ -2,12 +2,17 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { ConditionFailedError } from "./errors.js";
-import { type ChangeEvent, changes, type ChangesOptions } from "./feed.js";
+import { Assembly, type Kind, kindOf } from "./documents.js";
+import { ConditionFailedError, RefusedError } from "./errors.js";
+import { type ChangeEvent, changes, type ChangesOptions, type MemberChangesOptions, type MemberEvent } from "./feed.js";
+import { deletion, list, type ListedEntry, type ListedKey, type ListedLine, type ListOptions } from "./listing.js";
 import { pause, type Query, type Route, target } from "./route.js";
-import { conditions, idempotencyKey, isStrong, versionOf } from "./strong.js";
+import { keyOf } from "./stream.js";
+import { conditions, idempotencyKey, isStrong, versionIn, versionOf } from "./strong.js";
 import type { Headers, Request, Response } from "./transport.js";
 import { type Codec, Entry, entryOf, type Format, json, type Merge, type Sibling } from "./values.js";
+
+const MAX_PAGE = 4096;
 
 export interface BucketOptions<T> {
   /** Default: JSON. */
@@ -100,13 +105,69 @@ export class Bucket<T> {
     }
   }
 
+  /** Yields the keys that begin with `prefix`, in the order of their bytes, and continues if a node fails. */
+  async *keys(options: ListOptions = {}): AsyncGenerator<ListedKey, void> {
+    for await (const line of this.#list(options)) yield { key: keyOf(line), cursor: line.cursor };
+  }
+
+  /** Like `keys`, with each key's entry. */
+  async *entries(options: ListOptions = {}): AsyncGenerator<ListedEntry<T>, void> {
+    for await (const line of this.#list(options, { values: true })) {
+      const key = keyOf(line);
+      const values = line.paged ? await this.#getInPages(key, line, line.paged) : line.values;
+      const entry = values
+        ? entryOf(this.#format, key, values, line.context ?? "", versionIn(line.etag))
+        : await this.get(key);
+      if (entry.raw.length > 0) yield { key, cursor: line.cursor, entry };
+    }
+  }
+
+  /** Deletes the keys that begin with `prefix`, and returns their number. `progress` gets that number so far. */
+  async deletePrefix(prefix: string, { progress }: { progress?: (deleted: number) => void } = {}): Promise<number> {
+    let deleted = 0;
+    for await (deleted of deletion(this.#route, this.name, prefix, this.#quorums)) progress?.(deleted);
+    return deleted;
+  }
+
+  /** Deletes the bucket with all its objects and its properties, for good. Its name can be used again. */
+  async drop(): Promise<void> {
+    const path = target("buckets", this.name, { confirm: this.name });
+    // A second drop would remove what was written since the first.
+    await this.#route.send({ method: "DELETE", target: path, atMostOnce: true });
+  }
+
   /** Yields all objects and then each change, and continues if a node fails. */
-  changes(options: ChangesOptions = {}): AsyncGenerator<ChangeEvent<T>, void> {
+  changes(options?: ChangesOptions & { members?: false }): AsyncGenerator<ChangeEvent<T>, void>;
+  /** The same, with the changed members of a set or a map in place of all of it. */
+  changes(options: MemberChangesOptions): AsyncGenerator<MemberEvent<T>, void>;
+  changes(options: Partial<MemberChangesOptions> = {}): AsyncGenerator<MemberEvent<T>, void> {
     return changes(this.#route, this.name, this.#format, options);
   }
 
-  #target(key: string): string {
-    return target("kv", this.name, { key, ...this.#quorums });
+  #target(key: string, query: Query = {}): string {
+    return target("kv", this.name, { key, ...this.#quorums, ...query });
+  }
+
+  #list(options: ListOptions, query: Query = {}): AsyncGenerator<ListedLine, void> {
+    return list(this.#route, this.name, { ...this.#quorums, w: undefined, ...query }, options);
+  }
+
+  /** The values of a line that is `paged`; undefined if the key holds no such collection any more. */
+  async #getInPages(key: string, line: ListedLine, kind: Kind): Promise<Sibling[] | undefined> {
+    const assembly = new Assembly(line, kind);
+    let after: string | undefined;
+    try {
+      do {
+        const page = await this.#route.send({ method: "GET", target: this.#target(key, { limit: MAX_PAGE, after }) });
+        if (page.status !== 200 || kindOf(page.body) !== kind) return undefined;
+        assembly.add(page.body);
+        after = page.headers["stator-next"];
+      } while (after);
+    } catch (error) {
+      if (error instanceof RefusedError && error.code === "wrong-type") return undefined;
+      throw error;
+    }
+    return assembly.isEmpty ? undefined : assembly.values();
   }
 
   #read(key: string): Promise<Response> {

@@ -2,7 +2,7 @@ import { Bucket, type BucketOptions } from "./bucket.js";
 import { Lock, type LockOptions } from "./lock.js";
 import { Route } from "./route.js";
 import type { ClientOptions } from "./settings.js";
-import { Counter, StatorMap, StatorSet, Writers } from "./types.js";
+import { Counter, SortedSet, StatorMap, StatorSet, Writers } from "./types.js";
 
 /** A cluster. Share one client in a process. Without options, it uses the variables of the command line. */
 export class Client {
@@ -29,6 +29,10 @@ export class Client {
 
   map(bucket: string, key: string): StatorMap {
     return new StatorMap(this.#route, this.#writers, bucket, key);
+  }
+
+  sortedSet(bucket: string, key: string): SortedSet {
+    return new SortedSet(this.#route, this.#writers, bucket, key);
   }
 
   /** Takes a lock, or throws `LockHeldError`. The caller must release it. */

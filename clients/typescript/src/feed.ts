@@ -1,15 +1,10 @@
-// The change feed: its events, its position and when to reconnect.
+// The change feed: its events and its position.
 
-import { unescape } from "node:querystring";
-import { setTimeout as sleep } from "node:timers/promises";
+import { Assembly, type Current, type Field, type Kind, membersOf, unescape } from "./documents.js";
+import { type Route, target } from "./route.js";
+import { keyOf, MAX_SILENCE_MS, stream } from "./stream.js";
+import { type Entry, entryOf, type Format } from "./values.js";
 
-import { UnavailableError } from "./errors.js";
-import { failure, pause, type Route, target } from "./route.js";
-import { NoResponse, type Response } from "./transport.js";
-import { type Entry, entryOf, type Format, type Sibling } from "./values.js";
-
-/** Nodes send a position at least every 10 s. */
-const MAX_SILENCE_MS = 15_000;
 const MIN_HEALTHY_MS = 1000;
 
 export interface ChangesOptions {
@@ -22,38 +17,46 @@ export interface ChangesOptions {
   signal?: AbortSignal;
 }
 
+export interface MemberChangesOptions extends ChangesOptions {
+  /** Whether to get the changed members of a set or a map in place of all of it. */
+  members: boolean;
+}
+
 /** Save a position after processing all earlier events, and pass it as `since` to continue. */
 export type ChangeEvent<T> =
   | { type: "put"; key: string; entry: Entry<T> }
   | { type: "delete"; key: string }
   | { type: "position"; position: string; caughtUp: boolean };
 
+/**
+ * After `collection`, whose entry has no members, forget those that the key had: all of them follow.
+ * Without its last member, a collection doesn't exist.
+ */
+export type MemberEvent<T> =
+  | ChangeEvent<T>
+  | { type: "collection"; key: string; kind: Kind; entry: Entry<T> }
+  | { type: "members"; key: string; members: Set<string> | Record<string, Field>; removed: string[] };
+
+type PutLine = { event: "put"; key: string } & Current;
 type Line =
-  | { event: "put"; key: string; values: Sibling[]; context?: string }
+  | PutLine
+  | { event: "members"; key: string; value: string; removed: string[] }
   | { event: "delete"; key: string }
-  | { event: "position"; position: string; caught_up: boolean }
-  | { event: "error"; status?: number };
+  | { event: "position"; position: string; caught_up: boolean };
 
-async function* lines(chunks: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
-  let partial: Buffer[] = [];
-  for await (let chunk of chunks) {
-    for (let end = chunk.indexOf(10); end >= 0; end = chunk.indexOf(10)) {
-      const line = Buffer.concat([...partial, chunk.subarray(0, end)]);
-      [partial, chunk] = [[], chunk.subarray(end + 1)];
-      if (line.length > 0) yield line;
-    }
-    partial.push(chunk);
-  }
-}
-
-function eventOf<T>(format: Format<T>, line: Line): ChangeEvent<T> | undefined {
-  // The keys . and .. are sent as queries.
-  const key = "key" in line ? unescape(line.key.replace(/^\?key=/, "")) : "";
+function eventOf<T>(format: Format<T>, line: Line): MemberEvent<T> | undefined {
   switch (line.event) {
-    case "put":
-      return { type: "put", key, entry: entryOf(format, key, line.values, line.context ?? "") };
+    case "put": {
+      const [key, kind] = [keyOf(line), line.paged];
+      const entry = entryOf(format, key, kind ? new Assembly(line, kind).values() : line.values, line.context ?? "");
+      return kind ? { type: "collection", key, kind, entry } : { type: "put", key, entry };
+    }
+    case "members": {
+      const members = membersOf(Buffer.from(line.value, "base64"));
+      return { type: "members", key: keyOf(line), members, removed: line.removed.map(unescape) };
+    }
     case "delete":
-      return { type: "delete", key };
+      return { type: "delete", key: keyOf(line) };
     case "position":
       return { type: "position", position: line.position, caughtUp: line.caught_up };
     default:
@@ -61,49 +64,52 @@ function eventOf<T>(format: Format<T>, line: Line): ChangeEvent<T> | undefined {
   }
 }
 
-export async function* changes<T>(
+/** Turns each paged collection into one put. If the response fails, the next one sends an unfinished one again. */
+async function* assembled(lines: AsyncIterable<Line>, onProgress: () => void): AsyncGenerator<Line> {
+  let assembly: Assembly<PutLine> | undefined;
+  for await (const line of lines) {
+    if (line.event === "members") {
+      onProgress();
+      assembly?.add(Buffer.from(line.value, "base64"));
+      continue;
+    }
+    if (assembly) {
+      const { key, context } = assembly.line;
+      yield assembly.isEmpty ? { event: "delete", key } : { event: "put", key, context, values: assembly.values() };
+    }
+    assembly = line.event === "put" && line.paged ? new Assembly(line, line.paged) : undefined;
+    if (!assembly) yield line;
+  }
+}
+
+export function changes<T>(
   route: Route,
   bucket: string,
   format: Format<T>,
-  { prefix, since, follow = true, signal }: ChangesOptions,
-): AsyncGenerator<ChangeEvent<T>, void> {
-  let failures = 0;
-  let deadline = 0;
-  for (;;) {
-    await route.discover();
-    const node = route.node;
-    let result: Response | NoResponse = new NoResponse("the feed has ended");
-    try {
-      const path = target("changes", bucket, { prefix, since, follow });
-      const stream = await route.transport.open(node, { method: "GET", target: path }, MAX_SILENCE_MS, signal);
+  { prefix, since, follow = true, signal, members }: Partial<MemberChangesOptions>,
+): AsyncGenerator<MemberEvent<T>, void> {
+  return stream(route, {
+    maxSilenceMs: MAX_SILENCE_MS,
+    signal,
+    request: () => ({
+      method: "GET",
+      target: target("changes", bucket, { prefix, since, follow, members: members || undefined }),
+    }),
+    async *read(lines: AsyncIterable<Line>, onProgress) {
       const connected = performance.now();
-      if (stream.status !== 200) result = await stream.read();
-      for await (const body of lines(stream.chunks)) {
-        const line = JSON.parse(body.toString()) as Line;
-        if (line.event === "error") {
-          result = { status: line.status ?? 503, headers: {}, body };
-          break;
-        }
+      for await (const line of members ? lines : assembled(lines, onProgress)) {
         const event = eventOf(format, line);
         if (!event) continue;
         // Even a feed that fails at once begins with a position.
-        if (event.type !== "position" || event.caughtUp || performance.now() - connected > MIN_HEALTHY_MS) failures = 0;
+        if (event.type !== "position" || event.caughtUp || performance.now() - connected > MIN_HEALTHY_MS) onProgress();
         yield event;
         if (event.type === "position") {
-          if (event.caughtUp && !follow) return;
+          if (event.caughtUp && !follow) return true;
           since = event.position;
           await route.discover();
         }
       }
-    } catch (error) {
-      if (!(error instanceof NoResponse)) throw error;
-      result = error;
-    }
-    if (signal?.aborted) return;
-    if (failures === 0) deadline = performance.now() + route.timeoutMs;
-    const error = failure(node, result);
-    route.leave(node);
-    if (!(error instanceof UnavailableError) || performance.now() >= deadline) throw error;
-    await sleep(pause(++failures));
-  }
+      return false;
+    },
+  });
 }

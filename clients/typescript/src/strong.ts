@@ -22,5 +22,9 @@ export function conditions(version: number | undefined, fence?: number): Headers
 }
 
 export function versionOf(response: Response): number {
-  return Number(/^(?:W\/)?"(\d+)"$/.exec(response.headers.etag ?? "")?.[1] ?? 0);
+  return versionIn(response.headers.etag);
+}
+
+export function versionIn(etag = ""): number {
+  return Number(/^(?:W\/)?"(\d+)"$/.exec(etag)?.[1] ?? 0);
 }

@@ -2,35 +2,39 @@
 
 import { randomUUID } from "node:crypto";
 
+import { convert, escape, type Field, type Kind, kindOf, membersOf, readScore, unescape, writeScore } from "./documents.js";
 import { RefusedError } from "./errors.js";
 import { type Query, type Route, target } from "./route.js";
 import { Semaphore } from "./semaphore.js";
 import { idempotencyKey, isStrong } from "./strong.js";
 
-export type Field = string | number | boolean | string[] | { [name: string]: Field };
+/** Some members of a collection. */
+export interface Page<T> {
+  members: T;
+  /** Pass it as `after` to get the next page. Undefined after the last one. */
+  next: string | undefined;
+}
+
+export interface PageOptions {
+  /** At most 4,096. Default: 100. */
+  limit?: number;
+  after?: string;
+}
+
+export interface ScoreOptions extends PageOptions {
+  min?: number;
+  max?: number;
+  excludeMin?: boolean;
+  excludeMax?: boolean;
+  descending?: boolean;
+}
 
 /** Each needs a writer id, of which a counter remembers 1,000. */
 const MAX_INCREMENTS_IN_FLIGHT = 32;
 const MAX_IDLE_COUNTERS = 10_000;
 /** Half of the time for which nodes accept an id; the rest is for retries. */
 const MAX_WRITER_IDLE_MS = 300_000;
-const ESCAPE = "base64:";
-const RESERVED = ["$min", "$max", "$distinct", "$sketch", "$scores"];
-
-function escape(text: string): string {
-  return text.startsWith(ESCAPE) || RESERVED.includes(text) ? ESCAPE + Buffer.from(text).toString("base64") : text;
-}
-
-function unescape(text: string): string {
-  return text.startsWith(ESCAPE) ? Buffer.from(text.slice(ESCAPE.length), "base64").toString() : text;
-}
-
-function convert(value: Field, text: (text: string) => string): Field {
-  if (Array.isArray(value)) return value.map(text);
-  if (typeof value === "string") return text(value);
-  if (typeof value !== "object") return value;
-  return Object.fromEntries(Object.entries(value).map(([name, field]) => [text(name), convert(field, text)]));
-}
+const DEFAULT_PAGE = 100;
 
 function parse(body: Buffer): Field | undefined {
   const value = JSON.parse(body.toString()) as Field | null;
@@ -117,7 +121,21 @@ abstract class Typed {
     const isTyped = headers["content-type"] === "application/vnd.stator+json" || /^-?\d+$/.test(body.toString());
     const value = status === 200 && isTyped ? parse(body) : undefined;
     if (value !== undefined && isExpected(value)) return value;
-    throw new RefusedError(`${this.bucket}/${this.key} is not a ${kind}: use another key`, undefined, "wrong-type");
+    throw this.wrongType(kind);
+  }
+
+  /** @internal */
+  protected async readPage<T>(kind: Kind, empty: T, { limit = DEFAULT_PAGE, after }: PageOptions): Promise<Page<T>> {
+    const path = this.target({ limit, after: after || undefined });
+    const { status, headers, body } = await this.route.send({ method: "GET", target: path });
+    if (status === 404) return { members: empty, next: undefined };
+    if (kindOf(body) !== kind) throw this.wrongType(kind);
+    return { members: membersOf(body) as T, next: headers["stator-next"] };
+  }
+
+  /** @internal */
+  protected wrongType(kind: string): RefusedError {
+    return new RefusedError(`${this.bucket}/${this.key} is not a ${kind}: use another key`, undefined, "wrong-type");
   }
 
   /** @internal */
@@ -159,6 +177,11 @@ export class StatorSet extends Typed {
     return new Set((await this.read("set", Array.isArray)) as string[] | undefined);
   }
 
+  /** About `limit` members, in no particular order. Even a page before the last may be empty. */
+  page(options: PageOptions = {}): Promise<Page<Set<string>>> {
+    return this.readPage("set", new Set<string>(), options);
+  }
+
   /** Whether this is a member, without reading the others. */
   async has(member: string): Promise<boolean> {
     return (await this.read("set", (value) => typeof value === "boolean", member)) !== undefined;
@@ -183,6 +206,11 @@ export class StatorMap extends Typed {
   /** All fields. */
   async get(): Promise<Record<string, Field>> {
     return ((await this.read("map", isMap)) ?? {}) as Record<string, Field>;
+  }
+
+  /** About `limit` fields, in no particular order. Even a page before the last may be empty. */
+  page(options: PageOptions = {}): Promise<Page<Record<string, Field>>> {
+    return this.readPage("map", {}, options);
   }
 
   /** One field, without reading the others. */
@@ -220,5 +248,45 @@ export class StatorMap extends Typed {
   async #update(updates: [string, object | null][]): Promise<void> {
     if (updates.length === 0) return;
     await this.post({ fields: Object.fromEntries(updates.map(([name, update]) => [escape(name), update])) });
+  }
+}
+
+function bound(score: number | undefined, isExcluded = false): string | undefined {
+  return score === undefined ? undefined : `${isExcluded ? "(" : ""}${writeScore(score)}`;
+}
+
+/** Strings that are ordered by their scores. */
+export class SortedSet extends Typed {
+  /** Up to `limit` members with their scores from `min` to `max`, ordered by score and then by name. */
+  async byScore(options: ScoreOptions = {}): Promise<Page<[member: string, score: number][]>> {
+    const path = this.target({
+      order: options.descending ? "desc" : "asc",
+      min: bound(options.min, options.excludeMin),
+      max: bound(options.max, options.excludeMax),
+      limit: options.limit ?? DEFAULT_PAGE,
+      after: options.after || undefined,
+    });
+    const { status, headers, body } = await this.route.send({ method: "GET", target: path });
+    const found = status === 404 ? [] : (JSON.parse(body.toString()) as { member: string; score: number | string }[]);
+    return { members: found.map(({ member, score }) => [unescape(member), readScore(score)]), next: headers["stator-next"] };
+  }
+
+  /** About `limit` scores by name, in no particular order. Even a page before the last may be empty. */
+  page(options: PageOptions = {}): Promise<Page<Record<string, number>>> {
+    return this.readPage("sorted set", {}, options);
+  }
+
+  /** Inserts these members or replaces their scores, and keeps the others. */
+  async set(scores: Record<string, number>): Promise<void> {
+    await this.#update(Object.entries(scores).map(([member, score]) => [member, writeScore(score)]));
+  }
+
+  async remove(...members: string[]): Promise<void> {
+    await this.#update(members.map((member) => [member, null]));
+  }
+
+  async #update(updates: [string, number | string | null][]): Promise<void> {
+    if (updates.length === 0) return;
+    await this.post({ scores: Object.fromEntries(updates.map(([member, score]) => [escape(member), score])) });
   }
 }

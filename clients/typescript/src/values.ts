@@ -48,7 +48,8 @@ export interface Format<T> {
 }
 
 export interface Sibling {
-  value: string | null;
+  /** In base64 if it is text. */
+  value: string | Buffer | null;
   written_at: string;
   expires_at?: string;
   deleted?: boolean;
@@ -91,10 +92,10 @@ export class Entry<T> {
   }
 }
 
-export function entryOf<T>(format: Format<T>, key: string, siblings: Sibling[], context: string): Entry<T> {
+export function entryOf<T>(format: Format<T>, key: string, siblings: Sibling[], context: string, version = 0): Entry<T> {
   const live = siblings.filter(({ deleted }) => !deleted);
   live.sort((a, b) => Date.parse(a.written_at) - Date.parse(b.written_at));
   const expiries = live.map((sibling) => sibling.expires_at);
-  const raw = live.map(({ value }) => Buffer.from(value ?? "", "base64"));
-  return new Entry(format, key, raw, context, 0, expiries.every(Boolean) ? expiries.sort().at(-1) : undefined);
+  const raw = live.map(({ value }) => (Buffer.isBuffer(value) ? value : Buffer.from(value ?? "", "base64")));
+  return new Entry(format, key, raw, context, version, expiries.every(Boolean) ? expiries.sort().at(-1) : undefined);
 }

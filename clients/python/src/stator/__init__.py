@@ -1,10 +1,12 @@
 """Client for Stator: `Client` blocks, and `AsyncClient` has the same methods for asyncio."""
 
-from ._async import AsyncBucket, AsyncClient, AsyncCounter, AsyncLock, AsyncMap, AsyncSet
-from ._feed import Delete, Event, Position, Put
+from ._async import AsyncBucket, AsyncClient, AsyncCounter, AsyncLock, AsyncMap, AsyncSet, AsyncSortedSet
+from ._documents import Field, Kind
+from ._feed import Collection, Delete, Event, MemberEvent, Members, Position, Put
+from ._listing import ListedEntry, ListedKey
 from ._objects import Quorums
-from ._sync import Bucket, Client, Counter, Lock, Map, Set
-from ._types import Field
+from ._sync import Bucket, Client, Counter, Lock, Map, Set, SortedSet
+from ._types import Page
 from ._values import BYTES, JSON, TEXT, Codec, Entry, latest
 from .errors import (
     AccessError,
@@ -22,8 +24,9 @@ from .errors import (
 
 __all__ = [
     "BYTES", "JSON", "TEXT", "AccessError", "AsyncBucket", "AsyncClient", "AsyncCounter", "AsyncLock", "AsyncMap",
-    "AsyncSet", "Bucket", "Client", "Codec", "ConditionFailedError", "Counter", "DecodeError", "Delete", "Entry",
-    "Event", "Field", "IndeterminateError", "Lock", "LockHeldError", "LockLostError", "Map", "Position",
-    "PositionExpiredError", "Put", "Quorums", "RefusedError", "Set", "SiblingsError", "StatorError", "UnavailableError",
-    "latest",
+    "AsyncSet", "AsyncSortedSet", "Bucket", "Client", "Codec", "Collection", "ConditionFailedError", "Counter",
+    "DecodeError", "Delete", "Entry", "Event", "Field", "IndeterminateError", "Kind", "ListedEntry", "ListedKey",
+    "Lock", "LockHeldError", "LockLostError", "Map", "MemberEvent", "Members", "Page", "Position",
+    "PositionExpiredError", "Put", "Quorums", "RefusedError", "Set", "SiblingsError", "SortedSet", "StatorError",
+    "UnavailableError", "latest",
 ]  # fmt: skip

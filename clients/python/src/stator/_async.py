@@ -2,18 +2,21 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Coroutine
+from contextlib import aclosing
 from functools import wraps
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, overload
+from typing import Any, Concatenate, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
 import httpx
 
 from ._client import BaseClient, Handle, LockHandle, TypedHandle
-from ._feed import Event, Feed
+from ._feed import Event, Feed, MemberEvent
+from ._listing import Deletion, ListedEntry, ListedKey
 from ._lock import prefer_body_error
 from ._objects import BucketSteps, Quorums
 from ._route import Sleep, Steps
+from ._stream import Stream, key_of
 from ._transport import MAX_IN_FLIGHT, BaseDriver, Operation, arguments, on_failure
-from ._types import MAX_INCREMENTS_IN_FLIGHT, CounterSteps, MapSteps, SetSteps, TypedSteps
+from ._types import MAX_INCREMENTS_IN_FLIGHT, CounterSteps, MapSteps, SetSteps, SortedSetSteps, TypedSteps
 from ._values import JSON, Codec, Merge
 
 P = ParamSpec("P")
@@ -38,6 +41,18 @@ class _Driver(BaseDriver):
                     operation.receive(await self.http.request(**arguments(step)))
         return operation.value
 
+    async def stream(self, stream: Stream[T]) -> AsyncGenerator[T, None]:
+        while not stream.has_ended:
+            request = arguments(await self.run(stream.connect()))
+            with on_failure(stream.fail):
+                async with self.http.stream(**request) as response:
+                    stream.begin(response.status_code)
+                    async for chunk in response.aiter_bytes():
+                        for item in stream.receive(chunk):
+                            yield item
+                        await self.run(stream.discover())
+            await self.run(stream.recover())
+
 
 def _awaitable(
     steps: Callable[Concatenate[S, P], Steps[T]], *, counts: bool = False
@@ -59,22 +74,51 @@ class AsyncBucket(BucketSteps[T], Handle[_Driver]):
     put = _awaitable(BucketSteps._put)
     delete = _awaitable(BucketSteps._delete)
     update = _awaitable(BucketSteps._update)
+    drop = _awaitable(BucketSteps._drop)
 
-    async def changes(
-        self, *, prefix: str = "", since: str = "", follow: bool = True
-    ) -> AsyncGenerator[Event[T], None]:
-        """Yields all objects, or the changes `since` a position or "now", and continues if a node fails."""
-        feed = Feed(self._route, self.name, self._codec, self._merge, prefix, since, follow)
-        while not feed.has_ended:
-            request = arguments(await self._driver.run(feed.connect()))
-            with on_failure(feed.fail):
-                async with self._driver.http.stream(**request) as stream:
-                    feed.begin(stream.status_code)
-                    async for chunk in stream.aiter_bytes():
-                        for event in feed.receive(chunk):
-                            yield event
-                        await self._driver.run(feed.discover())
-            await self._driver.run(feed.recover())
+    async def keys(
+        self, *, prefix: str = "", after: str | None = None, limit: int | None = None
+    ) -> AsyncGenerator[ListedKey, None]:
+        """Yields the keys that begin with `prefix`, in the order of their bytes, and continues if a node fails."""
+        async with aclosing(self._driver.stream(self._listing(prefix, after, limit))) as lines:
+            async for line in lines:
+                yield ListedKey(key_of(line), line["cursor"])
+
+    async def entries(
+        self, *, prefix: str = "", after: str | None = None, limit: int | None = None
+    ) -> AsyncGenerator[ListedEntry[T], None]:
+        """Like `keys`, with each key's entry."""
+        async with aclosing(self._driver.stream(self._listing(prefix, after, limit, values="true"))) as lines:
+            async for line in lines:
+                if listed := await self._driver.run(self._listed(line)):
+                    yield listed
+
+    async def delete_prefix(self, prefix: str, *, progress: Callable[[int], object] | None = None) -> int:
+        """Deletes the keys that begin with `prefix`, and returns their number. `progress` gets that number so far."""
+        count = 0
+        async with aclosing(self._driver.stream(Deletion(self._route, self.name, prefix, self._quorums))) as counts:
+            async for count in counts:
+                if progress:
+                    progress(count)
+        return count
+
+    @overload
+    def changes(
+        self, *, prefix: str = "", since: str = "", follow: bool = True, members: Literal[False] = False
+    ) -> AsyncGenerator[Event[T], None]: ...
+    @overload
+    def changes(
+        self, *, prefix: str = "", since: str = "", follow: bool = True, members: bool
+    ) -> AsyncGenerator[MemberEvent[T], None]: ...
+    def changes(
+        self, *, prefix: str = "", since: str = "", follow: bool = True, members: bool = False
+    ) -> AsyncGenerator[MemberEvent[T], None]:
+        """Yields all objects, or the changes `since` a position or "now", and continues if a node fails.
+
+        With `members`, it yields the changed members of a set or a map in place of all of it.
+        """
+        feed = Feed(self._route, self.name, self._codec, self._merge, prefix, since, follow, members)
+        return self._driver.stream(feed)
 
 
 class _Typed(TypedHandle[_Driver]):
@@ -93,6 +137,7 @@ class AsyncSet(SetSteps, _Typed):
     """A set of strings that merges itself."""
 
     get = _awaitable(SetSteps._get)
+    page = _awaitable(SetSteps._page)
     has = _awaitable(SetSteps._has)
     add = _awaitable(SetSteps._add)
     remove = _awaitable(SetSteps._remove)
@@ -102,10 +147,20 @@ class AsyncMap(MapSteps, _Typed):
     """Named fields, each of which merges by its own type."""
 
     get = _awaitable(MapSteps._get)
+    page = _awaitable(MapSteps._page)
     field = _awaitable(MapSteps._field)
     set = _awaitable(MapSteps._set)
     remove = _awaitable(MapSteps._remove)
     add = _awaitable(MapSteps._add)
+
+
+class AsyncSortedSet(SortedSetSteps, _Typed):
+    """Strings that are ordered by their scores."""
+
+    by_score = _awaitable(SortedSetSteps._by_score)
+    page = _awaitable(SortedSetSteps._page)
+    set = _awaitable(SortedSetSteps._set)
+    remove = _awaitable(SortedSetSteps._remove)
 
 
 class AsyncLock(LockHandle[_Driver]):
@@ -139,11 +194,11 @@ class AsyncLock(LockHandle[_Driver]):
             await self.release()
 
 
-class AsyncClient(BaseClient[_Driver, AsyncCounter, AsyncSet, AsyncMap, AsyncLock]):
+class AsyncClient(BaseClient[_Driver, AsyncCounter, AsyncSet, AsyncMap, AsyncSortedSet, AsyncLock]):
     """A cluster. The tasks of an event loop can share one client. It takes the same arguments as `Client`."""
 
     _driver_class, _lock_class = _Driver, AsyncLock
-    _counter_class, _set_class, _map_class = AsyncCounter, AsyncSet, AsyncMap
+    _counter_class, _set_class, _map_class, _sorted_set_class = AsyncCounter, AsyncSet, AsyncMap, AsyncSortedSet
 
     @overload
     def bucket(self, name: str, *, merge: Merge[Any] | None = None, **quorums: Unpack[Quorums]) -> AsyncBucket[Any]: ...

@@ -32,14 +32,16 @@ class LockHandle(LockSteps, Handle[D]):
 C = TypeVar("C", bound=TypedHandle[Any])
 S = TypeVar("S", bound=TypedHandle[Any])
 M = TypeVar("M", bound=TypedHandle[Any])
+Z = TypeVar("Z", bound=TypedHandle[Any])
 L = TypeVar("L", bound=LockHandle[Any])
 
 
-class BaseClient(Generic[D, C, S, M, L]):
+class BaseClient(Generic[D, C, S, M, Z, L]):
     _driver_class: type[D]
     _counter_class: type[C]
     _set_class: type[S]
     _map_class: type[M]
+    _sorted_set_class: type[Z]
     _lock_class: type[L]
 
     def __init__(self, endpoints: str | Sequence[str] | None = None, **options: Unpack[Options]) -> None:
@@ -53,6 +55,9 @@ class BaseClient(Generic[D, C, S, M, L]):
 
     def map(self, bucket: str, key: str) -> M:
         return self._map_class(self._driver.route, self._driver.writers, bucket, key)._bind(self._driver)
+
+    def sorted_set(self, bucket: str, key: str) -> Z:
+        return self._sorted_set_class(self._driver.route, self._driver.writers, bucket, key)._bind(self._driver)
 
     def lock(self, bucket: str, key: str, *, ttl: int = 30, wait: float = 0) -> L:
         """A lock that outlives a dead holder by up to `ttl` seconds. Acquiring it waits up to `wait` seconds."""

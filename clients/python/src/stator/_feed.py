@@ -1,22 +1,19 @@
-"""The change feed: its events, its position and when to reconnect. Without I/O."""
+"""The change feed: its events and its position. Without I/O."""
 
-import json
 import time
+from base64 import b64decode
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Generic, TypeAlias, TypeVar
-from urllib.parse import unquote
 
-from ._route import NoResponse, Request, Response, Route, Send, Sleep, Steps, failure, pause, target
+from ._documents import Assembly, Field, Kind, members_of, unescape
+from ._route import Request, Route, target
+from ._stream import MAX_SILENCE, Line, Stream, key_of
 from ._values import Codec, Entry, Merge, siblings
-from .errors import UnavailableError
 
 T = TypeVar("T")
 
-MAX_SILENCE = 15.0
-"""Nodes send a position at least every 10 s."""
 MIN_HEALTHY = 1.0
-ENDED = NoResponse("the feed has ended")
 
 
 @dataclass(frozen=True)
@@ -42,86 +39,89 @@ class Position:
     caught_up: bool
 
 
+@dataclass(frozen=True)
+class Collection(Generic[T]):
+    """The key is now a collection, of which all members follow. Forget those that it had."""
+
+    key: str
+    kind: Kind
+    entry: Entry[T]
+    """Its state without members."""
+
+
+@dataclass(frozen=True)
+class Members:
+    """Some members of a collection. Without its last member, a collection doesn't exist."""
+
+    key: str
+    members: set[str] | dict[str, Field]
+    """The names in a set, the fields of a map, or the scores of a sorted set by name."""
+    removed: list[str]
+
+
 Event: TypeAlias = Put[T] | Delete | Position
+MemberEvent: TypeAlias = Put[T] | Delete | Position | Collection[T] | Members
 
 
-class Feed(Generic[T]):
+class Feed(Stream[MemberEvent[T]]):
     def __init__(
-        self, route: Route, bucket: str, codec: Codec[T], merge: Merge[T] | None, prefix: str, since: str, follow: bool
+        self,
+        route: Route,
+        bucket: str,
+        codec: Codec[T],
+        merge: Merge[T] | None,
+        prefix: str,
+        since: str,
+        follow: bool,
+        members: bool,
     ) -> None:
-        self.has_ended = False
-        self._route = route
+        super().__init__(route, MAX_SILENCE)
         self._bucket = bucket
         self._codec = codec
         self._merge = merge
-        self._query = {"prefix": prefix, "since": since, "follow": str(follow).lower()}
+        self._query = {
+            "prefix": prefix,
+            "since": since,
+            "follow": str(follow).lower(),
+            "members": "true" if members else None,
+        }
         self._follow = follow
-        self._node = route.node
-        self._partial = bytearray()
-        self._result: Response | NoResponse = ENDED
-        self._failures = 0
-        self._deadline = 0.0
+        self._by_member = members
+        self._assembly: Assembly | None = None
         self._connected = 0.0
 
-    def connect(self) -> Steps[Send]:
-        """The request to stream next."""
-        yield from self.discover()
-        self._node, self._connected = self._route.node, time.monotonic()
-        self._partial.clear()
-        self._result = ENDED
-        return Send(self._node, Request("GET", target("changes", self._bucket, self._query)), MAX_SILENCE)
+    def _begin_attempt(self) -> Request:
+        # The next node sends an unfinished collection again.
+        self._assembly, self._connected = None, time.monotonic()
+        return Request("GET", target("changes", self._bucket, self._query))
 
-    def discover(self) -> Steps[None]:
-        return self._route.discover(self._route.timeout / 4)
-
-    def begin(self, status: int) -> None:
-        if status != 200:
-            self._result = Response(status, {}, b"")
-
-    def fail(self, result: NoResponse) -> None:
-        self._result = result
-
-    def receive(self, chunk: bytes) -> Iterator[Event[T]]:
-        if isinstance(self._result, Response):
-            self._result = replace(self._result, body=self._result.body + chunk)
-            return
-        self._partial += chunk
-        if b"\n" not in chunk:
-            return
-        *lines, self._partial = self._partial.split(b"\n")
-        for line in filter(None, lines):
-            event = json.loads(line)
-            # The keys . and .. are sent as queries.
-            key = unquote(event.get("key", "").removeprefix("?key="), errors="surrogateescape")
-            match event["event"]:
-                case "put":
+    def _read(self, line: Line) -> Iterator[MemberEvent[T]]:
+        if self._assembly and line["event"] != "members":
+            whole, self._assembly = self._assembly, None
+            key = key_of(whole.line)
+            yield Delete(key) if whole.is_empty else Put(key, self._entry(whole.line, whole.values()))
+        if line["event"] in ("put", "members", "delete"):
+            self._failures = 0
+        match line["event"]:
+            case "put" if "paged" not in line:
+                yield Put(key_of(line), self._entry(line, line["values"]))
+            case "put" if self._by_member:
+                yield Collection(key_of(line), line["paged"], self._entry(line, Assembly(line).values()))
+            case "put":
+                self._assembly = Assembly(line)
+            case "members" if self._by_member:
+                yield Members(key_of(line), members_of(b64decode(line["value"])), [*map(unescape, line["removed"])])
+            case "members" if self._assembly:
+                self._assembly.add(b64decode(line["value"]))
+            case "delete":
+                yield Delete(key_of(line))
+            case "position":
+                self._query["since"] = line["position"]
+                self.has_ended = line["caught_up"] and not self._follow
+                # Even a feed that fails at once begins with a position.
+                if line["caught_up"] or time.monotonic() - self._connected > MIN_HEALTHY:
                     self._failures = 0
-                    yield Put(key, siblings(key, event["values"], event.get("context", ""), self._codec, self._merge))
-                case "delete":
-                    self._failures = 0
-                    yield Delete(key)
-                case "position":
-                    self._query["since"] = event["position"]
-                    self.has_ended = event["caught_up"] and not self._follow
-                    # Even a feed that fails at once begins with a position.
-                    if event["caught_up"] or time.monotonic() - self._connected > MIN_HEALTHY:
-                        self._failures = 0
-                    yield Position(event["position"], event["caught_up"])
-                case "error":
-                    error = failure(self._node, Response(event.get("status", 503), {}, bytes(line)))
-                    # Otherwise the node cuts the connection next.
-                    if not isinstance(error, UnavailableError):
-                        raise error
+                yield Position(line["position"], line["caught_up"])
 
-    def recover(self) -> Steps[None]:
-        """Moves on to the next node, or raises if that won't help or nothing has helped for the client's timeout."""
-        if self.has_ended:
-            return
-        if not self._failures:
-            self._deadline = time.monotonic() + self._route.timeout
-        error = failure(self._node, self._result)
-        self._route.leave(self._node)
-        if not isinstance(error, UnavailableError) or time.monotonic() >= self._deadline:
-            raise error
-        self._failures += 1
-        yield Sleep(pause(self._failures))
+    def _entry(self, line: Line, values: list[Line]) -> Entry[T]:
+        return siblings(key_of(line), values, line.get("context", ""), self._codec, self._merge)

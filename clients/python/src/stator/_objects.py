@@ -9,11 +9,16 @@ from dataclasses import replace
 from itertools import count
 from typing import Generic, Literal, TypedDict, TypeVar
 
+from ._documents import Assembly, kind_of
+from ._listing import ListedEntry, Listing
 from ._route import Request, Response, Route, Sleep, Steps, pause, target
+from ._stream import Line, key_of
 from ._values import Codec, Entry, Merge, siblings
-from .errors import ConditionFailedError
+from .errors import ConditionFailedError, RefusedError
 
 T = TypeVar("T")
+
+MAX_PAGE = 4096
 
 
 class Quorums(TypedDict, total=False):
@@ -42,7 +47,11 @@ def conditions(version: int | None, fence: int | None = None) -> dict[str, str]:
 
 
 def version_of(response: Response) -> int:
-    tag = response.headers.get("etag", "").removeprefix("W/").strip('"')
+    return _version(response.headers.get("etag", ""))
+
+
+def _version(etag: str) -> int:
+    tag = etag.removeprefix("W/").strip('"')
     return int(tag) if tag.isdigit() else 0
 
 
@@ -119,8 +128,45 @@ class BucketSteps(Generic[T]):
                     raise
             yield Sleep(pause(next(attempts)))
 
-    def _target(self, key: str) -> str:
-        return target("kv", self.name, {"key": key, **self._quorums})
+    def _drop(self) -> Steps[None]:
+        """Deletes the bucket with all its objects and its properties, for good. Its name can be used again."""
+        # A second drop would remove what was written since the first.
+        path = target("buckets", self.name, {"confirm": self.name})
+        yield from self._route.send(Request("DELETE", path, repeatable=False))
+
+    def _listing(self, prefix: str, after: str | None, limit: int | None, **query: object) -> Listing:
+        quorums = {**self._quorums, "w": None}
+        return Listing(self._route, self.name, {"prefix": prefix, "after": after or None, **quorums, **query}, limit)
+
+    def _listed(self, line: Line) -> Steps[ListedEntry[T] | None]:
+        """None if the key has lost its value since it was listed."""
+        key = key_of(line)
+        values = (yield from self._get_in_pages(key, line)) if "paged" in line else line["values"]
+        if values is None:
+            entry = yield from self._get(key)
+        else:
+            entry = siblings(key, values, line.get("context") or "", self._codec, self._merge)
+            entry = replace(entry, version=_version(line.get("etag", "")))
+        return ListedEntry(key, line["cursor"], entry) if entry.raw else None
+
+    def _get_in_pages(self, key: str, line: Line) -> Steps[list[Line] | None]:
+        """The values of a line that is `paged`; None if the key holds no such collection any more."""
+        assembly, after = Assembly(line), None
+        while True:
+            try:
+                page = yield from self._route.send(Request("GET", self._target(key, limit=MAX_PAGE, after=after)))
+            except RefusedError as error:
+                if error.code != "wrong-type":
+                    raise
+                return None
+            if page.status != 200 or kind_of(page.body) != line["paged"]:
+                return None
+            assembly.add(page.body)
+            if not (after := page.headers.get("stator-next")):
+                return None if assembly.is_empty else assembly.values()
+
+    def _target(self, key: str, **query: object) -> str:
+        return target("kv", self.name, {"key": key, **self._quorums, **query})
 
     def _read(self, key: str) -> Steps[Response]:
         return self._route.send(Request("GET", self._target(key), {"accept": "application/json"}))

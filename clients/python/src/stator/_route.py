@@ -76,9 +76,10 @@ Steps: TypeAlias = Generator[Send | Sleep, Response | NoResponse | None, T]
 def target(resource: str, bucket: str, query: Mapping[str, object]) -> str:
     if bucket in ("", ".", ".."):
         raise ValueError(f"{bucket!r} can't be the name of a bucket in a URL: choose another")
-    if query.get("key") == "":
+    if "key" in query and query["key"] in ("", None):
         raise ValueError("a key must not be empty")
-    parameters = urlencode(query, quote_via=quote, errors="surrogateescape")
+    given = {name: value for name, value in query.items() if value is not None}
+    parameters = urlencode(given, quote_via=quote, errors="surrogateescape")
     if len(parameters) > MAX_QUERY:
         raise ValueError(f"the key is too long for a URL: use at most {MAX_QUERY} characters after percent-encoding")
     return f"/v1/{resource}/{quote(bucket, safe='')}?{parameters}"

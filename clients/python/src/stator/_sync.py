@@ -4,19 +4,21 @@ import os
 import threading
 import time
 from collections.abc import Callable, Generator
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from functools import wraps
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, overload
+from typing import Any, Concatenate, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
 import httpx
 
 from ._client import BaseClient, Handle, LockHandle, TypedHandle
-from ._feed import Event, Feed
+from ._feed import Event, Feed, MemberEvent
+from ._listing import Deletion, ListedEntry, ListedKey
 from ._lock import prefer_body_error
 from ._objects import BucketSteps, Quorums
 from ._route import Sleep, Steps
+from ._stream import Stream, key_of
 from ._transport import BaseDriver, Operation, arguments, on_failure
-from ._types import MAX_INCREMENTS_IN_FLIGHT, CounterSteps, MapSteps, SetSteps, TypedSteps
+from ._types import MAX_INCREMENTS_IN_FLIGHT, CounterSteps, MapSteps, SetSteps, SortedSetSteps, TypedSteps
 from ._values import JSON, Codec, Merge
 
 P = ParamSpec("P")
@@ -47,6 +49,16 @@ class _Driver(BaseDriver):
                     operation.receive(self.http.request(**arguments(step)))
         return operation.value
 
+    def stream(self, stream: Stream[T]) -> Generator[T, None, None]:
+        while not stream.has_ended:
+            request = arguments(self.run(stream.connect()))
+            with on_failure(stream.fail), self.http.stream(**request) as response:
+                stream.begin(response.status_code)
+                for chunk in response.iter_bytes():
+                    yield from stream.receive(chunk)
+                    self.run(stream.discover())
+            self.run(stream.recover())
+
 
 def _blocking(steps: Callable[Concatenate[S, P], Steps[T]], *, counts: bool = False) -> Callable[Concatenate[S, P], T]:
     @wraps(steps)
@@ -66,18 +78,51 @@ class Bucket(BucketSteps[T], Handle[_Driver]):
     put = _blocking(BucketSteps._put)
     delete = _blocking(BucketSteps._delete)
     update = _blocking(BucketSteps._update)
+    drop = _blocking(BucketSteps._drop)
 
-    def changes(self, *, prefix: str = "", since: str = "", follow: bool = True) -> Generator[Event[T], None, None]:
-        """Yields all objects, or the changes `since` a position or "now", and continues if a node fails."""
-        feed = Feed(self._route, self.name, self._codec, self._merge, prefix, since, follow)
-        while not feed.has_ended:
-            request = arguments(self._driver.run(feed.connect()))
-            with on_failure(feed.fail), self._driver.http.stream(**request) as stream:
-                feed.begin(stream.status_code)
-                for chunk in stream.iter_bytes():
-                    yield from feed.receive(chunk)
-                    self._driver.run(feed.discover())
-            self._driver.run(feed.recover())
+    def keys(
+        self, *, prefix: str = "", after: str | None = None, limit: int | None = None
+    ) -> Generator[ListedKey, None, None]:
+        """Yields the keys that begin with `prefix`, in the order of their bytes, and continues if a node fails."""
+        with closing(self._driver.stream(self._listing(prefix, after, limit))) as lines:
+            for line in lines:
+                yield ListedKey(key_of(line), line["cursor"])
+
+    def entries(
+        self, *, prefix: str = "", after: str | None = None, limit: int | None = None
+    ) -> Generator[ListedEntry[T], None, None]:
+        """Like `keys`, with each key's entry."""
+        with closing(self._driver.stream(self._listing(prefix, after, limit, values="true"))) as lines:
+            for line in lines:
+                if listed := self._driver.run(self._listed(line)):
+                    yield listed
+
+    def delete_prefix(self, prefix: str, *, progress: Callable[[int], object] | None = None) -> int:
+        """Deletes the keys that begin with `prefix`, and returns their number. `progress` gets that number so far."""
+        count = 0
+        with closing(self._driver.stream(Deletion(self._route, self.name, prefix, self._quorums))) as counts:
+            for count in counts:
+                if progress:
+                    progress(count)
+        return count
+
+    @overload
+    def changes(
+        self, *, prefix: str = "", since: str = "", follow: bool = True, members: Literal[False] = False
+    ) -> Generator[Event[T], None, None]: ...
+    @overload
+    def changes(
+        self, *, prefix: str = "", since: str = "", follow: bool = True, members: bool
+    ) -> Generator[MemberEvent[T], None, None]: ...
+    def changes(
+        self, *, prefix: str = "", since: str = "", follow: bool = True, members: bool = False
+    ) -> Generator[MemberEvent[T], None, None]:
+        """Yields all objects, or the changes `since` a position or "now", and continues if a node fails.
+
+        With `members`, it yields the changed members of a set or a map in place of all of it.
+        """
+        feed = Feed(self._route, self.name, self._codec, self._merge, prefix, since, follow, members)
+        return self._driver.stream(feed)
 
 
 class _Typed(TypedHandle[_Driver]):
@@ -96,6 +141,7 @@ class Set(SetSteps, _Typed):
     """A set of strings that merges itself."""
 
     get = _blocking(SetSteps._get)
+    page = _blocking(SetSteps._page)
     has = _blocking(SetSteps._has)
     add = _blocking(SetSteps._add)
     remove = _blocking(SetSteps._remove)
@@ -105,10 +151,20 @@ class Map(MapSteps, _Typed):
     """Named fields, each of which merges by its own type."""
 
     get = _blocking(MapSteps._get)
+    page = _blocking(MapSteps._page)
     field = _blocking(MapSteps._field)
     set = _blocking(MapSteps._set)
     remove = _blocking(MapSteps._remove)
     add = _blocking(MapSteps._add)
+
+
+class SortedSet(SortedSetSteps, _Typed):
+    """Strings that are ordered by their scores."""
+
+    by_score = _blocking(SortedSetSteps._by_score)
+    page = _blocking(SortedSetSteps._page)
+    set = _blocking(SortedSetSteps._set)
+    remove = _blocking(SortedSetSteps._remove)
 
 
 class Lock(LockHandle[_Driver]):
@@ -145,11 +201,11 @@ class Lock(LockHandle[_Driver]):
             self.release()
 
 
-class Client(BaseClient[_Driver, Counter, Set, Map, Lock]):
+class Client(BaseClient[_Driver, Counter, Set, Map, SortedSet, Lock]):
     """A cluster. Threads can share one client. Without arguments, it uses the variables of the command line."""
 
     _driver_class, _lock_class = _Driver, Lock
-    _counter_class, _set_class, _map_class = Counter, Set, Map
+    _counter_class, _set_class, _map_class, _sorted_set_class = Counter, Set, Map, SortedSet
 
     @overload
     def bucket(self, name: str, *, merge: Merge[Any] | None = None, **quorums: Unpack[Quorums]) -> Bucket[Any]: ...

@@ -1,45 +1,37 @@
 """Counters, sets and maps, without I/O."""
 
 import json
+import math
 import os
 import secrets
 import threading
 import time
-from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Self, TypeAlias
+from typing import Any, Generic, Self, TypeVar
 
+from ._documents import Field, Kind, convert, escape, kind_of, members_of, unescape
 from ._objects import idempotency_key, is_strong
 from ._route import Request, Route, Steps, target
 from .errors import RefusedError
 
-Field: TypeAlias = "str | int | float | bool | list[str] | dict[str, Field]"
+T = TypeVar("T")
 
 MAX_INCREMENTS_IN_FLIGHT = 8
 """Each needs a writer id, of which a counter remembers 1,000."""
 MAX_IDLE_COUNTERS = 10_000
 MAX_WRITER_IDLE_MS = 300_000
 """Half of the time for which nodes accept an id; the rest is for retries."""
-ESCAPE = "base64:"
-RESERVED = ("$min", "$max", "$distinct", "$sketch", "$scores")
+DEFAULT_PAGE = 100
 
 
-def _escape(text: str) -> str:
-    is_plain = not text.startswith(ESCAPE) and text not in RESERVED and text.encode(errors="replace").decode() == text
-    return text if is_plain else ESCAPE + b64encode(text.encode(errors="surrogateescape")).decode()
+@dataclass(frozen=True)
+class Page(Generic[T]):
+    """Some members of a collection."""
 
-
-def _unescape(text: str) -> str:
-    return b64decode(text[len(ESCAPE) :]).decode(errors="surrogateescape") if text.startswith(ESCAPE) else text
-
-
-def _convert(value: Any, text: Callable[[str], str]) -> Any:
-    if isinstance(value, dict):
-        return {text(name): _convert(field, text) for name, field in value.items()}
-    if isinstance(value, list):
-        return [_convert(member, text) for member in value]
-    return text(value) if isinstance(value, str) else value
+    members: T
+    next: str | None
+    """Pass it as `after` to get the next page. None after the last one."""
 
 
 @dataclass(frozen=True)
@@ -107,17 +99,28 @@ class TypedSteps:
             return None
         is_typed = response.headers.get("content-type") == "application/vnd.stator+json"
         if response.status == 200 and (is_typed or response.body.removeprefix(b"-").isdigit()):
-            value = _convert(json.loads(response.body), _unescape)
+            value = convert(json.loads(response.body), unescape)
             if isinstance(value, expected):
                 return value
-        raise RefusedError(f"{self._bucket}/{self._key} is not a {kind}: use another key", code="wrong-type")
+        raise self._wrong_type(kind)
+
+    def _read_page(self, kind: Kind, empty: T, limit: int, after: str | None) -> Steps[Page[T]]:
+        response = yield from self._route.send(Request("GET", self._target(limit=limit, after=after or None)))
+        if response.status == 404:
+            return Page(empty, None)
+        if kind_of(response.body) != kind:
+            raise self._wrong_type(kind)
+        return Page(members_of(response.body), response.headers.get("stator-next"))
+
+    def _wrong_type(self, kind: str) -> RefusedError:
+        return RefusedError(f"{self._bucket}/{self._key} is not a {kind}: use another key", code="wrong-type")
 
     def _post(self, update: object, *, repeatable: bool = True) -> Steps[Any]:
         body = json.dumps(update, allow_nan=False).encode()
         # Strong buckets promise atomic updates, and these have no id there.
         repeatable = repeatable and not is_strong(self._bucket)
         request = Request("POST", self._target(), {"content-type": "application/json"}, body, repeatable)
-        return _convert(json.loads((yield from self._route.send(request)).body), _unescape)
+        return convert(json.loads((yield from self._route.send(request)).body), unescape)
 
 
 def _check_amount(amount: int) -> None:
@@ -143,19 +146,23 @@ class SetSteps(TypedSteps):
         """All members."""
         return set((yield from self._read("set", list)) or [])
 
+    def _page(self, *, limit: int = DEFAULT_PAGE, after: str | None = None) -> Steps[Page[set[str]]]:
+        """About `limit` members, in no particular order. Even a page before the last may be empty."""
+        return self._read_page("set", set(), limit, after)
+
     def _has(self, member: str) -> Steps[bool]:
         """Whether this is a member, without reading the others."""
-        return (yield from self._read("set", bool, member=_escape(member))) is not None
+        return (yield from self._read("set", bool, member=escape(member))) is not None
 
     def _add(self, *members: str) -> Steps[None]:
         """Inserts members. An insertion wins over a concurrent removal."""
         if members:
-            yield from self._post({"insert": [_escape(member) for member in members]})
+            yield from self._post({"insert": [escape(member) for member in members]})
 
     def _remove(self, *members: str) -> Steps[None]:
         """Removes members."""
         if members:
-            yield from self._post({"remove": [_escape(member) for member in members]})
+            yield from self._post({"remove": [escape(member) for member in members]})
 
 
 class MapSteps(TypedSteps):
@@ -163,28 +170,32 @@ class MapSteps(TypedSteps):
         """All fields."""
         return (yield from self._read("map", dict)) or {}
 
+    def _page(self, *, limit: int = DEFAULT_PAGE, after: str | None = None) -> Steps[Page[dict[str, Field]]]:
+        """About `limit` fields, in no particular order. Even a page before the last may be empty."""
+        return self._read_page("map", {}, limit, after)
+
     def _field(self, name: str) -> "Steps[Field | None]":
         """One field, without reading the others."""
-        value: Field | None = yield from self._read("map", object, member=_escape(name))
+        value: Field | None = yield from self._read("map", object, member=escape(name))
         return value
 
     def _set(self, fields: Mapping[str, Field]) -> Steps[None]:
         """Replaces these fields, and keeps the others."""
         if fields:
-            updates = {_escape(name): {"set": _convert(value, _escape)} for name, value in fields.items()}
+            updates = {escape(name): {"set": convert(value, escape)} for name, value in fields.items()}
             yield from self._post({"fields": updates})
 
     def _remove(self, *names: str) -> Steps[None]:
         """Removes fields."""
         if names:
-            yield from self._post({"fields": {_escape(name): None for name in names}})
+            yield from self._post({"fields": {escape(name): None for name in names}})
 
     def _add(self, name: str, amount: int = 1) -> Steps[int]:
         """Adds to a field, never twice, and returns the total that one replica knows."""
         _check_amount(amount)
 
         def send(update: object, *, repeatable: bool) -> Steps[int]:
-            fields = yield from self._post({"fields": {_escape(name): update}}, repeatable=repeatable)
+            fields = yield from self._post({"fields": {escape(name): update}}, repeatable=repeatable)
             total: int = (fields or {}).get(name, 0)
             return total
 
@@ -196,3 +207,44 @@ class MapSteps(TypedSteps):
                 if error.code != "too-many-entries":
                     raise
         return (yield from send({"add": amount}, repeatable=False))
+
+
+def _bound(score: float | None, is_excluded: bool) -> str | None:
+    return None if score is None else f"({score}" if is_excluded else str(score)
+
+
+class SortedSetSteps(TypedSteps):
+    def _by_score(
+        self,
+        *,
+        min: float | None = None,
+        max: float | None = None,
+        exclude_min: bool = False,
+        exclude_max: bool = False,
+        descending: bool = False,
+        limit: int = DEFAULT_PAGE,
+        after: str | None = None,
+    ) -> Steps[Page[list[tuple[str, float]]]]:
+        """Up to `limit` members with their scores from `min` to `max`, ordered by score and then by name."""
+        bounds = {"min": _bound(min, exclude_min), "max": _bound(max, exclude_max)}
+        path = self._target(order="desc" if descending else "asc", limit=limit, after=after or None, **bounds)
+        response = yield from self._route.send(Request("GET", path))
+        found = [] if response.status == 404 else json.loads(response.body)
+        members = [(unescape(item["member"]), float(item["score"])) for item in found]
+        return Page(members, response.headers.get("stator-next"))
+
+    def _page(self, *, limit: int = DEFAULT_PAGE, after: str | None = None) -> Steps[Page[dict[str, float]]]:
+        """About `limit` scores by name, in no particular order. Even a page before the last may be empty."""
+        return self._read_page("sorted set", {}, limit, after)
+
+    def _set(self, scores: Mapping[str, float]) -> Steps[None]:
+        """Inserts these members or replaces their scores, and keeps the others."""
+        if scores:
+            # JSON has no number for an infinite score.
+            updates = {escape(name): score if math.isfinite(score) else str(score) for name, score in scores.items()}
+            yield from self._post({"scores": updates})
+
+    def _remove(self, *members: str) -> Steps[None]:
+        """Removes members."""
+        if members:
+            yield from self._post({"scores": {escape(member): None for member in members}})

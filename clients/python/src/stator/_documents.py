@@ -1,0 +1,76 @@
+"""Typed values as JSON, and collections that arrive in pages."""
+
+import json
+from base64 import b64decode, b64encode
+from collections.abc import Callable
+from typing import Any, Literal, TypeAlias
+
+from ._stream import Line
+
+Field: TypeAlias = "str | int | float | bool | list[str] | dict[str, Field]"
+Kind: TypeAlias = Literal["set", "map", "sorted set"]
+
+ESCAPE = "base64:"
+RESERVED = ("$min", "$max", "$distinct", "$sketch", "$scores")
+BRACKETS: dict[Kind, tuple[bytes, bytes]] = {
+    "set": (b"[", b"]"),
+    "sorted set": (b'{"$scores":{', b"}}"),
+    "map": (b"{", b"}"),
+}
+
+
+def escape(text: str) -> str:
+    is_plain = not text.startswith(ESCAPE) and text not in RESERVED and text.encode(errors="replace").decode() == text
+    return text if is_plain else ESCAPE + b64encode(text.encode(errors="surrogateescape")).decode()
+
+
+def unescape(text: str) -> str:
+    return b64decode(text[len(ESCAPE) :]).decode(errors="surrogateescape") if text.startswith(ESCAPE) else text
+
+
+def convert(value: Any, text: Callable[[str], str]) -> Any:
+    if isinstance(value, dict):
+        return {text(name): convert(field, text) for name, field in value.items()}
+    if isinstance(value, list):
+        return [convert(member, text) for member in value]
+    return text(value) if isinstance(value, str) else value
+
+
+def kind_of(document: bytes) -> Kind | None:
+    return next((kind for kind, (start, _) in BRACKETS.items() if document.startswith(start)), None)
+
+
+def members_of(document: bytes) -> Any:
+    """The names in a set, the fields of a map, or the scores of a sorted set by name."""
+    value = json.loads(document)
+    if kind_of(document) == "sorted set":
+        # Infinite scores are text.
+        return {unescape(name): float(score) for name, score in value["$scores"].items()}
+    return set(map(unescape, value)) if isinstance(value, list) else convert(value, unescape)
+
+
+class Assembly:
+    """Completes a line that is `paged`. It joins the pages as text, so that no number is rounded."""
+
+    def __init__(self, line: Line) -> None:
+        self.line = line
+        self._start, self._end = BRACKETS[line["paged"]]
+        self._parts: list[bytes] = []
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._parts
+
+    def add(self, page: bytes) -> None:
+        if part := page[len(self._start) : -len(self._end)]:
+            self._parts.append(part)
+
+    def values(self) -> list[Line]:
+        """Those of the line, with the members so far."""
+        whole = self._start + b",".join(self._parts) + self._end
+        if self.line["paged"] == "set":
+            # In the order of a set that is read at once.
+            names = sorted(json.loads(whole), key=lambda name: unescape(name).encode(errors="surrogateescape"))
+            whole = json.dumps(names, ensure_ascii=False, separators=(",", ":")).encode()
+        filled = {"value": b64encode(whole)}
+        return [value | filled if value["value"] is None else value for value in self.line["values"]]

@@ -1,0 +1,77 @@
+"""Listings and deletions by prefix, without I/O."""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+from ._route import Request, Route, Steps, failure, target
+from ._stream import ENDED, Line, Stream
+from ._values import Entry
+from .errors import IndeterminateError, StatorError
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class ListedKey:
+    """A key of a listing."""
+
+    key: str
+    cursor: str
+    """Pass it as `after` to continue after this key."""
+
+
+@dataclass(frozen=True)
+class ListedEntry(ListedKey, Generic[T]):
+    """A key of a listing, with its state."""
+
+    entry: Entry[T]
+
+
+class Listing(Stream[Line]):
+    def __init__(self, route: Route, bucket: str, query: Mapping[str, object], limit: int | None) -> None:
+        super().__init__(route)
+        self.has_ended = limit == 0
+        self._bucket = bucket
+        self._query = dict(query)
+        self._left = limit
+
+    def _begin_attempt(self) -> Request:
+        return Request("GET", target("kv", self._bucket, self._query | {"limit": self._left}))
+
+    def _read(self, line: Line) -> Iterator[Line]:
+        self._failures, self._query["after"] = 0, line["cursor"]
+        if self._left is not None:
+            self._left -= 1
+            self.has_ended = self._left == 0
+        yield line
+
+    def recover(self) -> Steps[None]:
+        # A listing has no last line: it is complete if its response is.
+        self.has_ended |= self._result is ENDED and not self._partial
+        return super().recover()
+
+
+class Deletion(Stream[int]):
+    """Yields the number of keys deleted so far. Once begun, it isn't repeated, since that could remove later writes."""
+
+    def __init__(self, route: Route, bucket: str, prefix: str, quorums: Mapping[str, object]) -> None:
+        if not prefix:
+            raise ValueError("the prefix must not be empty: to delete all keys, drop the bucket")
+        super().__init__(route)
+        self._request = Request("DELETE", target("kv", bucket, {"prefix": prefix, **quorums}))
+        self._deleted: int | None = None
+
+    def _begin_attempt(self) -> Request:
+        return self._request
+
+    def _read(self, line: Line) -> Iterator[int]:
+        self._deleted, self.has_ended = line["deleted"], line["done"]
+        yield line["deleted"]
+
+    def _error(self) -> StatorError:
+        error = failure(self._node, self._result, is_write=True)
+        if self._deleted is None:
+            return error
+        message = f"the deletion stopped after at least {self._deleted} keys: {error}"
+        return IndeterminateError(message, error.status, error.code)

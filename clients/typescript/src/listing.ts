@@ -1,0 +1,74 @@
+// Listings and deletions by prefix.
+
+import type { Current } from "./documents.js";
+import { IndeterminateError } from "./errors.js";
+import { failure, type Query, type Route, target } from "./route.js";
+import { stream } from "./stream.js";
+import type { Entry } from "./values.js";
+
+export interface ListOptions {
+  prefix?: string;
+  /** The cursor of an earlier key. */
+  after?: string;
+  /** Default: all keys. */
+  limit?: number;
+}
+
+export interface ListedKey {
+  key: string;
+  /** Pass it as `after` to continue after this key. */
+  cursor: string;
+}
+
+export interface ListedEntry<T> extends ListedKey {
+  entry: Entry<T>;
+}
+
+/** The values are there only if the query asks for them. */
+export type ListedLine = ListedKey & Current;
+
+export async function* list(
+  route: Route,
+  bucket: string,
+  query: Query,
+  { prefix = "", after, limit }: ListOptions,
+): AsyncGenerator<ListedLine, void> {
+  if (limit === 0) return;
+  yield* stream(route, {
+    request: () => ({ method: "GET", target: target("kv", bucket, { prefix, after: after || undefined, limit, ...query }) }),
+    async *read(lines: AsyncIterable<ListedLine>, onProgress) {
+      for await (const line of lines) {
+        onProgress();
+        after = line.cursor;
+        if (limit !== undefined) limit--;
+        yield line;
+        if (limit === 0) break;
+      }
+      // A listing has no last line: it is complete if its response is.
+      return true;
+    },
+  });
+}
+
+/** Yields the number of keys deleted so far. Once begun, it isn't repeated, since that could remove later writes. */
+export function deletion(route: Route, bucket: string, prefix: string, quorums: Query): AsyncGenerator<number, void> {
+  if (!prefix) throw new TypeError("the prefix must not be empty: to delete all keys, drop the bucket");
+  let deleted: number | undefined;
+  return stream(route, {
+    request: () => ({ method: "DELETE", target: target("kv", bucket, { prefix, ...quorums }) }),
+    async *read(lines: AsyncIterable<{ deleted: number; done: boolean }>) {
+      for await (const line of lines) {
+        deleted = line.deleted;
+        yield deleted;
+        if (line.done) return true;
+      }
+      return false;
+    },
+    error(node, result) {
+      const error = failure(node, result, true);
+      if (deleted === undefined) return error;
+      const message = `the deletion stopped after at least ${deleted} keys: ${error.message}`;
+      return new IndeterminateError(message, error.status, error.code);
+    },
+  });
+}
