@@ -23,10 +23,12 @@ use stator_client::human;
 
 pub(crate) use backup::{BackupArgs, BackupCommand, KeyArgs, RestoreArgs};
 pub(crate) use bench::{BenchArgs, Protocol, Target};
-pub(crate) use bucket::BucketCommand;
+pub(crate) use bucket::{BucketCommand, CopyArgs};
 pub(crate) use cluster::{ClusterCommand, StatusArgs};
 pub(crate) use endpoints::Endpoints;
-pub(crate) use object::{DeleteArgs, DuArgs, GetArgs, KeysArgs, LocateArgs, PutArgs, WatchArgs};
+pub(crate) use object::{
+    DeleteArgs, DuArgs, GetArgs, KeysArgs, LocateArgs, PutArgs, RangeArgs, WatchArgs,
+};
 pub(crate) use serve::ServeArgs;
 pub(crate) use strong::{AddArgs, LockArgs};
 pub(crate) use tools::{
@@ -72,7 +74,7 @@ pub(crate) enum Command {
     Get(GetArgs),
     /// Store an object
     Put(PutArgs),
-    /// Delete an object
+    /// Delete an object, or all with a prefix
     Delete(DeleteArgs),
     /// Add to a counter, and print the sum
     Add(AddArgs),
@@ -87,8 +89,10 @@ pub(crate) enum Command {
     Lock(LockArgs),
     /// Show where an object lives: token, partition, preference list
     Locate(LocateArgs),
-    /// List a bucket's keys (a scan, in token order)
+    /// List a bucket's keys, or those with a prefix
     Keys(KeysArgs),
+    /// Show the members of a sorted set by score
+    Range(RangeArgs),
     /// Show a bucket's objects, and then its changes as they happen
     ///
     /// Each line has the newest state of a key. Changes that follow each other closely may appear as one, and

@@ -18,6 +18,7 @@ mod locate;
 mod lock;
 mod man;
 mod put;
+mod range;
 mod restore;
 mod secret;
 mod serve;
@@ -27,7 +28,7 @@ mod watch;
 
 use std::path::PathBuf;
 
-use crate::cli::{BackupCommand, Cli, ClusterCommand, Command};
+use crate::cli::{BackupCommand, BucketCommand, Cli, ClusterCommand, Command};
 use crate::config::misspelt_variables;
 use crate::failure::{Ended, Failure};
 use crate::{bench, demo, output, panics, private_files};
@@ -46,6 +47,7 @@ pub(crate) fn run(cli: Cli) -> Ended {
             | Command::Export(_)
             | Command::Backup(_)
             | Command::Restore(_)
+            | Command::Bucket(BucketCommand::Copy(_))
             | Command::AcceptLoss { .. }
             | Command::DeclareRestore { .. }
             | Command::Verify(_)
@@ -111,6 +113,7 @@ async fn execute(command: Command) -> Ended {
         Command::Lock(args) => lock::run(args).await,
         Command::Locate(args) => locate::run(args).await,
         Command::Keys(args) => keys::run(args).await,
+        Command::Range(args) => range::run(args).await,
         Command::Watch(args) => watch::run(args).await,
         Command::Du(args) => du::run(args).await,
         Command::Import(args) => import::run(args).await,

@@ -86,12 +86,22 @@ pub(crate) struct RestoreArgs {
     /// Restore only these buckets, or the keys of a bucket that begin with a prefix [default: everything]
     #[arg(value_name = "BUCKET[/PREFIX]")]
     pub(crate) only: Vec<OsString>,
-    /// The backup to restore, by the time that `stator backup list` shows [default: the latest]
+    /// Restore the last backup that began at or before this time, such as 2026-12-23T08:05:49Z or "2h ago" [default: the
+    /// latest]
     #[arg(long, value_name = "TIME")]
     pub(crate) at: Option<Time>,
     /// Replace what was written since the backup, too
     #[arg(long)]
     pub(crate) replace: bool,
+    /// As --replace, and also delete the keys that were created since the backup, in the buckets that it has
+    #[arg(long)]
+    pub(crate) delete: bool,
+    /// Restore one bucket under this name
+    #[arg(long, value_name = "BUCKET", requires = "only")]
+    pub(crate) into: Option<OsString>,
+    /// Change nothing, and list what would be created, replaced or deleted
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     #[command(flatten)]
     pub(crate) key: KeyArgs,
     /// The number of objects to store at a time

@@ -1,8 +1,10 @@
 //! Flags of the commands about buckets.
 
 use std::ffi::OsString;
+use std::num::NonZeroUsize;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
+use stator_core::lifecycle::Databases;
 
 use crate::cli::Connection;
 use crate::cli::object::name_and_value;
@@ -32,4 +34,50 @@ pub(crate) enum BucketCommand {
         #[command(flatten)]
         connection: Connection,
     },
+    /// Copy all objects to another bucket, which may have another n or conflict rule
+    Copy(CopyArgs),
+    /// Delete a bucket with all its objects and its properties, at once and for good
+    #[command(visible_alias = "rm")]
+    Drop {
+        /// The bucket
+        bucket: OsString,
+        /// Don't ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Make an empty Redis database strong, so that it has conditional commands and transactions
+    MakeStrong {
+        /// The database's bucket, from redis.0 to redis.15, or its number
+        #[arg(value_name = "BUCKET", value_parser = database)]
+        database: u8,
+        #[command(flatten)]
+        connection: Connection,
+    },
+}
+
+/// `stator bucket copy`.
+#[derive(Args, Debug)]
+pub(crate) struct CopyArgs {
+    /// The bucket to read
+    pub(crate) source: OsString,
+    /// The bucket to write; a new one gets the source's properties
+    pub(crate) target: OsString,
+    /// Properties in which the target differs, as for `stator bucket set`
+    #[arg(value_name = "NAME=VALUE", value_parser = name_and_value)]
+    pub(crate) settings: Vec<(String, String)>,
+    /// Go on copying later writes and deletes, until Ctrl-C
+    #[arg(long)]
+    pub(crate) follow: bool,
+    /// The number of objects to store at a time
+    #[arg(long, default_value = "64", value_name = "N")]
+    pub(crate) jobs: NonZeroUsize,
+    #[command(flatten)]
+    pub(crate) connection: Connection,
+}
+
+fn database(text: &str) -> Result<u8, &'static str> {
+    let number = text.strip_prefix("redis.").unwrap_or(text).parse().ok();
+    number.filter(|number| *number < Databases::COUNT).ok_or("name a Redis database from redis.0 to redis.15; any other bucket is strong if its name begins with strong.")
 }

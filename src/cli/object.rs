@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::num::ParseIntError;
+use std::ops::Bound;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use clap::{Args, ValueEnum};
 use stator_client::{Conditions, Context, RequestOptions};
 use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
 use stator_core::time::Deadline;
+use stator_core::types::parse_bound;
 
 use crate::cli::Connection;
 use crate::failure::Failure;
@@ -205,6 +207,9 @@ pub(crate) struct PutArgs {
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
+    /// Delete all keys that begin with KEY
+    #[arg(long, conflicts_with_all = ["context", "if_version", "fence", "w", "pw", "dw", "quorum", "timeout"])]
+    pub(crate) prefix: bool,
     #[command(flatten)]
     pub(crate) conditional: Conditional,
     #[command(flatten)]
@@ -227,6 +232,17 @@ pub(crate) struct LocateArgs {
 pub(crate) struct KeysArgs {
     /// The bucket
     pub(crate) bucket: OsString,
+    /// Only keys that begin like this, in key order; '' lists all keys in that order
+    pub(crate) prefix: Option<OsString>,
+    /// The same as PREFIX
+    #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix", hide = true)]
+    pub(crate) prefix_flag: Option<OsString>,
+    /// The format of the prefix on the command line
+    #[arg(long, value_enum, default_value_t)]
+    pub(crate) key_format: KeyFormat,
+    /// Show each key's values too
+    #[arg(long)]
+    pub(crate) values: bool,
     /// The maximum number of keys
     #[arg(long, value_name = "N")]
     pub(crate) limit: Option<u64>,
@@ -238,6 +254,31 @@ pub(crate) struct KeysArgs {
     pub(crate) include: Option<String>,
     #[command(flatten)]
     pub(crate) connection: Connection,
+}
+
+/// `stator range`.
+#[derive(Args, Debug)]
+pub(crate) struct RangeArgs {
+    #[command(flatten)]
+    pub(crate) object: ObjectArgs,
+    /// The lowest score; write (5 to leave out 5 itself
+    #[arg(long, value_name = "SCORE", value_parser = bound, allow_hyphen_values = true)]
+    pub(crate) min: Option<Bound<f64>>,
+    /// The highest score; write (5 to leave out 5 itself
+    #[arg(long, value_name = "SCORE", value_parser = bound, allow_hyphen_values = true)]
+    pub(crate) max: Option<Bound<f64>>,
+    /// Begin with the highest score
+    #[arg(long)]
+    pub(crate) desc: bool,
+    /// The maximum number of members [default: all]
+    #[arg(long, value_name = "N")]
+    pub(crate) limit: Option<u64>,
+    #[command(flatten)]
+    pub(crate) connection: Connection,
+}
+
+fn bound(text: &str) -> Result<Bound<f64>, &'static str> {
+    parse_bound(text).ok_or("write a score such as 2.5 or -inf, or (2.5 to leave that score out")
 }
 
 /// `stator watch`.
@@ -259,6 +300,9 @@ pub(crate) struct WatchArgs {
     /// End once all changes so far are shown
     #[arg(long)]
     pub(crate) once: bool,
+    /// Show only the changed members of a set or a map, in place of all of it
+    #[arg(long)]
+    pub(crate) members: bool,
     #[command(flatten)]
     pub(crate) connection: Connection,
 }

@@ -1,5 +1,7 @@
 //! `stator bucket`: shows and sets properties.
 
+mod lifecycle;
+
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -37,16 +39,20 @@ const PROPERTIES: [&str; 14] = [
 pub(super) async fn run(command: BucketCommand) -> Ended {
     let (document, json) = match command {
         BucketCommand::List(connection) => return list(&connection).await,
+        BucketCommand::Copy(args) => return lifecycle::copy(args).await,
+        BucketCommand::Drop { bucket, yes, connection } => {
+            return lifecycle::drop_bucket(bucket.as_bytes(), yes, &connection).await;
+        }
+        BucketCommand::MakeStrong { database, connection } => {
+            return lifecycle::make_strong(database, &connection).await;
+        }
         BucketCommand::Get { bucket, connection } => {
             (connection.client().await?.bucket(bucket.as_bytes()).await?, connection.json)
         }
         BucketCommand::Set { bucket, settings, connection } => {
             let name = bucket.as_bytes();
             is_a_name(&bucket.to_string_lossy())?;
-            let settings: BucketSettings = settings
-                .into_iter()
-                .map(|(name, text)| (name.clone(), value(&name, &text)))
-                .collect();
+            let settings = parse(&settings);
             let client = connection.administrator().await?;
             let document = match client.set_bucket(name, &settings).await? {
                 Some(document) => document,
@@ -61,6 +67,10 @@ pub(super) async fn run(command: BucketCommand) -> Ended {
         print(&document)?;
     }
     Ok(Exit::Done)
+}
+
+fn parse(settings: &[(String, String)]) -> BucketSettings {
+    settings.iter().map(|(name, text)| (name.clone(), value(name, text))).collect()
 }
 
 /// Refuses a property where the bucket's name should be: a bucket would be created with that name.

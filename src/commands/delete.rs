@@ -1,16 +1,20 @@
 //! `stator delete`.
 
+use stator_client::human::counted;
 use stator_client::{Change, ObjectName};
 
-use crate::cli::DeleteArgs;
-use crate::commands::put;
-use crate::failure::{Ended, Exit};
+use crate::cli::{Connection, DeleteArgs};
+use crate::commands::{files, put};
+use crate::failure::{Ended, Exit, Failure};
 use crate::key_format::show;
 use crate::output;
 
 /// Deletes the versions that the context covers, or without a context those that the coordinator reads.
 pub(super) async fn run(args: DeleteArgs) -> Ended {
     let (bucket, key) = args.object.name()?;
+    if args.prefix {
+        return by_prefix(&bucket, &key, &args.connection).await;
+    }
     if let Some(conditions) = args.conditional.conditions(false, &args.write, &bucket) {
         let strong = args.connection.strong(bucket.clone(), args.write.patience.timeout).await?;
         let decided = strong.delete_if(&key, conditions).await?;
@@ -33,6 +37,32 @@ pub(super) async fn run(args: DeleteArgs) -> Ended {
             values => format!("{values} values that the context doesn't cover are"),
         };
         put::note(&format!("{left} still there; to delete everything, omit --context"));
+    }
+    Ok(Exit::Done)
+}
+
+async fn by_prefix(bucket: &[u8], prefix: &[u8], connection: &Connection) -> Ended {
+    if prefix.is_empty() {
+        return Err(Failure::usage("the prefix is empty, so nothing was deleted")
+            .try_next(format!("to delete all keys, run `stator bucket drop {}`", show(bucket))));
+    }
+    let bar = files::progress_bar(None);
+    let deleted = connection
+        .client()
+        .await?
+        .delete_prefix(bucket, prefix, |deleted| bar.set_position(deleted))
+        .await;
+    bar.finish_and_clear();
+    let deleted = deleted?;
+    if connection.json {
+        output::json(&serde_json::json!({ "deleted": deleted }))?;
+    } else {
+        output::line(&format!(
+            "deleted {} of {}/{}…",
+            counted(deleted, "key"),
+            show(bucket),
+            show(prefix)
+        ))?;
     }
     Ok(Exit::Done)
 }

@@ -1,15 +1,17 @@
-//! `stator keys`: scans a bucket and prints its keys as they arrive.
+//! `stator keys`: prints the keys of a bucket as they arrive.
 
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use serde_json::json;
-use stator_client::{ClientError, KeyEntry, KeyStream, KeysQuery};
+use stator_client::{ClientError, KeyEntry, KeyStream, KeysQuery, ObjectStream, StoredObject};
 
 use crate::cli::KeysArgs;
 use crate::commands::bucket::note_empty;
+use crate::commands::watch;
 use crate::failure::{Ended, Exit};
 use crate::key_format::show;
 use crate::output;
@@ -17,25 +19,49 @@ use crate::output;
 /// A longer wait for a limit is reported instead.
 const MAX_WAIT: Duration = Duration::from_mins(1);
 
+enum Listing {
+    Keys(KeyStream),
+    Objects(ObjectStream),
+}
+
 pub(super) async fn run(args: KeysArgs) -> Ended {
+    let prefix =
+        args.prefix.or(args.prefix_flag).map(|text| args.key_format.read(&text)).transpose()?;
     // Only a listing of everything says that a bucket is empty.
-    let is_whole = args.limit != Some(0) && args.after.is_none() && args.include.is_none();
+    let is_whole = args.limit != Some(0)
+        && args.after.is_none()
+        && args.include.is_none()
+        && prefix.as_ref().is_none_or(Bytes::is_empty);
     let query = KeysQuery { limit: args.limit, after: args.after, include: args.include };
     let mut keys = args.connection.client().await?.keys(args.bucket.as_bytes(), query);
+    if let Some(prefix) = prefix {
+        keys = keys.with_prefix(prefix);
+    }
+    let mut keys =
+        if args.values { Listing::Objects(keys.with_values()) } else { Listing::Keys(keys) };
     let (mut listed, mut encoded) = (0_u64, 0_u64);
-    while let Some(entry) = next(&mut keys).await? {
+    while let Some((entry, object)) = next(&mut keys).await? {
         listed += 1;
         if args.connection.json {
-            output::json(&json!({
-                "key": show(&entry.key),
-                "key_base64": STANDARD.encode(&entry.key),
-                "state": entry.state,
-                "cursor": entry.cursor,
-            }))?;
+            let mut line = json!({
+            "key": show(&entry.key),
+            "key_base64": STANDARD.encode(&entry.key),
+            "state": entry.state,
+            "cursor": entry.cursor,
+            });
+            if let Some(object) = object {
+                line["values"] =
+                    object.values.iter().map(|value| STANDARD.encode(&value.value)).collect();
+                line["context"] = json!(object.context);
+            }
+            output::json(&line)?;
         } else {
             let shown = show(&entry.key);
             encoded += u64::from(shown.as_bytes() != entry.key);
-            output::line(&shown)?;
+            output::line(&object.map_or_else(
+                || shown.clone(),
+                |object| format!("{shown}\t{}", watch::values(&object)),
+            ))?;
         }
     }
     if listed == 0 && is_whole {
@@ -51,9 +77,15 @@ pub(super) async fn run(args: KeysArgs) -> Ended {
 }
 
 /// The next key. Each page is a request, so a long listing waits for a limit of requests a second.
-async fn next(keys: &mut KeyStream) -> Result<Option<KeyEntry>, ClientError> {
+async fn next(keys: &mut Listing) -> Result<Option<(KeyEntry, Option<StoredObject>)>, ClientError> {
     loop {
-        match keys.next().await {
+        let next = match keys {
+            Listing::Keys(keys) => keys.next().await.map(|next| next.map(|entry| (entry, None))),
+            Listing::Objects(objects) => {
+                objects.next().await.map(|next| next.map(|(entry, object)| (entry, Some(object))))
+            }
+        };
+        match next {
             Err(ClientError::Problem(problem))
                 if problem.slug == "too-fast"
                     && let Some(wait) = problem.retry_after.filter(|wait| *wait <= MAX_WAIT) =>

@@ -1,17 +1,23 @@
 //! `stator restore`: stores the objects of a backup, in an empty cluster or in one that is used.
 
+use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::time::Instant;
 
-use stator_backup::Target;
-use stator_backup::restore::{Part, Restore, Totals, buckets_of, check_buckets, objects, prepare};
-use stator_client::BackupSettings;
+use bytes::Bytes;
+use stator_backup::restore::{
+    Action, Contained, Part, Restore, Totals, buckets_of, check_buckets, delete_newer, objects,
+    prepare,
+};
+use stator_backup::{Backup, Target};
 use stator_client::human::counted;
+use stator_client::{BackupSettings, ObjectName};
 
 use crate::cli::RestoreArgs;
 use crate::commands::backup::access;
 use crate::commands::files::{self, Bar};
 use crate::failure::{Ended, Exit, Failure};
+use crate::key_format::show;
 use crate::output;
 use crate::signals::StopSignals;
 
@@ -24,28 +30,48 @@ pub(super) async fn run(args: RestoreArgs) -> Ended {
     let time = backup.began();
     let parts: Vec<Part> = args.only.iter().map(|text| Part::of(text)).collect();
     check_buckets(&backup, &parts)?;
+    let into = args.into.as_ref().map(|name| Bytes::copy_from_slice(name.as_bytes()));
+    check_options(&backup, &parts, into.as_ref(), args.delete)?;
     let client = args.connection.administrator().await?;
     client.ready().await?;
-    prepare(&client, &backup, &parts).await?;
     let client = args.connection.with_failover(client).await?;
     let restore = Arc::new(Restore {
         client: client.clone(),
         ring: args.connection.ring_client().await?,
-        replaces: args.replace,
+        replaces: args.replace || args.delete,
+        into,
+        dry_run: args.dry_run.then_some(if args.connection.json {
+            print_json
+        } else {
+            print_action
+        }),
     });
+    prepare(&restore, &backup, &parts).await?;
     let stop = StopSignals::listen()?.first();
-    let mut totals = Totals::default();
+    let mut totals =
+        Totals { contained: args.delete.then(Contained::default), ..Totals::default() };
     let mut failures = Vec::new();
     let from = (&target, &backup);
     let bar = |total| Bar::new(Some(total));
+    let work = async {
+        objects(from, &parts, (&restore, args.jobs.get()), &mut totals, &mut failures, bar).await?;
+        // A key in a damaged file would look like a new one, and so would all keys of a misspelt prefix.
+        if args.delete && (totals.damaged > 0 || !parts.iter().all(Part::is_found)) {
+            anstream::eprintln!(
+                "warning: no key was deleted, since not all of the backup was found"
+            );
+            return Ok(());
+        }
+        delete_newer(&backup, &parts, (&restore, args.jobs.get()), &mut totals).await
+    };
     tokio::select! {
-        done = objects(from, &parts, (&restore, args.jobs.get()), &mut totals, &mut failures, bar) => done?,
+        done = work => done?,
         Ok(signal) = stop => {
             return Err(Failure::new(format!("{signal}: the restore is not complete")).try_next(AGAIN));
         }
     }
     // From then on, this client may have no rights any more.
-    let restores_users = parts.is_empty() && !backup.users.is_empty();
+    let restores_users = !args.dry_run && parts.is_empty() && !backup.users.is_empty();
     if restores_users {
         let settings = BackupSettings { users: Some(backup.users.clone()), versions_above: None };
         client.set_backup_settings(&settings).await?;
@@ -69,6 +95,54 @@ pub(super) async fn run(args: RestoreArgs) -> Ended {
     ended
 }
 
+fn check_options(
+    backup: &Backup,
+    parts: &[Part],
+    into: Option<&Bytes>,
+    deletes: bool,
+) -> Result<(), Failure> {
+    if let (true, Some(gap)) = (deletes, backup.gaps.first()) {
+        return Err(Failure::usage(format!(
+            "--delete needs a complete backup, but in that of {}, {gap}",
+            backup.began()
+        ))
+        .try_next("choose another one with --at, or use --replace"));
+    }
+    let (Some(into), Some(source)) = (into, parts.first().map(Part::bucket)) else { return Ok(()) };
+    if parts.iter().any(|part| part.bucket() != source) {
+        return Err(Failure::usage("--into takes the objects of one bucket")
+            .try_next("restore each bucket by itself"));
+    }
+    if into.starts_with(b"strong.") != source.starts_with(b"strong.") {
+        return Err(Failure::usage(format!(
+            "only one of {} and {} is a strong bucket",
+            show(source),
+            show(into)
+        ))
+        .try_next("restore into a bucket of the same kind, then use `stator bucket copy`"));
+    }
+    Ok(())
+}
+
+const fn verb(action: Action) -> &'static str {
+    match action {
+        Action::Create => "create",
+        Action::Replace => "replace",
+        Action::Delete => "delete",
+    }
+}
+
+// If stdout is gone, the totals report that.
+fn print_action(action: Action, name: ObjectName<'_>) {
+    let _ = output::line(&format!("{:8}{}/{}", verb(action), show(name.bucket), show(name.key)));
+}
+
+fn print_json(action: Action, name: ObjectName<'_>) {
+    let _ = output::json(
+        &serde_json::json!({ "action": verb(action), "bucket": show(name.bucket), "key": show(name.key) }),
+    );
+}
+
 fn report(totals: &Totals, failures: &[(String, String)], time: &str, args: &RestoreArgs) -> Ended {
     files::report_failures(failures);
     if args.connection.json {
@@ -76,14 +150,26 @@ fn report(totals: &Totals, failures: &[(String, String)], time: &str, args: &Res
     } else {
         let Totals { objects, bytes, kept, expired, seconds, .. } = *totals;
         let (objects, size) = (counted(objects, "object"), output::size(bytes));
+        let would_be = if args.dry_run { "would be " } else { "" };
+        let end = if args.dry_run {
+            "; nothing was changed".to_owned()
+        } else {
+            format!(" in {seconds:.1} s")
+        };
         output::line(&format!(
-            "{objects}, {size} restored from the backup of {time} in {seconds:.1} s"
+            "{objects}, {size} {would_be}restored from the backup of {time}{end}"
         ))?;
+        if args.delete {
+            output::line(&format!(
+                "{} {would_be}deleted: created since the backup",
+                counted(totals.deleted, "key")
+            ))?;
+        }
         if kept > 0 {
             let kept = counted(kept, "object");
             output::line(&format!(
                 "{kept} kept: {}",
-                if args.replace {
+                if args.replace || args.delete {
                     "they are as in the backup"
                 } else {
                     "they exist, and may be newer (--replace takes them back)"

@@ -7,10 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
+use serde_json::value::RawValue;
 use stator_backup::line::{self, WrittenLine};
 use stator_client::human::name_list;
+use stator_client::types::json;
 use stator_client::{
-    ChangeEvent, ChangesQuery, ClientError, ObjectName, Since, StoredObject, StoredValue,
+    ChangeEvent, ChangeStream, ChangesQuery, ClientError, MemberEvent, MemberStream, ObjectName,
+    Since, StoredObject,
 };
 
 use crate::cli::WatchArgs;
@@ -27,7 +30,34 @@ const LONGEST_SHOWN: usize = 200;
 enum Line<'a> {
     Put(WrittenLine<'a>),
     Delete(WrittenLine<'a>),
-    Position { position: &'a str, caught_up: bool },
+    Position {
+        position: &'a str,
+        caught_up: bool,
+    },
+    /// All members of this collection follow.
+    Collection {
+        key: String,
+        r#type: &'static str,
+    },
+    Members {
+        key: String,
+        members: Box<RawValue>,
+        removed: Vec<String>,
+    },
+}
+
+enum Feed {
+    Objects(ChangeStream),
+    Members(MemberStream),
+}
+
+impl Feed {
+    async fn next(&mut self) -> Result<Option<MemberEvent>, ClientError> {
+        match self {
+            Self::Objects(changes) => Ok(changes.next().await?.map(MemberEvent::Change)),
+            Self::Members(changes) => changes.next().await,
+        }
+    }
 }
 
 pub(super) async fn run(args: WatchArgs) -> Ended {
@@ -47,7 +77,9 @@ pub(super) async fn run(args: WatchArgs) -> Ended {
             "note: the slash counts as a part of the bucket's name; for a prefix, run `stator watch {name} {rest}`"
         );
     }
-    let mut changes = args.connection.client().await?.changes(bucket, query);
+    let changes = args.connection.client().await?.changes(bucket, query);
+    let mut changes =
+        if args.members { Feed::Members(changes.by_member()) } else { Feed::Objects(changes) };
     let (mut has_begun, mut notices) = (false, Notices::default());
     loop {
         let event = match changes.next().await {
@@ -64,7 +96,7 @@ pub(super) async fn run(args: WatchArgs) -> Ended {
         };
         has_begun = true;
         if args.connection.json { print_json(bucket, &event) } else { print(&event) }?;
-        if let ChangeEvent::Position { position, unreachable, .. } = event {
+        if let MemberEvent::Change(ChangeEvent::Position { position, unreachable, .. }) = event {
             notices.continues_without(unreachable);
             if let Some(file) = file {
                 save(file, &position).map_err(|error| file_failure("write", file, &error))?;
@@ -103,40 +135,75 @@ impl Notices {
     }
 }
 
-fn print(event: &ChangeEvent) -> Result<(), Failure> {
-    let shown = |StoredValue { value, .. }: &StoredValue| match std::str::from_utf8(value) {
+/// A value on one line.
+fn shown(value: &[u8]) -> String {
+    match std::str::from_utf8(value) {
         Ok(text) if text.len() <= LONGEST_SHOWN && !text.trim_end().contains(char::is_control) => {
             text.trim_end().to_owned()
         }
         _ => format!("({})", output::size(value.len() as u64)),
-    };
-    match event {
-        ChangeEvent::Put { key, object } => {
-            let values: Vec<String> = object.values.iter().map(shown).collect();
-            let count = if values.len() > 1 {
-                format!("({} siblings) ", values.len())
-            } else {
-                String::new()
-            };
-            output::line(&format!("put     {}  {count}{}", show(key), values.join(" | ")))
-        }
-        ChangeEvent::Delete { key } => output::line(&format!("delete  {}", show(key))),
-        ChangeEvent::Position { .. } => Ok(()),
     }
 }
 
-fn print_json(bucket: &[u8], event: &ChangeEvent) -> Result<(), Failure> {
+/// All values of an object on one line.
+pub(super) fn values(object: &StoredObject) -> String {
+    let values: Vec<String> = object.values.iter().map(|value| shown(&value.value)).collect();
+    let count =
+        if values.len() > 1 { format!("({} siblings) ", values.len()) } else { String::new() };
+    format!("{count}{}", values.join(" | "))
+}
+
+fn print(event: &MemberEvent) -> Result<(), Failure> {
+    match event {
+        MemberEvent::Change(ChangeEvent::Put { key, object }) => {
+            output::line(&format!("put     {}  {}", show(key), values(object)))
+        }
+        MemberEvent::Change(ChangeEvent::Delete { key }) => {
+            output::line(&format!("delete  {}", show(key)))
+        }
+        MemberEvent::Collection { key, kind, .. } => output::line(&format!(
+            "put     {}  (a {}, whose members follow)",
+            show(key),
+            kind.name()
+        )),
+        MemberEvent::Members { key, members, removed } => {
+            if !members.is_empty() {
+                output::line(&format!(
+                    "insert  {}  {}",
+                    show(key),
+                    shown(json::write(members).as_bytes())
+                ))?;
+            }
+            removed.iter().try_for_each(|name| {
+                output::line(&format!("remove  {}  {}", show(key), shown(name)))
+            })
+        }
+        _ => Ok(()),
+    }
+}
+
+fn print_json(bucket: &[u8], event: &MemberEvent) -> Result<(), Failure> {
     let nothing = StoredObject::default();
     output::json(&match event {
-        ChangeEvent::Put { key, object } => {
+        MemberEvent::Change(ChangeEvent::Put { key, object }) => {
             Line::Put(line::document(ObjectName { bucket, key }, object, false))
         }
-        ChangeEvent::Delete { key } => {
+        MemberEvent::Change(ChangeEvent::Delete { key }) => {
             Line::Delete(line::document(ObjectName { bucket, key }, &nothing, false))
         }
-        ChangeEvent::Position { position, caught_up, .. } => {
+        MemberEvent::Change(ChangeEvent::Position { position, caught_up, .. }) => {
             Line::Position { position, caught_up: *caught_up }
         }
+        MemberEvent::Collection { key, kind, .. } => {
+            Line::Collection { key: show(key), r#type: kind.name() }
+        }
+        MemberEvent::Members { key, members, removed } => Line::Members {
+            key: show(key),
+            members: RawValue::from_string(json::write(members))
+                .map_err(|error| Failure::new(error.to_string()))?,
+            removed: removed.iter().map(|name| json::text(name)).collect(),
+        },
+        _ => return Ok(()),
     })
 }
 

@@ -57,10 +57,18 @@ impl FromStr for Time {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let time = humantime::parse_rfc3339_weak(text).map_err(
-            |_| "write a time that `stator backup list` shows, such as 2026-12-23T08:05:49Z",
-        )?;
-        Ok(Self::of(time))
+        // A time without a zone is in UTC, as all that Stator prints.
+        let in_utc = |rest: &str| humantime::parse_rfc3339_weak(&format!("{text}{rest}")).ok();
+        let ago = || {
+            SystemTime::now()
+                .checked_sub(humantime::parse_duration(text.strip_suffix("ago")?).ok()?)
+        };
+        let time = crate::line::time(text)
+            .or_else(|| ["", ":00", " 00:00:00"].into_iter().find_map(in_utc))
+            .or_else(ago);
+        time.map(Self::of).ok_or(
+            "write a time such as 2026-12-23T08:05:49Z, '2026-12-23 09:05:00+01:00' or '2h ago'",
+        )
     }
 }
 
@@ -142,6 +150,18 @@ pub struct Backup {
     /// The ids of the cluster's members.
     #[prost(fixed64, repeated, tag = "9")]
     pub(crate) members: Vec<u64>,
+    /// The buckets that were ever dropped. Packs may have rows of their other generations, which don't count.
+    #[prost(message, repeated, tag = "10")]
+    pub(crate) drops: Vec<Drops>,
+}
+
+/// How often a bucket was dropped.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Drops {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) bucket: Bytes,
+    #[prost(uint64, tag = "2")]
+    pub(crate) count: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -5,9 +5,11 @@
 //! text, json, csv          decode a file and split it into records
 //! lines, records           turn those into objects: lines of an export, or plain records with a key field
 //! rdb, aof, redis, keys    read the files and servers of Redis
+//! copy                     keeps one bucket equal to another
 //! ```
 
 mod aof;
+pub mod copy;
 mod csv;
 pub mod folder;
 mod intake;

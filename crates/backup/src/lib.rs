@@ -6,7 +6,8 @@
 //! publish                        lists a backup, safely beside other backups and prunes
 //! format, target, seal           their files, and how they are kept
 //! store, folder, s3              where they are kept
-//! export, import                 folders and JSON Lines; import also reads Redis
+//! export, import                 folders and JSON Lines; import also reads Redis, and copies buckets
+//! collection                     a large set or map, in parts
 //! line, manifest, properties     the formats of exports
 //! rdb                            reads the files of Redis
 //! ```
@@ -27,6 +28,7 @@
 
 mod background;
 mod cluster;
+mod collection;
 pub mod export;
 mod files;
 mod folder;

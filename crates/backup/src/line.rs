@@ -16,7 +16,7 @@ use serde_json::value::RawValue;
 use stator_client::{Expiry, ObjectName, StoredObject, StoredValue, human};
 
 pub(crate) use self::members::{members, quoted, scalar_text};
-pub(crate) use self::reading::read;
+pub(crate) use self::reading::{read, time};
 use crate::files::UNTYPED;
 use stator_tool::keys::show;
 

@@ -16,9 +16,9 @@ use crate::manifest::PROPERTIES;
 /// No bucket has this name, so a node describes it with the defaults.
 const UNUSED: &[u8] = b".stator-export";
 /// What depends on each other: it is kept as a whole or not at all.
-const QUORUMS: [&str; 7] = ["n", "r", "w", "dw", "pr", "pw", "node_confirms"];
+pub(crate) const QUORUMS: [&str; 7] = ["n", "r", "w", "dw", "pr", "pw", "node_confirms"];
 /// What a node reports of a bucket besides its properties.
-const REPORTED: [&str; 2] = [NAME, "made"];
+const REPORTED: [&str; 3] = [NAME, "made", "drops"];
 const NAME: &str = "bucket";
 
 /// The properties of a bucket that nobody has configured. None for a user with rights on some buckets only: all
@@ -61,7 +61,7 @@ pub fn settings(bucket: &BucketDocument, defaults: &BucketDocument) -> String {
     settings.collect::<Vec<_>>().join(" ")
 }
 
-fn chosen(bucket: &BucketDocument, defaults: &BucketDocument) -> BucketSettings {
+pub(crate) fn chosen(bucket: &BucketDocument, defaults: &BucketDocument) -> BucketSettings {
     let differs = |name: &str| bucket.get(name) != defaults.get(name);
     let has_quorums = QUORUMS.into_iter().any(differs);
     let is_chosen = |name: &str| {

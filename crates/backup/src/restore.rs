@@ -3,6 +3,7 @@
 //! Everything is written anew, so what was deleted before the backup stays deleted, and what was written since is newer.
 //! Strong keys get versions above the backup's highest, with a margin for versions issued after the backup.
 
+mod newer;
 mod object;
 mod store;
 
@@ -18,6 +19,7 @@ use serde::Serialize;
 use serde_json::Value;
 use stator_client::human::counted;
 use stator_client::{BackupSettings, BucketSettings, Client, ClientError, Detail};
+use stator_core::object::ObjectKey;
 use stator_tool::failure::Failure;
 use stator_tool::keys::{from_percent, show};
 use stator_tool::survey::ask_all;
@@ -30,7 +32,8 @@ use crate::target::{ReadError, Target};
 use crate::verify::PackIndex;
 use crate::{files, properties};
 
-pub use self::store::Restore;
+pub use self::newer::{Contained, delete_newer};
+pub use self::store::{Action, Restore};
 
 /// How many versions a strong key may have got since the backup. This is also how far a node that has lost its store goes
 /// (rule 21).
@@ -44,6 +47,8 @@ pub struct Totals {
     /// Objects that were written since, and stay as they are.
     pub kept: u64,
     pub expired: u64,
+    /// Keys that the backup lacks, and that were deleted for that.
+    pub deleted: u64,
     /// Objects with several values, in buckets that keep one: the newest was stored.
     pub newest_only: u64,
     pub failed: u64,
@@ -53,6 +58,9 @@ pub struct Totals {
     #[serde(skip)]
     pub unreadable: Option<Failure>,
     pub seconds: f64,
+    /// The keys that have a value in the backup, if others are to be deleted.
+    #[serde(skip)]
+    pub contained: Option<Contained>,
 }
 
 /// A bucket, or the keys of a bucket that begin with a prefix.
@@ -83,8 +91,13 @@ impl Part {
         self.is_found.load(Ordering::Relaxed)
     }
 
-    fn has(&self, stored: &Stored) -> bool {
-        let has_it = stored.bucket == self.bucket && stored.key.starts_with(&self.prefix);
+    pub const fn bucket(&self) -> &Bytes {
+        &self.bucket
+    }
+
+    fn has(&self, name: &ObjectKey) -> bool {
+        let has_it = *name.bucket().as_bytes() == self.bucket
+            && name.key().as_bytes().starts_with(&self.prefix);
         self.is_found.fetch_or(has_it, Ordering::Relaxed);
         has_it
     }
@@ -97,13 +110,17 @@ impl fmt::Display for Part {
     }
 }
 
-/// Refuses `carts eu/` before all of `carts` is restored: the second name was probably meant as a prefix.
-pub fn check_buckets(backup: &Backup, parts: &[Part]) -> Result<(), Failure> {
+fn bucket_names(backup: &Backup) -> Vec<Bytes> {
     let name = |text: &String| {
         let bucket: BucketSettings = serde_json::from_str(text).ok()?;
         from_percent(bucket.get("bucket")?.as_str()?.as_ref()).ok()
     };
-    let known: Vec<Bytes> = backup.buckets.iter().filter_map(name).collect();
+    backup.buckets.iter().filter_map(name).collect()
+}
+
+/// Refuses `carts eu/` before all of `carts` is restored: the second name was probably meant as a prefix.
+pub fn check_buckets(backup: &Backup, parts: &[Part]) -> Result<(), Failure> {
+    let known = bucket_names(backup);
     let Some(part) = parts.iter().skip(1).find(|part| !known.contains(&part.bucket)) else {
         return Ok(());
     };
@@ -127,7 +144,8 @@ pub fn buckets_of(backup: &Backup) -> String {
 }
 
 /// Creates buckets with their properties, and raises the versions of strong keys.
-pub async fn prepare(client: &Client, backup: &Backup, parts: &[Part]) -> Result<(), Failure> {
+pub async fn prepare(restore: &Restore, backup: &Backup, parts: &[Part]) -> Result<(), Failure> {
+    let client = &restore.client;
     let mut has_strong = false;
     for text in backup.buckets.iter().filter(|text| !text.is_empty()) {
         let mut chosen: BucketSettings = serde_json::from_str(text)
@@ -141,6 +159,10 @@ pub async fn prepare(client: &Client, backup: &Backup, parts: &[Part]) -> Result
         for part in parts.iter().filter(|part| part.bucket == name && part.prefix.is_empty()) {
             part.is_found.store(true, Ordering::Relaxed);
         }
+        if restore.dry_run.is_some() {
+            continue;
+        }
+        let name = restore.target(&name).clone();
         has_strong |= name.starts_with(b"strong.");
         properties::drop_inapplicable(&name, &mut chosen);
         let found = files::retried(|| client.bucket(&name)).await?;
@@ -179,6 +201,8 @@ pub async fn objects<P: Progress>(
     progress: impl FnOnce(u64) -> P,
 ) -> Result<(), Failure> {
     let packs = PackIndex::all(backup)?;
+    let drops: BTreeMap<&Bytes, u64> =
+        backup.drops.iter().map(|drops| (&drops.bucket, drops.count)).collect();
     let progress = progress(packs.iter().map(PackIndex::objects).sum());
     for pack in packs {
         let rows = match pack.read(target).await {
@@ -204,32 +228,50 @@ pub async fn objects<P: Progress>(
         let (mut members, mut heads) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
         for stored in rows {
             match stored.name() {
+                Ok(name)
+                    if name.generation().0
+                        != drops.get(name.bucket().as_bytes()).copied().unwrap_or(0) => {}
                 Ok(name) if name.is_member() => {
-                    let head = (name.bucket().as_bytes().clone(), name.key().as_bytes().clone());
-                    members.entry(head).or_default().push((name, stored.state));
+                    members.entry(name.head()).or_default().push((name, stored.state));
                 }
-                _ => heads.push(stored),
+                Ok(name) => heads.push((name, stored.state)),
+                Err(error) => {
+                    totals.failed += 1;
+                    failures.push((
+                        format!("{}/{}", show(&stored.bucket), show(&stored.key)),
+                        error.to_string(),
+                    ));
+                }
             }
         }
-        heads.retain(|stored| parts.is_empty() || parts.iter().any(|part| part.has(stored)));
+        heads.retain(|(name, _)| parts.is_empty() || parts.iter().any(|part| part.has(name)));
         let (mut heads, mut stop) = (heads.into_iter(), None);
         // Each object stays here until its task has ended, so none goes uncounted.
         let (mut tasks, mut in_flight) = (JoinSet::new(), BTreeMap::new());
         loop {
             while stop.is_none()
                 && tasks.len() < jobs
-                && let Some(stored) = heads.next()
+                && let Some((name, state)) = heads.next()
             {
-                let key = (stored.bucket.clone(), stored.key.clone());
-                let (restore, members) = (Arc::clone(restore), members.remove(&key));
+                let (bucket, key) = (
+                    restore.target(name.bucket().as_bytes()).clone(),
+                    name.key().as_bytes().clone(),
+                );
+                let stored = Stored { bucket: bucket.clone(), key: key.clone(), state };
+                let (restore, members) = (Arc::clone(restore), members.remove(&name));
                 let store = async move { restore.store(stored, members.unwrap_or_default()).await };
-                in_flight.insert(tasks.spawn(store).id(), key);
+                in_flight.insert(tasks.spawn(store).id(), (bucket, key));
             }
             let Some(joined) = tasks.join_next_with_id().await else { break };
             let (task, restored) =
                 joined.unwrap_or_else(|error| (error.id(), Err(error.to_string().into())));
             let (bucket, key) = in_flight.remove(&task).unwrap_or_default();
             progress.advance(1);
+            if let Some(contained) = &mut totals.contained
+                && !matches!(restored, Ok(Restored::Expired | Restored::Deleted))
+            {
+                contained.insert(&bucket, &key);
+            }
             match restored {
                 Ok(Restored::Stored { bytes, newest_only }) => {
                     totals.objects += 1;

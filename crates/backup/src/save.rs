@@ -179,7 +179,8 @@ async fn copy_cluster(
             settings.weak.join(", ")
         ));
     }
-    (backup.buckets, backup.users) = (settings.buckets, settings.users);
+    (backup.buckets, backup.users, backup.drops) =
+        (settings.buckets, settings.users, settings.drops);
     backup.added_bytes = *copied;
     backup.without_unused_packs(contents);
     backup.set_contents(contents);

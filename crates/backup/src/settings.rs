@@ -5,6 +5,7 @@ use stator_client::Client;
 use stator_client::human::name_list;
 use stator_tool::failure::Failure;
 
+use crate::format::Drops;
 use crate::properties;
 
 /// What a cluster has beside objects.
@@ -15,6 +16,7 @@ pub(crate) struct Settings {
     /// Buckets whose writes may be on a single node.
     pub(crate) weak: Vec<String>,
     pub(crate) users: String,
+    pub(crate) drops: Vec<Drops>,
     /// What could not be learned, in words.
     pub(crate) gaps: Vec<String>,
 }
@@ -23,7 +25,13 @@ pub(crate) async fn read(client: &Client) -> Result<Settings, Failure> {
     let list = client.buckets().await?;
     let defaults = properties::defaults(client).await?;
     let users = client.backup_settings().await?.users.unwrap_or_default();
-    let mut settings = Settings { users, ..Settings::default() };
+    let drops = client
+        .bucket_drops()
+        .await?
+        .into_iter()
+        .map(|(bucket, count)| Drops { bucket, count })
+        .collect();
+    let mut settings = Settings { users, drops, ..Settings::default() };
     for bucket in &list.buckets {
         let is_one =
             |name: &str| bucket.get(name).is_some_and(|value| *value == 1 || *value == "one");

@@ -272,14 +272,21 @@ impl Target {
         Ok(self.read_backup(time).await?)
     }
 
-    /// The backup that a user has named, or else the latest.
+    /// The last backup that began at or before a time; without a time, the latest.
     pub async fn backup(&self, time: Option<Time>) -> Result<Backup, Failure> {
         let times = self.backups().await?;
-        let found = match time.or(times.last().copied()).filter(|time| times.contains(time)) {
-            Some(time) => self.find(time).await?,
+        let found = match times.iter().rfind(|began| time.is_none_or(|time| **began <= time)) {
+            Some(&time) => self.find(time).await?,
             None => None,
         };
-        found.ok_or_else(|| self.no_backup(time))
+        found.ok_or_else(|| match (time, times.first()) {
+            (Some(time), Some(first)) if time < *first => Failure::usage(format!(
+                "there is no backup of {time} or earlier in {}: the first is of {first}",
+                self.place
+            ))
+            .try_next(format!("see all with `stator backup list {}`", self.place)),
+            _ => self.no_backup(time),
+        })
     }
 
     /// The error for a target without a backup of this time, or without any.

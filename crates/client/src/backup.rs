@@ -1,5 +1,6 @@
 //! What `stator backup` and `stator restore` ask of a node.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use bytes::Bytes;
@@ -10,6 +11,7 @@ use stator_core::protocol::copy::{Copied, CopyAsk, CopyRequest};
 use stator_wire::proto;
 
 use crate::error::ClientError;
+use crate::lines::key_bytes;
 use crate::transport::{Call, Client};
 
 /// What a cluster has beside objects and buckets.
@@ -28,6 +30,17 @@ impl Client {
     /// What a backup has beside objects and buckets.
     pub async fn backup_settings(&self) -> Result<BackupSettings, ClientError> {
         self.document(Call::get("/v1/backup".to_owned())).await
+    }
+
+    /// How often each bucket was dropped, if ever. Nodes may still have objects of its earlier generations.
+    pub async fn bucket_drops(&self) -> Result<BTreeMap<Bytes, u64>, ClientError> {
+        #[derive(Deserialize)]
+        struct Document {
+            #[serde(default)]
+            drops: BTreeMap<String, u64>,
+        }
+        let Document { drops } = self.document(Call::get("/v1/backup".to_owned())).await?;
+        Ok(drops.into_iter().map(|(bucket, drops)| (key_bytes(&bucket), drops)).collect())
     }
 
     /// Prepares a cluster for what is restored.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::error::ClientError;
-use crate::path::bucket_path;
+use crate::path::{Query, bucket_path};
 use crate::transport::{Call, Client};
 
 /// How long a list of all buckets may take.
@@ -43,6 +43,18 @@ impl Client {
     /// The properties of a bucket.
     pub async fn bucket(&self, bucket: &[u8]) -> Result<BucketDocument, ClientError> {
         self.document(Call::get(bucket_path(bucket))).await
+    }
+
+    /// Deletes a bucket with all its objects and its properties, for good. Its name can be used again.
+    pub async fn drop_bucket(&self, bucket: &[u8]) -> Result<(), ClientError> {
+        let path = Query::default().with_bytes("confirm", Some(bucket)).after(&bucket_path(bucket));
+        self.accepted(self.administration(Method::DELETE, path, &Value::Null)?).await.map(drop)
+    }
+
+    /// Makes one of the Redis databases 0 to 15 strong. It must be empty, and all members must be up.
+    pub async fn make_strong(&self, database: u8) -> Result<(), ClientError> {
+        let path = format!("/v1/cluster/make-strong?database={database}");
+        self.accepted(self.administration(Method::POST, path, &Value::Null)?).await.map(drop)
     }
 
     /// Creates a bucket or changes its properties. Returns the resulting properties if the server

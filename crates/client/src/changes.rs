@@ -1,7 +1,10 @@
 //! Follows the changes of a bucket, and continues on another node if one fails.
 
+use std::fmt::Display;
 use std::time::Duration;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::Stream;
 use serde::Deserialize;
@@ -9,17 +12,15 @@ use stator_core::feed::HEARTBEAT;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::ClientError;
-use crate::lines::{Lines, key_bytes, last_problem};
-use crate::object::Context;
+use crate::lines::{Lines, MAX_OBJECT_LINE_BYTES, key_bytes, last_problem};
 use crate::outcome::Effect;
 use crate::path::encode;
 use crate::ring::RingClient;
 use crate::route::Route;
-use crate::transport::Client;
-use crate::whole::{StoredObject, Version};
+use crate::transport::{Call, Client};
+use crate::types::{Document, Kind, json};
+use crate::whole::{Current, StoredObject};
 
-/// More than the largest object takes in base64.
-const LONGEST_LINE: usize = 128 << 20;
 /// A node that sends nothing for this long is considered down.
 const SILENCE: Duration = HEARTBEAT.saturating_add(Duration::from_secs(5));
 /// How long nodes are tried in turn before the caller gets the error.
@@ -76,14 +77,44 @@ pub enum ChangeEvent {
     },
 }
 
+/// One event of a [`MemberStream`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum MemberEvent {
+    /// An event as in a [`ChangeStream`].
+    Change(ChangeEvent),
+    /// A key is now a collection, of which all members follow. Forget those that it had.
+    Collection {
+        /// Its bytes.
+        key: Bytes,
+        /// Its type.
+        kind: Kind,
+        /// Its metadata, with an empty value.
+        object: StoredObject,
+    },
+    /// Some members of a collection.
+    Members {
+        /// Its bytes.
+        key: Bytes,
+        /// Members that exist, with their values.
+        members: Document,
+        /// Members that don't. Without its last member, the collection doesn't exist either.
+        removed: Vec<Bytes>,
+    },
+}
+
 #[derive(Deserialize)]
 #[serde(tag = "event", rename_all = "lowercase")]
 enum Line {
     Put {
         key: String,
-        values: Vec<Version>,
-        context: Option<Context>,
-        etag: Option<String>,
+        #[serde(flatten)]
+        current: Current,
+    },
+    Members {
+        key: String,
+        value: String,
+        removed: Vec<String>,
     },
     Delete {
         key: String,
@@ -131,6 +162,22 @@ pub struct ChangeStream {
     has_ended: bool,
     /// When the first failure came that no progress has followed.
     failing_since: Option<Instant>,
+    by_member: bool,
+    /// A collection that was too large for one event, with the members that have come so far.
+    collected: Option<(Bytes, StoredObject, Document)>,
+    /// The event that has shown that they are complete.
+    held_back: Option<MemberEvent>,
+}
+
+/// The changes of a bucket, with the changed members of a set or a map in place of all of it.
+#[derive(Debug)]
+pub struct MemberStream(ChangeStream);
+
+impl MemberStream {
+    /// As [`ChangeStream::next`].
+    pub async fn next(&mut self) -> Result<Option<MemberEvent>, ClientError> {
+        self.0.next_event().await
+    }
 }
 
 impl Client {
@@ -158,20 +205,69 @@ impl ChangeStream {
             learned: None,
             has_ended: false,
             failing_since: None,
+            by_member: false,
+            collected: None,
+            held_back: None,
         }
+    }
+
+    /// Reports the changed members of a set or a map in place of all of it. Not for strong buckets, which store a collection as one value.
+    pub fn by_member(self) -> MemberStream {
+        MemberStream(Self { by_member: true, ..self })
     }
 
     /// The next event; none at the end of a stream that runs [`once`](ChangesQuery::once).
     ///
     /// If a node fails, the stream continues on the other members. After an error that
     /// [is retryable](ClientError::is_retryable), the next call tries them again. A problem with the status 410 says
-    /// that the position is too old: discard what you have read, and begin again.
+    /// that the position is too old, or that the bucket was dropped: discard what you have read, and begin again.
     pub async fn next(&mut self) -> Result<Option<ChangeEvent>, ClientError> {
+        loop {
+            let event = if self.held_back.is_some() {
+                self.held_back.take()
+            } else {
+                self.next_event().await?
+            };
+            match (event, self.collected.take()) {
+                (Some(MemberEvent::Members { members, .. }), mut collected) => {
+                    if let Some((_, _, all)) = &mut collected {
+                        all.extend(members);
+                    }
+                    self.collected = collected;
+                }
+                (event, Some((key, mut object, all))) => {
+                    self.held_back = event;
+                    for value in object
+                        .values
+                        .iter_mut()
+                        .filter(|value| value.content_type.as_deref() == Some(json::MEDIA_TYPE))
+                    {
+                        value.value = json::write(&all).into();
+                    }
+                    return Ok(Some(if all.is_empty() {
+                        ChangeEvent::Delete { key }
+                    } else {
+                        ChangeEvent::Put { key, object }
+                    }));
+                }
+                (Some(MemberEvent::Collection { key, kind, object }), None) => {
+                    self.collected =
+                        kind.container().map(|container| (key, object, Document::empty(container)));
+                }
+                (Some(MemberEvent::Change(event)), None) => return Ok(Some(event)),
+                (None, None) => return Ok(None),
+            }
+        }
+    }
+
+    async fn next_event(&mut self) -> Result<Option<MemberEvent>, ClientError> {
         while !self.has_ended {
             let error = match self.read().await {
                 Ok(event) => return Ok(Some(event)),
                 Err(error) => error,
             };
+            // The next node sends it again.
+            self.collected = None;
             let (node, has_others) = self.route.next();
             self.route.leave(&node);
             let may_pass = self.lines.take().is_some() || has_others;
@@ -195,11 +291,13 @@ impl ChangeStream {
         })
     }
 
-    async fn read(&mut self) -> Result<ChangeEvent, ClientError> {
+    async fn read(&mut self) -> Result<MemberEvent, ClientError> {
         loop {
             let Some(lines) = &mut self.lines else {
-                self.lines =
-                    Some(Lines::open(self.route.next().0, self.path(), LONGEST_LINE).await?);
+                self.lines = Some(
+                    Lines::open(self.route.next().0, Call::get(self.path()), MAX_OBJECT_LINE_BYTES)
+                        .await?,
+                );
                 continue;
             };
             if self.learned.is_none_or(|at| at.elapsed() > LEARN_EVERY) {
@@ -216,11 +314,12 @@ impl ChangeStream {
                     .broken(&std::io::Error::other("the feed has ended"), Effect::Read));
             };
             let Some(event) = event(&lines.client, &line)? else { continue };
-            if let ChangeEvent::Position { position, caught_up, .. } = &event {
+            if let MemberEvent::Change(ChangeEvent::Position { position, caught_up, .. }) = &event {
                 self.query.since = Since::Position(position.clone());
                 self.has_ended = self.query.once && *caught_up;
             }
-            if !matches!(event, ChangeEvent::Position { caught_up: false, .. }) {
+            if !matches!(event, MemberEvent::Change(ChangeEvent::Position { caught_up: false, .. }))
+            {
                 self.failing_since = None;
             }
             return Ok(event);
@@ -236,26 +335,43 @@ impl ChangeStream {
         };
         let (bucket, prefix, since) =
             (encode(&self.bucket), encode(prefix), encode(since.as_bytes()));
-        format!("/v1/changes/{bucket}?prefix={prefix}&since={since}&follow={}", !once)
+        let members = if self.by_member { "&members=true" } else { "" };
+        format!("/v1/changes/{bucket}?prefix={prefix}&since={since}&follow={}{members}", !once)
     }
 }
 
-fn event(node: &Client, line: &[u8]) -> Result<Option<ChangeEvent>, ClientError> {
-    let invalid = |error| {
+fn event(node: &Client, line: &[u8]) -> Result<Option<MemberEvent>, ClientError> {
+    let invalid = |error: &dyn Display| {
         node.not_understood(&format!("a line of the feed is invalid: {error}"), Effect::Read)
     };
-    Ok(match serde_json::from_slice(line).map_err(invalid)? {
-        Line::Put { key, values, context, etag } => {
-            let values =
-                values.into_iter().filter_map(|value| node.stored_value(value).transpose());
-            let object = StoredObject { context, etag, values: values.collect::<Result<_, _>>()? };
-            Some(ChangeEvent::Put { key: key_bytes(&key), object })
+    let change = match serde_json::from_slice(line).map_err(|error| invalid(&error))? {
+        Line::Put { key, current } => {
+            let (key, kind, object) =
+                (key_bytes(&key), current.paged(), node.stored_object(current)?);
+            if let Some(kind) = kind {
+                return Ok(Some(MemberEvent::Collection { key, kind, object }));
+            }
+            ChangeEvent::Put { key, object }
         }
-        Line::Delete { key } => Some(ChangeEvent::Delete { key: key_bytes(&key) }),
+        Line::Members { key, value, removed } => {
+            let value = STANDARD.decode(value).map_err(|error| invalid(&error))?;
+            let members = json::read(&value).map_err(|error| invalid(&error))?;
+            let removed =
+                removed.iter().map(|name| json::bytes(name).map_err(|error| invalid(&error)));
+            return Ok(Some(MemberEvent::Members {
+                key: key_bytes(&key),
+                members,
+                removed: removed.collect::<Result<_, _>>()?,
+            }));
+        }
+        Line::Delete { key } => ChangeEvent::Delete { key: key_bytes(&key) },
         Line::Position { position, caught_up, unreachable } => {
-            Some(ChangeEvent::Position { position, caught_up, unreachable })
+            ChangeEvent::Position { position, caught_up, unreachable }
         }
-        Line::Error { status } => return Err(Box::new(last_problem(status, line)).into()),
-        Line::Unknown => None,
-    })
+        Line::Error { status } => {
+            return Err(Box::new(last_problem(status, line, Effect::Read)).into());
+        }
+        Line::Unknown => return Ok(None),
+    };
+    Ok(Some(MemberEvent::Change(change)))
 }

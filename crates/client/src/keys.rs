@@ -1,6 +1,6 @@
 //! Lists a bucket's keys: NDJSON, read line by line as it arrives, page after page.
 //!
-//! A listing is a scan in token order. It can resume after the cursor of any key, so a long listing
+//! A listing is in token order or in key order. It can resume after the cursor of any key, so a long listing
 //! keeps nothing open for long.
 
 use std::collections::VecDeque;
@@ -9,10 +9,13 @@ use bytes::Bytes;
 use serde::Deserialize;
 
 use crate::error::ClientError;
-use crate::lines::{Lines, key_bytes, last_problem};
+use crate::lines::{Lines, MAX_OBJECT_LINE_BYTES, key_bytes, last_problem};
+use crate::object::ObjectName;
 use crate::outcome::Effect;
 use crate::path::{Query, listing_path};
-use crate::transport::Client;
+use crate::transport::{Call, Client};
+use crate::whole::{Current, StoredObject};
+use http::Method;
 
 /// Keys per page.
 const PAGE: u32 = 1000;
@@ -45,8 +48,21 @@ pub struct KeyEntry {
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Line {
-    Key { key: String, state: String, cursor: String },
-    Problem { status: Option<u16>, detail: String },
+    Key {
+        key: String,
+        state: String,
+        cursor: String,
+        #[serde(flatten)]
+        current: Current,
+    },
+    Progress {
+        deleted: u64,
+        done: bool,
+    },
+    Problem {
+        status: Option<u16>,
+        detail: String,
+    },
 }
 
 /// A stream of keys.
@@ -55,9 +71,23 @@ pub struct KeyStream {
     client: Client,
     bucket: Bytes,
     query: KeysQuery,
+    /// Given for key order.
+    prefix: Option<Bytes>,
+    with_values: bool,
     page: Option<Page>,
-    ready: VecDeque<KeyEntry>,
+    ready: VecDeque<Listed>,
     failed: Option<ClientError>,
+}
+
+/// A stream of keys with their values.
+#[derive(Debug)]
+pub struct ObjectStream(KeyStream);
+
+#[derive(Debug)]
+struct Listed {
+    entry: KeyEntry,
+    /// None for a collection that is too large for a line.
+    object: Option<StoredObject>,
 }
 
 #[derive(Debug)]
@@ -74,40 +104,101 @@ impl Client {
             client: self.clone(),
             bucket: Bytes::copy_from_slice(bucket),
             query,
+            prefix: None,
+            with_values: false,
             page: None,
             ready: VecDeque::new(),
             failed: None,
         }
     }
 
-    fn key_entry(&self, line: &[u8]) -> Result<KeyEntry, ClientError> {
-        let read: Line = serde_json::from_slice(line).map_err(|error| {
-            let detail = format!("a line of the listing is invalid: {error}");
-            self.not_understood(&detail, Effect::Read)
-        })?;
-        match read {
-            Line::Key { key, state, cursor } => {
-                Ok(KeyEntry { key: key_bytes(&key), state, cursor })
-            }
-            Line::Problem { status, detail } => {
-                let mut problem = last_problem(status, line);
-                problem.detail = format!("the listing was cut short: {detail}");
-                Err(Box::new(problem).into())
+    /// Deletes the keys that begin with a prefix, which must not be empty, and returns their number. `progress` gets that
+    /// number so far. After an error, call it again: it continues with the keys that are left.
+    pub async fn delete_prefix(
+        &self,
+        bucket: &[u8],
+        prefix: &[u8],
+        mut progress: impl FnMut(u64),
+    ) -> Result<u64, ClientError> {
+        let path = Query::default().with_bytes("prefix", Some(prefix)).after(&listing_path(bucket));
+        let mut lines =
+            Lines::open(self.clone(), Call::write(Method::DELETE, path, Bytes::new()), LINE_MAX)
+                .await?;
+        while lines.receive().await? {
+            while let Some(line) = lines.take() {
+                match self.line(&line, Effect::Write)? {
+                    Line::Progress { deleted, done: true } => return Ok(deleted),
+                    Line::Progress { deleted, .. } => progress(deleted),
+                    _ => {}
+                }
             }
         }
+        Err(self.not_understood("the deletion has no last line", Effect::Write))
+    }
+
+    fn line(&self, line: &[u8], effect: Effect) -> Result<Line, ClientError> {
+        let what = if effect == Effect::Read { "listing" } else { "deletion" };
+        let read: Line = serde_json::from_slice(line).map_err(|error| {
+            self.not_understood(&format!("a line of the {what} is invalid: {error}"), effect)
+        })?;
+        let Line::Problem { status, detail } = read else { return Ok(read) };
+        let mut problem = last_problem(status, line, effect);
+        problem.detail = format!("the {what} was cut short: {detail}");
+        Err(Box::new(problem).into())
+    }
+
+    fn listed(&self, line: &[u8]) -> Result<Listed, ClientError> {
+        let Line::Key { key, state, cursor, current } = self.line(line, Effect::Read)? else {
+            return Err(self
+                .not_understood("a line of the listing is invalid: it has no key", Effect::Read));
+        };
+        let object = current.paged().is_none().then(|| self.stored_object(current)).transpose()?;
+        Ok(Listed { entry: KeyEntry { key: key_bytes(&key), state, cursor }, object })
+    }
+}
+
+impl ObjectStream {
+    /// As [`KeyStream::next`], with the key's values.
+    pub async fn next(&mut self) -> Result<Option<(KeyEntry, StoredObject)>, ClientError> {
+        let Some(Listed { entry, object }) = self.0.next_listed().await? else { return Ok(None) };
+        let object = match object {
+            Some(object) => object,
+            None => {
+                self.0
+                    .client
+                    .get_stored(ObjectName { bucket: &self.0.bucket, key: &entry.key })
+                    .await?
+            }
+        };
+        Ok(Some((entry, object)))
     }
 }
 
 impl KeyStream {
+    /// Lists only the keys that begin like this, in key order. An empty prefix lists all keys in that order.
+    #[must_use]
+    pub fn with_prefix(self, prefix: impl Into<Bytes>) -> Self {
+        Self { prefix: Some(prefix.into()), ..self }
+    }
+
+    /// Lists the values too.
+    pub fn with_values(self) -> ObjectStream {
+        ObjectStream(Self { with_values: true, ..self })
+    }
+
     /// The next key; none at the end. After an error the next call goes on behind the last key.
     pub async fn next(&mut self) -> Result<Option<KeyEntry>, ClientError> {
+        Ok(self.next_listed().await?.map(|listed| listed.entry))
+    }
+
+    async fn next_listed(&mut self) -> Result<Option<Listed>, ClientError> {
         loop {
-            if let Some(entry) = self.ready.pop_front() {
-                self.query.after = Some(entry.cursor.clone());
+            if let Some(listed) = self.ready.pop_front() {
+                self.query.after = Some(listed.entry.cursor.clone());
                 if let Some(limit) = &mut self.query.limit {
                     *limit -= 1;
                 }
-                return Ok(Some(entry));
+                return Ok(Some(listed));
             }
             if let Some(error) = self.failed.take() {
                 return Err(error);
@@ -142,8 +233,11 @@ impl KeyStream {
             .with("limit", Some(asked.to_string()))
             .with("after", self.query.after.clone())
             .with("include", self.query.include.clone())
+            .with_bytes("prefix", self.prefix.as_deref())
+            .with("values", self.with_values.then(|| "true".to_owned()))
             .after(&listing_path(&self.bucket));
-        let lines = Lines::open(self.client.clone(), path, LINE_MAX).await?;
+        let longest = if self.with_values { MAX_OBJECT_LINE_BYTES } else { LINE_MAX };
+        let lines = Lines::open(self.client.clone(), Call::get(path), longest).await?;
         self.page = Some(Page { lines, asked, seen: 0 });
         Ok(())
     }
@@ -153,7 +247,7 @@ impl KeyStream {
         let Some(page) = &mut self.page else { return Ok(false) };
         let has_more = page.lines.receive().await?;
         while let Some(line) = page.lines.take() {
-            self.ready.push_back(self.client.key_entry(&line)?);
+            self.ready.push_back(self.client.listed(&line)?);
             page.seen += 1;
         }
         Ok(has_more)

@@ -35,6 +35,7 @@ pub mod human;
 mod keys;
 mod lines;
 mod locate;
+mod members;
 mod native;
 mod node;
 mod object;
@@ -59,7 +60,7 @@ pub mod zones;
 
 pub use backup::BackupSettings;
 pub use bucket::{BucketDocument, BucketList, BucketSettings};
-pub use changes::{ChangeEvent, ChangeStream, ChangesQuery, Since};
+pub use changes::{ChangeEvent, ChangeStream, ChangesQuery, MemberEvent, MemberStream, Since};
 pub use cluster::{
     ClusterDocument, Committed, EnduresDocument, Health, HealthState, LossesDocument,
     MemberDocument, PlanChange, PlanDocument, PlanMember, PlanMove, StageRequest,
@@ -70,7 +71,7 @@ pub use endpoint::{Endpoint, InvalidEndpoint};
 pub use environment::{EnvironmentError, password_of_environment};
 pub use error::ClientError;
 pub use history::{HistoryDocument, StepDocument};
-pub use keys::{KeyEntry, KeyStream, KeysQuery};
+pub use keys::{KeyEntry, KeyStream, KeysQuery, ObjectStream};
 pub use locate::{LocateDocument, LocatedNode};
 pub use native::order::Coordinators;
 pub use node::{

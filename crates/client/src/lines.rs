@@ -19,25 +19,32 @@ pub(crate) struct Lines {
     /// How much of what is unread has no end of a line.
     searched: usize,
     longest: usize,
+    effect: Effect,
 }
 
 impl Lines {
-    /// Sends a `GET`. Lines of more than `longest` bytes are invalid.
+    /// Sends a request. Lines of more than `longest` bytes are invalid.
     pub(crate) async fn open(
         client: Client,
-        path: String,
+        call: Call,
         longest: usize,
     ) -> Result<Self, ClientError> {
-        let node = client.current().clone();
-        let (head, body) = client.send(Call::get(path)).await?.into_parts();
+        let (node, effect) = (client.current().clone(), call.effect);
+        let (head, body) = client.send(call).await?.into_parts();
         let client = node;
-        client.check_node(head.status, &head.headers, Effect::Read)?;
+        client.check_node(head.status, &head.headers, effect)?;
         if head.status.is_success() {
-            return Ok(Self { client, body, unread: BytesMut::new(), searched: 0, longest });
+            return Ok(Self {
+                client,
+                body,
+                unread: BytesMut::new(),
+                searched: 0,
+                longest,
+                effect,
+            });
         }
-        let text = body.collect().await.map_err(|error| client.broken(&error, Effect::Read))?;
-        Err(Box::new(Problem::read(head.status, &head.headers, &text.to_bytes(), Effect::Read))
-            .into())
+        let text = body.collect().await.map_err(|error| client.broken(&error, effect))?;
+        Err(Box::new(Problem::read(head.status, &head.headers, &text.to_bytes(), effect)).into())
     }
 
     /// The next line that has arrived, if any.
@@ -54,7 +61,7 @@ impl Lines {
 
     /// Waits for more once all lines are taken; false at the end.
     pub(crate) async fn receive(&mut self) -> Result<bool, ClientError> {
-        let invalid = |detail| Err(self.client.not_understood(detail, Effect::Read));
+        let invalid = |detail| Err(self.client.not_understood(detail, self.effect));
         if self.unread.len() > self.longest {
             return invalid("a line is longer than any can be");
         }
@@ -65,11 +72,14 @@ impl Lines {
                 invalid("the last line is incomplete")
             };
         };
-        let frame = frame.map_err(|error| self.client.broken(&error, Effect::Read))?;
+        let frame = frame.map_err(|error| self.client.broken(&error, self.effect))?;
         self.unread.extend_from_slice(&frame.into_data().unwrap_or_default());
         Ok(true)
     }
 }
+
+/// More than the largest object takes in base64.
+pub(crate) const MAX_OBJECT_LINE_BYTES: usize = 128 << 20;
 
 /// The bytes of a key in a line.
 pub(crate) fn key_bytes(shown: &str) -> Bytes {
@@ -78,8 +88,8 @@ pub(crate) fn key_bytes(shown: &str) -> Bytes {
 }
 
 /// The problem with which an answer ends.
-pub(crate) fn last_problem(status: Option<u16>, line: &[u8]) -> Problem {
+pub(crate) fn last_problem(status: Option<u16>, line: &[u8], effect: Effect) -> Problem {
     let status = status.and_then(|status| StatusCode::from_u16(status).ok());
     let status = status.unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
-    Problem::read(status, &HeaderMap::new(), line, Effect::Read)
+    Problem::read(status, &HeaderMap::new(), line, effect)
 }

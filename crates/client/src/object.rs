@@ -461,7 +461,7 @@ fn text(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
     Some(headers.get(name)?.to_str().ok()?.to_owned())
 }
 
-fn context(headers: &HeaderMap) -> Option<Context> {
+pub(crate) fn context(headers: &HeaderMap) -> Option<Context> {
     text(headers, &CONTEXT).map(Context)
 }
 

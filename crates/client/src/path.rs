@@ -63,12 +63,16 @@ pub(crate) struct Query(String);
 
 impl Query {
     /// Adds a parameter, if it has a value.
-    pub(crate) fn with(mut self, name: &str, value: Option<String>) -> Self {
+    pub(crate) fn with(self, name: &str, value: Option<String>) -> Self {
+        self.with_bytes(name, value.as_ref().map(String::as_bytes))
+    }
+
+    pub(crate) fn with_bytes(mut self, name: &str, value: Option<&[u8]>) -> Self {
         let Some(value) = value else { return self };
         self.0.push(if self.0.is_empty() { '?' } else { '&' });
         self.0.push_str(name);
         self.0.push('=');
-        self.0.push_str(&encode(value.as_bytes()));
+        self.0.push_str(&encode(value));
         self
     }
 

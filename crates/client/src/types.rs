@@ -25,7 +25,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
-use http::{HeaderValue, Method, StatusCode};
+use http::{HeaderValue, Method, Response, StatusCode};
 pub use stator_core::object::{Amount, Sketch};
 use stator_core::time::WallTime;
 use stator_core::types::REPEATABLE;
@@ -34,6 +34,8 @@ use uuid::Uuid;
 
 use crate::error::ClientError;
 use crate::human;
+use crate::members::page_query;
+pub use crate::members::{MemberPage, ScorePage, ScoreQuery};
 use crate::outcome::Effect;
 use crate::path::{Query, direct_path, encode};
 use crate::ring::RingClient;
@@ -113,6 +115,23 @@ impl TypedObject {
         self.read(Query::default().with("member", Some(name))).await
     }
 
+    /// About `limit` members of a set or a map, in no particular order; none if there is no such object. `after` is the
+    /// cursor from the previous page.
+    pub async fn page(
+        &self,
+        after: Option<String>,
+        limit: u32,
+    ) -> Result<Option<MemberPage>, ClientError> {
+        let answer = self.send_get(page_query(after, limit)).await?;
+        answer.map(|answer| self.node().member_page(&answer)).transpose()
+    }
+
+    /// The members of a sorted set in a range of scores. It costs the same however large the set is.
+    pub async fn by_score(&self, range: &ScoreQuery) -> Result<ScorePage, ClientError> {
+        let answer = self.send_get(range.query()).await?;
+        answer.map_or(Ok(ScorePage::default()), |answer| self.node().score_page(&answer))
+    }
+
     /// Updates the value, and returns it as the node knows it: of a set or a map, only the members that the update
     /// names. An update whose answer is lost is sent to another node, unless it would then count twice.
     pub async fn update(&self, update: &Update) -> Result<Option<Document>, ClientError> {
@@ -150,14 +169,23 @@ impl TypedObject {
         if answer.status().is_success() { Ok(()) } else { Err(problem(&answer, Effect::Write)) }
     }
 
+    /// A successful response; none if there is no such object.
+    async fn send_get(&self, query: Query) -> Result<Option<Response<Bytes>>, ClientError> {
+        let call = Call::get(query.after(&self.path));
+        let answer = self.route.send(call, Repeat::Always, self.patience).await?;
+        match answer.status() {
+            StatusCode::NOT_FOUND => Ok(None),
+            status if status.is_client_error() || status.is_server_error() => {
+                Err(problem(&answer, Effect::Read))
+            }
+            _ => Ok(Some(answer)),
+        }
+    }
+
     async fn read(&self, query: Query) -> Result<Option<Document>, ClientError> {
-        let answer = self
-            .route
-            .send(Call::get(query.after(&self.path)), Repeat::Always, self.patience)
-            .await?;
+        let Some(answer) = self.send_get(query).await? else { return Ok(None) };
         let is_typed = answer.headers().get(CONTENT_TYPE).is_some_and(|it| it == json::MEDIA_TYPE);
         match (answer.status(), Amount::parse(answer.body())) {
-            (StatusCode::NOT_FOUND, _) => Ok(None),
             (StatusCode::OK, Some(number)) => Ok(Some(Document::Counter(number))),
             (StatusCode::OK, _) if is_typed => self.document(answer.body(), Effect::Read).map(Some),
             _ => Err(self.node().not_understood("the object has a plain value", Effect::Read)),

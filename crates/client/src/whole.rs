@@ -13,11 +13,13 @@ use serde_json::json;
 
 use crate::error::ClientError;
 use crate::human;
-use crate::object::{Context, NewObject, ObjectName, RequestOptions, Written};
+use crate::members::{MAX_PAGE, page_query};
+use crate::object::{Context, NewObject, ObjectName, RequestOptions, Written, context};
 use crate::outcome::Effect;
-use crate::path::encode;
+use crate::path::{direct_path, encode};
 use crate::problem::Problem;
 use crate::transport::{Call, Client};
+use crate::types::{Document, Kind, json as typed_json};
 
 const EXPIRES: HeaderName = HeaderName::from_static("stator-expires");
 
@@ -75,13 +77,30 @@ struct Line {
 }
 
 #[derive(Deserialize)]
-pub(crate) struct Version {
+struct Version {
     value: Option<String>,
     content_type: Option<String>,
     written_at: Option<String>,
     expires_at: Option<String>,
     #[serde(default)]
     meta: BTreeMap<String, String>,
+}
+
+/// The values of an object in a line of a listing or of the change feed.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Current {
+    values: Vec<Version>,
+    context: Option<Context>,
+    etag: Option<String>,
+    /// The type of a collection whose members are left out.
+    paged: Option<String>,
+}
+
+impl Current {
+    pub(crate) fn paged(&self) -> Option<Kind> {
+        Kind::ALL.into_iter().find(|kind| self.paged.as_deref() == Some(kind.name()))
+    }
 }
 
 impl StoredValue {
@@ -116,16 +135,50 @@ impl Client {
         if values.is_empty() && status != StatusCode::NOT_FOUND {
             let text = line.problem.to_string();
             let problem = Problem::read(status, &HeaderMap::new(), text.as_bytes(), Effect::Read);
+            // The node has no room for the whole collection.
+            if problem.slug == "typed-invalid" {
+                return self.get_in_pages(name).await;
+            }
             return Err(ClientError::Problem(Box::new(problem)));
         }
         Ok(StoredObject { context: line.context, etag: line.etag, values })
     }
 
+    /// Reads a set or a map of any size.
+    async fn get_in_pages(&self, name: ObjectName<'_>) -> Result<StoredObject, ClientError> {
+        let (path, mut after, mut found) = (direct_path(name.bucket, name.key), None, None);
+        loop {
+            let answer = self.accepted(Call::get(page_query(after, MAX_PAGE).after(&path))).await?;
+            let page = self.member_page(&answer)?;
+            let (_, members) =
+                found.get_or_insert_with(|| (answer.headers().clone(), None::<Document>));
+            match members {
+                Some(members) => members.extend(page.members),
+                None => *members = Some(page.members),
+            }
+            after = page.next;
+            if let Some((headers, Some(members))) = found.take_if(|_| after.is_none()) {
+                return Ok(collection(&headers, &members));
+            }
+        }
+    }
+
+    /// An object from a line. A collection that is paged has no bytes.
+    pub(crate) fn stored_object(&self, current: Current) -> Result<StoredObject, ClientError> {
+        let Current { values, context, etag, .. } = current;
+        let value = |mut version: Version| {
+            version.value.get_or_insert_default();
+            self.stored_value(version).transpose()
+        };
+        Ok(StoredObject {
+            context,
+            etag,
+            values: values.into_iter().filter_map(value).collect::<Result<_, _>>()?,
+        })
+    }
+
     /// One version; none if it is a deletion.
-    pub(crate) fn stored_value(
-        &self,
-        version: Version,
-    ) -> Result<Option<StoredValue>, ClientError> {
+    fn stored_value(&self, version: Version) -> Result<Option<StoredValue>, ClientError> {
         let broken = |detail: String| self.not_understood(&detail, Effect::Read);
         let Some(text) = version.value else { return Ok(None) };
         let value = STANDARD.decode(text).map_err(|error| broken(format!("a value: {error}")))?;
@@ -152,4 +205,18 @@ impl Client {
         let options = RequestOptions::default();
         Ok(self.put_with(name, object, more, context, &options).await?.0)
     }
+}
+
+/// A collection with the headers of its first page.
+fn collection(headers: &HeaderMap, members: &Document) -> StoredObject {
+    let text = |name| headers.get(name)?.to_str().ok();
+    let expires_at = text(EXPIRES).and_then(|at| humantime::parse_rfc3339(at).ok());
+    let value = StoredValue {
+        value: typed_json::write(members).into(),
+        content_type: Some(typed_json::MEDIA_TYPE.to_owned()),
+        meta: [("type".to_owned(), members.kind().name().to_owned())].into(),
+        written_at: None,
+        expiry: expires_at.map_or(Expiry::Never, Expiry::At),
+    };
+    StoredObject { context: context(headers), etag: None, values: vec![value] }
 }

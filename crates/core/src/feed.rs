@@ -16,6 +16,7 @@ mod logs;
 mod position;
 mod scan;
 
+use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -26,7 +27,8 @@ use self::logs::Logs;
 pub use self::position::{InvalidPosition, Position};
 use self::scan::Scan;
 use crate::identity::NodeId;
-use crate::object::{BucketName, ObjectKey};
+use crate::lifecycle::Lifecycles;
+use crate::object::{BucketName, Generation, ObjectKey};
 use crate::protocol::request::{ClientReply, Done, GetReply, Operation, RequestError};
 use crate::ring::{Ring, RingVersion};
 use crate::time::{Instant, Now};
@@ -60,6 +62,8 @@ pub enum Since {
 pub enum FeedEvent {
     /// The state of a key that may have changed.
     Changed(ObjectKey, GetReply),
+    /// The head of a collection, and the names of members that may have changed. Only after [`Reader::by_member`].
+    Members(ObjectKey, GetReply, Vec<Bytes>),
     /// The client can continue from here once it has processed all earlier events.
     Position {
         position: Position,
@@ -79,7 +83,13 @@ pub enum FeedError {
         "most members don't answer for their change logs (they are down, run a version without a change feed, or watch too many buckets): continue from your last position, on another node if possible"
     )]
     Isolated,
-    #[error("this node knows only an older ring than the position: continue on another node")]
+    #[error(
+        "the bucket was dropped: discard what you have read, and begin again without a position"
+    )]
+    Dropped,
+    #[error(
+        "this node knows only an older ring or bucket than the position: continue on another node"
+    )]
     OlderRing,
     #[error("changed keys can't be read ({0}). Continue from your last position")]
     Unreadable(RequestError),
@@ -105,6 +115,8 @@ pub struct Reader {
     watched: Watched,
     /// The newest ring by which the position was made.
     ring: RingVersion,
+    /// That of the bucket; none before the first step of a new reader.
+    generation: Option<Generation>,
     logs: Logs,
     scan: Scan,
     gets: Gets,
@@ -121,6 +133,7 @@ pub struct Reader {
 impl Reader {
     pub fn new(watched: Watched, since: Since, ring: &Ring, now: Now) -> Self {
         let has_position = matches!(since, Since::Position(_));
+        let generation = if let Since::Position(at) = &since { Some(at.generation) } else { None };
         let (ring, logs, scan) = match since {
             Since::Beginning => (ring.version, Logs::attach(ring), Scan::of_all(ring.partitions)),
             Since::Now => (ring.version, Logs::attach(ring), Scan::written_since(now.wall)),
@@ -129,6 +142,7 @@ impl Reader {
         Self {
             watched,
             ring,
+            generation,
             logs,
             scan,
             gets: Gets::default(),
@@ -137,6 +151,21 @@ impl Reader {
             has_position,
             failure: None,
             stalled_since: None,
+        }
+    }
+
+    /// Reports the changed members of a collection instead of all of it, as far as the logs name them.
+    pub const fn by_member(&mut self) {
+        self.gets.by_member = true;
+    }
+
+    /// Ends the feed if its bucket was dropped. To be called before each step.
+    pub fn check_generation(&mut self, lifecycles: &Lifecycles) -> Result<(), FeedError> {
+        let current = lifecycles.generation(&self.watched.bucket);
+        match current.cmp(self.generation.get_or_insert(current)) {
+            Ordering::Equal => Ok(()),
+            Ordering::Greater => Err(FeedError::Dropped),
+            Ordering::Less => Err(FeedError::OlderRing),
         }
     }
 
@@ -200,9 +229,7 @@ impl Reader {
             }
             (Asked::Page(Source::Scan), _) => self.scan.failed(now),
             (Asked::Get(key), Ok(Done::Got(reply))) => {
-                if self.gets.answered(&key, Some(&reply)) {
-                    self.events.push_back(FeedEvent::Changed(key, *reply));
-                }
+                self.events.extend(self.gets.answered(&key, Some(*reply)));
             }
             (Asked::Get(key), _) => _ = self.gets.answered(&key, None),
         }
@@ -231,7 +258,12 @@ impl Reader {
         (self.reported, self.has_position) = ((now, quiet), true);
         let (logs, scan) = (self.logs.position(), self.scan.position());
         self.events.push_back(FeedEvent::Position {
-            position: Position { ring: self.ring, logs, scan },
+            position: Position {
+                ring: self.ring,
+                generation: self.generation.unwrap_or_default(),
+                logs,
+                scan,
+            },
             is_caught_up: self.scan.is_done() && self.logs.are_caught_up(),
             unreachable: self.logs.unreachable().collect(),
         });

@@ -203,7 +203,7 @@ impl Hints {
     }
 
     /// Deletes a hint. Its actor id ends with it (rule 1).
-    fn remove(&mut self, hint: &Hint, partition: Partition, writer: &mut HintWriter<'_>) {
+    pub fn remove(&mut self, hint: &Hint, partition: Partition, writer: &mut HintWriter<'_>) {
         let at = HintKey::of(hint.owner, &hint.key);
         self.index.replaced(partition, &at, Some(hint), None);
         self.actors.retire(&at);

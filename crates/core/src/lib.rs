@@ -22,8 +22,9 @@ pub mod object;
 // Maps and lists for the path of a request.
 pub mod collections;
 
-// Settings of a bucket, and the tree by which replicas are compared (4.7).
+// Settings and lifecycle of a bucket, and the tree by which replicas are compared (4.7).
 pub mod bucket;
+pub mod lifecycle;
 pub mod merkle;
 
 // States as they are sent and stored.

@@ -25,7 +25,7 @@ pub use digest::ObjectDigest;
 pub(crate) use digest::hash_with_name;
 pub use entry::{Cell, Entry, Slot, Step, Writer};
 pub use fields::DecodeError;
-pub use name::{BucketName, Container, Key, NameError, ObjectKey};
+pub use name::{BucketName, Container, Generation, Key, NameError, ObjectKey};
 pub use shown::{Shown, Versions};
 pub use sketch::Sketch;
 pub use state::{ConflictRule, Content, Metadata, ObjectState, Sibling, Value};

@@ -14,6 +14,7 @@ mod changes;
 mod collecting;
 mod commits;
 mod copying;
+mod dropped;
 mod expiry;
 mod forgetting;
 mod key_index;
@@ -58,9 +59,11 @@ pub use write::{MintError, Minted, Stamps, Write};
 pub use crate::object::StoreKey;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use crate::encoded::{EncodedState, Manifest};
 use crate::identity::ActorId;
+use crate::lifecycle::Lifecycles;
 use crate::object::{ObjectKey, ObjectState};
 use crate::protocol::effect::{Effects, Ticket};
 use crate::protocol::status::CacheCounts;
@@ -88,6 +91,7 @@ pub struct Replica {
     pub commits: CommitQueue,
     trees: Trees,
     scrub: Scrub,
+    lifecycles: Arc<Lifecycles>,
     key_indexes: key_index::KeyIndexes,
     member_indexes: member_index::MemberIndexes,
     marks: BTreeMap<(Chore, Partition), marks::Marks>,
@@ -147,6 +151,7 @@ impl Replica {
             commits: CommitQueue::default(),
             trees: Trees::default(),
             scrub: Scrub::default(),
+            lifecycles: Arc::default(),
             key_indexes: key_index::KeyIndexes::default(),
             member_indexes: member_index::MemberIndexes::within(cache_bytes),
             marks: BTreeMap::new(),
@@ -176,12 +181,15 @@ impl Replica {
         let (at, mut batch) = (key.store_key(), Batch::new());
         let summary = after.map(|after| after.summary(key));
         let place = self.trees.place_of(key);
+        // A row of a dropped bucket counts only for its tree.
+        let is_dropped = self.lifecycles.is_dropped(key);
+        let cause = if is_dropped { Cause::Upkeep } else { cause };
         if let Some((partition, leaf)) = place {
             self.unsave_tree(partition, &mut batch);
             let counted = Counts::before(key, before);
             let counts = summary.map_or_else(Counts::default, |it| Counts::summarised(key, &it));
             batch.freed = counted.map_or(0, |counted| counted.shrinks_to(counts));
-            let bucket = self.trees.buckets.number_of(key.bucket());
+            let bucket = if is_dropped { None } else { self.trees.buckets.number_of(key.bucket()) };
             if let Some(kept) = self.trees.kept.get_mut(&partition) {
                 kept.changed((bucket, leaf), counted, counts);
             }
@@ -189,7 +197,7 @@ impl Replica {
                 kept.changed((bucket, leaf), counted, counts);
             }
         }
-        let is_indexed = place.is_some() && self.key_indexes.has(key);
+        let is_indexed = place.is_some() && !is_dropped && self.key_indexes.has(key);
         let (partition, mut entry) = (place.map(|(partition, _)| partition), None);
         if let Some((After { encoded, decoded }, summary)) = after.zip(summary) {
             batch.put(Keyspace::Objects, at.as_bytes().clone(), encode_record(at, key, encoded));

@@ -10,6 +10,7 @@ mod collect;
 mod copying;
 mod expiry;
 mod handoff;
+mod lifecycle;
 mod messages;
 mod postpone;
 mod probing;
@@ -168,6 +169,7 @@ pub struct Shard {
     tasks: BTreeMap<RequestId, Task>,
     schedule: Schedule,
     collections: collect::Collections,
+    inspections: lifecycle::Inspections,
     readable: Readable,
     inbound: Inbound,
     outbound: Outbound,
@@ -213,6 +215,7 @@ impl Shard {
         let ShardConfig { shard, shards, boot, change_retention: retention, .. } = config;
         let mut replica = Replica::new(random.child("actor ids"), config.cache_bytes);
         replica.changes = ChangeLogs::new(LogSettings { shard, shards, boot, retention });
+        replica.follow(&view.lifecycles);
         let mut shard = Self {
             replica,
             peers: Peers::default(),
@@ -235,6 +238,7 @@ impl Shard {
             tasks: BTreeMap::new(),
             schedule: Schedule::new(random.child("exchanges")),
             collections: collect::Collections::default(),
+            inspections: lifecycle::Inspections::default(),
             readable: Readable::default(),
             inbound: Inbound::default(),
             outbound: Outbound::default(),
@@ -393,12 +397,20 @@ impl Shard {
         }
     }
 
-    fn begin_client(&mut self, info: RequestInfo, request: ClientRequest, env: &mut Env<'_>) {
+    fn begin_client(&mut self, info: RequestInfo, mut request: ClientRequest, env: &mut Env<'_>) {
         let client = request.id;
         if !self.witness.is_open() {
             let what = PostponedRequest::Read(client, request.operation);
             let (ring, obstacle) = (RingVersion::NONE, RequestError::Expired);
             return self.postpone(Postponed { info, what, ring, obstacle }, env);
+        }
+        if let Some(key) = request.operation.key_mut() {
+            self.view.lifecycles.resolve(key);
+            if let Err(inactive) = self.view.lifecycles.check(key) {
+                return env
+                    .out
+                    .push(Effect::Reply { request: client, reply: Err(inactive.into()) });
+            }
         }
         if let Operation::Changes(asked) = &request.operation
             && asked.node == self.config.me

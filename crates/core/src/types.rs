@@ -25,7 +25,7 @@ pub use change::{Change, Edit, Minter, Seen};
 pub use document::{Document, Kind, Tally, TypeError, Update, score};
 pub(crate) use row::base;
 pub use row::{Head, member_value};
-pub use score::{Rank, Score, ScoreRange};
+pub use score::{Rank, Score, ScoreRange, parse_bound};
 pub use tidy::{is_spent, spent_at, tidied, without_deleted};
 
 /// For how long a client may repeat an increment.

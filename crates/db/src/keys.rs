@@ -78,6 +78,7 @@ impl KeyScan {
 
     /// Pages that cover each partition as often as the read quorum requires.
     async fn ask_quorum(&mut self, db: &Db<'_>, limit: u32) -> Result<Vec<KeysPage>, Error> {
+        let generation = db.node.view().lifecycles.generation(&self.bucket);
         let (requests, quorums) = self.plan(db, limit)?;
         let ask = |node: NodeId, shard: u8, pause: Option<Duration>| {
             let request = KeysRequest { shard, ..requests[&node].clone() };
@@ -97,6 +98,7 @@ impl KeyScan {
         let (mut pages, mut missing) = (Vec::new(), quorums.clone());
         while let Some((node, shard, answer)) = in_flight.next().await {
             let page = match answer {
+                Ok(Done::Keys(page)) if page.generation != generation => continue,
                 Ok(Done::Keys(page)) => *page,
                 Ok(_) => return Err(Error::Mismatched),
                 Err(error) if error.is_unavailable() => continue,

@@ -43,7 +43,7 @@ pub use keys::KeyScan;
 pub use node::{KeyLock, Node};
 pub use objects::{Guard, Idempotency, Mutation, Put, Written};
 pub use rescue::{IfDoubtful, Rescued};
-pub use scan::{Scan, ThrottledScan};
+pub use scan::{Scan, Throttle, ThrottledScan};
 pub use strong::{Draft, Watch};
 pub use typed::{Updated, outline};
 pub use values::Found;

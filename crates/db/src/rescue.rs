@@ -49,7 +49,11 @@ impl Db<'_> {
         row: &Seen,
         if_doubtful: IfDoubtful,
     ) -> Result<Rescued, Error> {
-        let GetReply { state: current, round, .. } = self.get_row(key.clone()).await?;
+        let GetReply { state: current, round, generation, .. } = self.get_row(key.clone()).await?;
+        // Its bucket was dropped.
+        if generation.is_some_and(|current| current != key.generation()) {
+            return Ok(Rescued::Known);
+        }
         let merged = current.clone().merge(row.state.clone());
         if !has_unseen_write(&merged, &current) {
             return Ok(Rescued::Known);
@@ -73,7 +77,8 @@ impl Db<'_> {
             }
         }
         // A replica at a later round than this refuses the put, and the row is judged again.
-        let seen = Some(Seen { round: round.0.max(row.round), state: row.state.clone() });
+        let seen =
+            Some(Seen { round: round.0.max(row.round), generation, state: row.state.clone() });
         put(self, key.clone(), Change { seen, within, ..Change::default() }).await?;
         Ok(Rescued::Merged)
     }

@@ -114,34 +114,48 @@ impl Scan {
     }
 }
 
-/// A scan that works at most half of the time, so that requests for single keys hardly notice it.
-#[derive(Clone, Debug)]
-pub struct ThrottledScan {
-    pub scan: Scan,
+/// Lets a scan work at most half of the time, so that requests for single keys hardly notice it.
+#[derive(Clone, Debug, Default)]
+pub struct Throttle {
     /// How long it has waited for pages since its last rest.
     worked: Duration,
 }
 
-impl ThrottledScan {
+impl Throttle {
     /// Keys requested from a partition at a time. A replica does nothing else while it reads them.
     pub const PAGE: u32 = 256;
     /// It rests for this long after it has worked for this long. It never rests longer: if a page took more time, its
     /// own work was not the reason.
     const REST: Duration = Duration::from_millis(5);
 
-    pub const fn new(scan: Scan) -> Self {
-        Self { scan, worked: Duration::ZERO }
-    }
-
-    /// As [`Scan::page`], perhaps after a rest.
-    pub async fn page(&mut self, db: &Db<'_>, limit: u32) -> Result<ListPage, Error> {
+    /// Waits for a page, perhaps after a rest.
+    pub async fn run<T>(&mut self, db: &Db<'_>, page: impl Future<Output = T>) -> T {
         if self.worked >= Self::REST {
             db.node.sleep(Self::REST).await;
             self.worked = Duration::ZERO;
         }
         let began = db.node.instant();
-        let page = self.scan.page(db, limit).await;
+        let page = page.await;
         self.worked += db.node.instant().since(began);
         page
+    }
+}
+
+/// A [`Scan`] with a [`Throttle`].
+#[derive(Clone, Debug)]
+pub struct ThrottledScan {
+    pub scan: Scan,
+    throttle: Throttle,
+}
+
+impl ThrottledScan {
+    pub const PAGE: u32 = Throttle::PAGE;
+
+    pub fn new(scan: Scan) -> Self {
+        Self { scan, throttle: Throttle::default() }
+    }
+
+    pub async fn page(&mut self, db: &Db<'_>, limit: u32) -> Result<ListPage, Error> {
+        self.throttle.run(db, self.scan.page(db, limit)).await
     }
 }

@@ -109,7 +109,7 @@ impl<'a> TypedObject<'a> {
             }
             if bytes > max_bytes {
                 return Err(Error::invalid(format!(
-                    "the members have more than {max_bytes} bytes: read them by name, or with HSCAN or SSCAN"
+                    "the members have more than {max_bytes} bytes: read them by name, in pages with ?limit=1000, or with HSCAN or SSCAN"
                 )));
             }
             after = page.next;

@@ -159,6 +159,7 @@ impl NodeHandle {
         let me = &self.shared.me;
         let Some(cluster) = me.cluster.get() else { return Err(ContextError::UnknownKey) };
         let sealer = sealer(&me.keyring, *cluster);
+        let key = &key.in_generation(me.view.load().lifecycles.generation(key.bucket()));
         let wanted = sealer.open(key, wanted)?;
         let found = found.map(|found| sealer.open(key, found)).transpose()?.unwrap_or_default();
         Ok(found.includes(&wanted))

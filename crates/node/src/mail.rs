@@ -9,7 +9,7 @@ use std::time::Duration;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminReply, AdminRequest};
 use stator_core::membership::effect::{MembershipInput, SaveId};
-use stator_core::object::BucketName;
+use stator_core::object::{BucketName, Generation};
 use stator_core::protocol::effect::Input;
 use stator_core::protocol::query::{Answer, Query};
 use stator_core::ring::RingVersion;
@@ -110,10 +110,10 @@ pub(crate) enum MembershipMail {
 /// Buckets that shards have reported and membership has not taken yet. However many they are, they take one place in its
 /// queue.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct NewBuckets(Arc<Mutex<BTreeSet<BucketName>>>);
+pub(crate) struct NewBuckets(Arc<Mutex<BTreeSet<(BucketName, Generation)>>>);
 
 impl NewBuckets {
-    pub(crate) fn take(&self) -> BTreeSet<BucketName> {
+    pub(crate) fn take(&self) -> BTreeSet<(BucketName, Generation)> {
         std::mem::take(&mut lock(&self.0))
     }
 }
@@ -209,7 +209,7 @@ impl MembershipMailbox {
     }
 
     /// Reports a bucket that was created by its first write.
-    pub(crate) fn bucket_created(&self, bucket: BucketName) {
+    pub(crate) fn bucket_created(&self, bucket: (BucketName, Generation)) {
         let mut waiting = lock(&self.new_buckets.0);
         if waiting.is_empty() {
             self.deliver(MembershipMail::NewBuckets(self.new_buckets.clone()));
@@ -221,6 +221,14 @@ impl MembershipMailbox {
     /// over.
     pub(crate) fn shard_moved(&self, shard: u8, progress: MoveReport) {
         self.deliver(MembershipMail::Input(MembershipInput::ShardMoved { shard, progress }));
+    }
+
+    pub(crate) fn shard_inspected(&self, shard: u8, conversion: u64, is_empty: bool) {
+        self.deliver(MembershipMail::Input(MembershipInput::ShardInspected {
+            shard,
+            conversion,
+            is_empty,
+        }));
     }
 
     /// Reports that a save is on disk. Waits for room.

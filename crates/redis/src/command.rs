@@ -8,7 +8,7 @@ use crate::call::Call;
 use crate::{Answer, Failure, database, integer};
 
 /// Why a command that depends on the current value is refused in databases 0 to 15.
-pub(crate) const CONDITIONAL: &str = "depends on the current value: only databases 16 to 31 support that, which have keys of their own (SELECT 16)";
+pub(crate) const CONDITIONAL: &str = "depends on the current value: only databases 16 to 31 support that, which have keys of their own (SELECT 16). While this database is empty, `stator bucket make-strong redis.N` makes it one of them";
 
 #[derive(Clone, Copy, Debug)]
 pub struct Command {

@@ -36,6 +36,11 @@ impl Feed {
         Self { backend, reader, timeout, under_way, began }
     }
 
+    /// See [`Reader::by_member`].
+    pub(crate) const fn by_member(&mut self) {
+        self.reader.by_member();
+    }
+
     /// The next event, if there is one already.
     pub(crate) fn ready(&mut self) -> Option<FeedEvent> {
         self.reader.next_event()
@@ -70,6 +75,7 @@ impl Feed {
         let view = self.backend.view();
         // A node that has left does not learn of later members.
         let ring = view.ring_as_member().ok_or(FeedError::Unreadable(RequestError::NotMember))?;
+        self.reader.check_generation(&view.lifecycles)?;
         for (asked, operation) in self.reader.step(self.now(), ring)? {
             let (backend, timeout) = (Arc::clone(&self.backend), self.timeout);
             self.under_way

@@ -220,6 +220,11 @@ impl Disk {
             || put.any(|(space, key)| space == keyspace && range.contains(key))
     }
 
+    /// The keys of all rows that reads see.
+    pub fn keys(&self, keyspace: Keyspace) -> impl Iterator<Item = &Bytes> {
+        self.visible[place(keyspace)].keys()
+    }
+
     /// A copy of what would survive a crash that loses all unsynced batches.
     pub fn backup(&self) -> Backup {
         let mut durable = self.clone();

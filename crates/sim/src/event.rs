@@ -45,6 +45,8 @@ pub enum Act {
     TidyUp,
     /// Creates, changes or removes a user.
     ChangeUsers,
+    /// Drops a bucket, or makes a database strong.
+    ChangeBuckets,
 }
 
 #[derive(Debug)]
@@ -86,6 +88,8 @@ pub enum Event {
     TypedThink(usize),
     /// A client sends its next Redis command.
     CommandThink(usize),
+    /// A client of buckets that are dropped makes its next call.
+    LifecycleThink(usize),
     /// The sleep of a task is over.
     TaskWakes(u64),
     /// A task's client waits no longer for this request.
@@ -183,6 +187,9 @@ impl fmt::Display for Line<'_> {
             Event::Tick(at, _) => write!(f, "n{}.{} is woken", at.node + 1, at.boot),
             Event::Operate(act) => write!(f, "an operator: {act:?}"),
             Event::TypedThink(client) => write!(f, "client {client} of typed objects goes on"),
+            Event::LifecycleThink(client) => {
+                write!(f, "client {client} of dropped buckets goes on")
+            }
             Event::CommandThink(client) => write!(f, "client {client} of Redis goes on"),
             Event::TaskWakes(wait) => write!(f, "the sleep {wait:x} ends"),
             Event::TaskTimeout(wait) => write!(f, "the wait for request {wait:x} ends"),

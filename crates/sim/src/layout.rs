@@ -13,7 +13,7 @@ use stator_core::object::{BucketName, ConflictRule, Key, ObjectKey};
 use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
 use stator_core::ring::{Member, Ring, RingVersion, Walks, Weight};
 use stator_core::time::Stamp;
-use stator_core::token::PartitionCount;
+use stator_core::token::{Partition, PartitionCount};
 
 use crate::draw::Draw;
 use crate::history::KeyHistory;
@@ -125,7 +125,10 @@ impl Layout {
 
     /// The shard of a node that serves a key.
     pub fn shard_of(&self, node: usize, key: &ObjectKey) -> u8 {
-        let partition = self.ring.partition_of(key.token());
+        self.shard_at(node, self.ring.partition_of(key.token()))
+    }
+
+    pub fn shard_at(&self, node: usize, partition: Partition) -> u8 {
         (partition.get() % u32::from(self.shards[node])) as u8
     }
 }

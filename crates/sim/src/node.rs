@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use stator_core::hints::HintLimits;
 use stator_core::identity::{BootNumber, NodeId};
+use stator_core::lifecycle::Lifecycles;
 use stator_core::membership::effect::MembershipEffect;
 use stator_core::protocol::effect::{Input, Timer};
 use stator_core::protocol::message::{Route, ShardMessage};
@@ -57,6 +58,8 @@ pub struct Node {
     /// The node's shards; none while it is down.
     pub shards: Vec<Shard>,
     pub disk: Disk,
+    /// The drops that it knows of, if it has no membership.
+    pub lifecycles: Arc<Lifecycles>,
     /// When the node continues, if it is suspended.
     pub paused_until: Option<Instant>,
     /// When the node's disk and shards continue, if the disk hangs. Its connections and heartbeats work meanwhile.
@@ -100,6 +103,7 @@ impl Node {
             boot: 0,
             shards: Vec::new(),
             disk: Disk::default(),
+            lifecycles: Arc::default(),
             paused_until: None,
             hung_until: None,
             slowness: Duration::ZERO,
@@ -216,6 +220,7 @@ impl Node {
         View {
             ring: Some(Arc::clone(&layout.ring)),
             buckets: Arc::clone(&layout.buckets),
+            lifecycles: Arc::clone(&self.lifecycles),
             suspected: Arc::new(suspected.collect()),
             ..View::alone(layout.nodes[self.place])
         }

@@ -128,6 +128,9 @@ fn ring_changes(deeds: &Deeds) -> BTreeMap<&'static str, u64> {
         ("counters_folded", deeds.counters_folded),
         ("commands", deeds.commands),
         ("commands_replied", deeds.commands_replied),
+        ("listings", deeds.listings),
+        ("buckets_dropped", deeds.buckets_dropped),
+        ("databases_converted", deeds.databases_converted),
     ])
 }
 

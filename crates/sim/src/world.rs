@@ -17,6 +17,7 @@ mod half_dead;
 mod identities;
 mod judge;
 mod labels;
+mod lifecycle;
 mod links;
 mod logs;
 mod losses;
@@ -46,6 +47,7 @@ use backups::Backups;
 use clap::ValueEnum;
 use commands::CommandClients;
 use consumers::Consumers;
+use lifecycle::Lifecycle;
 use losses::Loss;
 use rollbacks::Snapshot;
 use rounds::Rounds;
@@ -99,6 +101,8 @@ pub enum Life {
     Types,
     /// Real Redis commands as well: as swarm with odd seeds, as elastic with even ones
     Commands,
+    /// Listings, and buckets that are dropped or made strong: as elastic, and as swarm with every fourth seed
+    Lifecycle,
 }
 
 impl Life {
@@ -107,7 +111,12 @@ impl Life {
         match self {
             Self::Elastic | Self::Users => !kind.damages(),
             Self::Swarm | Self::Service | Self::TwoLosses => !kind.comes_with_operators(),
-            Self::Strong | Self::Backups | Self::Feed | Self::Types | Self::Commands => true,
+            Self::Strong
+            | Self::Backups
+            | Self::Feed
+            | Self::Types
+            | Self::Commands
+            | Self::Lifecycle => true,
         }
     }
 }
@@ -204,6 +213,7 @@ pub struct World {
     commands: CommandClients,
     tasks: Tasks,
     users: Option<Users>,
+    lifecycle: Option<Lifecycle>,
     backups: Option<Backups>,
     consumers: Consumers,
     orders: rings::Orders,
@@ -249,6 +259,7 @@ pub fn run(scope: Scope) -> Aftermath {
     world.run_until(world.now.after(LAST_READS));
     world.note_strong(last);
     world.read_all_typed();
+    world.judge_lifecycle();
     world.end()
 }
 
@@ -282,17 +293,20 @@ impl World {
             Life::Strong | Life::Backups | Life::Types | Life::Commands if scope.seed % 2 == 1 => {
                 Life::Swarm
             }
-            Life::Feed if scope.seed % 4 == 3 => Life::Swarm,
+            Life::Feed | Life::Lifecycle if scope.seed % 4 == 3 => Life::Swarm,
             Life::Strong
             | Life::Backups
             | Life::Users
             | Life::Feed
             | Life::Types
+            | Life::Lifecycle
             | Life::Commands => Life::Elastic,
             life => life,
         };
         let users = (scope.life == Life::Users).then(|| Users::new(draw.child("users")));
         let backups = (scope.life == Life::Backups).then(|| Backups::new(draw.child("backups")));
+        let lifecycle =
+            (scope.life == Life::Lifecycle).then(|| Lifecycle::new(draw.child("lifecycle")));
         let typed = TypedClients::new(scope.life == Life::Types, draw.child("typed clients"));
         let commands =
             CommandClients::new(scope.life == Life::Commands, draw.child("command clients"));
@@ -369,6 +383,7 @@ impl World {
             commands,
             tasks: Tasks::default(),
             users,
+            lifecycle,
             backups,
             consumers,
             orders: rings::Orders::default(),
@@ -420,6 +435,7 @@ impl World {
         self.begin_typed();
         self.begin_commands();
         self.begin_users();
+        self.begin_lifecycle();
         self.begin_backups();
         self.begin_consumers();
         let strikes: Vec<_> = self.faults.strikes().keys().copied().collect();
@@ -430,7 +446,7 @@ impl World {
     }
 
     const fn has_typed_objects(&self) -> bool {
-        self.typed.are_there() || self.commands.are_there()
+        self.typed.are_there() || self.commands.are_there() || self.lifecycle.is_some()
     }
 
     /// Schedules an event `delay` from now.
@@ -475,6 +491,7 @@ impl World {
             Event::StrongPatience(number) => self.strong_patience(number),
             Event::TypedThink(client) => self.typed_think(client),
             Event::CommandThink(client) => self.command_think(client),
+            Event::LifecycleThink(client) => self.lifecycle_think(client),
             Event::TaskWakes(wait) => self.resume_task(wait, None),
             Event::TaskTimeout(wait) => self.time_out_task(wait),
             Event::Arrive { call, node, request } => self.arrive(call, node, *request),

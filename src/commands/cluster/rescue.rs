@@ -6,6 +6,7 @@
 //! version may be a deleted one, and is left alone unless the operator asks for such versions too.
 //! Typed objects are not put again but merged, row by row, and a node applies the same rule to each row.
 
+use std::collections::HashMap;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -20,6 +21,7 @@ use stator_core::time::WallTime;
 use stator_core::types::{Head, Seen, member_value};
 use stator_node::{Remains, Remnant};
 use stator_tool::owners::Owners;
+use tokio::sync::Mutex;
 
 use crate::cli::Connection;
 use crate::commands::files;
@@ -59,6 +61,7 @@ struct Rescue {
     owners: Owners,
     with_doubtful: bool,
     now: WallTime,
+    drops: Mutex<HashMap<Vec<u8>, u64>>,
 }
 
 /// Copies data that only exists in this data directory back to the cluster.
@@ -80,7 +83,7 @@ pub(super) async fn run(data: &Path, with_doubtful: bool, connection: Connection
     let owners = Owners::find(&client).await?;
     let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let now = WallTime::from_millis(since_epoch.as_millis() as u64);
-    let rescue = Rescue { client, owners, with_doubtful, now };
+    let rescue = Rescue { client, owners, with_doubtful, now, drops: Mutex::default() };
     let mut totals = Totals::default();
     let mut named = Vec::new();
     loop {
@@ -132,6 +135,11 @@ impl Rescue {
     }
 
     async fn put_unseen(&self, name: ObjectName<'_>, object: &Remnant) -> Result<Found, String> {
+        if self.drops(name.bucket).await.map_err(|error| error.to_string())?
+            != object.key.generation().0
+        {
+            return Ok(Found::default());
+        }
         let state = object.state.as_ref().map_err(Clone::clone)?;
         if has_typed_value(object, state, self.now) {
             return self.merge(object, state).await;
@@ -157,8 +165,19 @@ impl Rescue {
         Ok(found)
     }
 
+    /// How often a bucket was dropped. Objects from before the last drop stay deleted.
+    async fn drops(&self, bucket: &[u8]) -> Result<u64, ClientError> {
+        let mut known = self.drops.lock().await;
+        if let Some(drops) = known.get(bucket) {
+            return Ok(*drops);
+        }
+        let found = stator_backup::retried(|| self.client.bucket(bucket)).await?;
+        let drops = found.get("drops").and_then(serde_json::Value::as_u64).unwrap_or(0);
+        Ok(*known.entry(bucket.to_vec()).or_insert(drops))
+    }
+
     async fn merge(&self, object: &Remnant, state: &ObjectState) -> Result<Found, String> {
-        let row = Seen { round: object.round, state: state.clone() };
+        let row = Seen { round: object.round, generation: None, state: state.clone() };
         let mut request = RescueRequest::new(&object.key, &row);
         request.with_doubtful = self.with_doubtful;
         match stator_backup::retried(|| self.client.rescue(&request)).await {

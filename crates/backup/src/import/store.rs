@@ -5,11 +5,16 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use serde_json::Value;
-use stator_client::{Client, ClientError, Expiry, ObjectName, Outcome, StoredValue, human};
+use stator_client::types::{Document, Update, json};
+use stator_client::{
+    Client, ClientError, Context, Expiry, ObjectName, Outcome, RingClient, RingOptions,
+    StoredValue, human,
+};
 use stator_tool::failure::Failure;
 use stator_tool::keys::show;
 use tokio::sync::Mutex;
 
+use crate::collection::{PART_BYTES, in_parts, is_typed, members_of};
 use crate::files;
 use crate::same::is_same;
 
@@ -136,16 +141,52 @@ impl Store {
             return Ok(None);
         }
         // A typed value replaces all that is there, so it comes first.
-        values.sort_by_key(|value| {
-            value.content_type.as_deref() != Some(stator_client::types::json::MEDIA_TYPE)
-        });
+        values.sort_by_key(|value| !is_typed(value));
         let bytes = values.iter().map(|value| value.value.len() as u64).sum();
         for value in values {
             // All with the same context: each replaces what was there before, and none another one.
             let context = there.context.as_ref();
-            files::retried(|| self.client.store(name, value.clone(), context)).await?;
+            match parts(bucket, &value) {
+                Some(parts) => self.put_in_parts(name, value, parts, context).await?,
+                None => {
+                    _ = files::retried(|| self.client.store(name, value.clone(), context)).await?;
+                }
+            }
         }
         Ok(Some(Stored::Put { bytes, newest_only }))
+    }
+
+    /// The first part replaces the object, and the others add their members to it.
+    async fn put_in_parts(
+        &self,
+        name: ObjectName<'_>,
+        value: StoredValue,
+        parts: Vec<Document>,
+        context: Option<&Context>,
+    ) -> Result<(), ClientError> {
+        let mut parts = parts.into_iter();
+        let first = StoredValue {
+            value: parts.next().map(|part| json::write(&part)).unwrap_or_default().into(),
+            ..value
+        };
+        files::retried(|| self.client.store(name, first.clone(), context)).await?;
+        let begun = files::retried(|| self.client.get_stored(name)).await?;
+        // Without a value, it has expired already.
+        let Some(expiry) =
+            begun.values.iter().find(|value| is_typed(value)).map(|value| value.expiry)
+        else {
+            return Ok(());
+        };
+        let typed = RingClient::new(RingOptions::new(self.client.endpoint().clone()))
+            .typed(name.bucket, name.key);
+        for update in parts.map(Update::with_members_of) {
+            files::retried(|| typed.update(&update)).await?;
+        }
+        // If it has expired on the way, later parts have begun a collection that doesn't.
+        if let Expiry::At(at) = expiry {
+            files::retried(|| typed.expire(Some(at))).await?;
+        }
+        Ok(())
     }
 
     async fn rules(&self, bucket: &Bytes) -> Result<Rules, ClientError> {
@@ -162,6 +203,16 @@ impl Store {
         known.insert(bucket.clone(), rules);
         Ok(rules)
     }
+}
+
+/// The parts of a large set or map. A strong bucket stores it as one value.
+fn parts(bucket: &[u8], value: &StoredValue) -> Option<Vec<Document>> {
+    if value.value.len() <= PART_BYTES || !is_typed(value) || bucket.starts_with(b"strong.") {
+        return None;
+    }
+    let whole = json::read(&value.value).ok()?;
+    Some(in_parts(whole.kind().container()?, members_of(whole).iter()))
+        .filter(|parts| parts.len() > 1)
 }
 
 /// The end of an import, if no other object of the bucket could be stored after this error.

@@ -21,7 +21,7 @@ pub struct Totals {
     pub skipped: u64,
     /// Objects that have expired.
     pub expired: u64,
-    /// Keys that a running Redis listed, and no longer had when they were read.
+    /// Keys that a running Redis listed, and no longer had when they were read. In a copy, the source's deletions.
     pub deleted: u64,
     /// Objects with several values, in buckets that keep one: the newest was stored.
     pub newest_only: u64,

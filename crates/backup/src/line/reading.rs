@@ -219,7 +219,7 @@ impl<'a> Members<'a> {
 }
 
 /// The time in RFC 3339, also as databases print it. `humantime` knows only the form with `T` and `Z`.
-fn time(text: &str) -> Option<SystemTime> {
+pub(crate) fn time(text: &str) -> Option<SystemTime> {
     let text = text.trim().to_ascii_uppercase();
     let (date, rest) = text.split_once(['T', ' '])?;
     let text = format!("{date}T{rest}");

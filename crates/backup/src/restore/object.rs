@@ -10,8 +10,7 @@ use stator_core::object::{Container, Content, ObjectKey, ObjectState, Value};
 use stator_core::time::WallTime;
 use stator_core::types::{Head, member_value};
 
-/// How much of a set or a map is sent in one request.
-const PART_BYTES: usize = 64 << 10;
+use crate::collection::{in_parts, is_typed, members_of};
 
 pub(super) struct Object {
     /// The values that have not expired, the oldest first. A set or a map has all its members here.
@@ -90,32 +89,7 @@ impl Object {
         &self,
         members: impl Iterator<Item = (&'a Bytes, &'a Document)>,
     ) -> Vec<Document> {
-        let Some(container) = self.container else { return Vec::new() };
-        let (mut parts, mut bytes) = (Vec::<Document>::new(), PART_BYTES);
-        for (name, value) in members {
-            let size = name.len() + value.bytes();
-            if bytes + size > PART_BYTES {
-                parts.push(Document::empty(container));
-                bytes = 0;
-            }
-            bytes += size;
-            parts.last_mut().into_iter().for_each(|part| part.insert(name.clone(), value.clone()));
-        }
-        parts
-    }
-}
-
-/// The members of a set or a map, with the values that their rows have.
-fn members_of(document: Document) -> BTreeMap<Bytes, Document> {
-    match document {
-        Document::Set(names) => {
-            names.into_iter().map(|name| (name, Document::Flag(true))).collect()
-        }
-        Document::Sorted(scores) => {
-            scores.into_iter().map(|(name, score)| (name, Document::Register(score))).collect()
-        }
-        Document::Map(fields) => fields,
-        _ => BTreeMap::new(),
+        self.container.map_or_else(Vec::new, |container| in_parts(container, members))
     }
 }
 
@@ -128,10 +102,6 @@ fn removal(part: Document) -> Update {
         Kind::Sorted => Update::Scores(names.map(|name| (name, None)).collect()),
         _ => Update::Fields(names.map(|name| (name, None)).collect()),
     }
-}
-
-pub(super) fn is_typed(value: &StoredValue) -> bool {
-    value.content_type.as_deref() == Some(json::MEDIA_TYPE)
 }
 
 /// A value that is to be stored again; none if it has expired.

@@ -13,7 +13,8 @@ use stator_client::{
 };
 use stator_core::object::{ObjectKey, StrongState};
 
-use super::object::{Object, is_typed, stored_value};
+use super::object::{Object, stored_value};
+use crate::collection::is_typed;
 use crate::files;
 use crate::format::Stored;
 use crate::same::is_same;
@@ -76,9 +77,37 @@ pub struct Restore {
     pub ring: RingClient,
     /// Whether what was written since the backup is replaced too.
     pub replaces: bool,
+    /// The bucket that gets the objects, in place of their own.
+    pub into: Option<Bytes>,
+    /// In a dry run nothing is written, and this function is told what would be.
+    pub dry_run: Option<fn(Action, ObjectName<'_>)>,
+}
+
+/// What a restore does to a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    Create,
+    Replace,
+    Delete,
+}
+
+impl Action {
+    const fn of_put(found: &[StoredValue]) -> Self {
+        if found.is_empty() { Self::Create } else { Self::Replace }
+    }
 }
 
 impl Restore {
+    /// The bucket to which that of a backup is restored.
+    pub(super) fn target<'a>(&'a self, bucket: &'a Bytes) -> &'a Bytes {
+        self.into.as_ref().unwrap_or(bucket)
+    }
+
+    /// Whether this is a dry run, which then reports the action.
+    pub(super) fn only_reports(&self, action: Action, name: ObjectName<'_>) -> bool {
+        self.dry_run.inspect(|report| report(action, name)).is_some()
+    }
+
     /// Stores an object, whose members have these rows if it is a set or a map. Beyond the cluster's limit of buckets,
     /// a write doesn't create its bucket, so that is done here.
     pub(super) async fn store(
@@ -144,6 +173,9 @@ impl Restore {
         if begun.is_none() && self.keeps(&values, &object.values) {
             return Ok(false);
         }
+        if self.only_reports(Action::of_put(&values), name) {
+            return Ok(true);
+        }
         let typed = values.iter().find(|value| is_typed(value));
         let typed = typed.and_then(|value| json::read(&value.value).ok());
         let (first, siblings) = (&object.values[0], &object.values[1..]);
@@ -170,7 +202,7 @@ impl Restore {
 
     /// Ends what an interrupted restore has left of a typed object that has expired since.
     async fn expire_unfinished(&self, name: ObjectName<'_>) -> Result<(), ClientError> {
-        if self.get(name).await?.values.iter().any(is_unfinished_typed) {
+        if self.dry_run.is_none() && self.get(name).await?.values.iter().any(is_unfinished_typed) {
             self.ring.typed(name.bucket, name.key).expire(Some(SystemTime::now())).await?;
         }
         Ok(())
@@ -263,17 +295,21 @@ impl Restore {
         let value = state.value().map(stored_value).transpose()?;
         let Some(Some(value)) = value else {
             // Writers with an old token must still be refused.
-            if fence.is_some() {
+            if fence.is_some() && self.dry_run.is_none() {
                 let conditions = Conditions { version: Some(0), fence };
                 bucket.delete_if(name.key, conditions).await?;
             }
             return Ok(if value.is_some() { Restored::Expired } else { Restored::Deleted });
         };
         // A read doesn't show the fence, so a key with one is always written.
-        if self.replaces && fence.is_none() {
-            let found = self.get(name).await?;
-            if self.keeps(&found.values, std::slice::from_ref(&value)) {
+        let bytes = value.value.len() as u64;
+        if self.replaces && fence.is_none() || self.dry_run.is_some() {
+            let found = self.get(name).await?.values;
+            if self.keeps(&found, std::slice::from_ref(&value)) {
                 return Ok(Restored::Kept);
+            }
+            if self.only_reports(Action::of_put(&found), name) {
+                return Ok(Restored::Stored { bytes, newest_only: false });
             }
         }
         let version = (!self.replaces).then_some(0);
@@ -286,9 +322,7 @@ impl Restore {
             decided => decided,
         };
         Ok(match decided {
-            Decided::Done { .. } => {
-                Restored::Stored { bytes: value.value.len() as u64, newest_only: false }
-            }
+            Decided::Done { .. } => Restored::Stored { bytes, newest_only: false },
             Decided::Refused { .. } => Restored::Kept,
         })
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::collections::Nodes;
 use crate::identity::NodeId;
+use crate::object::Generation;
 use crate::protocol::effect::Timer;
 use crate::protocol::members::IndexAnswer;
 use crate::protocol::message::ShardMessage;
@@ -25,6 +26,7 @@ pub struct List {
     info: RequestInfo,
     request: ListRequest,
     epoch: Epoch,
+    generation: Generation,
     tally: Tally,
     pages: Vec<ListPage>,
     spare: Nodes,
@@ -57,8 +59,10 @@ impl List {
         let candidates = (primaries, TieBreak::from(request.partition));
         let ReadTargets { first, spare } =
             ReadTargets::choose(RequestKind::List, candidates, &[], needs, turn)?;
+        let generation = turn.view.lifecycles.generation(&request.bucket);
         let (tally, pages, asked) = (Tally::new(needs), Vec::new(), Vec::new());
-        let mut list = Self { info, request, epoch: place.epoch, tally, pages, spare, asked };
+        let mut list =
+            Self { info, request, epoch: place.epoch, generation, tally, pages, spare, asked };
         for node in first {
             list.ask(node, ring, turn);
         }
@@ -97,7 +101,9 @@ impl List {
     }
 
     fn take(&mut self, from: NodeId, page: ListPage) {
-        if self.tally.awaits(from) {
+        if page.generation != self.generation {
+            self.tally.failed(from);
+        } else if self.tally.awaits(from) {
             self.tally.received(from);
             self.pages.push(page);
         }
@@ -225,7 +231,8 @@ fn merge_pages(mut pages: Vec<ListPage>, limit: u32) -> ListPage {
         );
     }
     let horizon: Option<ListPosition> = pages.iter().filter_map(|page| page.next.clone()).min();
-    let round = pages.first().map(|page| page.round).unwrap_or_default();
+    let (round, generation) =
+        pages.first().map(|page| (page.round, page.generation)).unwrap_or_default();
     let mut entries: BTreeMap<ListPosition, ListEntry> = BTreeMap::new();
     for entry in pages.into_iter().flat_map(|page| page.entries) {
         if horizon.as_ref().is_some_and(|horizon| entry.position > *horizon) {
@@ -245,7 +252,7 @@ fn merge_pages(mut pages: Vec<ListPage>, limit: u32) -> ListPage {
         entries.truncate(limit);
         next = entries.last().map(|entry| entry.position.clone());
     }
-    ListPage { entries, next, round, answers }
+    ListPage { entries, next, round, generation, answers }
 }
 
 #[cfg(test)]

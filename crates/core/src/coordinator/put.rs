@@ -78,10 +78,14 @@ impl Put {
         if origin.has_expired(&info, turn.now.instant) {
             return Err(RequestError::Expired);
         }
+        turn.view.lifecycles.check(&request.key)?;
         let plan = plan_write(&request, ring, turn)?;
         let minted = mint(&info, &request, &plan, turn)?;
         if !turn.view.buckets.contains_key(request.key.bucket()) {
-            turn.out.push(Effect::BucketCreated(request.key.bucket().clone()));
+            turn.out.push(Effect::BucketCreated(
+                request.key.bucket().clone(),
+                request.key.generation(),
+            ));
         }
         let mut put = Box::new(Self {
             info,

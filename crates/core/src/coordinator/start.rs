@@ -94,6 +94,15 @@ pub fn start_put(
     ring: &Ring,
     turn: &mut Turn<'_>,
 ) -> Result<(Machine, Step), RequestError> {
+    if let NewValue::Typed(change) = &request.value
+        && change
+            .seen
+            .as_ref()
+            .and_then(|seen| seen.generation)
+            .is_some_and(|read| read != request.key.generation())
+    {
+        return Err(RequestError::BucketDropped);
+    }
     if matches!(origin, PutOrigin::Client(_)) && is_better_minted_elsewhere(&request, ring, turn) {
         let forward = Forward::start(info, origin, request, ring, turn)?;
         return Ok((Machine::Forward(Box::new(forward)), Step::Waiting));

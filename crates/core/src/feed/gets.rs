@@ -1,12 +1,13 @@
 //! Reads the keys that pages name: each key by one get at a time, so that the client gets its states in order, and
 //! only once for all replicas that have logged the same change.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 
+use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{Asked, Source};
+use super::{Asked, FeedEvent, Source};
 use crate::object::ObjectKey;
 use crate::protocol::changes::{Fingerprint, Offset};
 use crate::protocol::request::{GetReply, Operation};
@@ -20,7 +21,7 @@ const BYTES_AT_ONCE: usize = 8 << 20;
 const REMEMBERED: usize = 16_384;
 
 /// What a page says about a key.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Claim {
     pub(super) offset: Offset,
     /// What a replica has; none if the page does not say.
@@ -30,10 +31,14 @@ pub(super) struct Claim {
     pub(super) is_exact: bool,
     /// Whether to ask all replicas, which repairs those that differ.
     pub(super) asks_all: bool,
+    /// If nothing but some members of a collection has changed, their names.
+    pub(super) members: Vec<Bytes>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Gets {
+    /// Whether the client wants changed members in place of their collections.
+    pub(super) by_member: bool,
     keys: BTreeMap<ObjectKey, Pending>,
     queue: VecDeque<ObjectKey>,
     under_way: usize,
@@ -89,11 +94,16 @@ impl Gets {
         }
     }
 
-    /// Takes the result of a get; none if it has failed. Returns whether the state is new to the client.
-    pub(super) fn answered(&mut self, key: &ObjectKey, reply: Option<&GetReply>) -> bool {
-        let Some(mut pending) = self.keys.remove(key) else { return false };
+    /// Takes the result of a get; none if it has failed. Returns an event if the client lacks something.
+    pub(super) fn answered(
+        &mut self,
+        key: &ObjectKey,
+        reply: Option<GetReply>,
+    ) -> Option<FeedEvent> {
+        let mut pending = self.keys.remove(key)?;
         self.under_way -= 1;
-        let found = reply.map(|reply| fingerprint(key, reply));
+        let found = reply.as_ref().map(|reply| fingerprint(key, reply));
+        let mut members = self.by_member.then(BTreeSet::new);
         let is_of_member =
             |(_, claim): &(Source, Claim)| claim.fingerprint == Some(Fingerprint::MEMBER);
         let has_new_member = pending.read.iter().any(is_of_member);
@@ -102,6 +112,10 @@ impl Gets {
         for (source, claim) in pending.read.drain(..).chain(early) {
             let page = self.pages.entry(source).or_default();
             page.open -= 1;
+            members = members.filter(|_| !claim.members.is_empty());
+            if let Some(members) = &mut members {
+                members.extend(claim.members.iter().cloned());
+            }
             if found.is_none() || claim.is_exact && !is_found(&claim) {
                 let first = page.first_unconfirmed.unwrap_or(claim.offset);
                 page.first_unconfirmed = Some(first.min(claim.offset));
@@ -113,18 +127,22 @@ impl Gets {
         }
         let Some((reply, found)) = reply.zip(found) else {
             self.window /= 2;
-            return false;
+            return None;
         };
         let bytes: usize = reply.state.siblings().iter().map(|it| it.content.bytes()).sum();
         self.window = (self.window + 1).min(AT_ONCE - 1).min(BYTES_AT_ONCE / bytes.max(1));
         // Each replica reports a changed member. That is no news once the set or map has been replaced.
         let has_new_member = has_new_member && Head::of(&reply.state).value.is_some();
+        // The head does not count as delivered then: if it has changed, a log says so.
+        if let Some(members) = members.filter(|_| has_new_member) {
+            return Some(FeedEvent::Members(key.clone(), reply, members.into_iter().collect()));
+        }
         let is_new = has_new_member || !found.follows_from(self.delivered(key));
         if self.delivered[0].len() == REMEMBERED {
             self.delivered[1] = take(&mut self.delivered[0]);
         }
         self.delivered[0].insert(hash(key), found);
-        is_new
+        is_new.then(|| FeedEvent::Changed(key.clone(), reply))
     }
 
     /// The pages whose keys were all read, each with the offset of its first claim that was not confirmed.
@@ -160,11 +178,12 @@ mod tests {
     fn a_late_claim_about_a_member_is_no_news_for_a_key_without_members() {
         let (mut gets, key) = (Gets::default(), ObjectKey::named("b", "k").expect("a name"));
         let (offset, fingerprint) = (Offset { boot: 1, micros: 1 }, Some(Fingerprint::MEMBER));
-        let claim = Claim { offset, fingerprint, is_exact: false, asks_all: false };
+        let claim =
+            Claim { offset, fingerprint, is_exact: false, asks_all: false, members: Vec::new() };
         let news = [(); 2].map(|()| {
-            gets.add(Source::Scan, vec![(key.clone(), claim)]);
+            gets.add(Source::Scan, vec![(key.clone(), claim.clone())]);
             gets.ask(&mut Vec::new());
-            gets.answered(&key, Some(&GetReply::unwritten()))
+            gets.answered(&key, Some(GetReply::unwritten())).is_some()
         });
         assert_eq!(news, [true, false]);
     }

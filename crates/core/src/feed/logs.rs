@@ -300,9 +300,10 @@ impl Logs {
             self.next_round = self.next_round.min(now.after(SHORTEST_PAUSE));
         }
         let (has_left, is_stuck) = (node.has_left, log.attempts % 4 == 3);
-        let claim = |ChangeEntry { offset, key, fingerprint, is_current }| {
+        let claim = |ChangeEntry { offset, key, fingerprint, is_current, members }| {
             let (fingerprint, is_exact) = (Some(fingerprint), is_current && !has_left);
-            let claim = Claim { offset, fingerprint, is_exact, asks_all: is_exact && is_stuck };
+            let claim =
+                Claim { offset, fingerprint, is_exact, asks_all: is_exact && is_stuck, members };
             (ObjectKey::new(bucket.clone(), key), claim)
         };
         Some((page.entries.into_iter().map(claim).collect(), page.partitions))

@@ -1,7 +1,7 @@
 //! All that a reader needs to continue on another node, as the bytes that its client keeps.
 //!
 //! ```text
-//! position = format, ring version, removed, lost, number of nodes, nodes, scan, checksum (4 bytes)
+//! position = format, generation (only in format 2), ring version, removed, lost, number of nodes, nodes, scan, checksum (4 bytes)
 //! node     = id (8 bytes), coverage, start + 1 or 0 without an offset, microseconds
 //! scan     = written since, skips deleted, partition + 1 or 0, reached, one bit for each due partition
 //! reached  = length, token reached in that partition (16 bytes), 0 0, count, count × checkpoint
@@ -21,6 +21,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Watched;
 use crate::identity::{ClusterId, NodeId};
+use crate::object::Generation;
 use crate::object::fields::{DecodeError, Reader, put_bytes, put_number};
 use crate::protocol::changes::{Checkpoint, Offset};
 use crate::protocol::request::ListPosition;
@@ -29,6 +30,10 @@ use crate::time::WallTime;
 use crate::token::Partition;
 
 const FORMAT: u8 = 1;
+
+/// The format for a bucket that was dropped before.
+const LATER_FORMAT: u8 = 2;
+
 const TOKEN_BYTES: usize = 16;
 /// Where the checkpoints begin in `reached`.
 const CHECKPOINTS_AT: usize = TOKEN_BYTES + 2;
@@ -36,6 +41,7 @@ const CHECKPOINTS_AT: usize = TOKEN_BYTES + 2;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Position {
     pub(super) ring: RingVersion,
+    pub(super) generation: Generation,
     pub(super) logs: LogsPosition,
     pub(super) scan: ScanPosition,
 }
@@ -85,9 +91,14 @@ pub struct InvalidPosition;
 
 impl Position {
     pub fn encode(&self, cluster: ClusterId, watched: &Watched) -> Bytes {
-        let Self { ring, logs, scan } = self;
+        let Self { ring, generation, logs, scan } = self;
         let mut out = BytesMut::new();
-        out.put_u8(FORMAT);
+        if *generation == Generation::FIRST {
+            out.put_u8(FORMAT);
+        } else {
+            out.put_u8(LATER_FORMAT);
+            put_number(&mut out, generation.0);
+        }
         for number in [ring.0, logs.removed, logs.lost, logs.nodes.len() as u64] {
             put_number(&mut out, number);
         }
@@ -118,14 +129,18 @@ impl Position {
         watched: &Watched,
     ) -> Result<Self, InvalidPosition> {
         match bytes.split_last_chunk() {
-            Some((all @ [FORMAT, rest @ ..], sum)) if *sum == checksum(all, cluster, watched) => {
-                Self::read(Reader::new(Bytes::copy_from_slice(rest))).map_err(|_| InvalidPosition)
+            Some((all @ [format @ (FORMAT | LATER_FORMAT), rest @ ..], sum))
+                if *sum == checksum(all, cluster, watched) =>
+            {
+                Self::read(*format, Reader::new(Bytes::copy_from_slice(rest)))
+                    .map_err(|_| InvalidPosition)
             }
             _ => Err(InvalidPosition),
         }
     }
 
-    fn read(mut bytes: Reader) -> Result<Self, DecodeError> {
+    fn read(format: u8, mut bytes: Reader) -> Result<Self, DecodeError> {
+        let generation = Generation(if format == LATER_FORMAT { bytes.number()? } else { 0 });
         let ring = RingVersion(bytes.number()?);
         let mut count = || bytes.number().map(|count| count.min(u32::MAX.into()));
         let mut logs = LogsPosition { removed: count()?, lost: count()?, nodes: Vec::new() };
@@ -152,7 +167,12 @@ impl Position {
         let bits = bytes.rest();
         let due = (0..bits.len() * 8).filter(|at| bits[at / 8] >> (at % 8) & 1 == 1);
         let due = due.map(|at| Partition::new(at as u32)).collect();
-        Ok(Self { ring, logs, scan: ScanPosition { written_since, skips_deleted, current, due } })
+        Ok(Self {
+            ring,
+            generation,
+            logs,
+            scan: ScanPosition { written_since, skips_deleted, current, due },
+        })
     }
 }
 

@@ -114,8 +114,16 @@ impl Scan {
             // An outline lacks the version of a strong key.
             let fingerprint = (!watched.bucket.is_strong()).then_some(fingerprint);
             let offset = Offset { boot: 0, micros };
-            is_wanted
-                .then_some((key, Claim { offset, fingerprint, is_exact: false, asks_all: false }))
+            is_wanted.then_some((
+                key,
+                Claim {
+                    offset,
+                    fingerprint,
+                    is_exact: false,
+                    asks_all: false,
+                    members: Vec::new(),
+                },
+            ))
         };
         (0..).zip(page.entries).filter_map(claim).collect()
     }

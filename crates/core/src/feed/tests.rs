@@ -76,6 +76,7 @@ impl Cluster {
                 key: key().key().clone(),
                 fingerprint: Fingerprint::of(&state(version)),
                 is_current: true,
+                members: Vec::new(),
             });
         let (entries, may_lack_deletions) = (unread.into_iter().collect(), self.gaps.remove(&node));
         Ok(Done::Changes(Box::new(ChangesPage {
@@ -115,13 +116,14 @@ impl Cluster {
                         digest: ObjectDigest::new([0; 16]),
                         answered: Answered::default(),
                         round: crate::protocol::collect::CollectRound(0),
+                        generation: None,
                     }))),
                 };
                 reader.answered(now, asked, reply);
             }
             while let Some(event) = reader.next_event() {
                 match event {
-                    FeedEvent::Changed(_, reply) => {
+                    FeedEvent::Changed(_, reply) | FeedEvent::Members(_, reply, _) => {
                         versions.push(reply.state.siblings()[0].dot.counter);
                     }
                     FeedEvent::Position { position, .. } => self.since = Since::Position(position),

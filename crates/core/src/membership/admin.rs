@@ -67,6 +67,10 @@ pub enum AdminRequest {
         mutable: MutableProperties,
         parts: Vec<Part>,
     },
+    /// Deletes a bucket with its objects and its properties (rule 27).
+    DropBucket(BucketName),
+    /// Makes one of the Redis databases 0 to 15 strong, if it is empty (rule 28).
+    MakeStrong(u8),
     /// Creates or changes a user.
     ChangeUser(Box<UserChange>),
     RemoveUser(UserName),
@@ -114,6 +118,9 @@ pub enum AdminDone {
     },
     /// A majority of the members knows the properties.
     BucketSet(BucketProperties),
+    /// A majority of the members, and all that can be reached, know of the drop.
+    BucketDropped,
+    MadeStrong,
     /// A user as it is now.
     UserChanged(Box<User>),
     /// The users, or the limits of a bucket, are as ordered.
@@ -170,7 +177,7 @@ pub enum AdminError {
         names: Vec<String>,
     },
     /// Too few members can be reached to set a bucket's properties. Nothing has changed.
-    #[error("a bucket's properties can only be set while a majority of the members can be reached, and {} can't be: nothing was changed", names.join(", "))]
+    #[error("a bucket can only be changed or dropped while a majority of the members can be reached, and {} can't be: nothing was changed", names.join(", "))]
     NoMajority {
         /// The members that can't be reached.
         names: Vec<String>,
@@ -218,8 +225,21 @@ pub enum AdminError {
     /// These nodes could not read typed objects.
     #[error("{} a version without counters, sets and maps: upgrade all nodes first", run(names))]
     WithoutTypes { names: Vec<String> },
+    #[error("there is no bucket {0}: `stator bucket list` shows those that exist")]
+    UnknownBucket(BucketName),
+    /// These nodes would go on serving the old objects.
+    #[error(
+        "{} a version that can neither drop buckets nor make databases strong: upgrade all nodes first",
+        run(names)
+    )]
+    WithoutLifecycles { names: Vec<String> },
+    #[error("database {database} has keys, as {} found, so nothing was changed: move them away, or delete them with `stator bucket drop redis.{database}`", names.join(", "))]
+    NotEmpty { database: u8, names: Vec<String> },
+    /// These members are down, or can't tell yet.
+    #[error("{} did not confirm that database {database} is empty, so nothing was changed: try again when all members are up, no hints are left and no data moves", names.join(", "))]
+    Unconfirmed { database: u8, names: Vec<String> },
     /// Another commit is in progress on this node.
-    #[error("another commit is in progress on this node: wait for it to finish")]
+    #[error("another commit or conversion is in progress on this node: wait for it to finish")]
     Busy,
 }
 

@@ -8,7 +8,7 @@ use crate::membership::admin::{AdminId, AdminReply, AdminRequest};
 use crate::membership::facts::Facts;
 use crate::membership::message::MembershipMessage;
 use crate::membership::register::Votes;
-use crate::object::BucketName;
+use crate::object::{BucketName, Generation};
 use crate::ring::RingVersion;
 use crate::ring::transfer::MoveReport;
 use crate::ring::view::View;
@@ -48,7 +48,9 @@ pub enum MembershipInput {
     /// A peer knows a newer ring.
     NewerRing { at: NodeId, version: RingVersion },
     /// First writes have created these buckets with default properties.
-    BucketsCreated(BTreeSet<BucketName>),
+    BucketsCreated(BTreeSet<(BucketName, Generation)>),
+    /// A shard has looked for keys in the database of a conversion.
+    ShardInspected { shard: u8, conversion: u64, is_empty: bool },
     /// Everything that a shard has confirmed and handed over so far, as far as it is on disk.
     ShardMoved {
         shard: u8,

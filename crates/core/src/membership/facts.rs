@@ -6,7 +6,8 @@ use std::sync::Arc;
 use crate::access::Access;
 use crate::bucket::BucketFact;
 use crate::identity::{BootNonce, BootNumber, NodeId};
-use crate::object::BucketName;
+use crate::lifecycle::{ConversionFact, Databases, Generations, Lifecycles};
+use crate::object::{BucketName, Generation};
 use crate::ring::transfer::MoveReport;
 use crate::ring::{Ring, RingVersion};
 use crate::ring::{StageSlot, StagedChange};
@@ -46,6 +47,8 @@ pub struct NodeFact {
     pub votes: u64,
     /// The node's part in a change of the ring that moves partitions (rule 17).
     pub progress: MoveReport,
+    /// Its part in making Redis databases strong (rule 28).
+    pub conversion: ConversionFact,
 }
 
 /// What is staged for one node and slot. The latest stamp counts.
@@ -114,12 +117,36 @@ pub struct Facts {
     pub nodes: BTreeMap<NodeId, NodeFact>,
     pub staged: BTreeMap<(NodeId, StageSlot), StagedFact>,
     pub buckets: BTreeMap<BucketName, BucketFact>,
+    /// Says which generation each of `buckets` belongs to, so the two always travel together (rule 27).
+    pub generations: Generations,
+    /// Redis databases that became strong after the founding (rule 28).
+    pub strong_databases: Databases,
     pub access: Access,
     /// Whether typed objects may exist, so that every member must know them (rule 24).
     pub uses_types: bool,
 }
 
 impl Facts {
+    pub fn generation(&self, bucket: &BucketName) -> Generation {
+        self.generations.get(bucket).copied().unwrap_or_default()
+    }
+
+    pub fn lifecycles(&self) -> Lifecycles {
+        let conversions = self.nodes.values().filter_map(|fact| fact.conversion.led).collect();
+        Lifecycles {
+            generations: self.generations.clone(),
+            strong_databases: self.strong_databases,
+            conversions,
+        }
+    }
+
+    /// Facts that tell of some buckets in their present generations.
+    pub fn about(&self, buckets: BTreeMap<BucketName, BucketFact>) -> Self {
+        let generations =
+            buckets.keys().filter_map(|name| Some((name.clone(), *self.generations.get(name)?)));
+        Self { generations: generations.collect(), buckets, ..Self::default() }
+    }
+
     /// Whether the change in progress removes this node from the ring. Until it is settled, the node still
     /// has a part in it.
     pub fn is_leaving(&self, node: NodeId) -> bool {

@@ -81,8 +81,10 @@ impl FactBase {
         for (&(node, slot), fact) in &other.staged {
             changed |= self.stage(node, slot, fact);
         }
+        changed |= self.merge_lifecycles(other);
         for (bucket, fact) in &other.buckets {
-            changed |= self.bucket(bucket, fact);
+            changed |= other.generation(bucket) == self.facts.generation(bucket)
+                && self.bucket(bucket, fact);
         }
         changed |= self.facts.access.merge(&other.access);
         changed |= other.uses_types && !std::mem::replace(&mut self.facts.uses_types, true);
@@ -143,6 +145,23 @@ impl FactBase {
         }
         self.facts.staged.insert((node, slot), fact.clone());
         true
+    }
+
+    /// Merges drops, each of which takes its bucket's properties with it, and strong databases.
+    fn merge_lifecycles(&mut self, other: &Facts) -> bool {
+        let mut is_news = other.strong_databases.0 & !self.facts.strong_databases.0 != 0;
+        self.facts.strong_databases.0 |= other.strong_databases.0;
+        for (bucket, &generation) in &other.generations {
+            if generation > self.facts.generation(bucket) {
+                self.facts.generations.insert(bucket.detached(), generation);
+                self.facts.buckets.remove(bucket);
+                is_news = true;
+            }
+        }
+        if is_news {
+            self.buckets_hash.take();
+        }
+        is_news
     }
 
     /// Merges the properties of a bucket.
@@ -240,6 +259,8 @@ impl FactBase {
         }
         if digest.buckets != self.buckets_hash() {
             delta.buckets = self.facts.buckets.clone();
+            delta.generations = self.facts.generations.clone();
+            delta.strong_databases = self.facts.strong_databases;
         }
         if digest.access != self.facts.access.digest() {
             delta.access = self.facts.access.clone();
@@ -293,6 +314,16 @@ impl FactBase {
                 Some(changed) => hash_stamp(&mut hash, changed),
                 None => fact.changed.0.iter().for_each(|&changed| hash_stamp(&mut hash, changed)),
             }
+        }
+        for (bucket, generation) in &self.facts.generations {
+            let name = bucket.as_bytes();
+            hash.update(&(name.len() as u64).to_be_bytes())
+                .update(name)
+                .update(&generation.0.to_be_bytes());
+        }
+        // Older releases leave it out.
+        if self.facts.strong_databases.0 != 0 {
+            hash.update(&self.facts.strong_databases.0.to_be_bytes());
         }
         first_bits(&hash)
     }

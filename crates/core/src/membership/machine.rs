@@ -14,6 +14,7 @@
 //! | `view` | the view for shards and APIs |
 //! | `moving` | the change in progress: levels of partitions that move (rule 17) |
 //! | `vote`, `commit` | choosing the next ring by majority (rule 15) |
+//! | `lifecycle` | dropping buckets, and making Redis databases strong (rules 27 and 28) |
 //! | `recover` | continuing without a majority that is lost for good |
 //! | `admin`, `access`, `status` | operators' requests |
 //!
@@ -26,6 +27,7 @@ mod commit;
 mod disk;
 mod identity;
 mod join;
+mod lifecycle;
 mod moving;
 mod peers;
 mod planning;
@@ -125,6 +127,7 @@ pub struct Membership {
     pushes: spread::Pushes,
     moving: moving::Moving,
     attempt: Option<commit::Attempt>,
+    conversions: lifecycle::Conversions,
     /// The node's standing that was reported last.
     join_state: Option<join::JoinState>,
     /// Since when the member with this node's name has seemed to be down.
@@ -163,6 +166,7 @@ impl Membership {
             seeking: None,
             pushes: spread::Pushes::default(),
             attempt: None,
+            conversions: lifecycle::Conversions::default(),
             join_state: None,
             namesake_down_since: None,
             asked: None,
@@ -217,6 +221,9 @@ impl Membership {
             }
             MembershipInput::NewerRing { at, version } => self.ask_for_ring(at, version),
             MembershipInput::BucketsCreated(buckets) => self.add_buckets(buckets),
+            MembershipInput::ShardInspected { shard, conversion, is_empty } => {
+                self.shard_inspected(shard, conversion, is_empty);
+            }
             MembershipInput::Expelled => self.expelled(),
             MembershipInput::ShardMoved { shard, progress } => self.shard_moved(shard, progress),
             MembershipInput::Saved(id) => self.saved(id),
@@ -271,6 +278,7 @@ impl Membership {
         }
         self.finish_pushes();
         self.settle_change();
+        self.continue_conversion();
         self.renew_own_fact();
         self.watch_peers();
         self.save_facts();
@@ -290,7 +298,7 @@ impl Membership {
     fn set_timer(&mut self) {
         let seeking = self.seeking.as_ref().map(join::Seeking::due);
         let attempt = self.attempt.as_ref().map(commit::Attempt::due);
-        let others = [seeking, attempt, self.pushes.due()];
+        let others = [seeking, attempt, self.pushes.due(), self.conversions.due()];
         let due = others.into_iter().flatten().fold(self.peers.next_beat, Instant::min);
         if self.timer == Some(due) {
             return;
@@ -304,6 +312,12 @@ impl Membership {
         if let MembershipMessage::Heartbeat { clock, .. } = &mut message {
             *clock = Some(self.clocks.sample_for(to, self.system_now));
         }
+        if let MembershipMessage::Delta { facts, .. } | MembershipMessage::Push { facts, .. } =
+            &mut message
+        {
+            // No peer may hear of a conversion's end without its result, or of a result that a crash could take back.
+            facts.strong_databases = self.disk.facts.lifecycles.strong_databases;
+        }
         if to == self.config.me {
             self.loopback.push_back(message);
         } else {
@@ -314,7 +328,11 @@ impl Membership {
     /// Sends facts, and asks for those that the receiver's answer should bring up to date, if any.
     fn send_facts(&mut self, to: NodeId, mut facts: Facts, wants: Option<FactsDigest>) {
         if facts.buckets.len() > MAX_BUCKETS_BESIDE_FACTS {
-            let buckets = Facts { buckets: std::mem::take(&mut facts.buckets), ..Facts::default() };
+            let buckets = Facts {
+                buckets: std::mem::take(&mut facts.buckets),
+                generations: facts.generations.clone(),
+                ..Facts::default()
+            };
             self.send_facts(to, std::mem::replace(&mut facts, buckets), None);
         }
         self.send(to, MembershipMessage::Delta { facts: Box::new(facts), wants });

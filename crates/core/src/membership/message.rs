@@ -5,8 +5,9 @@ use crate::membership::facts::{Facts, FactsDigest};
 use crate::membership::register::RegisterMessage;
 use crate::ring::RingVersion;
 
-/// What this version supports, as its heartbeats say: 1 is users, 2 types, 3 probes and clocks. The first release says 0.
-pub const SUPPORTS: u32 = 3;
+/// What this version supports, as its heartbeats say: 1 is users, 2 types, 3 probes and clocks, 4 dropped
+/// buckets and conversions. The first release says 0.
+pub const SUPPORTS: u32 = 4;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum MembershipMessage {

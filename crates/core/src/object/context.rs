@@ -93,7 +93,7 @@ pub enum ContextError {
     UnknownKey,
     /// Forged, damaged, or made for another bucket or key.
     #[error(
-        "the context does not belong to this object: send back the one that came with this bucket and key"
+        "the context does not belong to this object: send back the one that came with this bucket and key, or read the object again if its bucket was dropped since"
     )]
     Forged,
 }

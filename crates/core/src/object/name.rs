@@ -79,11 +79,23 @@ impl BucketName {
         self.0.starts_with(b"strong.")
     }
 
+    /// The bucket of a Redis database that is not strong.
+    pub fn of_redis_database(number: u8) -> Self {
+        Self(format!("redis.{number}").into())
+    }
+
     /// Whether the Redis protocol uses this bucket (`redis.0` to `redis.15`). Such buckets are
     /// last-write-wins from the start.
     pub fn is_redis_database(&self) -> bool {
-        let Some(number) = self.0.strip_prefix(b"redis.") else { return false };
-        matches!(number, [b'0'..=b'9'] | [b'1', b'0'..=b'5'])
+        self.redis_database().is_some()
+    }
+
+    pub fn redis_database(&self) -> Option<u8> {
+        match self.0.strip_prefix(b"redis.")? {
+            [ones @ b'0'..=b'9'] => Some(ones - b'0'),
+            [b'1', ones @ b'0'..=b'5'] => Some(10 + ones - b'0'),
+            _ => None,
+        }
     }
 }
 
@@ -135,6 +147,26 @@ impl fmt::Debug for Key {
     }
 }
 
+/// How often a bucket has been dropped. It is part of the stored name of each object, so the objects of a dropped bucket
+/// are never taken for those of a new one (rule 27, dropped buckets).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Generation(pub u64);
+
+impl Generation {
+    /// That of a bucket that was never dropped, and of all names outside a shard.
+    pub const FIRST: Self = Self(0);
+
+    /// How long the beginning of a [spelling](ObjectKey::spelling) is that names this generation.
+    const fn spelled_bytes(self) -> usize {
+        if self.0 == 0 { 0 } else { 12 }
+    }
+
+    #[must_use]
+    pub const fn next(self) -> Self {
+        Self(self.0.saturating_add(1))
+    }
+}
+
 /// A typed object whose members have rows of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Container {
@@ -158,8 +190,9 @@ struct Name {
     token: Token,
     bucket: BucketName,
     key: Key,
-    /// For a member, the second part of its [spelling](ObjectKey::spelling).
-    member: Option<Bytes>,
+    generation: Generation,
+    /// The second part of the [spelling](ObjectKey::spelling), if the first is empty.
+    spelled: Option<Bytes>,
     store_key: StoreKey,
 }
 
@@ -170,7 +203,14 @@ impl ObjectKey {
     pub fn new(bucket: BucketName, key: Key) -> Self {
         let token = Token::of(bucket.as_bytes(), key.as_bytes());
         let store_key = StoreKey::new(token, bucket.as_bytes(), key.as_bytes());
-        Self(Arc::new(Name { token, bucket, key, member: None, store_key }))
+        Self(Arc::new(Name {
+            token,
+            bucket,
+            key,
+            generation: Generation::FIRST,
+            spelled: None,
+            store_key,
+        }))
     }
 
     /// The name that a store key spells. Its token is trusted, so the key must come from a peer or from this node.
@@ -180,7 +220,14 @@ impl ObjectKey {
             return Self::spelled(bucket, key).ok();
         }
         let (bucket, key) = (BucketName::new(bucket).ok()?, Key::new(key).ok()?);
-        Some(Self(Arc::new(Name { token, bucket, key, member: None, store_key })))
+        Some(Self(Arc::new(Name {
+            token,
+            bucket,
+            key,
+            generation: Generation::FIRST,
+            spelled: None,
+            store_key,
+        })))
     }
 
     /// A copy to keep. The name itself may share the memory of a whole message.
@@ -194,30 +241,58 @@ impl ObjectKey {
 
     /// The name of the row of a member of this object.
     pub fn of_member(&self, container: Container, name: &[u8]) -> Self {
-        let mut spelled =
-            BytesMut::with_capacity(9 + self.0.bucket.0.len() + self.0.key.0.len() + name.len());
-        for part in [&self.0.bucket.0, &self.0.key.0] {
+        self.with(self.0.generation, &[&[container as u8], name])
+    }
+
+    /// The same row in another generation of its bucket. It has the same token.
+    #[must_use]
+    pub fn in_generation(&self, generation: Generation) -> Self {
+        match self.member_part() {
+            _ if generation == self.0.generation => self.clone(),
+            [] if generation == Generation::FIRST => {
+                Self::new(self.0.bucket.clone(), self.0.key.clone())
+            }
+            member => self.with(generation, &[member]),
+        }
+    }
+
+    fn with(&self, generation: Generation, member: &[&[u8]]) -> Self {
+        let (bucket, key) = (&self.0.bucket.0, &self.0.key.0);
+        let length = member.iter().map(|part| part.len()).sum::<usize>() + bucket.len() + key.len();
+        let mut spelled = BytesMut::with_capacity(generation.spelled_bytes() + 8 + length);
+        if generation != Generation::FIRST {
+            spelled.put_u32(0);
+            spelled.put_u64(generation.0);
+        }
+        for part in [bucket, key] {
             spelled.put_u32(part.len() as u32);
             spelled.put_slice(part);
         }
-        spelled.put_u8(container as u8);
-        spelled.put_slice(name);
-        self.with_member(spelled.freeze())
+        for part in member {
+            spelled.put_slice(part);
+        }
+        self.spelled_as(generation, spelled.freeze())
     }
 
-    fn with_member(&self, spelled: Bytes) -> Self {
-        let (token, bucket, key) =
-            (self.0.token.beside(&spelled), self.0.bucket.clone(), self.0.key.clone());
+    fn spelled_as(&self, generation: Generation, spelled: Bytes) -> Self {
+        let (bucket, key) = (self.0.bucket.clone(), self.0.key.clone());
+        let name = &spelled[generation.spelled_bytes()..];
+        let is_member = name.len() > 8 + bucket.0.len() + key.0.len();
+        let token = if is_member { self.0.token.beside(name) } else { self.0.token };
         let store_key = StoreKey::new(token, &[], &spelled);
-        Self(Arc::new(Name { token, bucket, key, member: Some(spelled), store_key }))
+        Self(Arc::new(Name { token, bucket, key, generation, spelled: Some(spelled), store_key }))
     }
 
-    /// The two parts by which the name is stored, hashed and sent: bucket and key. For a member the first is empty, as
-    /// no bucket is, and the second has bucket, key, type and name.
+    /// The two parts by which the name is stored, hashed and sent: bucket and key. For a member, and in a later generation,
+    /// the first is empty, as no bucket is. The second then is:
+    ///
+    /// ```text
+    /// (0: 4 bytes, generation: 8 bytes)? length: 4 bytes, bucket, length: 4 bytes, key, (type: 1 byte, member)?
+    /// ```
     pub fn spelling(&self) -> (&Bytes, &Bytes) {
         static EMPTY: Bytes = Bytes::new();
         self.0
-            .member
+            .spelled
             .as_ref()
             .map_or((&self.0.bucket.0, &self.0.key.0), |spelled| (&EMPTY, spelled))
     }
@@ -227,44 +302,64 @@ impl ObjectKey {
         if !first.is_empty() {
             return Self::named(first, second);
         }
-        let mut rest = second.clone();
+        let number = second.strip_prefix(&[0; 4]).and_then(<[u8]>::first_chunk);
+        let generation = Generation(number.map_or(0, |number| u64::from_be_bytes(*number)));
+        let mut rest = second.slice(generation.spelled_bytes()..);
         let mut part = || {
             let length = rest.try_get_u32().ok()? as usize;
             (length <= rest.len()).then(|| rest.split_to(length))
         };
         match part().zip(part()) {
-            Some((bucket, key)) if matches!(rest.first(), Some(0..=2)) => {
-                Ok(Self::named(bucket, key)?.with_member(second))
+            Some((bucket, key))
+                if rest.first().map_or(generation != Generation::FIRST, |kind| *kind <= 2) =>
+            {
+                Ok(Self::named(bucket, key)?.spelled_as(generation, second))
             }
             _ => Self::named(first, second),
         }
     }
 
+    /// The type and the name of a member; empty for a head.
+    #[inline]
+    fn member_part(&self) -> &[u8] {
+        let Name { bucket, key, generation, spelled, .. } = &*self.0;
+        spelled.as_ref().map_or(&[], |spelled| {
+            &spelled[generation.spelled_bytes() + 8 + bucket.0.len() + key.0.len()..]
+        })
+    }
+
+    #[inline]
     pub fn is_member(&self) -> bool {
-        self.0.member.is_some()
+        !self.member_part().is_empty()
     }
 
     pub fn is_member_of(&self, head: &Self) -> bool {
-        self.is_member() && self.key() == head.key() && self.bucket() == head.bucket()
+        self.is_member()
+            && (self.key(), self.bucket(), self.generation())
+                == (head.key(), head.bucket(), head.generation())
     }
 
     /// For a member, what it is a member of, and its name.
     pub fn member(&self) -> Option<(Container, Bytes)> {
-        let mut rest =
-            self.0.member.as_ref()?.slice(8 + self.0.bucket.0.len() + self.0.key.0.len()..);
-        let container = *Container::ALL.get(usize::from(rest.get_u8()))?;
-        Some((container, rest))
+        let (&container, name) = self.member_part().split_first()?;
+        Some((
+            *Container::ALL.get(usize::from(container))?,
+            self.0.spelled.as_ref()?.slice_ref(name),
+        ))
     }
 
     /// What the name adds to the size of its bucket: the key, and for a member also the member's name.
     pub fn counted_bytes(&self) -> u64 {
-        let of_member = |spelled: &Bytes| spelled.len() - 9 - self.0.bucket.0.len();
-        self.0.member.as_ref().map_or(self.0.key.0.len(), of_member) as u64
+        (self.0.key.0.len() + self.member_part().len().saturating_sub(1)) as u64
     }
 
     /// For a member, the name of its object.
     pub fn head(&self) -> Self {
-        Self::new(self.0.bucket.clone(), self.0.key.clone())
+        Self::new(self.0.bucket.clone(), self.0.key.clone()).in_generation(self.0.generation)
+    }
+
+    pub fn generation(&self) -> Generation {
+        self.0.generation
     }
 
     pub fn named(bucket: impl Into<Bytes>, key: impl Into<Bytes>) -> Result<Self, NameError> {

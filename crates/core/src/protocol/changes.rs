@@ -136,4 +136,6 @@ pub struct ChangeEntry {
     pub fingerprint: Fingerprint,
     /// Whether gets are sure to return this state soon, unless the log gets a later entry for the key.
     pub is_current: bool,
+    /// If nothing but some members of a collection has changed, their names.
+    pub members: Vec<Bytes>,
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::identity::NodeId;
-use crate::object::BucketName;
+use crate::object::{BucketName, Generation};
 use crate::protocol::mark::Mark;
 use crate::protocol::message::{Purpose, RequestId, ShardMessage};
 use crate::protocol::observe::Observation;
@@ -130,7 +130,9 @@ pub enum Effect {
     /// Tell membership that a peer knows a newer ring.
     NewerRing { at: NodeId, version: RingVersion },
     /// Tell membership that a first write has created a bucket with default properties.
-    BucketCreated(BucketName),
+    BucketCreated(BucketName, Generation),
+    /// Tell membership whether this shard has found the database of a conversion empty. It is repeated with each tick.
+    Inspected { conversion: u64, is_empty: bool },
     /// Tell membership which moving partitions this shard has confirmed and handed over. The list is always
     /// complete and already on disk.
     Moved(MoveReport),

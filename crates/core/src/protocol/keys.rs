@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::identity::NodeId;
-use crate::object::{BucketName, Key};
+use crate::object::{BucketName, Generation, Key};
 use crate::protocol::request::ListEntry;
 use crate::ring::RingVersion;
 use crate::token::Partition;
@@ -37,6 +37,8 @@ impl KeysRequest {
 pub struct KeysPage {
     /// How many shards the node has.
     pub shards: u8,
+    /// That of the bucket, as the node knows it.
+    pub generation: Generation,
     /// Whether the shard has only taken a step of building its index. The reader asks again.
     pub is_building: bool,
     /// The requested partitions for which this page counts.

@@ -7,9 +7,11 @@
 use bytes::Bytes;
 
 use crate::access::Denied;
+use crate::lifecycle::Inactive;
 use crate::object::context::{ContextError, SealedContext};
 use crate::object::{
-    BucketName, Content, Key, ObjectDigest, ObjectKey, ObjectState, StrongState, Value, Versions,
+    BucketName, Content, Generation, Key, ObjectDigest, ObjectKey, ObjectState, StrongState, Value,
+    Versions,
 };
 use crate::protocol::changes::{ChangesPage, ChangesRequest};
 use crate::protocol::collect::CollectRound;
@@ -18,6 +20,7 @@ use crate::protocol::members::{IndexAnswer, IndexQuery};
 use crate::quorum::{ImpossibleQuorum, QuorumOptions};
 use crate::strong::{Refusal, Work};
 use crate::time::Deadline;
+use crate::token::PartitionCount;
 use crate::token::{Partition, Token};
 use crate::types::{Change, Seen, TypeError};
 
@@ -61,6 +64,33 @@ pub enum Operation {
     Changes(Box<ChangesRequest>),
     /// Read or change a strong key. Gets, puts and deletes of strong keys are allowed too.
     Strong(Box<StrongRequest>),
+}
+
+impl Operation {
+    /// The partition by which it is routed to a shard.
+    #[inline]
+    pub fn partition(&self, partitions: PartitionCount) -> Partition {
+        let key = match self {
+            Self::Get { key, .. } | Self::Delete { key, .. } => key,
+            Self::Put(request) => &request.key,
+            Self::Strong(request) => &request.key,
+            Self::List(request) => return request.partition,
+            Self::Keys(request) => return request.partition(),
+            Self::Changes(request) => return request.partition(),
+        };
+        partitions.partition_of(key.token())
+    }
+
+    /// The object that it is about; none for a listing.
+    #[inline]
+    pub fn key_mut(&mut self) -> Option<&mut ObjectKey> {
+        match self {
+            Self::Get { key, .. } | Self::Delete { key, .. } => Some(key),
+            Self::Put(put) => Some(&mut put.key),
+            Self::Strong(request) => Some(&mut request.key),
+            Self::List(_) | Self::Keys(_) | Self::Changes(_) => None,
+        }
+    }
 }
 
 /// A request for a strong key, which any of the key's owners can carry out.
@@ -233,6 +263,8 @@ pub struct GetReply {
     pub answered: Answered,
     /// The earliest collection round at which an answer was read.
     pub round: CollectRound,
+    /// That of the bucket at the time of the read; none if nothing was read.
+    pub generation: Option<Generation>,
 }
 
 impl GetReply {
@@ -244,12 +276,13 @@ impl GetReply {
             digest: ObjectDigest::new([0; 16]),
             answered: Answered::default(),
             round: CollectRound::default(),
+            generation: None,
         }
     }
 
     /// What a change of this row has seen.
     pub fn seen(&self) -> Seen {
-        Seen { round: self.round.0, state: self.state.clone() }
+        Seen { round: self.round.0, generation: self.generation, state: self.state.clone() }
     }
 }
 
@@ -291,6 +324,8 @@ pub struct ListPage {
     pub next: Option<ListPosition>,
     /// For members, the collection round at which they were read.
     pub round: CollectRound,
+    /// That of the bucket, as the replica knows it.
+    pub generation: Generation,
     /// After an [`IndexQuery`], the answer of each replica.
     pub answers: Vec<IndexAnswer>,
 }
@@ -411,6 +446,19 @@ pub enum RequestError {
     /// Some members of an update were written, and another was refused for this reason.
     #[error("only some of the members were written: {0}")]
     Partly(Box<RequestError>),
+    /// Nothing was written.
+    #[error(
+        "the bucket was dropped during this request: send it again to use a new bucket of that name"
+    )]
+    BucketDropped,
+    /// Nothing was written.
+    #[error("this Redis database is being made strong, which takes a moment: try again")]
+    Converting,
+    /// Nothing was written.
+    #[error(
+        "this Redis database is strong now: use the bucket with strong. before its name, or repeat the Redis command"
+    )]
+    Converted,
     /// The node's own copy can't be read. It is reported, and never served.
     #[error("the object can't be read here: {0}")]
     Damaged(String),
@@ -423,6 +471,18 @@ pub enum Outcome {
     Refused,
     /// The write may appear later, as a whole, or not at all.
     Indeterminate,
+}
+
+impl From<Inactive> for RequestError {
+    fn from(inactive: Inactive) -> Self {
+        match inactive {
+            Inactive::Dropped => Self::BucketDropped,
+            // Another replica may know more.
+            Inactive::Unknown => Self::Overloaded,
+            Inactive::Converting => Self::Converting,
+            Inactive::Converted => Self::Converted,
+        }
+    }
 }
 
 impl RequestError {

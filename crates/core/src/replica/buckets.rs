@@ -94,6 +94,15 @@ impl CountedBuckets {
         self.limited = limited;
     }
 
+    /// Empties a bucket in the counts of one partition.
+    pub(super) fn clear(&self, bucket: &BucketName, counts: &mut ByBucket) {
+        if let Some(stored) =
+            self.numbers.get(bucket).and_then(|&number| counts.stored.get_mut(number))
+        {
+            *stored = Stored::default();
+        }
+    }
+
     /// What a partition has of a bucket; none if it was not counted.
     fn stored(&self, bucket: &BucketName, counts: &ByBucket) -> Option<Stored> {
         match self.numbers.get(bucket) {

@@ -28,6 +28,9 @@ pub use rows::change_log_rows;
 const MAX_LOGS: usize = 1024;
 /// The most entries that a node keeps for one bucket, in all of its shards.
 const MOST_ENTRIES: u64 = 10_000_000;
+/// A member with a longer name is logged as a change of its whole collection.
+const MAX_MEMBER_NAME_BYTES: usize = 1024;
+
 /// How many entries one step deletes.
 const TRIMMED_AT_ONCE: usize = 1024;
 /// How long a log outlives a reader that won't resume, and how often reading writes a log's head.
@@ -139,7 +142,13 @@ impl ChangeLogs {
         // Bounds the recent entries while nobody reads.
         head.advance_checkpoint(self.unsynced.front().map_or(self.last, |(_, it)| it.previous()));
         self.last = advanced(self.last.next(), self.now);
-        head.append(self.last, self.now.wall, Subject::Key(key.key().clone(), fingerprint), batch);
+        let subject = match key.member() {
+            Some((_, name)) if name.len() <= MAX_MEMBER_NAME_BYTES => {
+                Subject::Member(key.key().clone(), name)
+            }
+            _ => Subject::Key(key.key().clone(), fingerprint),
+        };
+        head.append(self.last, self.now.wall, subject, batch);
         Some(self.last)
     }
 

@@ -148,6 +148,11 @@ impl KeyIndexes {
         }
     }
 
+    /// Stops using the indexes of a bucket.
+    pub(super) fn void(&mut self, bucket: &BucketName) {
+        self.indexes.get_mut(bucket).into_iter().flatten().for_each(|index| index.is_void = true);
+    }
+
     fn get_mut(&mut self, bucket: &BucketName, order: Order) -> Option<&mut KeyIndex> {
         self.indexes
             .get_mut(bucket)?
@@ -229,7 +234,10 @@ impl Replica {
                 continue;
             };
             match row.value.ok().and_then(|row| Head::decode(row).ok()) {
-                Some((head, tenure)) if tenure == previous => {
+                Some((head, tenure))
+                    if tenure == previous
+                        && head.generation == self.lifecycles.generation(&head.bucket) =>
+                {
                     let mut index = KeyIndex::new(id, head);
                     index.save(all.tenure, &mut batch);
                     all.indexes.entry(index.head.bucket.clone()).or_default().push(index);
@@ -279,8 +287,13 @@ impl Replica {
     ) -> Result<Option<IndexId>, Unreadable> {
         let (now, mut batch) = (self.changes.now.wall, Batch::new());
         if self.key_indexes.get_mut(bucket, order).is_none() {
-            let head =
-                Head { bucket: bucket.detached(), order, used_at: now, covered: BTreeSet::new() };
+            let head = Head {
+                bucket: bucket.detached(),
+                generation: self.lifecycles.generation(bucket),
+                order,
+                used_at: now,
+                covered: BTreeSet::new(),
+            };
             self.key_indexes.create(head, &mut batch);
         }
         let built = self.build((bucket, order), partitions, &mut batch, store, out);

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::lost::may_be_key_of;
+use super::rows::Row;
 use super::{Replica, StoreKey, Unreadable};
-use crate::object::ObjectKey;
+use crate::object::Generation;
 use crate::protocol::effect::Effects;
 use crate::protocol::request::{ListEntry, ListPage, ListPosition, ListRequest, MembersOf};
 use crate::protocol::store::ReadStore;
@@ -27,8 +28,9 @@ impl Replica {
         self.check_listing(request)?;
         let after = request.after.as_ref().map(|ListPosition(after)| after);
         let mut range = StoreKey::range_after(partitions, request.partition, after);
+        let generation = self.lifecycles.generation(&request.bucket);
         let limit = (request.limit.max(1)) as usize;
-        let (mut page, mut rows) = (ListPage::default(), ROWS_PER_PAGE);
+        let (mut page, mut rows) = (ListPage { generation, ..ListPage::default() }, ROWS_PER_PAGE);
         let of = request.members.as_ref().map(|members| &members.key);
         if let Some(key) = of {
             let (first, last) = Token::of(request.bucket.as_bytes(), key.as_bytes()).members();
@@ -40,7 +42,7 @@ impl Replica {
             if self.quarantine.holds_any_in(&range) {
                 return Err(Unreadable("a member is damaged".to_owned()));
             }
-            let head = ObjectKey::new(request.bucket.clone(), key.clone());
+            let head = self.name(&request.bucket, key.clone());
             return Ok(ListPage {
                 answers: vec![self.query_members(&head, query, store)?],
                 ..page
@@ -67,7 +69,9 @@ impl Replica {
         }
         page.next = found.more_after.map(|at| ListPosition(at.as_bytes().clone()));
         let (mut last, mut member_bytes) = (None, BTreeMap::<_, u64>::new());
-        for row in found.rows {
+        let is_dropped =
+            |row: &Row| row.object.as_ref().is_ok_and(|(key, _)| self.lifecycles.is_dropped(key));
+        for row in found.rows.into_iter().filter(|row| !is_dropped(row)) {
             let position = ListPosition(row.at.as_bytes().clone());
             if row.object.is_err()
                 && self.sole.contains(&request.partition)
@@ -97,7 +101,7 @@ impl Replica {
                     let bytes = encoded.as_bytes().len() as u64;
                     page.entries.push(ListEntry {
                         position: position.clone(),
-                        key,
+                        key: key.in_generation(Generation::FIRST),
                         outline,
                         bytes,
                         is_emptied,

@@ -186,7 +186,8 @@ impl Replica {
                 let mut readable =
                     page.rows.into_iter().filter_map(|row| Some((row.at, row.object.ok()?)));
                 let stop = readable.find_map(|(at, (key, state))| {
-                    visit(self, key, state).is_break().then_some(at)
+                    (self.lifecycles.check(&key).is_ok() && visit(self, key, state).is_break())
+                        .then_some(at)
                 });
                 if let Some(last) = stop.as_ref().or(page.more_after.as_ref()) {
                     let marks = self.marks.entry((chore, partition)).or_default();

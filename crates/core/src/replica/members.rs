@@ -36,7 +36,9 @@ impl Replica {
             let mut found = Members::None;
             for row in page.rows {
                 let Ok((name, encoded)) = row.object else { return Members::Unknown };
-                let Some((of, _)) = name.member() else { continue };
+                let Some((of, _)) = name.member().filter(|_| name.is_member_of(key)) else {
+                    continue;
+                };
                 let is_member = |state| member_value(&state, head.floor).is_some();
                 if Some(of) == container && encoded.decode().is_ok_and(is_member) {
                     return Members::Some;

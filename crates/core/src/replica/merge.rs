@@ -4,6 +4,7 @@ use super::read::decoded;
 use super::trees::Before;
 use super::{After, Cause, Replica, Unreadable, Waiter};
 use crate::encoded::EncodedState;
+use crate::lifecycle::Inactive;
 use crate::object::{ObjectKey, ObjectState};
 use crate::protocol::effect::{Effect, Effects, Ticket};
 use crate::protocol::observe::Observation;
@@ -35,6 +36,15 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Option<Ticket>, MergeError> {
+        match self.lifecycles.check(key) {
+            Ok(()) => {}
+            Err(Inactive::Dropped) => return Ok(None),
+            Err(_) => {
+                return Err(MergeError::Unreadable(Unreadable(
+                    "its bucket is closed here".to_owned(),
+                )));
+            }
+        }
         let at = key.store_key();
         let supersedes = theirs.manifest().and_then(|manifest| manifest.supersedes);
         let mut known = None;

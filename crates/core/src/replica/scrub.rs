@@ -67,6 +67,12 @@ impl Scrub {
         self.under_way.take_if(|scrub| !owned.contains(&scrub.partition));
     }
 
+    /// Begins the present scrub again, since it may have counted a bucket that was dropped.
+    pub(super) fn forget(&mut self, bucket: &BucketName) {
+        self.under_way = None;
+        self.told.remove(bucket);
+    }
+
     /// The tree that is being built, if the scrub has already passed this object. Changes of the object then
     /// concern this tree as well.
     pub(super) fn tree_with(&mut self, partition: Partition, at: &StoreKey) -> Option<&mut Kept> {
@@ -109,7 +115,7 @@ impl Replica {
         self.trees.owned.iter().any(|partition| !self.trees.kept.contains_key(partition))
     }
 
-    /// Whether any partition still has no tree, or lacks the counts of some bucket.
+    /// Whether any partition still has no tree, lacks the counts of some bucket, or has rows of a dropped one.
     pub fn lacks_counts(&self) -> bool {
         self.trees.owned.iter().any(|partition| self.lacks_counts_of(*partition))
     }
@@ -117,6 +123,7 @@ impl Replica {
     fn lacks_counts_of(&self, partition: Partition) -> bool {
         let is_counted = |kept: &Kept| self.trees.buckets.are_counted_in(&kept.buckets);
         !self.trees.kept.get(&partition).is_some_and(is_counted)
+            || self.trees.unswept.contains(&partition)
     }
 
     /// When the last scrub of a partition was finished; none if there was none since the start.
@@ -206,11 +213,23 @@ impl Replica {
 
     fn look_at(&mut self, row: Row, scrub: &mut UnderWay, wall: WallTime, out: &mut Effects) {
         match row.object {
-            Err(damaged) => self.set_aside_unnamed(&row.at, scrub.partition, &damaged, out),
+            Err(damaged) => {
+                self.set_aside_unnamed(&row.at, scrub.partition, &damaged, out);
+                if row
+                    .at
+                    .spelled()
+                    .is_ok_and(|name| name.is_some_and(|name| self.lifecycles.is_dropped(&name)))
+                {
+                    self.discard(&row.at, out);
+                }
+            }
+            Ok((key, state)) if self.lifecycles.is_dropped(&key) => {
+                self.delete_dropped((&key, state), scrub.partition, out);
+            }
             Ok((key, encoded)) => {
                 if !self.scrub.told.contains(key.bucket()) {
                     self.scrub.told.insert(key.bucket().clone());
-                    out.push(Effect::BucketCreated(key.bucket().clone()));
+                    out.push(Effect::BucketCreated(key.bucket().clone(), key.generation()));
                 }
                 let Some((_, leaf)) = self.trees.place_of(&key) else { return };
                 let bucket = self.trees.buckets.number_of(key.bucket());
@@ -229,6 +248,7 @@ impl Replica {
     fn finish_look(&mut self, now: Instant, scrub: UnderWay) -> Scrubbed {
         let partition = scrub.partition;
         self.scrub.finished.insert(partition, now);
+        self.trees.unswept.remove(&partition);
         let kept = self.trees.kept.insert(partition, scrub.kept);
         // A leaf that is marked as unknown can't show whether writes have kept the tree correct.
         let drifted = kept

@@ -11,7 +11,7 @@
 //!         length of the name (2) name
 //!
 //! key   = "trees/garbage/1/" partition (4 bytes)
-//! value = start that wrote it (8 bytes) rows that wait for collection (8),
+//! value = start that wrote it (8 bytes) drops of buckets that it knew (8) rows that wait for collection (8),
 //!         then for each chore: when its first mark is due + 1, or 0 (8)
 //! ```
 //!
@@ -149,11 +149,16 @@ fn garbage_key(partition: Partition) -> Bytes {
     [PREFIX, GARBAGE, &partition.get().to_be_bytes()].concat().into()
 }
 
-/// The number of rows that wait for collection, and when each chore is due, if the start `boot` wrote the row.
-fn decode_garbage(boot: BootNumber, mut row: Bytes) -> Option<(u64, [Option<WallTime>; 2])> {
+/// The number of rows that wait for collection, and when each chore is due, if the start `boot` wrote the row and knew
+/// all drops.
+fn decode_garbage(
+    (boot, drops): (BootNumber, u64),
+    mut row: Bytes,
+) -> Option<(u64, [Option<WallTime>; 2])> {
     let mut number = || row.try_get_u64().ok();
     let due = |number: u64| number.checked_sub(1).map(WallTime::from_millis);
-    (number()? == boot.0).then_some((number()?, [due(number()?), due(number()?)]))
+    (number()? == boot.0 && number()? == drops)
+        .then_some((number()?, [due(number()?), due(number()?)]))
 }
 
 impl Replica {
@@ -161,12 +166,17 @@ impl Replica {
     pub fn save_trees(&mut self, boot: BootNumber, out: &mut Effects) {
         let mut batch = Batch::new();
         for (partition, kept) in self.trees.kept.sorted(|kept| kept.dirty.is_empty()) {
+            if self.trees.unswept.contains(&partition) {
+                continue;
+            }
             batch.put(Keyspace::Meta, row_key(partition), encode(boot, kept));
             let due = CHORES.map(|chore| {
                 self.first_due(chore, partition).map_or(0, |due| due.as_millis().saturating_add(1))
             });
-            let row =
-                [[boot.0, kept.garbage], due].into_iter().flatten().flat_map(u64::to_be_bytes);
+            let row = [boot.0, self.lifecycles.drops(), kept.garbage]
+                .into_iter()
+                .chain(due)
+                .flat_map(u64::to_be_bytes);
             batch.put(Keyspace::Meta, garbage_key(partition), row.collect());
             let counted = &self.trees.buckets;
             if let Some(buckets) = counted.named(&kept.buckets) {
@@ -195,16 +205,22 @@ impl Replica {
         for partition in self.trees.owned.clone() {
             let row = store.get(Keyspace::Meta, &row_key(partition)).ok().flatten();
             if let Some(mut kept) = row.and_then(|row| decode(before, row)) {
+                let (row, drops) = (
+                    store.get(Keyspace::Meta, &garbage_key(partition)).ok().flatten(),
+                    self.lifecycles.drops(),
+                );
+                let (garbage, due) = match row.and_then(|row| decode_garbage((before, drops), row))
+                {
+                    Some(saved) => saved,
+                    // Earlier releases saved no marks, so everything is visited once.
+                    None if drops == 0 => (kept.found.tombstones, [Some(WallTime::default()); 2]),
+                    None => continue,
+                };
                 let row = store.get(Keyspace::Meta, &buckets_key(partition)).ok().flatten();
                 if let Some(saved) = row.and_then(|row| decode_buckets(before, row)) {
                     kept.buckets = self.trees.buckets.restore(&saved.buckets);
                     lacks_some |= saved.lacks_some;
                 }
-                let row = store.get(Keyspace::Meta, &garbage_key(partition)).ok().flatten();
-                // Earlier releases saved no marks, so everything is visited once.
-                let unknown = (kept.found.tombstones, [Some(WallTime::default()); 2]);
-                let (garbage, due) =
-                    row.and_then(|row| decode_garbage(before, row)).unwrap_or(unknown);
                 kept.garbage = garbage;
                 self.trees.kept.insert(partition, kept);
                 for (chore, due) in CHORES.into_iter().zip(due) {

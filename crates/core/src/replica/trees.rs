@@ -161,6 +161,8 @@ pub(super) struct Trees {
     /// Trees that were saved for the next start and have not changed since.
     pub(super) saved: BTreeSet<Partition>,
     pub(super) buckets: CountedBuckets,
+    /// Partitions that may have rows of dropped buckets.
+    pub(super) unswept: BTreeSet<Partition>,
 }
 
 impl Trees {

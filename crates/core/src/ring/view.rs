@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::access::Access;
 use crate::bucket::{BucketFact, BucketProperties};
 use crate::identity::NodeId;
+use crate::lifecycle::Lifecycles;
 use crate::object::BucketName;
 use crate::ring::transfer::{Epoch, MoveLevel, Placement, Transition};
 use crate::ring::{Ring, RingVersion};
@@ -34,6 +35,7 @@ pub struct View {
     pub suspected: Arc<BTreeMap<NodeId, Suspicion>>,
     /// All buckets that were created.
     pub buckets: Arc<BTreeMap<BucketName, BucketFact>>,
+    pub lifecycles: Arc<Lifecycles>,
     pub access: Arc<Access>,
     /// The change that led to this ring, if any partition moves or has moved with it (rule 17).
     pub transition: Option<Arc<Transition>>,
@@ -61,6 +63,7 @@ impl View {
             ring: None,
             suspected: Arc::default(),
             buckets: Arc::default(),
+            lifecycles: Arc::default(),
             access: Arc::default(),
             transition: None,
             dead: Arc::default(),
@@ -161,6 +164,12 @@ impl View {
     pub fn refuses_read(&self, partition: Partition, of: Epoch) -> Option<Epoch> {
         let transition = self.transition.as_ref()?;
         transition.refuses_read(self.me, partition, of).then(|| transition.epoch(partition))
+    }
+
+    /// Whether one of the Redis databases 0 to 15 is strong.
+    pub fn is_strong_database(&self, database: u8) -> bool {
+        self.lifecycles.strong_databases.contains(database)
+            || self.ring.as_ref().is_some_and(|ring| ring.strong_databases)
     }
 
     /// The properties of a bucket; the defaults if nobody has created it.

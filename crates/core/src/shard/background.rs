@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::identity::NodeId;
+use crate::lifecycle::Lifecycles;
 use crate::peers::budget::Change;
 use crate::peers::delivery::{Delivery, Reason};
 use crate::protocol::effect::{Effect, Effects, Scan, Timer};
@@ -58,7 +59,10 @@ impl Shard {
             self.replica.limit_buckets(view.access.limited_in_size().cloned().collect());
         }
         let has_other_releases = self.view.outdated != view.outdated;
-        self.view = view;
+        let earlier = std::mem::replace(&mut self.view, view);
+        if !Arc::ptr_eq(&earlier.lifecycles, &self.view.lifecycles) {
+            self.lifecycles_changed(&earlier.lifecycles, env);
+        }
         if has_other_releases {
             self.releases_changed(env);
         }
@@ -166,6 +170,8 @@ impl Shard {
     fn begin_ticks(&mut self, env: &mut Env<'_>) {
         self.begin_check(env);
         self.recover(env);
+        // A crash may have lost what the last start did about a drop.
+        self.keep_versions_rising(&Lifecycles::default(), env.out);
         self.load_trees(env.store);
         self.replica.load_key_indexes(
             (self.config.shard, self.config.shards),
@@ -200,7 +206,9 @@ impl Shard {
             // The receiver may have had no room for an earlier report.
             self.report_progress(env.out);
         }
-        let has_more = scrubbing || sending || dropping || trimming || !self.hints_counted;
+        let inspecting = self.inspect(env);
+        let has_more =
+            inspecting || scrubbing || sending || dropping || trimming || !self.hints_counted;
         let again = if has_more { SOON } else { EVERY };
         env.out.push(Effect::SetTimer { at: env.now.instant.after(again), timer: Timer::Tick });
     }

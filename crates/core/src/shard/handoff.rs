@@ -182,6 +182,15 @@ fn deliver_or_readdress(
     ring: &Ring,
     turn: &mut Turn<'_>,
 ) -> bool {
+    if turn.view.lifecycles.is_dropped(&hint.key) {
+        let (wall, commits) = (turn.now.wall, &mut turn.replica.commits);
+        turn.hints.remove(
+            hint,
+            partition,
+            &mut HintWriter { wall, commits, store: turn.store, out: turn.out },
+        );
+        return true;
+    }
     let owner = hint.owner;
     let n = turn.view.bucket(hint.key.bucket()).fixed.n;
     // While the partition moves, its old owners are still owners.

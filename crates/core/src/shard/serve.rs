@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use crate::encoded::EncodedState;
 use crate::hints::{HintRefused, HintWriter, NewHint};
 use crate::identity::NodeId;
+use crate::lifecycle::Inactive;
 use crate::object::ObjectKey;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::DiskRoom;
@@ -43,6 +44,19 @@ impl Shard {
         state: &EncodedState,
         env: &mut Env<'_>,
     ) -> Option<Stage> {
+        match self.view.lifecycles.check(key) {
+            Ok(()) => {}
+            // Its sender may let go of it, as of any delivered hint.
+            Err(Inactive::Dropped) if incoming.purpose == Purpose::Repair => {
+                return Some(Ok(AckStage::Durable));
+            }
+            Err(Inactive::Dropped | Inactive::Converted) => {
+                return Some(Err(ReplicateRefusal::Undecodable));
+            }
+            Err(Inactive::Unknown | Inactive::Converting) => {
+                return Some(Err(ReplicateRefusal::Overloaded));
+            }
+        }
         if let Some(epoch) = self.view.refuses_write(incoming.partition, incoming.epoch) {
             return Some(Err(ReplicateRefusal::Behind(epoch)));
         }
@@ -161,7 +175,9 @@ impl Shard {
         if let Some(insists) = self.view.refuses_read(partition_of(&self.view, key), epoch) {
             return (ReadAnswer::Behind(insists), CollectRound::default());
         }
-        if self.sent_by_an_older_ring(epoch.ring, key.token()) {
+        if self.sent_by_an_older_ring(epoch.ring, key.token())
+            || self.view.lifecycles.check(key).is_err()
+        {
             return (ReadAnswer::Unknown, CollectRound::default());
         }
         let mut turn = self.turn(env);
@@ -231,7 +247,11 @@ impl Shard {
         };
         let partitions = request.partitions.iter().copied().filter(may_read).collect();
         let page = self.replica.list_keys(request, partitions, env.store, env.out).ok()?;
-        Some(Box::new(KeysPage { shards: self.config.shards, ..page }))
+        Some(Box::new(KeysPage {
+            shards: self.config.shards,
+            generation: self.view.lifecycles.generation(&request.bucket),
+            ..page
+        }))
     }
 }
 

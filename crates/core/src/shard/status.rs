@@ -53,6 +53,7 @@ impl Shard {
     /// This node's copy of an object; `None` if it knows no ring.
     pub(super) fn own_copy(&mut self, key: &ObjectKey, env: &mut Env<'_>) -> Option<OwnCopy> {
         let ring = self.view.ring.clone()?;
+        let key = &key.in_generation(self.view.lifecycles.generation(key.bucket()));
         let partition = ring.partition_of(key.token());
         let state = self.replica.read(key, env.store, env.out);
         Some(OwnCopy {

@@ -103,6 +103,11 @@ impl StrongKeys {
         }
     }
 
+    /// A round that no ballot here has exceeded.
+    pub(super) const fn ceiling(&self) -> u64 {
+        self.acceptor.ceiling()
+    }
+
     /// How many requests are in progress.
     pub(super) fn requests(&self) -> usize {
         self.requests.len()
@@ -128,6 +133,9 @@ impl StrongKeys {
     ) {
         let StrongRequest { key, mut work, .. } = request;
         let call = Call { info, origin, key };
+        if let Err(inactive) = host.view().lifecycles.check(&call.key) {
+            return call.reply(Err(inactive.into()), host);
+        }
         if let Work::Write(write) = &mut work {
             if write.id == WriteId::default() {
                 write.id = self.draw_id();

@@ -55,6 +55,10 @@ impl Acceptor {
         Self { floor: Ballot::last_of(ceiling), ceiling, ..Self::default() }
     }
 
+    pub const fn ceiling(&self) -> u64 {
+        self.ceiling
+    }
+
     /// A ceiling is on disk.
     pub fn raised(&mut self, ceiling: u64) {
         self.ceiling = self.ceiling.max(ceiling);

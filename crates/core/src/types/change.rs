@@ -9,8 +9,8 @@ use crate::object::context::Context;
 use crate::object::entry::{put_slot, take_slot};
 use crate::object::fields::{Reader, put_bytes, put_number};
 use crate::object::{
-    Amount, Cell, ConflictRule, Container, Content, DecodeError, Entry, ObjectState, Sibling, Slot,
-    Step, Writer,
+    Amount, Cell, ConflictRule, Container, Content, DecodeError, Entry, Generation, ObjectState,
+    Sibling, Slot, Step, Writer,
 };
 use crate::time::{Stamp, WallTime};
 use crate::version::Dot;
@@ -43,6 +43,8 @@ pub struct Change {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
     pub round: u64,
+    /// That of the bucket. The first shard checks it, so it is not sent on (rule 27).
+    pub generation: Option<Generation>,
     pub state: ObjectState,
 }
 
@@ -214,7 +216,7 @@ impl Change {
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u8(u8::from(self.seen.is_some()));
-        if let Some(Seen { round, state }) = &self.seen {
+        if let Some(Seen { round, state, .. }) = &self.seen {
             put_number(&mut out, *round);
             put_bytes(&mut out, &state.encode());
         }
@@ -241,7 +243,11 @@ impl Change {
         let mut change = Self::default();
         if reader.flag()? {
             let round = reader.number()?;
-            change.seen = Some(Seen { round, state: ObjectState::decode(&reader.bytes()?)? });
+            change.seen = Some(Seen {
+                round,
+                generation: None,
+                state: ObjectState::decode(&reader.bytes()?)?,
+            });
         }
         if reader.flag()? {
             change.within =

@@ -195,6 +195,25 @@ impl Document {
         self.kind().container().is_some() && self.len() == 0
     }
 
+    pub fn has_member(&self, name: &Bytes) -> bool {
+        match self {
+            Self::Set(members) => members.contains(name),
+            Self::Sorted(members) => members.contains_key(name),
+            Self::Map(fields) => fields.contains_key(name),
+            _ => false,
+        }
+    }
+
+    /// Adds the members of another collection of the same type.
+    pub fn extend(&mut self, other: Self) {
+        match (self, other) {
+            (Self::Set(members), Self::Set(more)) => members.extend(more),
+            (Self::Sorted(members), Self::Sorted(more)) => members.extend(more),
+            (Self::Map(fields), Self::Map(more)) => fields.extend(more),
+            _ => {}
+        }
+    }
+
     /// About how much memory it takes.
     pub fn bytes(&self) -> usize {
         let parts = match self {

@@ -29,6 +29,14 @@ impl Score {
     }
 }
 
+/// Parses a bound as Redis writes it: `5`, `(5` without 5 itself, or `-inf`.
+pub fn parse_bound(text: &str) -> Option<Bound<f64>> {
+    match text.strip_prefix('(') {
+        Some(number) => super::score(number.as_bytes()).map(Bound::Excluded),
+        None => super::score(text.as_bytes()).map(Bound::Included),
+    }
+}
+
 /// A member's place in its set: by score, and then by name.
 pub type Rank = (Score, Bytes);
 

@@ -15,7 +15,7 @@ use stator_core::protocol::request::{
     GetReply, NewValue, Outcome, Precedence, PutReply, RequestError,
 };
 use stator_core::time::{Stamp, WallTime};
-use stator_core::types::{Change, Document, Edit, Head, Update, member_value};
+use stator_core::types::{Change, Document, Edit, Head, Seen, Update, member_value};
 
 use super::{BATCH, MAX_ATTEMPTS, ROW_STEPS, TypedObject, read_rows};
 use crate::{Db, Error, MEMBER_BYTES};
@@ -135,7 +135,8 @@ impl<'a> Updater<'a> {
             return Ok(updated);
         }
         let change_at = |at: usize| {
-            let seen = Some(rows.get(at).map(GetReply::seen).unwrap_or_default());
+            let unread = || Seen { generation: object.reply.generation, ..Seen::default() };
+            let seen = Some(rows.get(at).map_or_else(unread, GetReply::seen));
             (
                 names[at].clone(),
                 Change { seen, within: Some(within), ..row_change(update, &names[at]) },
@@ -226,7 +227,9 @@ impl<'a> Updater<'a> {
 
     /// Reads a row once more, and writes it.
     async fn put_again(&self, key: &ObjectKey, change: &Change) -> Result<PutReply, Error> {
-        let seen = Some(self.db.get_row(key.clone()).await?.seen());
+        // The change still rests on the head that was read before.
+        let generation = change.seen.as_ref().and_then(|seen| seen.generation);
+        let seen = Some(Seen { generation, ..self.db.get_row(key.clone()).await?.seen() });
         put(self.db, key.clone(), Change { seen, ..change.clone() }).await
     }
 }

@@ -6,10 +6,8 @@ use std::time::Duration;
 
 use stator_core::object::BucketName;
 use stator_core::protocol::request::{ClientReply, Done, Operation, RequestError};
-use stator_core::ring::Ring;
 use stator_core::strong::Work;
 use stator_core::time::{Deadline, Instant};
-use stator_core::token::Partition;
 
 use super::{InFlightGuard, NodeHandle};
 use crate::calls::{Call, Stages};
@@ -123,7 +121,7 @@ fn submit(
     };
     let view = shared.me.view.load();
     let Some(ring) = &view.ring else { return Err(RequestError::NotMember) };
-    let ShardIndex(shard) = of_partition(partition_of(&operation, ring), shared.me.shards);
+    let ShardIndex(shard) = of_partition(operation.partition(ring.partitions), shared.me.shards);
     if let Some(bucket) = written_bucket(&operation)
         && !view.buckets.contains_key(bucket)
     {
@@ -133,18 +131,6 @@ fn submit(
         return Err(RequestError::NotMember);
     };
     Ok(Submitted { call: mailbox.calls.submit(operation, deadline)?, shard, _guard: guard })
-}
-
-fn partition_of(operation: &Operation, ring: &Ring) -> Partition {
-    let key = match operation {
-        Operation::Get { key, .. } | Operation::Delete { key, .. } => key,
-        Operation::Put(request) => &request.key,
-        Operation::Strong(request) => &request.key,
-        Operation::List(request) => return request.partition,
-        Operation::Keys(request) => return request.partition(),
-        Operation::Changes(request) => return request.partition(),
-    };
-    ring.partition_of(key.token())
 }
 
 /// The bucket to which an operation writes. A delete writes too: a tombstone.

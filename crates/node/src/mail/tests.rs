@@ -19,7 +19,7 @@ async fn a_report_that_is_not_repeated_waits_for_room() {
     for _ in 0..MAIL {
         mailbox.suspect(NodeId::new(2));
     }
-    mailbox.bucket_created(bucket(0));
+    mailbox.bucket_created((bucket(0), Generation::FIRST));
     drop(mailbox);
     for _ in 0..MAIL {
         mail.recv().await.expect("a suspicion");
@@ -31,7 +31,7 @@ async fn a_report_that_is_not_repeated_waits_for_room() {
 fn new_buckets_take_one_place_in_the_queue() {
     let (mailbox, mut mail) = MembershipMailbox::new();
     for _ in 0..2 {
-        (0..100).for_each(|number| mailbox.bucket_created(bucket(number)));
+        (0..100).for_each(|number| mailbox.bucket_created((bucket(number), Generation::FIRST)));
         assert_eq!(mail.len(), 1);
         let Ok(MembershipMail::NewBuckets(buckets)) = mail.try_recv() else { panic!("no buckets") };
         assert_eq!(buckets.take().len(), 100);

@@ -382,7 +382,12 @@ impl CoreLoop {
             Effect::Suspect(peer) => membership.suspect(peer),
             Effect::RolledBack { witness } => self.rolled_back(witness),
             Effect::NewerRing { at, version } => membership.newer_ring(at, version),
-            Effect::BucketCreated(bucket) => membership.bucket_created(bucket),
+            Effect::BucketCreated(bucket, generation) => {
+                membership.bucket_created((bucket, generation));
+            }
+            Effect::Inspected { conversion, is_empty } => {
+                membership.shard_inspected(self.setup.index.0, conversion, is_empty);
+            }
             Effect::Moved(progress) => membership.shard_moved(self.setup.index.0, progress),
             Effect::Answered { id, answer } => self.answer(id, answer),
             Effect::Observe(observation) => {

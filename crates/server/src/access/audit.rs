@@ -248,6 +248,8 @@ pub(super) fn change(request: &AdminRequest) -> Option<String> {
         AdminRequest::Discard => "discard staged changes".to_owned(),
         AdminRequest::Recover => "continue without a majority".to_owned(),
         AdminRequest::SetBucket { bucket, .. } => format!("set properties of bucket {bucket}"),
+        AdminRequest::DropBucket(bucket) => format!("drop bucket {bucket}"),
+        AdminRequest::MakeStrong(database) => format!("make Redis database {database} strong"),
         AdminRequest::ChangeUser(change) => {
             let list = |grants: &[stator_core::access::Grant]| {
                 grants.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")

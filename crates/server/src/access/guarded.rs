@@ -180,10 +180,20 @@ impl Guarded {
 
     /// Whether the client may follow the changes of all keys with this prefix.
     pub(crate) fn may_watch(&self, bucket: &BucketName, prefix: &Bytes) -> Result<(), Denied> {
+        self.may_on_prefix(WATCH, bucket, prefix)
+    }
+
+    /// Whether the client has these rights on all keys with this prefix.
+    pub(crate) fn may_on_prefix(
+        &self,
+        rights: &[Right],
+        bucket: &BucketName,
+        prefix: &Bytes,
+    ) -> Result<(), Denied> {
         match Key::new(prefix.clone()) {
             // A right on a key is a right on all keys that begin with it.
-            Ok(prefix) => self.may_all(WATCH, On::Key(&ObjectKey::new(bucket.clone(), prefix))),
-            Err(_) => self.may_all(WATCH, On::All(bucket)),
+            Ok(prefix) => self.may_all(rights, On::Key(&ObjectKey::new(bucket.clone(), prefix))),
+            Err(_) => self.may_all(rights, On::All(bucket)),
         }
     }
 
@@ -254,6 +264,9 @@ impl Guarded {
             AdminRequest::Status | AdminRequest::Plan => self.may(Needs::Cluster(Right::Monitor)),
             AdminRequest::Buckets | AdminRequest::UseTypes => self.may(Needs::User),
             AdminRequest::Bucket(bucket) => self.may_see(bucket),
+            AdminRequest::DropBucket(bucket) => {
+                self.may_all(&[Right::Admin, Right::Delete], On::All(bucket))
+            }
             AdminRequest::SetBucket { bucket, .. } | AdminRequest::LimitBucket { bucket, .. } => {
                 self.may_all(&[Right::Admin], On::All(bucket))
             }

@@ -1,10 +1,10 @@
 //! What `stator backup` reads of a node, and what `stator restore` needs beside objects.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
@@ -22,7 +22,7 @@ use stator_wire::proto;
 
 use crate::access::BackupStep;
 use crate::http::front::Shared;
-use crate::http::path::Target;
+use crate::http::path::{self, Target};
 use crate::http::problem::{Answer, Problem, kind};
 use crate::http::query::QueryParams;
 use crate::http::{body, json};
@@ -42,6 +42,9 @@ pub(super) struct Document {
     /// Only to restore: strong keys get versions above this one.
     #[serde(skip_serializing_if = "Option::is_none")]
     versions_above: Option<u64>,
+    /// Only in a response: how often each bucket was dropped, by its percent-encoded name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    drops: BTreeMap<String, u64>,
 }
 
 /// `/v1/backup`.
@@ -52,7 +55,13 @@ pub(super) async fn settings(front: Shared, request: Request) -> Answer {
             front.client.audit_backup(BackupStep::ReadUsers);
             let mut users = BytesMut::new();
             proto::encode_access(&front.backend.view().access, &mut users);
-            let document = Document { users: Some(STANDARD.encode(users)), versions_above: None };
+            let view = front.backend.view();
+            let drops = view.lifecycles.generations.iter();
+            let drops = drops
+                .map(|(bucket, generation)| (path::shown_bucket(bucket.as_bytes()), generation.0))
+                .collect();
+            let document =
+                Document { users: Some(STANDARD.encode(users)), versions_above: None, drops };
             Ok(json::response(StatusCode::OK, &document))
         }
         Method::PUT => restore(front, request).await,
@@ -71,13 +80,7 @@ pub(super) async fn complete(front: Shared, request: Request) -> Answer {
             format!("the time of the backup can't be stored: {error}; check the node's disk");
         Problem::new(kind::INTERNAL, detail)
     })?;
-    Ok(no_content())
-}
-
-fn no_content() -> Response {
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = StatusCode::NO_CONTENT;
-    response
+    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 async fn restore(front: Shared, request: Request) -> Answer {
@@ -106,7 +109,7 @@ async fn restore(front: Shared, request: Request) -> Answer {
         let done = front.backend.admin(asked, ADMIN_TIMEOUT).await;
         done.map_err(|error| Problem::of_admin(&error))?;
     }
-    Ok(no_content())
+    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// `GET /v1/backup/{partition}`.

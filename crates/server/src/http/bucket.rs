@@ -1,4 +1,4 @@
-//! Reads and sets the properties of a bucket.
+//! Reads and sets the properties of a bucket, drops it, and makes a Redis database strong.
 
 pub(super) mod list;
 pub(super) mod properties;
@@ -6,16 +6,19 @@ pub(super) mod properties;
 use std::time::Duration;
 
 use axum::extract::Request;
+use axum::response::IntoResponse;
 use http::{Method, StatusCode};
 use stator_core::access::{Denied, Limits, Right};
+use stator_core::bucket::BucketProperties;
+use stator_core::lifecycle::Databases;
 use stator_core::membership::admin::{AdminDone, AdminError, AdminRequest};
-use stator_core::object::BucketName;
+use stator_core::object::{BucketName, Generation};
 use tokio::time::{Instant, sleep};
 
 use self::properties::Changes;
 use crate::access::On;
 use crate::http::front::{Front, Shared};
-use crate::http::path::{self, Target};
+use crate::http::path::{self, CONFIRM, Target};
 use crate::http::problem::{Answer, Intent, Problem, kind};
 use crate::http::query::{ADMIN_TIMEOUT, QueryParams};
 use crate::http::{body, json};
@@ -23,6 +26,9 @@ use crate::http::{body, json};
 /// How long, and how often, a change waits for a majority of the members.
 const PATIENCE: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) const DROP_PARAMS: &[&str] = &[CONFIRM, "timeout"];
+pub(super) const CONVERSION_PARAMS: &[&str] = &["database", "timeout"];
 
 /// `/v1/buckets/{bucket}`.
 pub(super) async fn answer(front: Shared, request: Request) -> Answer {
@@ -37,8 +43,41 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
     match *request.method() {
         Method::GET | Method::HEAD => read(front, bucket, target).await,
         Method::PUT => set(front, bucket, request).await,
-        _ => Err(Problem::method_not_allowed(request.method(), "GET, HEAD, PUT")),
+        Method::DELETE => drop_bucket(&front, bucket, target).await,
+        _ => Err(Problem::method_not_allowed(request.method(), "GET, HEAD, PUT, DELETE")),
     }
+}
+
+/// The name must be given twice, so that a mistyped URL deletes nothing.
+async fn drop_bucket(front: &Front, bucket: BucketName, target: Target<'_>) -> Answer {
+    let params = QueryParams::parse(target.query, DROP_PARAMS)?;
+    if path::bytes_in(target.query, CONFIRM)?.as_ref() != Some(bucket.as_bytes()) {
+        let name = path::shown_bucket(bucket.as_bytes());
+        let detail = format!(
+            "this would delete {name} with all its objects, for good: add ?confirm={name} to do so"
+        );
+        return Err(Problem::new(kind::UNCONFIRMED, detail));
+    }
+    with_majority(front, AdminRequest::DropBucket(bucket), params.timeout(ADMIN_TIMEOUT)?).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// `POST /v1/cluster/make-strong`.
+pub(super) async fn make_strong(front: Shared, request: Request) -> Answer {
+    if request.method() != Method::POST {
+        return Err(Problem::method_not_allowed(request.method(), "POST"));
+    }
+    let params = QueryParams::parse(Target::of(&request).query, CONVERSION_PARAMS)?;
+    let Some(database) = params.number("database", 0..=u64::from(Databases::COUNT - 1))? else {
+        return Err(Problem::new(
+            kind::QUERY_INVALID,
+            "name the Redis database, as in ?database=0",
+        ));
+    };
+    front
+        .administer(AdminRequest::MakeStrong(database as u8), params.timeout(ADMIN_TIMEOUT)?)
+        .await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 async fn read(front: Shared, bucket: BucketName, target: Target<'_>) -> Answer {
@@ -48,8 +87,7 @@ async fn read(front: Shared, bucket: BucketName, target: Target<'_>) -> Answer {
     let AdminDone::Bucket { properties, fact } = done else {
         return Err(Problem::mismatched(Intent::Read));
     };
-    let document =
-        properties::document(&bucket, &properties, limits(&front, &bucket), fact.is_some());
+    let document = describe(&front, &bucket, &properties, fact.is_some());
     Ok(json::response(StatusCode::OK, &document))
 }
 
@@ -85,7 +123,8 @@ async fn set(front: Shared, bucket: BucketName, request: Request) -> Answer {
         front.administer(request, timeout).await?;
         limits = changed;
     }
-    let document = properties::document(&bucket, &held, limits, true);
+    let document =
+        properties::document(&bucket, &held, (limits, generation(&front, &bucket)), true);
     Ok(json::response(StatusCode::OK, &document))
 }
 
@@ -98,6 +137,19 @@ fn may_create(front: &Front, bucket: &BucketName) -> Result<(), Denied> {
     front.unguarded.admit_bucket(bucket)
 }
 
+fn describe(
+    front: &Front,
+    bucket: &BucketName,
+    held: &BucketProperties,
+    made: bool,
+) -> properties::Document {
+    properties::document(bucket, held, (limits(front, bucket), generation(front, bucket)), made)
+}
+
+fn generation(front: &Front, bucket: &BucketName) -> Generation {
+    front.backend.view().lifecycles.generation(bucket)
+}
+
 /// What all users of a bucket together may use.
 fn limits(front: &Front, bucket: &BucketName) -> Limits {
     let view = front.backend.view();
@@ -105,7 +157,7 @@ fn limits(front: &Front, bucket: &BucketName) -> Limits {
 }
 
 /// Repeats a request that requires a majority for a moment, since members may only have paused.
-async fn with_majority(
+pub(super) async fn with_majority(
     front: &Front,
     request: AdminRequest,
     timeout: Duration,

@@ -2,6 +2,8 @@
 //!
 //! A feed that can't continue ends with a problem document, and the connection is cut, as that of a listing is.
 
+mod members;
+
 use std::io;
 use std::sync::Arc;
 
@@ -19,20 +21,19 @@ use stator_core::feed::{FeedError, FeedEvent, InvalidPosition, Position, Since, 
 use stator_core::identity::{ClusterId, NodeId};
 use stator_core::object::ObjectKey;
 use stator_core::protocol::request::{GetReply, RequestError};
-use stator_db::{Error, context, outline};
+use stator_db::Error;
 
-use crate::clock;
+use self::members::Pending;
 use crate::feed::Feed;
 use crate::http::front::Shared;
-use crate::http::kv::strong;
-use crate::http::kv::told::Version;
+use crate::http::kv::current::Current;
 use crate::http::path::{self, PREFIX, Target};
 use crate::http::problem::{Answer, Intent, Problem, kind};
 use crate::http::query::{DbOptions, QueryParams};
 use crate::http::{accept, body, json};
 use crate::memory::Workspace;
 
-pub(super) const PARAMS: &[&str] = &[PREFIX, "since", "follow"];
+pub(super) const PARAMS: &[&str] = &[PREFIX, "since", "follow", "members"];
 
 /// Lines that are ready are sent together, up to about this many bytes.
 const SENT_AT: usize = 64 * 1024;
@@ -48,13 +49,16 @@ pub(super) enum Line {
     Put {
         /// The key as it is written after the bucket in a URL, and in a batch.
         key: String,
-        /// Several if they are siblings.
-        values: Vec<Version>,
-        /// Goes with the next write of the object.
-        context: Option<String>,
-        /// The version of a strong key, as in `ETag`.
-        #[serde(skip_serializing_if = "Option::is_none")]
-        etag: Option<String>,
+        #[serde(flatten)]
+        current: Current,
+    },
+    /// Some members of a set or a map. All of them follow a `put` that is `paged`.
+    Members {
+        key: String,
+        /// The members that exist, as a document of the collection's type in padded standard base64.
+        value: String,
+        /// The names of members that don't exist any more. Without its last member, the collection doesn't either.
+        removed: Vec<String>,
     },
     /// The key was deleted, or has expired.
     Delete { key: String },
@@ -83,6 +87,9 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
     Ok(response)
 }
 
+/// A line, and the memory of its values.
+type Output = (Option<Line>, Option<Arc<Workspace>>);
+
 struct Changes {
     front: Shared,
     feed: Feed,
@@ -90,6 +97,10 @@ struct Changes {
     watched: Watched,
     is_sse: bool,
     follows: bool,
+    /// Whether the client wants all collections member by member.
+    by_member: bool,
+    /// The members that are sent before the next event.
+    pending: Option<Pending>,
     stage: Stage,
 }
 
@@ -129,8 +140,22 @@ impl Changes {
         let is_sse = wanted("text", "event-stream") > wanted("application", "x-ndjson");
         front.admit(|| [(watched.bucket.clone(), 1)].into())?;
         let (backend, timeout) = (Arc::clone(&front.backend), front.config.request_timeout);
-        let feed = Feed::new(backend, (watched.clone(), since), ring, timeout);
-        Ok(Self { front, feed, cluster, watched, is_sse, follows, stage: Stage::Running })
+        let (mut feed, by_member) =
+            (Feed::new(backend, (watched.clone(), since), ring, timeout), params.flag("members")?);
+        if by_member {
+            feed.by_member();
+        }
+        Ok(Self {
+            front,
+            feed,
+            cluster,
+            watched,
+            is_sse,
+            follows,
+            by_member,
+            pending: None,
+            stage: Stage::Running,
+        })
     }
 
     async fn next(&mut self) -> Option<io::Result<Bytes>> {
@@ -152,17 +177,17 @@ impl Changes {
 
     /// Waits for the next events.
     async fn lines(&mut self) -> Result<Bytes, Problem> {
-        let mut next = tokio::select! {
-            biased;
-            () = self.front.console.closed() => {
-                let detail = "the node is stopping: continue from your last position on another node";
-                return Err(Problem::new(kind::NOT_READY, detail));
-            }
-            event = self.feed.next() => Some(event.map_err(problem)?),
-        };
         let mut lines = Vec::new();
-        while let Some(event) = next.take() {
-            let (line, _memory) = self.line(event).await?;
+        while lines.len() < SENT_AT && self.stage == Stage::Running {
+            let (line, _memory) = if let Some(pending) = self.pending.take() {
+                self.members(pending).await?
+            } else {
+                let event =
+                    if lines.is_empty() { Some(self.wait().await?) } else { self.feed.ready() };
+                let Some(event) = event else { break };
+                self.line(event).await?
+            };
+            let Some(line) = line else { continue };
             if let Line::Position { position, caught_up, .. } = &line {
                 if self.is_sse {
                     lines.extend_from_slice(format!("id: {position}\n").as_bytes());
@@ -172,23 +197,54 @@ impl Changes {
                 }
             }
             self.write(&line, &mut lines);
-            if lines.len() < SENT_AT && self.stage == Stage::Running {
-                next = self.feed.ready();
-            }
         }
         let part = self.front.memory.make_room_for_answer(lines.len()).await;
         Ok(part.ok_or_else(body::no_memory)?.until_gone(lines.into()))
     }
 
-    /// The line of an event, and the memory of its values.
-    async fn line(&mut self, event: FeedEvent) -> Result<(Line, Option<Arc<Workspace>>), Problem> {
+    async fn wait(&mut self) -> Result<FeedEvent, Problem> {
+        tokio::select! {
+        biased;
+        () = self.front.console.closed() => {
+        let detail = "the node is stopping: continue from your last position on another node";
+        Err(Problem::new(kind::NOT_READY, detail))
+        }
+        event = self.feed.next() => event.map_err(problem),
+        }
+    }
+
+    /// The line with the next members of a collection.
+    async fn members(&mut self, pending: Pending) -> Result<Output, Problem> {
+        let read =
+            self.front.execute(None, |front| Box::pin(async move { pending.next(&front).await }));
+        let (read, workspace) = read.await;
+        let line;
+        (line, self.pending) = read.map_err(Problem::of_read)?;
+        Ok((line, Some(workspace)))
+    }
+
+    async fn line(&mut self, event: FeedEvent) -> Result<Output, Problem> {
         Ok(match event {
-            FeedEvent::Changed(key, reply) => {
-                let line = self.front.execute(None, |front| {
-                    Box::pin(async move { read(&front, &key, &reply).await })
+            FeedEvent::Members(key, head, names)
+                if let Some(kind) = members::kind_of(&key, &head) =>
+            {
+                self.pending = Some(Pending::named(key, kind, names));
+                (None, None)
+            }
+            FeedEvent::Changed(key, reply) | FeedEvent::Members(key, reply, _) => {
+                let (name, by_member) = (key.clone(), self.by_member);
+                let read = self.front.execute(None, |front| {
+                    Box::pin(async move { read(&front, &name, reply, by_member).await })
                 });
-                let (line, workspace) = line.await;
-                (line?, Some(workspace))
+                let ((current, workspace), shown) = (read.await, path::shown(key.key().as_bytes()));
+                let line = match current.map_err(Problem::of_read)? {
+                    None => Line::Delete { key: shown },
+                    Some(current) => {
+                        self.pending = current.paged_kind.map(|kind| Pending::all(key, kind));
+                        Line::Put { key: shown, current }
+                    }
+                };
+                (Some(line), Some(workspace))
             }
             FeedEvent::Position { position, is_caught_up, unreachable } => {
                 let view = self.front.backend.view();
@@ -200,7 +256,7 @@ impl Changes {
                     caught_up: is_caught_up,
                     unreachable: Some(names).filter(|names| !names.is_empty()),
                 };
-                (line, None)
+                (Some(line), None)
             }
         })
     }
@@ -220,39 +276,19 @@ enum Failed {
     Error(crate::http::problem::Document),
 }
 
-/// The line for a changed object, with all members of a set or a map.
-async fn read(front: &Shared, key: &ObjectKey, reply: &GetReply) -> Result<Line, Problem> {
-    let whole = async {
-        let scope = front.budget().scope();
-        let whole =
-            front.db(DbOptions::default()).with_budget(&scope).complete(key, reply.clone()).await?;
-        drop(scope);
-        // The values, their text, and the line.
-        let bytes: usize =
-            whole.state.siblings().iter().map(|sibling| sibling.content.bytes()).sum();
-        front.budget().reserve(3 * bytes).await.map(|()| whole)
-    };
-    let shown = match whole.await {
-        // A set or a map that is too large to be sent must not hold up the feed.
-        Err(Error::OverBudget | Error::Request(RequestError::Type(_))) => {
-            GetReply { state: outline(reply.state.clone(), false), ..reply.clone() }
-        }
-        shown => shown.map_err(Problem::of_read)?,
-    };
-    Ok(changed(key, &shown))
-}
-
-fn changed(name: &ObjectKey, reply: &GetReply) -> Line {
-    let (key, at) = (path::shown(name.key().as_bytes()), clock::now());
-    let shown = reply.state.shown(at);
-    let living = shown.siblings().iter().filter(|sibling| sibling.live(at).is_some());
-    let values: Vec<Version> = living.map(|sibling| Version::of(sibling, at)).collect();
-    if values.is_empty() {
-        return Line::Delete { key };
+/// The values of a changed object.
+async fn read(
+    front: &Shared,
+    key: &ObjectKey,
+    reply: GetReply,
+    by_member: bool,
+) -> Result<Option<Current>, Error> {
+    let options = DbOptions::default();
+    if !by_member {
+        return Current::read(front, key, &reply, options).await;
     }
-    let etag = name.bucket().is_strong().then(|| strong::tag_of(&reply.digest));
-    let etag = etag.and_then(|tag| tag.to_str().ok().map(str::to_owned));
-    Line::Put { key, values, context: reply.context.as_ref().map(context::text), etag }
+    let current = Current::without_members(key, &reply);
+    Ok(if front.db(options).is_emptied(key, reply).await? { None } else { current })
 }
 
 fn position(text: &str, cluster: ClusterId, watched: &Watched) -> Result<Position, Problem> {
@@ -267,7 +303,9 @@ fn position(text: &str, cluster: ClusterId, watched: &Watched) -> Result<Positio
 
 fn problem(error: FeedError) -> Problem {
     match error {
-        FeedError::Expired => Problem::new(kind::POSITION_EXPIRED, error.to_string()),
+        FeedError::Expired | FeedError::Dropped => {
+            Problem::new(kind::POSITION_EXPIRED, error.to_string())
+        }
         FeedError::Unreadable(error @ (RequestError::Denied(_) | RequestError::NotMember)) => {
             Problem::of_request(error, Intent::Read)
         }

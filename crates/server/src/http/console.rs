@@ -84,6 +84,7 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
     }
     match (request.method(), place.as_str()) {
         (&Method::POST, "key") => key::posted(&front, request).await,
+        (&Method::POST, "buckets") => buckets::posted(&front, request).await,
         (&Method::POST, "changes") => changes::posted(&front, request).await,
         _ => {
             let page = Page::read(&place, &asked(&request));
@@ -137,6 +138,19 @@ async fn sent(front: &Front, request: Request) -> Result<(Form, Reservation), Pr
         return Err(Problem::new(kind::BODY_MALFORMED, detail));
     }
     Ok((Form::read(&held.bytes), held.part))
+}
+
+/// Whether an administrative form needs a field for the token. A form can't send `Authorization`.
+fn needs_token(front: &Front) -> bool {
+    !front.config.is_loopback && !front.client.is_enforced()
+}
+
+fn check_token(front: &Front, form: &Form) -> Result<(), Problem> {
+    if !needs_token(front) {
+        return Ok(());
+    }
+    let given = form.get("token").map(|token| format!("Bearer {token}"));
+    crate::http::guard::check_token(&front.config, given.as_ref().map(String::as_bytes))
 }
 
 fn is_read(method: &Method) -> bool {

@@ -1,7 +1,9 @@
 //! Reads, stores and deletes single objects.
 
+pub(super) mod current;
 pub(super) mod get;
 pub(super) mod headers;
+pub(super) mod members;
 mod post;
 pub(super) mod put;
 mod siblings;
@@ -19,10 +21,10 @@ use stator_core::protocol::request::{Answered, PutReply};
 use stator_db::Written;
 
 use crate::http::front::Shared;
-use crate::http::listing;
-use crate::http::path::{Named, Target};
+use crate::http::path::{self, Named, PREFIX, Target};
 use crate::http::problem::{Answer, Intent, Problem, kind};
 use crate::http::query::{GET_PARAMS, KEYED_PARAMS, QueryParams};
+use crate::http::{listing, purge};
 
 const OBJECT_METHODS: &str = "GET, HEAD, PUT, POST, DELETE";
 
@@ -32,6 +34,12 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
     let key = match target.named("/v1/kv/", front.config.max_key_bytes) {
         Ok(Named::Bucket(bucket)) if matches!(*request.method(), Method::GET | Method::HEAD) => {
             return listing::answer(front, bucket, target, request.headers()).await;
+        }
+        Ok(Named::Bucket(bucket))
+            if request.method() == Method::DELETE
+                && path::bytes_in(target.query, PREFIX)?.is_some() =>
+        {
+            return Box::pin(purge::answer(front, bucket, target)).await;
         }
         Ok(Named::Bucket(_)) => return Err(no_key(request.method())),
         Ok(Named::Object(key)) => Ok(key),
@@ -44,6 +52,9 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
         Method::GET | Method::HEAD => {
             let params = QueryParams::parse(target.query, GET_PARAMS)?;
             match params.get("member") {
+                _ if members::is_asked(&params) => {
+                    Box::pin(members::answer(&front, key?, &params)).await
+                }
                 Some(name) => Box::pin(typed::member(&front, key?, &params, name)).await,
                 None => get::get(&front, key?, &params, request.headers()).await,
             }
@@ -73,9 +84,14 @@ fn no_key(method: &Method) -> Problem {
     if !matches!(*method, Method::PUT | Method::DELETE) {
         return Problem::method_not_allowed(method, "GET, HEAD");
     }
+    let more = if method == Method::DELETE {
+        ". ?prefix=P deletes many keys, and DELETE /v1/buckets/BUCKET drops the bucket"
+    } else {
+        ""
+    };
     let detail = format!(
         "{method} requires a key, but the URL names only a bucket: use /v1/kv/BUCKET/KEY, or \
-         /v1/kv/BUCKET?key=KEY"
+         /v1/kv/BUCKET?key=KEY{more}"
     );
     Problem::new(kind::METHOD_NOT_ALLOWED, detail)
         .with_header(ALLOW, HeaderValue::from_static("GET, HEAD"))

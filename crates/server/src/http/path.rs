@@ -22,6 +22,9 @@ pub(super) const KEY: &str = "key";
 /// The query parameter with the beginning of keys.
 pub(super) const PREFIX: &str = "prefix";
 
+/// The query parameter that repeats the name of a bucket to drop.
+pub(super) const CONFIRM: &str = "confirm";
+
 /// The complete target of a request, if it is longer than the 65,534 bytes that an [`http::Uri`] can
 /// hold. The request's own URI then has only the beginning, enough to find the route.
 #[derive(Clone, Debug)]

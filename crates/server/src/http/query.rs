@@ -8,7 +8,7 @@ use stator_client::human;
 use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
 use stator_core::time::Deadline;
 
-use crate::http::path::{self, KEY, PREFIX};
+use crate::http::path::{self, CONFIRM, KEY, PREFIX};
 use crate::http::problem::{Kind, Problem, kind};
 
 /// Parameters of requests for one object, including its key.
@@ -16,8 +16,23 @@ pub(super) const KEYED_PARAMS: &[&str] =
     &["r", "pr", "w", "pw", "dw", "node_confirms", "quorum", "timeout", KEY];
 
 /// Parameters of a `GET` of one object.
-pub(super) const GET_PARAMS: &[&str] =
-    &["r", "pr", "w", "pw", "dw", "node_confirms", "quorum", "timeout", "member", KEY];
+pub(super) const GET_PARAMS: &[&str] = &[
+    "r",
+    "pr",
+    "w",
+    "pw",
+    "dw",
+    "node_confirms",
+    "quorum",
+    "timeout",
+    "member",
+    "limit",
+    "after",
+    "order",
+    "min",
+    "max",
+    KEY,
+];
 
 /// Parameters of a `POST` to one object.
 pub(super) const POST_PARAMS: &[&str] =
@@ -54,7 +69,7 @@ impl QueryParams {
             let equals = piece.iter().position(|&byte| byte == b'=').unwrap_or(piece.len());
             let name = text(&piece[..equals])?;
             // These need not be text, so `path::bytes_in` parses them.
-            if [KEY, PREFIX].contains(&&*name) && known.contains(&&*name) {
+            if [KEY, PREFIX, CONFIRM].contains(&&*name) && known.contains(&&*name) {
                 continue;
             }
             let value = text(piece.get(equals + 1..).unwrap_or_default())?;
@@ -97,6 +112,23 @@ impl QueryParams {
             return Err(Problem::new(kind::QUERY_INVALID, detail));
         }
         Ok(number)
+    }
+
+    /// The value of a parameter that must be one of some words, as its place among them.
+    pub(super) fn choice(&self, name: &str, words: &[&str]) -> Result<Option<usize>, Problem> {
+        let Some(value) = self.get(name) else { return Ok(None) };
+        let place = words.iter().position(|word| *word == value).ok_or_else(|| {
+            Problem::new(
+                kind::QUERY_INVALID,
+                format!("{name}={value}: write {}", words.join(" or ")),
+            )
+        })?;
+        Ok(Some(place))
+    }
+
+    /// Whether a parameter is `true`; it is `false` by default.
+    pub(super) fn flag(&self, name: &str) -> Result<bool, Problem> {
+        Ok(self.choice(name, &["true", "false"])? == Some(0))
     }
 
     /// The time limit: milliseconds, or a time with its unit.

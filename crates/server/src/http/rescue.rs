@@ -52,5 +52,5 @@ fn parse(body: &[u8]) -> Result<(ObjectKey, Seen, IfDoubtful), Box<dyn std::erro
         return Err("it is a plain object or a strong key".into());
     }
     let if_doubtful = if request.with_doubtful { IfDoubtful::Merge } else { IfDoubtful::Skip };
-    Ok((key, Seen { round: request.round, state }, if_doubtful))
+    Ok((key, Seen { round: request.round, generation: None, state }, if_doubtful))
 }

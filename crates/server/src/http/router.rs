@@ -61,6 +61,7 @@ fn routes() -> Vec<(&'static [&'static str], Rule, Handler)> {
         (&["/v1/cluster/commit"], CLUSTER, offloaded(cluster::commit)),
         (&["/v1/cluster/discard"], CLUSTER, offloaded(cluster::discard)),
         (&["/v1/cluster/recover"], CLUSTER, offloaded(cluster::recover)),
+        (&["/v1/cluster/make-strong"], CLUSTER, offloaded(bucket::make_strong)),
         (&["/v1/cluster/rescue"], CLUSTER, offloaded(rescue::answer)),
         (&["/v1/cluster/top"], CLUSTER, offloaded(top::answer)),
         (&["/v1/cluster/staleness"], MONITOR, offloaded(staleness::answer)),

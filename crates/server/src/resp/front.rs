@@ -2,8 +2,8 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use stator_node::PubSub;
@@ -45,8 +45,6 @@ pub(super) struct Front {
     /// The subscribers of other nodes.
     pub(super) pubsub: Option<PubSub>,
     pub(super) opened: Instant,
-    /// As the ring says, once there is one.
-    strong_databases: OnceLock<bool>,
     clients: AtomicU64,
     /// Each connection has a copy of this.
     present: Arc<()>,
@@ -74,20 +72,15 @@ impl Front {
             config,
             scripts: Scripts::new(),
             opened: Instant::now(),
-            strong_databases: OnceLock::new(),
             clients: AtomicU64::new(0),
             present: Arc::default(),
             commands: AtomicU64::new(0),
         }))
     }
 
-    /// The database that a client means by this number. In a cluster that was founded so, 0 to 15 are strong.
+    /// The database that a client means by this number. Those from 0 to 15 may have been made strong.
     pub(super) fn database(&self, number: u8) -> u8 {
-        let are_strong = self.strong_databases.get().copied().or_else(|| {
-            let ring = self.backend.view().ring.clone()?;
-            Some(*self.strong_databases.get_or_init(|| ring.strong_databases))
-        });
-        if number < FIRST_STRONG && are_strong == Some(true) {
+        if number < FIRST_STRONG && self.backend.view().is_strong_database(number) {
             number + FIRST_STRONG
         } else {
             number

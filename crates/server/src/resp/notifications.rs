@@ -149,7 +149,7 @@ impl Database {
                 let event = feed.next().await;
                 stage.send_if_modified(|stage| stage.advance_to(Stage::Following));
                 match event {
-                    Ok(FeedEvent::Changed(key, reply)) => {
+                    Ok(FeedEvent::Changed(key, reply) | FeedEvent::Members(key, reply, _)) => {
                         let is_emptied = self.is_emptied(&key, &reply).await;
                         self.changed(&key, &outline(reply.state, is_emptied));
                     }
@@ -157,8 +157,12 @@ impl Database {
                     Err(error) => break error,
                 }
             };
-            if error == FeedError::Expired {
-                since = Since::Now;
+            match error {
+                FeedError::Expired => since = Since::Now,
+                FeedError::Dropped => {
+                    (since, *self.expiries()) = (Since::Beginning, Expiries::default());
+                }
+                _ => {}
             }
             sleep(PAUSE).await;
         }

@@ -258,6 +258,7 @@ pub(crate) fn acknowledged(operation: &Operation) -> Done {
             digest: ObjectDigest::new([0; 16]),
             answered: Answered { durable: 0, ..answered },
             round: stator_core::protocol::collect::CollectRound(0),
+            generation: None,
         })),
         Operation::Keys(_) => Done::Keys(Box::default()),
         Operation::Changes(_) => Done::Changes(Box::default()),
@@ -274,6 +275,7 @@ pub(crate) fn found(state: ObjectState) -> GetReply {
         digest: ObjectDigest::new([0xd1; 16]),
         answered: Answered { primaries: 2, wanted: 3, existing: 3, ..Answered::default() },
         round: stator_core::protocol::collect::CollectRound(0),
+        generation: None,
     }
 }
 

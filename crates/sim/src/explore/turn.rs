@@ -89,7 +89,8 @@ impl Cluster {
             Effect::Suspect(_)
             | Effect::RolledBack { .. }
             | Effect::NewerRing { .. }
-            | Effect::BucketCreated(_)
+            | Effect::BucketCreated(..)
+            | Effect::Inspected { .. }
             | Effect::Moved(_)
             | Effect::ReadAhead { .. }
             | Effect::Answered { .. }

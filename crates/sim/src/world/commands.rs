@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use stator_core::object::{Key, ObjectKey};
 use stator_core::time::Instant;
 use stator_db::Node;
 use stator_redis::{Client, Failure, Reply, Transaction, database};
@@ -201,12 +200,8 @@ impl World {
         let call = calls.len() - 1;
         self.deeds.commands += 1;
         let wanted = self.commands.draw.index(self.nodes.len());
-        let name = words(&key).remove(0);
-        let object =
-            ObjectKey::new(database::bucket(database), Key::new(name).expect("a short name"));
         self.spawn(
             self.node_for_task(wanted),
-            object,
             |node| invocation.run(node, database, key),
             move |world, outcome| {
                 let completion = match outcome {

@@ -133,9 +133,14 @@ impl World {
         let consumer = &mut self.consumers.all[number];
         let Some(mut connection) = consumer.connection.take() else { return };
         let node = &self.nodes[connection.to.node];
-        let Some(ring) = node.view(&self.layout).ring_as_member().cloned() else { return };
+        let view = node.view(&self.layout);
+        let Some(ring) = view.ring_as_member() else { return };
         let now = node.now(self.now).instant;
-        let asks = match connection.reader.step(now, &ring) {
+        let asks = match connection
+            .reader
+            .check_generation(&view.lifecycles)
+            .and_then(|()| connection.reader.step(now, ring))
+        {
             Ok(asks) => asks,
             Err(FeedError::Expired) => {
                 (consumer.copy, consumer.saved) = (BTreeMap::new(), None);
@@ -148,7 +153,7 @@ impl World {
                 return self.deeds.consumers_killed += 1;
             }
             match event {
-                FeedEvent::Changed(key, reply) => {
+                FeedEvent::Changed(key, reply) | FeedEvent::Members(key, reply, _) => {
                     self.deeds.changes_consumed += 1;
                     consumer.copy.insert(key, values(&reply.state));
                 }

@@ -226,7 +226,7 @@ impl World {
     /// What keeps the cluster from being whole: replicas that differ or wait to be refilled, damaged
     /// objects, and hints. Checks both what nodes report and what their disks have.
     pub(super) fn unrest(&self) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut found = self.lifecycle_unrest();
         let mut roots: BTreeMap<Partition, BTreeMap<u128, Vec<usize>>> = BTreeMap::new();
         if self.is_elastic() {
             found.extend(self.ring_unrest());

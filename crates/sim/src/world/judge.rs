@@ -95,6 +95,7 @@ impl World {
         // The owner may have had it before a fault destroyed it.
         let Some(hint) = hint_on(&self.nodes[node].disk, key, owner) else { return true };
         self.struck == Some(place)
+            || self.nodes.iter().any(|node| node.view(&self.layout).lifecycles.is_dropped(key))
             || self.is_elastic() && self.is_passed_on(node, key, &hint)
             || self.victims.contains(&place)
             || durable_object(&self.nodes[place].disk, key)

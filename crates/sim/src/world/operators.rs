@@ -51,6 +51,17 @@ pub struct Deeds {
     /// Redis commands and transactions that were sent, and those whose replies were checked.
     pub commands: u64,
     pub commands_replied: u64,
+    /// Listings that were checked, drops that were acknowledged, and Redis databases that became strong.
+    pub listings: u64,
+    pub buckets_dropped: u64,
+    pub databases_converted: u64,
+}
+
+impl Deeds {
+    /// The id that an operator's next request gets.
+    pub(super) const fn next_request(&self) -> AdminId {
+        AdminId(self.asked + 1)
+    }
 }
 
 impl World {
@@ -174,6 +185,7 @@ impl World {
             Act::StopWhoLeft(node) => return self.stop_who_left(node),
             Act::TidyUp => return self.tidy_up(),
             Act::ChangeUsers => return self.change_users(),
+            Act::ChangeBuckets => return self.change_buckets(),
             Act::Stage { .. } | Act::Commit | Act::Discard | Act::Recover => {}
         }
         let up: Vec<usize> =
@@ -196,19 +208,20 @@ impl World {
                 let give_up = gone.map(|node| self.layout.nodes[node.place].to_string()).collect();
                 self.ask(through, AdminRequest::Commit { version: next, give_up });
             }
-            Act::StopWhoLeft(_) | Act::TidyUp | Act::ChangeUsers => {}
+            Act::StopWhoLeft(_) | Act::TidyUp | Act::ChangeUsers | Act::ChangeBuckets => {}
         }
     }
 
     pub(super) fn ask(&mut self, node: usize, request: AdminRequest) {
         self.note_order(&request);
+        let id = self.deeds.next_request();
         self.deeds.asked += 1;
-        let id = AdminId(self.deeds.asked);
         let deadline = Deadline::after(self.nodes[node].now(self.now).instant, PATIENCE);
         self.tell_membership(node, MembershipInput::Admin { id, request, deadline });
     }
 
-    pub(super) fn operator_hears(&mut self, _: AdminId, reply: AdminReply) {
+    pub(super) fn operator_hears(&mut self, id: AdminId, reply: AdminReply) {
+        self.note_drop(id, &reply);
         match reply {
             Ok(AdminDone::Committed(_)) => self.deeds.committed += 1,
             Ok(AdminDone::DeclaredDead { names }) => {

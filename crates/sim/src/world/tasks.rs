@@ -42,7 +42,6 @@ pub(super) struct Tasks {
 
 struct Task {
     at: Process,
-    key: ObjectKey,
     node: SimulatedNode,
     future: Pin<Box<dyn Future<Output = Completion>>>,
     on_timeout: Completion,
@@ -155,11 +154,10 @@ impl World {
         (wanted..self.nodes.len()).chain(0..wanted).find(takes_calls).unwrap_or(wanted)
     }
 
-    /// Starts a call about one key at a node. `ended` gets its output, or none if the client gives up.
+    /// Starts a call at a node. `ended` gets its output, or none if the client gives up.
     pub(super) fn spawn<T: 'static, F: Future<Output = T> + 'static>(
         &mut self,
         node: usize,
-        key: ObjectKey,
         call: impl FnOnce(SimulatedNode) -> F,
         ended: impl FnOnce(&mut Self, Option<T>) + Clone + 'static,
     ) {
@@ -171,7 +169,6 @@ impl World {
             .map(|output| Box::new(|world: &mut Self| ended(world, Some(output))) as Completion);
         let task = Task {
             at,
-            key,
             node,
             future: Box::pin(future),
             on_timeout: Box::new(|world| gave_up(world, None)),
@@ -192,12 +189,14 @@ impl World {
         {
             return ended(self);
         }
-        let shard = self.layout.shard_of(task.at.node, &task.key);
         for (number, slot) in task.node.mailbox().slots.iter_mut().enumerate() {
             let Some((operation, mut duration)) = slot.wait.take() else { continue };
             let wait = self.tasks.next_id();
             self.tasks.waits.insert(wait, (id, number));
             if let Some(operation) = operation {
+                let shard = self
+                    .layout
+                    .shard_at(task.at.node, operation.partition(self.layout.ring.partitions));
                 let deadline =
                     Deadline::after(self.nodes[task.at.node].now(self.now).instant, duration);
                 let input =

@@ -170,8 +170,17 @@ impl World {
             Effect::NewerRing { at: peer, version } => {
                 self.tell_membership(at.node, MembershipInput::NewerRing { at: peer, version });
             }
-            Effect::BucketCreated(bucket) => {
-                self.tell_membership(at.node, MembershipInput::BucketsCreated([bucket].into()));
+            Effect::BucketCreated(bucket, generation) => {
+                self.tell_membership(
+                    at.node,
+                    MembershipInput::BucketsCreated([(bucket, generation)].into()),
+                );
+            }
+            Effect::Inspected { conversion, is_empty } => {
+                self.tell_membership(
+                    at.node,
+                    MembershipInput::ShardInspected { shard, conversion, is_empty },
+                );
             }
             Effect::Moved(progress) => {
                 self.tell_membership(at.node, MembershipInput::ShardMoved { shard, progress });

@@ -147,7 +147,6 @@ impl World {
             QuorumOptions { r: self.last.then_some(Level::All), ..QuorumOptions::default() };
         self.spawn(
             self.node_for_task(wanted),
-            key.clone(),
             |node| async move { wish.execute(&node.db().with_quorum(quorum), key).await },
             |world, result| world.typed_ended(call, result),
         );

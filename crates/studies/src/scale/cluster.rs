@@ -220,6 +220,7 @@ fn facts(ids: &[NodeId], partitions: PartitionCount) -> Facts {
             zone: zone(place),
             addresses: addresses(place),
             ring: ring.version,
+            conversion: stator_core::lifecycle::ConversionFact::default(),
             votes: 0,
             progress: MoveReport::default(),
         };

@@ -79,6 +79,7 @@ impl ChangesAnswered {
             key: entry.key.as_bytes().clone(),
             fingerprint: entry.fingerprint.0,
             is_current: entry.is_current,
+            members: entry.members.clone(),
         };
         let page = page.map(|page| Page {
             shards: page.shards.into(),
@@ -127,5 +128,6 @@ fn entry(entry: Entry) -> Result<ChangeEntry, WireError> {
         key: Key::new(entry.key).map_err(|source| WireError::Name { field, source })?,
         fingerprint: Fingerprint(entry.fingerprint),
         is_current: entry.is_current,
+        members: entry.members,
     })
 }

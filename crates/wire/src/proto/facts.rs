@@ -6,18 +6,19 @@ use std::sync::Arc;
 use stator_core::access::Access;
 use stator_core::bucket::BucketFact;
 use stator_core::identity::{BootNonce, BootNumber, NodeId};
+use stator_core::lifecycle::{Conversion, ConversionFact, Databases};
 use stator_core::membership::facts::{
     Addresses, ChangeDigest, ChangeFacts, FactVersion, Facts, FactsDigest, NodeFact,
 };
-use stator_core::object::BucketName;
+use stator_core::object::{BucketName, Generation};
 use stator_core::ring::transfer::MoveReport;
 use stator_core::ring::{Ring, RingVersion};
 
-use super::field::{Field, bucket, required};
+use super::field::{Field, bucket, byte, required};
 use super::generated::common::RingMessage;
 use super::generated::peer::{
-    BucketEntry, FactsDigestMessage, FactsMessage, NodeEntry, NodeVersionEntry, StagedEntry,
-    VersionMessage,
+    BucketEntry, ConversionMessage, FactsDigestMessage, FactsMessage, GenerationEntry, NodeEntry,
+    NodeVersionEntry, StagedEntry, VersionMessage,
 };
 use crate::error::WireError;
 
@@ -32,6 +33,15 @@ impl From<&Facts> for FactsMessage {
             nodes: facts.nodes.iter().map(NodeEntry::from).collect(),
             staged: facts.staged.iter().map(StagedEntry::from).collect(),
             buckets: facts.buckets.iter().map(bucket).collect(),
+            generations: facts
+                .generations
+                .iter()
+                .map(|(name, generation)| GenerationEntry {
+                    name: name.as_bytes().clone(),
+                    generation: generation.0,
+                })
+                .collect(),
+            strong_databases: facts.strong_databases.0.into(),
             left: facts.change.previous.as_deref().map(RingMessage::from),
             settled: facts.change.settled.0,
             dead: facts.change.dead.iter().map(|node| node.get()).collect(),
@@ -45,6 +55,9 @@ impl TryFrom<FactsMessage> for Facts {
     type Error = WireError;
 
     fn try_from(facts: FactsMessage) -> Result<Self, WireError> {
+        let generation = |entry: GenerationEntry| {
+            Ok((bucket("facts.generation", entry.name)?, Generation(entry.generation)))
+        };
         let bucket = |entry: BucketEntry| {
             let name = bucket("facts.bucket", entry.name)?;
             Ok((name, required("facts.bucket_fact", entry.fact)?.try_into()?))
@@ -59,6 +72,11 @@ impl TryFrom<FactsMessage> for Facts {
             nodes: distinct("facts.nodes", facts.nodes.into_iter().map(TryInto::try_into))?,
             staged: distinct("facts.staged", facts.staged.into_iter().map(TryInto::try_into))?,
             buckets: distinct("facts.buckets", facts.buckets.into_iter().map(bucket))?,
+            generations: distinct(
+                "facts.generations",
+                facts.generations.into_iter().map(generation),
+            )?,
+            strong_databases: Databases(facts.strong_databases as u16),
             access: facts.access.map(Access::try_from).transpose()?.unwrap_or_default(),
             uses_types: facts.uses_types,
         })
@@ -93,6 +111,8 @@ impl From<(&NodeId, &NodeFact)> for NodeEntry {
             resp: fact.addresses.resp.clone(),
             ring: fact.ring.0,
             votes: fact.votes,
+            conversion: (fact.conversion != ConversionFact::default())
+                .then(|| (&fact.conversion).into()),
             progress: (fact.progress != MoveReport::default()).then(|| (&fact.progress).into()),
         }
     }
@@ -110,9 +130,46 @@ impl TryFrom<NodeEntry> for (NodeId, NodeFact) {
             addresses: Addresses { peer: entry.peer, http: entry.http, resp: entry.resp },
             ring: RingVersion(entry.ring),
             votes: entry.votes,
+            conversion: entry.conversion.map(TryInto::try_into).transpose()?.unwrap_or_default(),
             progress: entry.progress.map(TryInto::try_into).transpose()?.unwrap_or_default(),
         };
         Ok((NodeId::new(entry.node), fact))
+    }
+}
+
+impl From<&ConversionFact> for ConversionMessage {
+    fn from(fact: &ConversionFact) -> Self {
+        let ids = |wanted| {
+            fact.verdicts
+                .iter()
+                .filter(|(_, is_empty)| **is_empty == wanted)
+                .map(|(id, _)| *id)
+                .collect()
+        };
+        Self {
+            database: fact.led.map(|led| led.database.into()),
+            id: fact.led.map_or(0, |led| led.id),
+            empty: ids(true),
+            occupied: ids(false),
+        }
+    }
+}
+
+impl TryFrom<ConversionMessage> for ConversionFact {
+    type Error = WireError;
+
+    fn try_from(message: ConversionMessage) -> Result<Self, WireError> {
+        let database =
+            message.database.map(|number| byte("conversion.database", number)).transpose()?;
+        let verdicts = message
+            .empty
+            .iter()
+            .map(|&id| (id, true))
+            .chain(message.occupied.iter().map(|&id| (id, false)));
+        Ok(Self {
+            led: database.map(|database| Conversion { database, id: message.id }),
+            verdicts: verdicts.collect(),
+        })
     }
 }
 

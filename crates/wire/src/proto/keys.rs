@@ -1,6 +1,7 @@
 //! Requests for keys in key order, and their pages.
 
 use stator_core::identity::NodeId;
+use stator_core::object::Generation;
 use stator_core::protocol::keys::{KeysPage, KeysRequest};
 use stator_core::protocol::message::{RequestId, ShardMessage};
 use stator_core::ring::RingVersion;
@@ -57,6 +58,7 @@ impl TryFrom<Keys> for ShardMessage {
 impl KeysAnswered {
     pub(super) fn of(request: RequestId, page: Option<&KeysPage>) -> Self {
         let page = page.map(|page| KeysPageMessage {
+            generation: page.generation.0,
             shards: page.shards.into(),
             is_building: page.is_building,
             partitions: numbers(&page.partitions),
@@ -72,6 +74,7 @@ impl TryFrom<KeysPageMessage> for KeysPage {
 
     fn try_from(page: KeysPageMessage) -> Result<Self, WireError> {
         Ok(Self {
+            generation: Generation(page.generation),
             shards: positive_byte("keys_page.shards", page.shards)?,
             is_building: page.is_building,
             partitions: partitions("keys_page.partitions", &page.partitions)?,

@@ -1,7 +1,7 @@
 //! Requests that one shard passes to another, and their results.
 
 use stator_core::object::context::SealedContext;
-use stator_core::object::{ObjectState, Versions};
+use stator_core::object::{Generation, ObjectState, Versions};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::request::{
     Answered, ListEntry, ListPage, ListPosition, ListRequest, MembersOf, Precedence, PutReply,
@@ -140,6 +140,7 @@ impl From<&ListPage> for ListPageMessage {
             entries: page.entries.iter().map(ListEntryMessage::from).collect(),
             next: page.next.as_ref().map(|position| position.0.clone()),
             round: page.round.0,
+            generation: page.generation.0,
             answers: page.answers.iter().map(Into::into).collect(),
         }
     }
@@ -155,6 +156,7 @@ impl TryFrom<ListPageMessage> for ListPage {
             entries,
             next: page.next.map(ListPosition),
             round: CollectRound(page.round),
+            generation: Generation(page.generation),
             answers: page.answers.into_iter().map(Into::into).collect(),
         })
     }

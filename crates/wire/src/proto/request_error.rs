@@ -88,6 +88,9 @@ impl From<&RequestError> for RequestErrorMessage {
             RequestError::Forgotten => ErrorKind::Forgotten(()),
             RequestError::Type(ref error) => ErrorKind::Type(error.into()),
             RequestError::LaterRound(round) => ErrorKind::LaterRound(round.0),
+            RequestError::BucketDropped => ErrorKind::BucketDropped(()),
+            RequestError::Converting => ErrorKind::Converting(()),
+            RequestError::Converted => ErrorKind::Converted(()),
             RequestError::Partly(_) => ErrorKind::Indeterminate(Shortfall::new(1, 0)),
             // An error without an encoding is sent without a kind. The receiver ignores the message, and
             // the put ends as indeterminate.
@@ -131,6 +134,9 @@ impl TryFrom<RequestErrorMessage> for RequestError {
             ErrorKind::DiskReserve(()) => Self::DiskReserve,
             ErrorKind::Changed(version) => Self::Changed { version },
             ErrorKind::MajorityOnly(()) => Self::MajorityOnly,
+            ErrorKind::BucketDropped(()) => Self::BucketDropped,
+            ErrorKind::Converting(()) => Self::Converting,
+            ErrorKind::Converted(()) => Self::Converted,
             ErrorKind::Forgotten(()) => Self::Forgotten,
             ErrorKind::Type(error) => Self::Type(error.try_into()?),
             ErrorKind::LaterRound(round) => Self::LaterRound(CollectRound(round)),

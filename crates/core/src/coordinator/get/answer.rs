@@ -104,6 +104,7 @@ impl Get {
             digest,
             answered: self.answered(),
             round: self.round.unwrap_or_default(),
+            generation: Some(self.key.generation()),
         }))
     }
 

@@ -7,8 +7,10 @@ use super::*;
 use crate::access::{Access, Known, User, UserName};
 use crate::bucket::{FixedProperties, LastChanges, Moment, MutableProperties};
 use crate::identity::{BootNonce, BootNumber};
+use crate::lifecycle::Databases;
 use crate::membership::facts::{Addresses, ChangeFacts};
 use crate::object::ConflictRule;
+use crate::object::Generation;
 use crate::random::Random;
 use crate::ring::transfer::MoveReport;
 use crate::ring::{Member, StagedChange, Weight};
@@ -47,6 +49,7 @@ fn node_fact(boot: u64, sequence: u64) -> NodeFact {
         zone: String::new(),
         addresses: Addresses::default(),
         ring: RingVersion::NONE,
+        conversion: crate::lifecycle::ConversionFact::default(),
         votes: 0,
         progress: progress(boot, sequence),
     }
@@ -97,11 +100,16 @@ prop_compose! {
         staged in prop::collection::btree_map((1..=NODES, 0_u8..2), any_stamp(), 0..4),
         buckets in prop::collection::btree_map(0_u8..3, (any_stamp(), any_stamp()), 0..3),
         settled in 0_u64..3,
+        drops in 0_u64..3,
+        strong_databases in 0_u16..4,
         dead in prop::collection::btree_set(1..=NODES, 0..3),
         users in prop::collection::btree_map(0_u8..3, (any_stamp(), prop::option::of(any_stamp())), 0..3),
     ) -> Facts {
         let slot = |slot| if slot == 0 { StageSlot::Weight } else { StageSlot::Zone };
+        let dropped = (drops > 0).then(|| (bucket(0), Generation(drops)));
         Facts {
+            generations: dropped.into_iter().collect(),
+            strong_databases: Databases(strong_databases),
             ring: version.map(ring),
             change: ChangeFacts {
                 previous: version.filter(|version| *version > 1).map(|version| ring(version - 1)),

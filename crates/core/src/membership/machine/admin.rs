@@ -14,7 +14,7 @@ use crate::identity::NodeId;
 use crate::membership::admin::{AdminDone, AdminError, AdminId, AdminRequest};
 use crate::membership::facts::{Facts, StagedFact};
 use crate::membership::staging;
-use crate::object::{BucketName, ConflictRule};
+use crate::object::{BucketName, ConflictRule, Generation};
 use crate::quorum::{QuorumOptions, ReadQuorum, ReplicaCount, WriteQuorum};
 use crate::ring::{Ring, StagedChange};
 use crate::time::{Deadline, Stamp};
@@ -56,7 +56,13 @@ impl Membership {
             AdminRequest::Status => return Ok(Some(AdminDone::Status(self.status()))),
             AdminRequest::Plan => return self.plan().map(|plan| Some(AdminDone::Plan(plan))),
             AdminRequest::Bucket(bucket) => return self.bucket(&bucket).map(Some),
-            AdminRequest::Buckets => return self.list_buckets(id, deadline).map(|()| None),
+            AdminRequest::Buckets => return self.list_buckets(id, deadline, None).map(|()| None),
+            AdminRequest::DropBucket(bucket) => {
+                return self.begin_drop(id, bucket, deadline).map(|()| None);
+            }
+            AdminRequest::MakeStrong(database) => {
+                return self.begin_conversion(id, database, deadline);
+            }
             AdminRequest::Commit { version, give_up } => {
                 return self.commit(id, (version, None), &give_up, deadline).map(|()| None);
             }
@@ -141,20 +147,23 @@ impl Membership {
     }
 
     /// First writes have created these buckets with default properties. Their data exists, so no limit applies here.
-    pub(super) fn add_buckets(&mut self, mut buckets: BTreeSet<BucketName>) {
+    pub(super) fn add_buckets(&mut self, mut buckets: BTreeSet<(BucketName, Generation)>) {
         let Ok(&Ring { replicas, .. }) = self.member_ring() else { return };
-        buckets.retain(|bucket| !self.facts.facts().buckets.contains_key(bucket));
+        let known = self.facts.facts();
+        buckets.retain(|(bucket, generation)| {
+            !known.buckets.contains_key(bucket) && *generation == known.generation(bucket)
+        });
         if buckets.is_empty() {
             return;
         }
         let made = self.mint();
         // This stamp is below all others, so properties that an operator sets at the same time on another node win.
         let changed = LastChanges::all((Stamp::default(), made.1));
-        let fact = |bucket: BucketName| {
+        let fact = |(bucket, _): (BucketName, _)| {
             let BucketProperties { fixed, mutable } = BucketProperties::defaults(&bucket, replicas);
             (bucket, BucketFact { fixed, made, mutable, changed })
         };
-        self.learn(&Facts { buckets: buckets.into_iter().map(fact).collect(), ..Facts::default() });
+        self.learn(&known.about(buckets.into_iter().map(fact).collect()));
     }
 
     fn set_bucket(&self, request: BucketRequest) -> Result<Answer, AdminError> {
@@ -178,13 +187,13 @@ impl Membership {
         };
         check_mutable(fact.fixed, &fact.mutable)?;
         let done = AdminDone::BucketSet(fact.properties());
-        let facts = Facts { buckets: [(request.bucket, fact)].into(), ..Facts::default() };
+        let facts = self.facts.facts().about([(request.bucket, fact)].into());
         Ok((facts, done))
     }
 
     /// The other side of a split may create the same bucket with other properties, and lose values to these
     /// later. So only a majority may set them.
-    fn can_reach_majority(&self, ring: &Ring) -> Result<(), AdminError> {
+    pub(super) fn can_reach_majority(&self, ring: &Ring) -> Result<(), AdminError> {
         let is_down = |node: &&NodeId| self.peers.suspected.contains_key(node);
         let down: Vec<String> =
             ring.members.keys().filter(is_down).map(|&node| self.name_of(node)).collect();

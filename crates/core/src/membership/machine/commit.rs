@@ -158,7 +158,7 @@ impl Membership {
     }
 
     /// Why no other change can be committed yet.
-    fn under_way(&self) -> AdminError {
+    pub(super) fn under_way(&self) -> AdminError {
         let version = self.facts.ring().map_or(RingVersion::NONE, |ring| ring.version);
         let names = self.waited_for().into_iter().map(|node| self.name_of(node)).collect();
         AdminError::UnderWay { version, partitions_left: self.partitions_left(), names }

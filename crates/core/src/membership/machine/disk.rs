@@ -10,6 +10,7 @@ use super::Membership;
 use crate::access::Access;
 use crate::bucket::BucketFact;
 use crate::identity::NodeId;
+use crate::lifecycle::Lifecycles;
 use crate::membership::MembershipMessage;
 use crate::membership::effect::{MembershipEffect, Save, SaveId};
 use crate::membership::facts::Facts;
@@ -28,6 +29,7 @@ pub(super) struct Snapshot {
     edition: u64,
     pub(super) ring: Option<Arc<Ring>>,
     pub(super) buckets: Arc<BTreeMap<BucketName, BucketFact>>,
+    pub(super) lifecycles: Arc<Lifecycles>,
     pub(super) access: Arc<Access>,
     /// The change in progress, at the levels that were saved.
     pub(super) transition: Option<Arc<Transition>>,
@@ -63,6 +65,7 @@ impl Disk {
             edition: 0,
             ring: facts.ring.clone(),
             buckets: Arc::new(facts.buckets.clone()),
+            lifecycles: Arc::new(facts.lifecycles()),
             access: Arc::new(facts.access.clone()),
             transition,
             dead: Arc::new(facts.dead()),
@@ -136,6 +139,7 @@ impl Membership {
             edition: self.disk.edition,
             ring: facts.ring.clone(),
             buckets: shared(&saved.buckets, &facts.buckets),
+            lifecycles: shared(&saved.lifecycles, &facts.lifecycles()),
             access: shared(&saved.access, &facts.access),
             transition: self.moving.transition.clone(),
             dead: shared(&saved.dead, &facts.dead()),

@@ -46,6 +46,7 @@ impl Membership {
             ring: self.disk.ring_version(),
             votes: self.disk.votes,
             progress: self.own_progress(),
+            conversion: self.conversions.fact(self.config.shards),
         };
         if self.own.said.as_ref() == Some(&fact) {
             return;
@@ -56,7 +57,13 @@ impl Membership {
         if self.facts.note(self.config.me, &fact) {
             self.disk.facts_changed();
         }
-        self.own.said = Some(fact);
+        let earlier = self.own.said.replace(fact.clone()).map(|said| said.conversion);
+        if earlier.unwrap_or_default() != fact.conversion {
+            // A database is closed meanwhile, so this can't wait for gossip.
+            for peer in self.peers_of_ring() {
+                self.send_fact_about(self.config.me, peer);
+            }
+        }
     }
 
     /// Whether the inputs of the fact are unchanged. Building it takes a pass over all partitions.

@@ -34,6 +34,8 @@ pub(super) enum Enough {
     Majority,
     /// A majority of the members, or all that can be heard: a later commit requires a majority anyway.
     MajorityOrAllLive,
+    /// All that can be heard, which must be a majority. At the deadline a majority is enough.
+    MajorityAndAllLive,
     /// All that can be heard. The facts are in effect anyway, so the operator never gets an error.
     Courtesy,
 }
@@ -244,7 +246,7 @@ impl Membership {
 
     /// The members of the newest ring and all other watched peers, except this node. (If the ring was adopted
     /// in this very step, some of its members are not watched yet.)
-    fn peers_of_ring(&self) -> Vec<NodeId> {
+    pub(super) fn peers_of_ring(&self) -> Vec<NodeId> {
         let members = self.facts.ring().into_iter().flat_map(|ring| ring.members.keys().copied());
         let mut peers: BTreeSet<NodeId> = members.chain(self.peers.all()).collect();
         peers.remove(&self.config.me);
@@ -302,6 +304,9 @@ impl Membership {
         match push.waiting.enough {
             Enough::Majority => majority,
             Enough::MajorityOrAllLive => majority || all_live(),
+            Enough::MajorityAndAllLive => {
+                majority && (all_live() || self.now.instant >= push.waiting.deadline)
+            }
             Enough::Courtesy => all_live(),
         }
     }

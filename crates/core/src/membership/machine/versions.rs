@@ -12,6 +12,9 @@ pub(super) const TYPES: u32 = 2;
 /// What it must support to answer probes and to compare clocks.
 pub(super) const PROBES: u32 = 3;
 
+/// What it must support to drop buckets and to make databases strong.
+pub(super) const LIFECYCLES: u32 = 4;
+
 impl Membership {
     /// Fails unless every member has said that its version supports a feature.
     pub(super) fn do_all_support(
@@ -28,7 +31,7 @@ impl Membership {
         if unheard.is_empty() { Ok(()) } else { Err(AdminError::Unheard { names: unheard }) }
     }
 
-    /// Refuses to let a node join that would ignore users, or could not read typed objects.
+    /// Refuses to let a node join that would ignore users or drops, or could not read typed objects.
     pub(super) fn may_join(&self, plan: &Plan) -> Result<(), AdminError> {
         let joins = plan.changes.iter().filter(|it| matches!(it.change, StagedChange::Join { .. }));
         let joining = joins.map(|change| change.node);
@@ -36,12 +39,18 @@ impl Membership {
         if !names.is_empty() {
             return Err(AdminError::TooOld { names });
         }
+        let has_dropped = !self.facts.facts().generations.is_empty();
+        let names = self
+            .names_of(joining.clone().filter(|node| has_dropped && self.lacks(*node, LIFECYCLES)));
+        if !names.is_empty() {
+            return Err(AdminError::WithoutLifecycles { names });
+        }
         let uses_types = self.facts.facts().uses_types;
         let names = self.names_of(joining.filter(|node| uses_types && self.lacks(*node, TYPES)));
         if names.is_empty() { Ok(()) } else { Err(AdminError::WithoutTypes { names }) }
     }
 
-    fn names_of(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<String> {
+    pub(super) fn names_of(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<String> {
         nodes.map(|node| self.name_of(node)).collect()
     }
 

@@ -29,6 +29,7 @@ impl Membership {
             ring: self.disk.facts.ring.clone(),
             suspected: Arc::clone(&self.peers.suspected),
             buckets: Arc::clone(&self.disk.facts.buckets),
+            lifecycles: Arc::clone(&self.disk.facts.lifecycles),
             access: Arc::clone(&self.disk.facts.access),
             transition: self.disk.facts.transition.clone(),
             dead: self.dead_to_show(),
@@ -109,6 +110,7 @@ fn is_same(one: &View, other: &View) -> bool {
         && one.clock == other.clock
         && Arc::ptr_eq(&one.outdated, &other.outdated)
         && Arc::ptr_eq(&one.buckets, &other.buckets)
+        && Arc::ptr_eq(&one.lifecycles, &other.lifecycles)
         && Arc::ptr_eq(&one.access, &other.access)
         && Arc::ptr_eq(&one.dead, &other.dead)
         && (one.hints_in_place, one.uses_types) == (other.hints_in_place, other.uses_types)

@@ -79,7 +79,7 @@ impl Replica {
                 (page.reached, page.has_more) = (entry.offset.previous(), true);
                 return;
             }
-            let key = ObjectKey::new(request.bucket.clone(), entry.key.clone());
+            let key = self.name(&request.bucket, entry.key.clone());
             let covered = &self.changes.logs[&request.bucket].covered;
             let place = self.trees.place_of(&key).filter(|(it, _)| covered.contains(it));
             if let Some((partition, _)) = place
@@ -126,20 +126,35 @@ fn keep_one_kind(entries: &mut Entries) -> bool {
 fn latest(entries: Entries, prefix: &[u8], partitions: &mut Vec<Partition>) -> Vec<ChangeEntry> {
     let mut latest = BTreeMap::new();
     for (offset, entry) in entries {
-        match entry.map(|entry| entry.subject) {
-            Some(Subject::Partition(partition)) => partitions.push(partition),
-            Some(Subject::Key(key, fingerprint)) if key.as_bytes().starts_with(prefix) => {
-                // A later state of the head says nothing about its members.
-                let of_member = latest.get(&key).map(|it: &ChangeEntry| it.fingerprint);
-                let fingerprint =
-                    of_member.filter(|it| *it == Fingerprint::MEMBER).unwrap_or(fingerprint);
-                latest.insert(
-                    key.clone(),
-                    ChangeEntry { offset, key, fingerprint, is_current: false },
-                );
+        let (key, mut fingerprint, mut members) = match entry.map(|entry| entry.subject) {
+            Some(Subject::Key(key, fingerprint)) => (key, fingerprint, Vec::new()),
+            Some(Subject::Member(key, name)) => (key, Fingerprint::MEMBER, vec![name]),
+            Some(Subject::Partition(partition)) => {
+                partitions.push(partition);
+                continue;
             }
-            _ => {}
+            Some(Subject::Boot) | None => continue,
+        };
+        if !key.as_bytes().starts_with(prefix) {
+            continue;
         }
+        if let Some(ChangeEntry { fingerprint: earlier, members: mut named, .. }) =
+            latest.remove(&key)
+        {
+            // A later state of the head says nothing about its members.
+            if earlier == Fingerprint::MEMBER {
+                fingerprint = earlier;
+            }
+            if named.is_empty() || members.is_empty() {
+                members.clear();
+            } else {
+                members.append(&mut named);
+            }
+        }
+        latest.insert(
+            key.clone(),
+            ChangeEntry { offset, key, fingerprint, is_current: false, members },
+        );
     }
     let mut entries: Vec<ChangeEntry> = latest.into_values().collect();
     entries.sort_unstable_by_key(|entry| entry.offset);

@@ -3,7 +3,8 @@
 //! ```text
 //! log   = shard (1 byte) offset at which it started (16)
 //! head:   "w/h/" log          shards, bucket, trimmed, until, appended, covered partitions; empty once it has ended
-//! entry:  "w/e/" log offset   number, time, then 0 fingerprint key, or 1 partition, or 2
+//! entry:  "w/e/" log offset   number, time, then 0 fingerprint key, or 1 partition, or 2,
+//!                             or 3 member key
 //! ```
 
 use std::collections::{BTreeSet, VecDeque};
@@ -62,6 +63,8 @@ pub(super) struct Entry {
 #[derive(Debug)]
 pub(super) enum Subject {
     Key(Key, Fingerprint),
+    /// The member with this name has changed.
+    Member(Key, Bytes),
     /// This node has received the whole partition.
     Partition(Partition),
     /// The node has started. Readers get a checkpoint of this run even if nothing is written.
@@ -198,6 +201,11 @@ impl Head {
                 put_number(&mut row, partition.get().into());
             }
             Subject::Boot => row.put_u8(2),
+            Subject::Member(key, name) => {
+                row.put_u8(3);
+                put_bytes(&mut row, &name);
+                row.put_slice(key.as_bytes());
+            }
         }
         self.appended += 1;
         self.recent.push_back(Checkpoint { offset, written: at });
@@ -216,6 +224,10 @@ impl Entry {
             }
             1 => Subject::Partition(partition(&mut row)?),
             2 => Subject::Boot,
+            3 => {
+                let name = row.bytes()?;
+                Subject::Member(Key::new(row.rest())?, name)
+            }
             _ => return Err(DecodeError::NotCanonical("an unknown kind of entry")),
         };
         Ok(Self { number, at, subject })

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::rows::{IndexId, Listed, Order, sorted_part, token_in};
-use crate::object::{BucketName, Key, ObjectKey};
+use crate::object::{BucketName, Generation, Key, ObjectKey};
 use crate::protocol::effect::Effects;
 use crate::protocol::keys::{KeysPage, KeysRequest};
 use crate::protocol::request::{ListEntry, ListPosition};
@@ -56,16 +56,17 @@ impl Replica {
         let share = u64::from(request.limit) * partitions.len() as u64 / u64::from(count.get());
         let limit = (share + share / 8 + SPARE_KEYS).min(MAX_KEYS) as usize;
         let Some((keys, reached)) = self.read_keys(index, request, limit, store)? else {
-            self.void_index(bucket, Order::Key);
+            self.key_indexes.void(bucket);
             return Ok(KeysPage { is_building: true, ..KeysPage::default() });
         };
         page.reached = reached.and_then(|key| Key::new(key).ok());
         for (key, Listed { outline, bytes }) in keys {
-            let Ok(key) = Key::new(key).map(|key| ObjectKey::new(bucket.clone(), key)) else {
+            let Ok(key) = Key::new(key).map(|key| self.name(bucket, key)) else {
                 continue;
             };
             if partitions.contains(&count.partition_of(key.token())) {
                 let is_emptied = self.is_emptied(&key, &outline, store);
+                let key = key.in_generation(Generation::FIRST);
                 page.entries.push(ListEntry {
                     position: ListPosition(Bytes::new()),
                     key,
@@ -76,12 +77,6 @@ impl Replica {
             }
         }
         Ok(page)
-    }
-
-    fn void_index(&mut self, bucket: &BucketName, order: Order) {
-        if let Some(index) = self.key_indexes.get_mut(bucket, order) {
-            index.is_void = true;
-        }
     }
 
     /// About `limit` keys, and the last one if there are more. None if the index is damaged.
@@ -190,7 +185,7 @@ impl Replica {
 
     /// Whether a row is the head of one of a bucket's objects.
     pub(in crate::replica) fn is_key_of(&self, key: &ObjectKey, bucket: &BucketName) -> bool {
-        key.bucket() == bucket && !key.is_member()
+        key.bucket() == bucket && !key.is_member() && !self.lifecycles.is_dropped(key)
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! index          = shard (1 byte) start that created it (8) number (4)
-//! head:          "i/h/" index            last start, shards, ownership, order, bucket, last use, covered partitions;
-//!                                        empty once it has ended
+//! head:          "i/h/" index            last start, shards, ownership, order, bucket, generation, last use,
+//!                                        covered partitions; empty once it has ended
 //! in key order:  "i/r/" index key        rest of a long key, size of the state, outline
 //! by token:      "i/r/" index token hash nothing
 //! ```
@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use crate::identity::BootNumber;
 use crate::object::fields::{DecodeError, Reader, put_bytes, put_number};
-use crate::object::{BucketName, Key, ObjectKey, ObjectState};
+use crate::object::{BucketName, Generation, Key, ObjectKey, ObjectState};
 use crate::protocol::store::{KeyRange, ScanItem};
 use crate::time::WallTime;
 use crate::token::{Partition, Token};
@@ -138,6 +138,7 @@ pub(super) struct Tenure {
 #[derive(Clone, Debug)]
 pub(super) struct Head {
     pub(super) bucket: BucketName,
+    pub(super) generation: Generation,
     pub(super) order: Order,
     pub(super) used_at: WallTime,
     /// The partitions of which the index has every key.
@@ -152,6 +153,7 @@ impl Head {
         row.put_u64(tenure.ownership);
         row.put_u8(u8::from(self.order == Order::Token));
         put_bytes(&mut row, self.bucket.as_bytes());
+        put_number(&mut row, self.generation.0);
         put_number(&mut row, self.used_at.as_millis());
         put_number(&mut row, self.covered.len() as u64);
         for partition in &self.covered {
@@ -165,11 +167,20 @@ impl Head {
         let tenure =
             Tenure { boot: BootNumber(row.fixed()?), shards: row.byte()?, ownership: row.fixed()? };
         let order = if row.flag()? { Order::Token } else { Order::Key };
-        let (bucket, used_at) =
-            (BucketName::new(row.bytes()?)?, WallTime::from_millis(row.number()?));
+        let (bucket, generation, used_at) = (
+            BucketName::new(row.bytes()?)?,
+            Generation(row.number()?),
+            WallTime::from_millis(row.number()?),
+        );
         let covered = (0..row.number()?).map(|_| Ok(Partition::new(row.number()? as u32)));
         Ok((
-            Self { bucket, order, used_at, covered: covered.collect::<Result<_, DecodeError>>()? },
+            Self {
+                bucket,
+                generation,
+                order,
+                used_at,
+                covered: covered.collect::<Result<_, DecodeError>>()?,
+            },
             tenure,
         ))
     }

@@ -119,12 +119,18 @@ proptest! {
         (prefix, cut) in (key(), prop_oneof![0..3_usize, 1999..2004_usize]),
     ) {
         let (mut node, prefix) = (Node::start(Disk::default(), 1), &prefix[..cut.min(prefix.len())]);
-        early.iter().for_each(|key| node.put("b", key));
+        for key in &early {
+            node.put("b", key);
+        }
         node.put("other", b"a");
         node.keys(b"");
-        late.iter().for_each(|key| node.put("b", key));
+        for key in &late {
+            node.put("b", key);
+        }
         node.sync();
-        unsynced.iter().for_each(|key| node.put("b", key));
+        for key in &unsynced {
+            node.put("b", key);
+        }
         let all: BTreeSet<_> = [early, late, unsynced].concat().into_iter().filter(|key| key.starts_with(prefix)).collect();
         prop_assert_eq!(node.keys(prefix), Vec::from_iter(all));
     }

@@ -94,7 +94,7 @@ fn a_replica_with_a_damaged_member_lists_none() {
 #[test]
 fn what_was_read_at_an_earlier_round_is_not_merged() {
     let mut set = Set::new();
-    let seen = Some(Seen { round: 0, state: set.state(&set.head) });
+    let seen = Some(Seen { round: 0, generation: None, state: set.state(&set.head) });
     let collected = object("carts", b"collected");
     let change = Change {
         seen,

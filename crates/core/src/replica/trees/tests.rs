@@ -382,7 +382,7 @@ fn a_look_tells_each_bucket_once() {
     for _ in 0..2 {
         while bench.scrub().is_some() {}
         told.extend(bench.out.drain().filter_map(|effect| match effect {
-            Effect::BucketCreated(bucket) => Some(bucket.to_string()),
+            Effect::BucketCreated(bucket, _) => Some(bucket.to_string()),
             _ => None,
         }));
         bench.now = bench.now.after(2 * HOUR);

@@ -57,7 +57,10 @@ impl StrongKeys {
         if let Some(epoch) = required_epoch(host.view(), partition, asked.epoch) {
             return self.answer(asked.asker, Err(epoch), host);
         }
-        if !host.has_voice(partition) || host.view().ring_version() < asked.epoch.ring {
+        if !host.has_voice(partition)
+            || host.view().ring_version() < asked.epoch.ring
+            || host.view().lifecycles.check(&asked.key).is_err()
+        {
             return;
         }
         let Turn { replica, store, out, disk, .. } = host.turn();

@@ -57,7 +57,7 @@ impl Call {
         let Self { info, origin, key } = self;
         let mut turn = host.turn();
         if may_exist(&result) && !turn.view.buckets.contains_key(key.bucket()) {
-            turn.out.push(Effect::BucketCreated(key.bucket().clone()));
+            turn.out.push(Effect::BucketCreated(key.bucket().clone(), key.generation()));
         }
         let (request, form) = match origin {
             Origin::Client(request, form) => (request, form),
@@ -126,6 +126,7 @@ fn get_reply(key: &ObjectKey, reply: StrongReply, answered: Answered, turn: &Tur
         context: Some(seal_version(key, state.shown_version(), turn)),
         digest: ObjectDigest::new(digest),
         round: CollectRound::default(),
+        generation: Some(key.generation()),
         answered,
     }
 }

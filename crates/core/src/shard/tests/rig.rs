@@ -398,7 +398,8 @@ impl Rig {
                 let partition = partition.get();
                 self.trace.push(format!("{} counts again in partition {partition}", name(id)));
             }
-            Effect::BucketCreated(_)
+            Effect::BucketCreated(..)
+            | Effect::Inspected { .. }
             | Effect::RolledBack { .. }
             | Effect::Moved(_)
             | Effect::Answered { .. }

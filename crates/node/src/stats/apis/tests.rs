@@ -31,6 +31,7 @@ fn got(versions: impl IntoIterator<Item = Content>) -> GetReply {
         digest,
         answered: Answered::default(),
         round: stator_core::protocol::collect::CollectRound(0),
+        generation: None,
     }
 }
 

@@ -36,9 +36,7 @@ pub(in crate::http) async fn answer(front: Shared, request: Request) -> Answer {
     let AdminDone::Buckets { buckets, not_asked } = done else {
         return Err(Problem::mismatched(Intent::Read));
     };
-    let buckets = buckets
-        .iter()
-        .map(|(name, held)| properties::document(name, held, super::limits(&front, name), true));
+    let buckets = buckets.iter().map(|(name, held)| super::describe(&front, name, held, true));
     let document =
         Document { buckets: buckets.collect(), complete: not_asked.is_empty(), not_asked };
     Ok(json::response(StatusCode::OK, &document))

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 use stator_client::human;
 use stator_core::access::Limits;
 use stator_core::bucket::{BucketFact, BucketProperties, MutableProperties, Part};
-use stator_core::object::{BucketName, ConflictRule};
+use stator_core::object::{BucketName, ConflictRule, Generation};
 use stator_core::quorum::{
     ImpossibleQuorum, Level, QuorumMode, QuorumOptions, ReadQuorum, ReplicaCount, WriteQuorum,
 };
@@ -38,7 +38,7 @@ const LATER: &[&str] = &["type", "strong"];
 
 /// Members of an answer that a request may repeat. They are ignored, so that an answer can be sent
 /// back.
-const TOLD: &[&str] = &["bucket", "made"];
+const TOLD: &[&str] = &["bucket", "made", "drops"];
 
 /// A bucket's properties: the defaults for requests that don't set them.
 #[derive(Clone, Debug, Serialize)]
@@ -71,6 +71,9 @@ pub(in crate::http) struct Document {
     max_bytes: Option<u64>,
     /// Whether the bucket exists. If not, these are the properties that it would be created with.
     made: bool,
+    /// How often a bucket of this name was dropped; absent if never.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    drops: Option<u64>,
 }
 
 /// A number of replicas, or `one`, `quorum` or `all`.
@@ -85,7 +88,7 @@ pub(in crate::http) enum LevelDocument {
 pub(super) fn document(
     bucket: &BucketName,
     properties: &BucketProperties,
-    limits: Limits,
+    (limits, Generation(drops)): (Limits, Generation),
     made: bool,
 ) -> Document {
     let n = properties.fixed.n;
@@ -111,6 +114,7 @@ pub(super) fn document(
         max_object_bytes: limits.object_bytes,
         max_bytes: limits.stored_bytes,
         made,
+        drops: (drops > 0).then_some(drops),
     }
 }
 

@@ -3,6 +3,8 @@
 
 mod inside;
 mod keys;
+mod manage;
+mod ordered;
 
 use bytes::Bytes;
 use maud::{Markup, html};
@@ -19,6 +21,8 @@ use crate::http::front::Front;
 use crate::http::path;
 use crate::http::problem::Problem;
 use crate::http::stored;
+
+pub(super) use self::manage::posted;
 
 /// How many buckets are listed.
 const LISTED: usize = 500;
@@ -57,10 +61,17 @@ pub(super) fn check(front: &Front, asked: &Asked) -> Result<(), Problem> {
 
 pub(super) async fn content(front: &Front, asked: &Asked) -> Result<Content, Problem> {
     if let Some(bucket) = asked.bucket()? {
-        return inside::content(front, &bucket, &asked.form).await;
+        let content = match asked.form.get("order") {
+            Some("key") => ordered::content(front, &bucket, &asked.form).await?,
+            _ => inside::content(front, &bucket, &asked.form).await?,
+        };
+        return Ok(content.fixed(manage::forms(front, &bucket, &asked.form)?));
     }
     let all = stored::told(front).await?;
-    Ok(Content::new("Buckets").fixed(open()).live("buckets", table(&all)))
+    Ok(Content::new("Buckets")
+        .fixed(manage::result(&asked.form))
+        .fixed(open())
+        .live("buckets", table(&all)))
 }
 
 /// A form that opens a bucket by its name.

@@ -207,7 +207,7 @@ fn decide(front: &Front, plan: &Result<Option<Plan>, String>) -> Markup {
 /// The field for the admin token, which is required unless the listener is on loopback.
 fn token(front: &Front) -> Markup {
     html! {
-        @if !front.config.is_loopback && !front.client.is_enforced() {
+        @if super::needs_token(front) {
             label { "Admin token " input name="token" type="password" autocomplete="off"; }
         }
     }

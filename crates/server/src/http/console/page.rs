@@ -88,12 +88,8 @@ impl Page {
 
     pub(super) fn methods(&self) -> &'static str {
         match self {
-            Self::Key(_) | Self::Changes(_) => "GET, HEAD, POST",
-            Self::Overview
-            | Self::Ring(_)
-            | Self::Nodes(_)
-            | Self::Buckets(_)
-            | Self::Traffic(_) => "GET, HEAD",
+            Self::Key(_) | Self::Changes(_) | Self::Buckets(_) => "GET, HEAD, POST",
+            Self::Overview | Self::Ring(_) | Self::Nodes(_) | Self::Traffic(_) => "GET, HEAD",
         }
     }
 

@@ -8,6 +8,7 @@ use stator_client::types::{Document, json};
 use stator_client::zones::{by_zone, is_large};
 use stator_core::membership::admin::{MemberState, MemberStatus};
 use stator_core::time::WallTime;
+use stator_core::types;
 
 use super::budget::MAX_LIST_BYTES;
 use crate::http::when;
@@ -202,7 +203,11 @@ fn members_within(value: &Document, max_bytes: usize) -> (Markup, usize) {
             (html! { p { (list) } }, shown)
         }
         Document::Sorted(members) => {
-            let (list, shown) = list_within(members, max_bytes, |(name, score), _| {
+            let mut ranked: Vec<_> = members.iter().collect();
+            ranked.sort_by_cached_key(|(_, text)| {
+                std::cmp::Reverse(types::score(text).map(types::Score::of))
+            });
+            let (list, shown) = list_within(ranked, max_bytes, |(name, score), _| {
                 row(name, html! { (member(score)) })
             });
             (html! { table { (list) } }, shown)

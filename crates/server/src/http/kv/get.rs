@@ -64,7 +64,7 @@ fn respond(key: &ObjectKey, reply: &GetReply, headers: &HeaderMap, at: WallTime)
 /// The headers of every answer to a get. Caches must not keep a stored value, since they would hand
 /// out old contexts. Browsers must not run a stored page as one of the node's own, since it could
 /// administer the node.
-fn common(reply: &GetReply) -> HeaderMap {
+pub(super) fn common(reply: &GetReply) -> HeaderMap {
     let mut common = HeaderMap::new();
     common.insert(headers::REPLICAS, replicas(reply.answered, Intent::Read));
     if let Some(context) = &reply.context {

@@ -19,7 +19,7 @@ use crate::http::when;
 #[derive(Clone, Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub(in crate::http) struct Version {
-    /// The value in padded standard base64; null for a tombstone.
+    /// The value in padded standard base64; null for a tombstone, and for a collection that is `paged`.
     value: Option<String>,
     /// The stored `Content-Type`; null for a tombstone.
     content_type: Option<String>,
@@ -53,6 +53,10 @@ impl Version {
             deleted: value.is_none(),
             meta: user.map(|(name, text)| (lossy(name), lossy(text))).collect(),
         }
+    }
+
+    pub(super) fn without_value(self) -> Self {
+        Self { value: None, ..self }
     }
 }
 

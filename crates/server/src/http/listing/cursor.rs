@@ -1,11 +1,14 @@
-//! Cursors of listings: a stored key in base64url.
+//! Cursors of listings: a stored key in base64url, or `k.` and a key in base64url for key order.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use stator_core::object::Key;
 use stator_core::protocol::request::ListPosition;
 use stator_core::token::Token;
 
 use crate::http::problem::{Problem, kind};
+
+const OF_KEY: &str = "k.";
 
 pub(in crate::http) fn write(position: &ListPosition) -> String {
     URL_SAFE_NO_PAD.encode(&position.0)
@@ -13,11 +16,25 @@ pub(in crate::http) fn write(position: &ListPosition) -> String {
 
 /// Parses a position, and the token that it begins with.
 pub(in crate::http) fn read(text: &str) -> Result<(Token, ListPosition), Problem> {
-    let invalid = || {
-        let detail = "after= is not a valid cursor: send one from a line of a listing, unchanged";
-        Problem::new(kind::CURSOR_INVALID, detail)
-    };
     let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| invalid())?;
     let token = bytes.first_chunk::<16>().ok_or_else(invalid)?;
     Ok((Token::new(u128::from_be_bytes(*token)), ListPosition(bytes.into())))
+}
+
+pub(in crate::http) fn is_of_key(text: &str) -> bool {
+    text.starts_with(OF_KEY)
+}
+
+pub(in crate::http) fn write_key(key: &Key) -> String {
+    format!("{OF_KEY}{}", URL_SAFE_NO_PAD.encode(key.as_bytes()))
+}
+
+pub(in crate::http) fn read_key(text: &str) -> Result<Key, Problem> {
+    let bytes = text.strip_prefix(OF_KEY).and_then(|text| URL_SAFE_NO_PAD.decode(text).ok());
+    bytes.and_then(|bytes| Key::new(bytes.into()).ok()).ok_or_else(invalid)
+}
+
+fn invalid() -> Problem {
+    let detail = "after= is not a valid cursor: send one from a line of a listing in the same order, unchanged";
+    Problem::new(kind::CURSOR_INVALID, detail)
 }

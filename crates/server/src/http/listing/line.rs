@@ -7,8 +7,7 @@ use stator_core::object::Versions;
 use stator_core::protocol::request::ListEntry;
 use stator_core::time::WallTime;
 
-use super::cursor;
-use crate::http::json;
+use crate::http::kv::current::Current;
 use crate::http::path;
 use crate::http::problem::{Problem, kind};
 
@@ -72,8 +71,8 @@ impl Include {
         self.0.iter().all(Option::is_some)
     }
 
-    fn has(self, state: KeyState) -> bool {
-        self.0.contains(&Some(state))
+    pub(super) fn lists(self, entry: &ListEntry, at: WallTime) -> bool {
+        self.0.contains(&Some(KeyState::of(entry.outline.outlined_versions(at))))
     }
 }
 
@@ -115,32 +114,29 @@ pub(in crate::http) struct Line {
     state: &'static str,
     /// The number of versions, including deletions.
     siblings: u32,
-    /// The key's token in hex. Listings are in the order of tokens.
+    /// The key's token in hex. By default, listings are in the order of tokens.
     token: String,
     /// The value for `after=` that continues the listing after this key.
     cursor: String,
+    /// Only with `values=true`.
+    #[serde(flatten)]
+    pub(super) current: Option<Current>,
 }
 
-/// Appends an entry's line, if its state is listed. Returns whether it did.
-pub(super) fn write(
-    entry: &ListEntry,
-    (include, names): (Include, Names),
-    at: WallTime,
-    out: &mut Vec<u8>,
-) -> bool {
-    let versions = entry.outline.outlined_versions(at);
-    let state = KeyState::of(versions);
-    if !include.has(state) {
-        return false;
+impl Line {
+    pub(super) fn of(entry: &ListEntry, names: Names, cursor: String, at: WallTime) -> Self {
+        let versions = entry.outline.outlined_versions(at);
+        Self {
+            key: names.of(entry.key.key().as_bytes()),
+            state: KeyState::of(versions).name(),
+            siblings: versions.total(),
+            token: entry.key.token().to_string(),
+            cursor,
+            current: None,
+        }
     }
-    let line = Line {
-        key: names.of(entry.key.key().as_bytes()),
-        state: state.name(),
-        siblings: versions.total(),
-        token: entry.key.token().to_string(),
-        cursor: cursor::write(&entry.position),
-    };
-    out.extend_from_slice(&json::text(&line));
-    out.push(b'\n');
-    true
+
+    pub(super) fn is_deleted(&self) -> bool {
+        self.state == KeyState::Tombstone.name()
+    }
 }

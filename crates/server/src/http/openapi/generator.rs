@@ -110,7 +110,7 @@ fn security() -> [SecurityRequirement; 3] {
 /// The types of all requests and answers.
 fn components() -> ComponentsBuilder {
     use crate::http::{
-        backup, batch, bucket, changes, cluster, kv, listing, node, problem, staleness, top,
+        backup, batch, bucket, changes, cluster, kv, listing, node, problem, purge, staleness, top,
     };
     let mut parts = Parts::default();
     parts.add::<backup::Document>();
@@ -124,6 +124,8 @@ fn components() -> ComponentsBuilder {
     parts.add::<cluster::members::Document>();
     parts.add::<cluster::plan::Document>();
     parts.add::<kv::told::Siblings>();
+    parts.add::<kv::members::ScoredMember>();
+    parts.add::<purge::Progress>();
     parts.add::<listing::line::Line>();
     parts.add::<problem::Document>();
     parts.add::<top::Document>();

@@ -23,6 +23,7 @@ pub(crate) const BUCKET_INVALID: Kind =
 pub(crate) const CHANGE_INVALID: Kind = kind(400, "change-invalid", "The change can't be staged");
 pub(crate) const CONDITION_INVALID: Kind =
     kind(400, "condition-invalid", "The condition is invalid");
+pub(crate) const UNCONFIRMED: Kind = kind(400, "unconfirmed", "The request must be confirmed");
 pub(crate) const CONTEXT_INVALID: Kind = kind(400, "context-invalid", "The context is invalid");
 pub(crate) const CURSOR_INVALID: Kind = kind(400, "cursor-invalid", "The cursor is invalid");
 pub(crate) const POSITION_INVALID: Kind = kind(400, "position-invalid", "The position is invalid");
@@ -58,6 +59,7 @@ pub(crate) const ADMIN_DISABLED: Kind =
     kind(403, "administration-disabled", "Administration is disabled on this address");
 pub(crate) const FOREIGN_HOST: Kind = kind(403, "foreign-host", "The Host is not allowed");
 pub(crate) const FOREIGN_ORIGIN: Kind = kind(403, "foreign-origin", "The Origin is not allowed");
+pub(crate) const BUCKET_UNKNOWN: Kind = kind(404, "bucket-unknown", "No such bucket");
 pub(crate) const NO_SUCH_PATH: Kind = kind(404, "no-such-path", "No such path");
 pub(crate) const NOT_FOUND: Kind = kind(404, "not-found", "Not found");
 pub(crate) const METHOD_NOT_ALLOWED: Kind =
@@ -75,6 +77,9 @@ pub(crate) const MAJORITY_LIVES: Kind =
     kind(409, "majority-lives", "A majority of the members can be reached");
 pub(crate) const CHANGE_UNDER_WAY: Kind =
     kind(409, "change-under-way", "Partitions are still moving to their new owners");
+pub(crate) const NOT_EMPTY: Kind = kind(409, "not-empty", "The database has keys");
+pub(crate) const DATABASE_STRONG: Kind =
+    kind(409, "database-strong", "The Redis database is strong");
 pub(crate) const NOTHING_STAGED: Kind = kind(409, "nothing-staged", "Nothing is staged");
 pub(crate) const PLAN_IMPOSSIBLE: Kind =
     kind(409, "plan-impossible", "The staged changes can't be planned");

@@ -105,7 +105,7 @@ impl Problem {
             AdminError::Unreachable { names } => {
                 problem.with_outcome(Outcome::Indeterminate).with_member("nodes", json!(names))
             }
-            AdminError::NoMajority { names } => {
+            AdminError::NoMajority { names } | AdminError::Unconfirmed { names, .. } => {
                 problem.with_outcome(Outcome::Refused).with_member("nodes", json!(names))
             }
             AdminError::Overtaken { chosen } => problem.with_member("version", json!(chosen.0)),
@@ -141,6 +141,7 @@ fn request_kind(error: &RequestError, intent: Intent) -> Kind {
         RequestError::ReadTimeout { .. } => kind::READ_TIMEOUT,
         RequestError::Damaged(_) => kind::DAMAGED,
         RequestError::Changed { .. } => kind::CONDITION_FAILED,
+        RequestError::Converted => kind::DATABASE_STRONG,
         RequestError::MajorityOnly => kind::QUERY_INVALID,
         RequestError::Type(TypeError::WrongType { .. }) => kind::WRONG_TYPE,
         RequestError::Type(TypeError::NotANumber | TypeError::Overflow) => kind::NOT_A_NUMBER,
@@ -161,7 +162,11 @@ fn admin_kind(error: &AdminError) -> Kind {
         AdminError::Plan(_) => kind::PLAN_IMPOSSIBLE,
         AdminError::UnderWay { .. } => kind::CHANGE_UNDER_WAY,
         AdminError::MajorityLives { .. } | AdminError::AnotherSecret { .. } => kind::MAJORITY_LIVES,
-        AdminError::Unreachable { .. } | AdminError::NoMajority { .. } => kind::UNREACHABLE,
+        AdminError::Unreachable { .. }
+        | AdminError::NoMajority { .. }
+        | AdminError::Unconfirmed { .. } => kind::UNREACHABLE,
+        AdminError::UnknownBucket(_) => kind::BUCKET_UNKNOWN,
+        AdminError::NotEmpty { .. } => kind::NOT_EMPTY,
         AdminError::InvalidChange(_) => kind::CHANGE_INVALID,
         AdminError::NotBuilt(_) => kind::NOT_BUILT,
         AdminError::BucketFixed { .. } => kind::BUCKET_FIXED,
@@ -171,6 +176,7 @@ fn admin_kind(error: &AdminError) -> Kind {
         AdminError::User(_) => kind::USER_INVALID,
         AdminError::TooOld { .. }
         | AdminError::WithoutTypes { .. }
+        | AdminError::WithoutLifecycles { .. }
         | AdminError::Unheard { .. } => kind::OLD_NODES,
         AdminError::Busy => kind::COMMIT_UNDER_WAY,
         _ => kind::INTERNAL,

@@ -54,6 +54,7 @@ impl Shelf {
                     digest: ObjectDigest::new([0; 16]),
                     answered: Answered::default(),
                     round: stator_core::protocol::collect::CollectRound(0),
+                    generation: None,
                 }))
             }
             Operation::Put(request) => match &request.value {

@@ -146,7 +146,7 @@ pub(crate) struct AnsweredMessage {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct RequestErrorMessage {
-    #[prost(oneof = "request_error_message::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17")]
+    #[prost(oneof = "request_error_message::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20")]
     pub(crate) kind: ::core::option::Option<request_error_message::Kind>,
 }
 /// Nested message and enum types in `RequestErrorMessage`.
@@ -187,6 +187,12 @@ pub(crate) mod request_error_message {
         Type(super::TypeErrorMessage),
         #[prost(uint64, tag = "17")]
         LaterRound(u64),
+        #[prost(message, tag = "18")]
+        BucketDropped(()),
+        #[prost(message, tag = "19")]
+        Converting(()),
+        #[prost(message, tag = "20")]
+        Converted(()),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

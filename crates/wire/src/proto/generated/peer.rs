@@ -306,6 +306,8 @@ pub(crate) struct KeysPageMessage {
     pub(crate) entries: ::prost::alloc::vec::Vec<ListEntryMessage>,
     #[prost(bytes = "bytes", optional, tag = "5")]
     pub(crate) reached: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(uint64, tag = "6")]
+    pub(crate) generation: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct ListRequestMessage {
@@ -378,6 +380,8 @@ pub(crate) struct ListPageMessage {
     pub(crate) round: u64,
     #[prost(message, repeated, tag = "4")]
     pub(crate) answers: ::prost::alloc::vec::Vec<IndexAnswerMessage>,
+    #[prost(uint64, tag = "5")]
+    pub(crate) generation: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct ListEntryMessage {
@@ -861,6 +865,8 @@ pub(crate) struct Entry {
     pub(crate) fingerprint: u64,
     #[prost(bool, tag = "4")]
     pub(crate) is_current: bool,
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub(crate) members: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct OffsetMessage {
@@ -1019,6 +1025,28 @@ pub(crate) struct FactsMessage {
     pub(crate) access: ::core::option::Option<AccessMessage>,
     #[prost(bool, tag = "9")]
     pub(crate) uses_types: bool,
+    #[prost(message, repeated, tag = "10")]
+    pub(crate) generations: ::prost::alloc::vec::Vec<GenerationEntry>,
+    #[prost(uint32, tag = "11")]
+    pub(crate) strong_databases: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub(crate) struct GenerationEntry {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) name: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub(crate) generation: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub(crate) struct ConversionMessage {
+    #[prost(uint32, optional, tag = "1")]
+    pub(crate) database: ::core::option::Option<u32>,
+    #[prost(fixed64, tag = "2")]
+    pub(crate) id: u64,
+    #[prost(fixed64, repeated, tag = "3")]
+    pub(crate) empty: ::prost::alloc::vec::Vec<u64>,
+    #[prost(fixed64, repeated, tag = "4")]
+    pub(crate) occupied: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct NodeEntry {
@@ -1044,6 +1072,8 @@ pub(crate) struct NodeEntry {
     pub(crate) votes: u64,
     #[prost(message, optional, tag = "11")]
     pub(crate) progress: ::core::option::Option<ProgressMessage>,
+    #[prost(message, optional, tag = "12")]
+    pub(crate) conversion: ::core::option::Option<ConversionMessage>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct VersionMessage {

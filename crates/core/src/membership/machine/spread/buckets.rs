@@ -14,6 +14,7 @@ use crate::identity::NodeId;
 use crate::membership::MembershipMessage;
 use crate::membership::admin::{AdminDone, AdminError, AdminId};
 use crate::membership::facts::Facts;
+use crate::object::BucketName;
 use crate::time::{Deadline, Instant};
 
 /// How long to wait for members. Those that don't answer are named in the reply.
@@ -31,6 +32,8 @@ pub(super) struct Listing {
     heard: BTreeMap<NodeId, Probes>,
     /// Members that know the same buckets as this node.
     alike: BTreeSet<NodeId>,
+    /// The bucket to drop once they do, and by when.
+    to_drop: Option<(BucketName, Deadline)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -62,15 +65,17 @@ impl Membership {
         &mut self,
         requester: AdminId,
         deadline: Deadline,
+        to_drop: Option<BucketName>,
     ) -> Result<(), AdminError> {
         if self.ring_as_member().is_none() {
             return Err(AdminError::NotMember);
         }
         self.pushes.last += 1;
         let number = self.pushes.last;
+        let to_drop = to_drop.map(|bucket| (bucket, deadline));
         let deadline = deadline.at().min(self.now.instant.after(PATIENCE));
         let (heard, alike) = (BTreeMap::new(), [self.config.me].into());
-        self.pushes.listings.insert(number, Listing { requester, deadline, heard, alike });
+        self.pushes.listings.insert(number, Listing { requester, deadline, heard, alike, to_drop });
         for peer in self.peers_of_ring() {
             self.ask_for_buckets(peer, number);
         }
@@ -139,6 +144,10 @@ impl Membership {
             .collect();
         for number in ended {
             let Some(listing) = self.pushes.listings.remove(&number) else { continue };
+            if let Some((bucket, deadline)) = listing.to_drop {
+                self.drop_bucket(listing.requester, bucket, &listing.alike, deadline);
+                continue;
+            }
             let buckets = self.facts.facts().buckets.iter();
             let done = AdminDone::Buckets {
                 buckets: buckets.map(|(name, fact)| (name.clone(), fact.properties())).collect(),

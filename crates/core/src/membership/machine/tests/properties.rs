@@ -60,7 +60,10 @@ fn all_buckets_are_listed_even_those_made_elsewhere_a_moment_ago() {
         let mut world = World::cluster(seed, 3);
         let reply = world.get(id(1), AdminRequest::Buckets);
         assert_eq!(buckets(&reply), (vec![], &[][..]));
-        world.step(id(3), MembershipInput::BucketsCreated([carts()].into()));
+        world.step(
+            id(3),
+            MembershipInput::BucketsCreated([(carts(), crate::object::Generation::FIRST)].into()),
+        );
         let asked = world.now;
         let reply = world.get(id(1), AdminRequest::Buckets);
         assert_eq!(buckets(&reply), (vec!["carts".to_owned()], &[][..]), "seed {seed}");
@@ -72,7 +75,10 @@ fn all_buckets_are_listed_even_those_made_elsewhere_a_moment_ago() {
 fn a_list_of_buckets_names_the_members_that_could_not_be_asked() {
     let mut world = World::cluster(1, 3);
     world.split(&[1, 2], &[3]);
-    world.step(id(3), MembershipInput::BucketsCreated([carts()].into()));
+    world.step(
+        id(3),
+        MembershipInput::BucketsCreated([(carts(), crate::object::Generation::FIRST)].into()),
+    );
     for _ in 0..2 {
         // The first request waits for n3. By the second one, n3 is known to be down.
         let reply = world.get(id(1), AdminRequest::Buckets);
@@ -90,7 +96,12 @@ fn many_new_buckets_reach_all_nodes_and_travel_apart_from_the_other_facts() {
     let mut world = World::cluster(1, 3);
     let count = MAX_BUCKETS_BESIDE_FACTS + 1;
     let bucket = |number: usize| BucketName::new(number.to_string().into()).expect("a name");
-    world.step(id(1), MembershipInput::BucketsCreated((0..count).map(bucket).collect()));
+    world.step(
+        id(1),
+        MembershipInput::BucketsCreated(
+            (0..count).map(|number| (bucket(number), crate::object::Generation::FIRST)).collect(),
+        ),
+    );
     world.run_until("all nodes know them", |world| {
         (1..=3).all(|number| world.facts(id(number)).buckets.len() == count)
     });
@@ -117,7 +128,10 @@ fn a_first_write_takes_back_no_properties() {
     let reply = world.get(id(2), change(Part::MaxSiblings, mutable));
     assert!(matches!(reply, Ok(AdminDone::BucketSet(_))));
     world.run(Duration::from_secs(1));
-    world.step(id(1), MembershipInput::BucketsCreated([carts()].into()));
+    world.step(
+        id(1),
+        MembershipInput::BucketsCreated([(carts(), crate::object::Generation::FIRST)].into()),
+    );
     world.heal();
     world.run(Duration::from_secs(10));
     for number in 1..=3 {
@@ -129,7 +143,10 @@ fn a_first_write_takes_back_no_properties() {
 #[test]
 fn what_is_fixed_when_a_bucket_is_made_stays() {
     let mut world = World::cluster(1, 3);
-    world.step(id(1), MembershipInput::BucketsCreated([carts()].into()));
+    world.step(
+        id(1),
+        MembershipInput::BucketsCreated([(carts(), crate::object::Generation::FIRST)].into()),
+    );
     world.run(Duration::from_secs(5));
     for kind in [set(carts(), Some(2), None), set(carts(), None, Some(ConflictRule::LastWriteWins))]
     {
@@ -147,7 +164,10 @@ fn what_is_fixed_when_a_bucket_is_made_stays() {
 fn two_makings_of_one_bucket_end_in_the_earlier() {
     let mut world = World::cluster(1, 3);
     world.split(&[1], &[2, 3]);
-    world.step(id(1), MembershipInput::BucketsCreated([carts()].into()));
+    world.step(
+        id(1),
+        MembershipInput::BucketsCreated([(carts(), crate::object::Generation::FIRST)].into()),
+    );
     world.run(Duration::from_millis(10));
     let reply = world.get(id(2), set(carts(), Some(1), None));
     assert!(matches!(reply, Ok(AdminDone::BucketSet(_))));

@@ -239,6 +239,7 @@ impl Toy {
             zone: String::new(),
             addresses: Addresses::default(),
             ring: change.to().version,
+            conversion: crate::lifecycle::ConversionFact::default(),
             votes: 0,
             progress,
         };

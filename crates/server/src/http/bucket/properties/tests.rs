@@ -14,7 +14,12 @@ fn changed(document: &Value) -> Result<Document, Problem> {
     };
     let mutable = changes.applied(&defaults, None)?;
     let limits = changes.limited(Limits::default()).unwrap_or_default();
-    Ok(super::document(&name, &BucketProperties { fixed, mutable }, limits, true))
+    Ok(super::document(
+        &name,
+        &BucketProperties { fixed, mutable },
+        (limits, Generation::FIRST),
+        true,
+    ))
 }
 
 #[test]

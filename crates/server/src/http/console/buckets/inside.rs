@@ -189,21 +189,27 @@ fn keys(read: &Read<'_>, text: &str) -> Markup {
     let prefix = &read.level.asked.prefix;
     html! {
         @if !found.is_empty() {
-            div class="scroll" {
-                table {
-                    thead { tr {
-                        th scope="col" { "key" }
-                        th scope="col" class="number" { "size" }
-                        th scope="col" { "written (UTC)" }
-                    } }
-                    tbody { @for key in found { (key_row(read.bucket, prefix, key)) } }
-                }
-            }
+            (table(read.bucket, prefix, found))
         } @else if read.keys.next.is_none() && read.reading.is_at_end() {
             @if !text.is_empty() || read.goes_on {
                 p { "No " @if read.goes_on { "further " } "key matches." }
             } @else if read.level.all.objects == 0 {
                 p { "No key here has a value." @if read.level.all.deletions > 0 { " Some were deleted." } }
+            }
+        }
+    }
+}
+
+pub(super) fn table(bucket: &BucketName, prefix: &[u8], found: &[Found]) -> Markup {
+    html! {
+        div class="scroll" {
+            table {
+                thead { tr {
+                    th scope="col" { "key" }
+                    th scope="col" class="number" { "size" }
+                    th scope="col" { "written (UTC)" }
+                } }
+                tbody { @for key in found { (key_row(bucket, prefix, key)) } }
             }
         }
     }
@@ -256,6 +262,7 @@ fn stopped(read: &Read<'_>, text: &str) -> Markup {
                     @if read.keys.next.is_some() { "More keys" } @else { "Continue search" }
                 }
                 span class="quiet" { "Keys come in the order of their hashes, and each page is sorted by itself." }
+                a href=(address(bucket, prefix, &[("order", Some("key"))])) { "List in key order" }
             }
         }
     }

@@ -6,7 +6,7 @@ use stator_core::protocol::request::{ListEntry, ListPosition};
 use stator_core::time::WallTime;
 
 /// How many keys are on a page.
-const ON_A_PAGE: usize = 100;
+pub(super) const ON_A_PAGE: usize = 100;
 /// How many bytes the keys of a page have. Each is in the page several times.
 const BYTES_ON_A_PAGE: usize = 128 << 10;
 

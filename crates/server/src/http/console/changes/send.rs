@@ -9,12 +9,11 @@ use stator_core::ring::RingVersion;
 
 use super::super::form::Form;
 use super::super::page::Page;
-use super::super::{layout, sent};
+use super::super::{check_token, layout, sent};
 use super::Asked;
 use crate::access::Needs;
 use crate::http::cluster::change;
 use crate::http::front::Front;
-use crate::http::guard;
 use crate::http::peer;
 use crate::http::problem::{Answer, Intent, Problem, kind};
 use crate::http::query::ADMIN_TIMEOUT;
@@ -44,17 +43,11 @@ async fn carried_out(front: &Front, form: &Form) -> Result<&'static str, Problem
     }
 }
 
-/// A form can't send `Authorization`. If the listener is not on loopback, the form has the token in a
-/// field.
 fn may_administer(front: &Front, form: &Form) -> Result<(), Problem> {
     // With users, their rights decide.
     let needs = Needs::Cluster(Right::Cluster);
     front.client.may(needs).map_err(|denied| Problem::from(&denied))?;
-    if front.config.is_loopback || front.client.is_enforced() {
-        return Ok(());
-    }
-    let given = form.get("token").map(|token| format!("Bearer {token}"));
-    guard::check_token(&front.config, given.as_ref().map(String::as_bytes))
+    check_token(front, form)
 }
 
 async fn stage(front: &Front, form: &Form) -> Result<&'static str, Problem> {

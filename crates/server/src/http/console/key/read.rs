@@ -2,7 +2,7 @@
 
 use stator_core::object::{Content, ObjectKey};
 use stator_core::protocol::request::GetReply;
-use stator_core::types::{Document, Head, Kind};
+use stator_core::types::{Document, Head, Kind, ScoreRange};
 use stator_db::{Db, Error, json};
 
 use super::super::show::MAX_EDITABLE_BYTES;
@@ -38,6 +38,15 @@ async fn sample(db: &Db<'_>, key: &ObjectKey, kind: Kind) -> Result<Option<Docum
         let Some(members) = page.members else { return Ok(None) };
         bytes += members.bytes();
         sample = sample.filter(|first| !first.is_empty()).or(Some(members));
+        if bytes > MAX_EDITABLE_BYTES && kind == Kind::Sorted {
+            // The highest scores say more than any others.
+            let top = db.ranked(key, &ScoreRange::all(true), PAGE as usize).await?;
+            return Ok(Some(Document::Sorted(
+                top.into_iter()
+                    .map(|(score, name)| (name, score.get().to_string().into()))
+                    .collect(),
+            )));
+        }
         if bytes > MAX_EDITABLE_BYTES {
             break;
         }

@@ -8,6 +8,7 @@ use super::Described;
 use super::parts::{
     self, ADMINISTRATION, BODY, PARAMS, document, operation, with_problems, with_words,
 };
+use crate::http::bucket::{CONVERSION_PARAMS, DROP_PARAMS};
 use crate::http::problem::{Intent, Kind, kind};
 
 const NAME: &[Kind] =
@@ -33,7 +34,31 @@ pub(super) fn buckets() -> Described {
     let read = with_problems(read, Intent::Read, &[PARAMS, NAME, ADMINISTRATION]);
     let mut item = parts::read("getBucket", read);
     item.merge_operations(PathItem::new(HttpMethod::Put, set()));
-    vec![("/v1/buckets/{bucket}", item)]
+    item.merge_operations(PathItem::new(HttpMethod::Delete, drop_bucket()));
+    vec![
+        ("/v1/buckets/{bucket}", item),
+        ("/v1/cluster/make-strong", PathItem::new(HttpMethod::Post, make_strong())),
+    ]
+}
+
+fn drop_bucket() -> OperationBuilder {
+    let drop = operation("buckets", "Drops a bucket.", "Deletes all its objects and its properties, at once and for good. Its name can be used again. Requires a majority of the members.")
+.operation_id(Some("dropBucket"))
+.parameter(parts::bucket());
+    let drop = with_words(drop, DROP_PARAMS)
+        .response("204", ResponseBuilder::new().description("It is dropped."));
+    let more: &[Kind] = &[kind::UNCONFIRMED, kind::BUCKET_UNKNOWN, kind::OLD_NODES];
+    with_problems(drop, Intent::Write, &[more, PARAMS, NAME, ADMINISTRATION])
+}
+
+fn make_strong() -> OperationBuilder {
+    let convert = operation("buckets", "Makes an empty Redis database strong.", "All members must be up. They refuse the database's commands while they confirm that it is empty.")
+.operation_id(Some("makeDatabaseStrong"));
+    let convert = with_words(convert, CONVERSION_PARAMS)
+        .response("204", ResponseBuilder::new().description("It is strong."));
+    let more: &[Kind] =
+        &[kind::NOT_EMPTY, kind::OLD_NODES, kind::CHANGE_UNDER_WAY, kind::COMMIT_UNDER_WAY];
+    with_problems(convert, Intent::Write, &[more, PARAMS, ADMINISTRATION])
 }
 
 fn bucket(summary: &str, description: &str) -> OperationBuilder {

@@ -11,9 +11,9 @@ use super::parts::{
     self, BYTES, NAME, PARAMS, READ, WRITE, bytes, document, header, in_header, integer, operation,
     text, typed, with_problems, with_words,
 };
-use crate::http::listing;
 use crate::http::problem::{Intent, Kind, kind};
 use crate::http::query::OBJECT_PARAMS;
+use crate::http::{listing, purge};
 
 const CONTEXT: &str = "An opaque, sealed context, in base64url.";
 const CONTEXT_EXAMPLE: &str = "AfNc4pVgT2kq";
@@ -33,7 +33,9 @@ pub(super) fn objects() -> Described {
     for (method, operation) in methods {
         object.merge_operations(PathItem::new(method, operation));
     }
-    vec![("/v1/kv/{bucket}/{key}", object), ("/v1/kv/{bucket}", parts::read("listKeys", list()))]
+    let mut bucket = parts::read("listKeys", list());
+    bucket.merge_operations(PathItem::new(HttpMethod::Delete, delete_by_prefix()));
+    vec![("/v1/kv/{bucket}/{key}", object), ("/v1/kv/{bucket}", bucket)]
 }
 
 fn object(summary: &str, description: &str) -> OperationBuilder {
@@ -59,7 +61,8 @@ fn get() -> OperationBuilder {
     );
     let date = "Sun, 06 Nov 1994 08:49:37 GMT";
     let one = ResponseBuilder::new()
-        .description("One value: its bytes, with the Content-Type that it was stored with.")
+        .description("One value: its bytes, with the Content-Type that it was stored with. With `limit` or `after`, some members of a set or a map. With `order`, `min` or `max`, a JSON array of `ScoredMember`.")
+.header("Stator-Next", header("The `after` of the next page of members; absent after the last one.", text(), json!("42")))
         .content(BYTES, bytes())
         .content("*/*", bytes())
         .header("ETag", etag.clone())
@@ -98,8 +101,9 @@ fn get() -> OperationBuilder {
     .response("200", about_state(one, replicas))
     .response("300", about_state(several, replicas))
     .response("304", about_state(same, replicas));
-    let read = with_words(read, &["member"]);
-    let more: &[Kind] = &[kind::NOT_BUILT, kind::WRONG_TYPE, kind::TYPED_INVALID];
+    let read = with_words(read, &["member", "limit", "after", "order", "min", "max"]);
+    let more: &[Kind] =
+        &[kind::NOT_BUILT, kind::WRONG_TYPE, kind::TYPED_INVALID, kind::CURSOR_INVALID];
     let nothing = parts::problem(Intent::Read, &[kind::NOT_FOUND]);
     with_problems(read, Intent::Read, &[more, PARAMS, NAME, READ])
         .response("404", about_state(nothing, replicas))
@@ -265,7 +269,7 @@ fn list() -> OperationBuilder {
     });
     let lines = ResponseBuilder::new()
         .description(
-            "One line for each key, each with such a document, in token order. A listing that \
+            "One line for each key, each with such a document. A listing that \
              fails ends with a problem document as its last line, and the connection is closed.",
         )
         .content("application/x-ndjson", typed("ListedKey", example))
@@ -273,13 +277,31 @@ fn list() -> OperationBuilder {
     let list = operation(
         "objects",
         "Lists a bucket's keys.",
-        "A scan of all partitions, streamed; its cost grows with the bucket.",
+        "Streamed, in token order or in key order. A page costs in proportion to its size.",
     )
     .parameter(parts::bucket());
     let list = with_words(list, listing::PARAMS).response("200", lines);
-    let more: &[Kind] =
-        &[kind::CURSOR_INVALID, kind::BUCKET_EMPTY, kind::PATH_MALFORMED, kind::BUCKET_TOO_LARGE];
+    let more: &[Kind] = &[
+        kind::CURSOR_INVALID,
+        kind::OLD_NODES,
+        kind::BUCKET_EMPTY,
+        kind::PATH_MALFORMED,
+        kind::BUCKET_TOO_LARGE,
+    ];
     with_problems(list, Intent::Read, &[more, PARAMS, READ])
+}
+
+fn delete_by_prefix() -> OperationBuilder {
+    let lines = ResponseBuilder::new()
+.description("A line of progress now and then. A deletion that fails ends with a problem document, and the connection is closed.")
+.content("application/x-ndjson", typed("DeletionProgress", json!({ "deleted": 1200, "done": true })));
+    let delete = operation("objects", "Deletes the keys with a prefix.", "One by one, for as long as the client reads the response. Keys that are written meanwhile may stay.")
+.operation_id(Some("deleteByPrefix"))
+.parameter(parts::bucket());
+    let delete = with_words(delete, purge::PARAMS).response("200", lines);
+    let more: &[Kind] =
+        &[kind::OLD_NODES, kind::BUCKET_EMPTY, kind::PATH_MALFORMED, kind::BUCKET_TOO_LARGE];
+    with_problems(delete, Intent::Write, &[more, PARAMS, WRITE])
 }
 
 /// `/v1/locate/{bucket}/{key}`.

@@ -253,16 +253,46 @@ fn word_of(word: &str) -> (Schema, &'static str, Value) {
         ),
         "limit" => (
             plain(integer(1)),
-            "The maximum number of keys. By default, a listing has all keys, and a list of busy \
-             keys has 20.",
+            "The maximum number of keys or members. By default, a listing has all keys, a page of members has \
+             100, and a list of busy keys has 20.",
             json!(100),
         ),
-        "after" => (plain(text()), "Continue after the line that has this cursor.", json!("AAAA")),
+        "after" => (
+            plain(text()),
+            "Continue after the line that has this cursor, or after the page that has this `Stator-Next`.",
+            json!("AAAA"),
+        ),
         "include" => (
             plain(text()),
             "States to list, separated by commas: `live`, `tombstone`, `conflict`. The default is \
              live keys and conflicts.",
             json!("live,tombstone"),
+        ),
+        "order" => (
+            plain(one_of(&["key", "token", "asc", "desc"])),
+            "For a listing, `key` or `token`: the default is `key` with a prefix, and otherwise `token`. For a sorted set, `asc` or `desc` by score.",
+            json!("key"),
+        ),
+        "min" | "max" => (
+            plain(text()),
+            "A bound on the scores of a sorted set. With `(` before it, that score is left out.",
+            json!("(2.5"),
+        ),
+        "values" => (
+            plain(one_of(&["true", "false"])),
+            "Whether each line has the key's values and its context.",
+            json!("true"),
+        ),
+        "members" => (
+            plain(one_of(&["true", "false"])),
+            "Whether to send only the changed members of a set or a map, in place of all of it.",
+            json!("true"),
+        ),
+        "confirm" => (plain(text()), "The bucket's name again.", json!("carts")),
+        "database" => (
+            plain(ObjectBuilder::from(integer(0)).maximum(Some(15_u64)).build()),
+            "The number of a Redis database.",
+            json!(0),
         ),
         "round" => (
             plain(integer(0)),
@@ -334,6 +364,7 @@ pub(super) const BODY: &[Kind] = &[
 ];
 
 pub(super) const READ: &[Kind] = &[
+    kind::DATABASE_STRONG,
     kind::IMPOSSIBLE_QUORUM,
     kind::NOT_ENOUGH_REPLICAS,
     kind::NOT_MEMBER,
@@ -346,6 +377,7 @@ pub(super) const READ: &[Kind] = &[
 ];
 
 pub(super) const WRITE: &[Kind] = &[
+    kind::DATABASE_STRONG,
     kind::CONTEXT_INVALID,
     kind::IMPOSSIBLE_QUORUM,
     kind::TOO_MANY_BUCKETS,

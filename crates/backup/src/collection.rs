@@ -1,0 +1,46 @@
+//! Splits a set or a map into parts that each fit into a request.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use stator_client::StoredValue;
+use stator_client::types::{Document, json};
+use stator_core::object::Container;
+
+/// How much of a set or a map is sent in one request.
+pub(crate) const PART_BYTES: usize = 64 << 10;
+
+pub(crate) fn is_typed(value: &StoredValue) -> bool {
+    value.content_type.as_deref() == Some(json::MEDIA_TYPE)
+}
+
+pub(crate) fn in_parts<'a>(
+    container: Container,
+    members: impl Iterator<Item = (&'a Bytes, &'a Document)>,
+) -> Vec<Document> {
+    let (mut parts, mut bytes) = (Vec::<Document>::new(), PART_BYTES);
+    for (name, value) in members {
+        let size = name.len() + value.bytes();
+        if bytes + size > PART_BYTES {
+            parts.push(Document::empty(container));
+            bytes = 0;
+        }
+        bytes += size;
+        parts.last_mut().into_iter().for_each(|part| part.insert(name.clone(), value.clone()));
+    }
+    parts
+}
+
+/// The members of a set or a map, with the values that their rows have.
+pub(crate) fn members_of(document: Document) -> BTreeMap<Bytes, Document> {
+    match document {
+        Document::Set(names) => {
+            names.into_iter().map(|name| (name, Document::Flag(true))).collect()
+        }
+        Document::Sorted(scores) => {
+            scores.into_iter().map(|(name, score)| (name, Document::Register(score))).collect()
+        }
+        Document::Map(fields) => fields,
+        _ => BTreeMap::new(),
+    }
+}

@@ -1,0 +1,120 @@
+//! Parts of a large collection: pages of members, and ranges of a sorted set by score.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use http::Response;
+use serde::Deserialize;
+
+use crate::error::ClientError;
+use crate::outcome::Effect;
+use crate::path::Query;
+use crate::transport::Client;
+use crate::types::{Document, json};
+
+/// The most members that a node returns at a time.
+pub(crate) const MAX_PAGE: u32 = 4096;
+
+/// Some members of a set or a map.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberPage {
+    /// Perhaps none, even before the last page.
+    pub members: Document,
+    /// The cursor of the next page; none after the last one.
+    pub next: Option<String>,
+}
+
+/// A range of a sorted set. The default is the hundred lowest scores.
+#[derive(Clone, Debug)]
+pub struct ScoreQuery {
+    /// The lowest score.
+    pub min: Bound<f64>,
+    /// The highest score.
+    pub max: Bound<f64>,
+    /// Whether the highest score comes first.
+    pub is_descending: bool,
+    /// The most members to return, at most 4,096.
+    pub limit: u32,
+    /// The [`ScorePage::next`] of the previous page.
+    pub after: Option<String>,
+}
+
+/// Members of a sorted set, in the order of their scores.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct ScorePage {
+    /// Their names and scores.
+    pub members: Vec<(Bytes, f64)>,
+    /// The cursor of the next page; none after the last one.
+    pub next: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct ScoredMember {
+    member: String,
+    score: serde_json::Value,
+}
+
+impl Default for ScoreQuery {
+    fn default() -> Self {
+        Self {
+            min: Bound::Unbounded,
+            max: Bound::Unbounded,
+            is_descending: false,
+            limit: 100,
+            after: None,
+        }
+    }
+}
+
+impl ScoreQuery {
+    /// The members with the highest scores.
+    pub fn top(limit: u32) -> Self {
+        Self { is_descending: true, limit, ..Self::default() }
+    }
+
+    pub(crate) fn query(&self) -> Query {
+        let text = |bound| match bound {
+            Bound::Included(score) => Some(format!("{score}")),
+            Bound::Excluded(score) => Some(format!("({score}")),
+            Bound::Unbounded => None,
+        };
+        let order = if self.is_descending { "desc" } else { "asc" };
+        page_query(self.after.clone(), self.limit)
+            .with("order", Some(order.to_owned()))
+            .with("min", text(self.min))
+            .with("max", text(self.max))
+    }
+}
+
+pub(crate) fn page_query(after: Option<String>, limit: u32) -> Query {
+    Query::default().with("limit", Some(limit.to_string())).with("after", after)
+}
+
+impl Client {
+    pub(crate) fn member_page(&self, answer: &Response<Bytes>) -> Result<MemberPage, ClientError> {
+        let members = json::read(answer.body())
+            .map_err(|error| self.not_understood(&error.to_string(), Effect::Read))?;
+        Ok(MemberPage { members, next: next(answer) })
+    }
+
+    pub(crate) fn score_page(&self, answer: &Response<Bytes>) -> Result<ScorePage, ClientError> {
+        let read = |ScoredMember { member, score }| {
+            Some((
+                json::bytes(&member).ok()?,
+                score.as_f64().or_else(|| score.as_str()?.parse().ok())?,
+            ))
+        };
+        let members = serde_json::from_slice::<Vec<ScoredMember>>(answer.body()).ok();
+        let members = members.and_then(|members| members.into_iter().map(read).collect());
+        let members = members.ok_or_else(|| {
+            self.not_understood("it is not a list of scored members", Effect::Read)
+        })?;
+        Ok(ScorePage { members, next: next(answer) })
+    }
+}
+
+fn next(answer: &Response<Bytes>) -> Option<String> {
+    Some(answer.headers().get("stator-next")?.to_str().ok()?.to_owned())
+}

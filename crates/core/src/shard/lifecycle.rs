@@ -1,0 +1,115 @@
+//! A shard's part in dropping a bucket (rule 27), and in making a Redis database strong (rule 28).
+
+use std::collections::BTreeMap;
+
+use super::{Phase, Shard};
+use crate::lifecycle::{Conversion, Lifecycles};
+use crate::object::BucketName;
+use crate::protocol::collect::CollectRound;
+use crate::protocol::effect::{Effect, Effects};
+use crate::protocol::request::{ListEntry, ListRequest};
+use crate::quorum::QuorumOptions;
+use crate::time::WallTime;
+use crate::token::Partition;
+use crate::turn::Env;
+use crate::types::Head;
+
+/// How many keys an inspection lists at a time, and how many such pages one step reads.
+const PAGE: u32 = 1024;
+const PAGES_PER_STEP: usize = 4;
+
+pub(super) type Inspections = BTreeMap<Conversion, Inspection>;
+
+/// The search for a key of a closed database.
+#[derive(Clone, Debug)]
+pub(super) struct Inspection {
+    /// The pages that are still to be read, the next one last.
+    pages: Vec<ListRequest>,
+    has_key: bool,
+}
+
+impl Shard {
+    pub(super) fn lifecycles_changed(&mut self, earlier: &Lifecycles, env: &mut Env<'_>) {
+        self.replica.follow(&self.view.lifecycles);
+        // Otherwise the start does both.
+        if self.phase == Phase::Running && self.replica.has_partitions() {
+            self.keep_versions_rising(earlier, env.out);
+            self.inspect(env);
+        }
+    }
+
+    /// After the drop of a strong bucket, treats every ballot so far as collected. So the new bucket's versions, which
+    /// are fencing tokens, continue above the old ones.
+    pub(super) fn keep_versions_rising(&mut self, earlier: &Lifecycles, out: &mut Effects) {
+        if self.view.lifecycles.dropped_since(earlier).any(BucketName::is_strong)
+            && let Some(strong) = &self.strong
+        {
+            let partitions: Vec<Partition> = self.partitions_here().collect();
+            self.replica.raise_rounds(partitions, CollectRound(strong.ceiling()), out);
+        }
+    }
+
+    /// Takes a step of each inspection, and reports those that have ended. Returns whether one can go on at once.
+    pub(super) fn inspect(&mut self, env: &mut Env<'_>) -> bool {
+        let (mut known, mut has_more) = (std::mem::take(&mut self.inspections), false);
+        for conversion in self.view.lifecycles.conversions.clone() {
+            let mut inspection =
+                known.remove(&conversion).unwrap_or_else(|| self.begin_inspection(conversion));
+            has_more |= self.continue_inspection(&mut inspection, env);
+            if inspection.has_key || inspection.pages.is_empty() {
+                env.out.push(Effect::Inspected {
+                    conversion: conversion.id,
+                    is_empty: !inspection.has_key,
+                });
+            }
+            self.inspections.insert(conversion, inspection);
+        }
+        has_more
+    }
+
+    fn begin_inspection(&self, conversion: Conversion) -> Inspection {
+        let bucket = BucketName::of_redis_database(conversion.database);
+        let quorum = QuorumOptions::default();
+        let first_page = |partition| ListRequest {
+            bucket: bucket.clone(),
+            partition,
+            after: None,
+            limit: PAGE,
+            quorum,
+            members: None,
+        };
+        Inspection { pages: self.partitions_here().map(first_page).collect(), has_key: false }
+    }
+
+    fn continue_inspection(&mut self, inspection: &mut Inspection, env: &mut Env<'_>) -> bool {
+        let Some(ring) = self.view.ring.clone() else { return false };
+        let mut pages_read = 0;
+        while let Some(request) = inspection.pages.last_mut().filter(|_| !inspection.has_key) {
+            let partition = request.partition;
+            // Hints of other buckets are delivered soon. One of this database is refused, so the conversion times out.
+            let can_tell = !self.hints.may_hold(ring.partitions, partition)
+                && !self.view.is_moving(partition)
+                && self.readable.contains(partition)
+                && self.replica.quarantined_count(partition) == 0;
+            if !can_tell || pages_read == PAGES_PER_STEP {
+                return true;
+            }
+            if self.view.keeps(&ring, partition) {
+                let Ok(page) = self.replica.list(ring.partitions, request, env.store, env.out)
+                else {
+                    return false;
+                };
+                inspection.has_key = page.entries.iter().any(|entry| is_live(entry, env.now.wall));
+                pages_read += usize::from(page.next.is_some() || !page.entries.is_empty());
+                request.after = page.next;
+            }
+            inspection.pages.pop_if(|request| request.after.is_none());
+        }
+        false
+    }
+}
+
+fn is_live(entry: &ListEntry, now: WallTime) -> bool {
+    let head = Head::of(&entry.outline);
+    entry.outline.count_shown(now).values > 0 || head.live(now).is_some() && !entry.is_emptied
+}

@@ -1,0 +1,139 @@
+//! Reads a large set or map in pages, and a sorted set by score.
+
+use std::ops::Bound;
+
+use axum::body::Body;
+use axum::response::Response;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use http::header::LAST_MODIFIED;
+use http::{HeaderName, HeaderValue, StatusCode};
+use serde::Serialize;
+use stator_core::object::ObjectKey;
+use stator_core::protocol::request::GetReply;
+use stator_core::types::{Document, Rank, Score, ScoreRange, parse_bound};
+use stator_db::{Error, json, outline};
+
+use super::{get, headers};
+use crate::clock;
+use crate::http::front::Front;
+use crate::http::problem::{Answer, Problem, kind};
+use crate::http::query::QueryParams;
+
+/// The cursor of the next page; absent after the last one.
+const NEXT: HeaderName = HeaderName::from_static("stator-next");
+
+const DEFAULT_LIMIT: u64 = 100;
+const MAX_LIMIT: u64 = 4096;
+
+/// The parameters that ask for a range of scores.
+const BY_SCORE: [&str; 3] = ["order", "min", "max"];
+
+/// Whether a get asks for some members of a collection.
+pub(super) fn is_asked(params: &QueryParams) -> bool {
+    BY_SCORE.iter().chain(&["limit", "after"]).any(|name| params.get(name).is_some())
+}
+
+pub(super) async fn answer(front: &Front, key: ObjectKey, params: &QueryParams) -> Answer {
+    if params.get("member").is_some() {
+        return Err(Problem::new(
+            kind::QUERY_INVALID,
+            "member= reads one member: leave out limit, after, order, min and max",
+        ));
+    }
+    let limit = params.number("limit", 1..=MAX_LIMIT)?.unwrap_or(DEFAULT_LIMIT);
+    if BY_SCORE.iter().any(|name| params.get(name).is_some()) {
+        by_score(front, &key, params, limit as usize).await
+    } else {
+        page(front, &key, params, limit as u32).await
+    }
+}
+
+/// Some members as a document of the collection's type, with the headers of the whole object.
+async fn page(front: &Front, key: &ObjectKey, params: &QueryParams, limit: u32) -> Answer {
+    let cursor = params.get("after").map_or(Ok(0), str::parse).map_err(|_| invalid_cursor())?;
+    let db = front.db(params.db_options()?);
+    let reply = db.get_row(key.clone()).await.map_err(Problem::of_read)?;
+    let (head, at) =
+        (GetReply { state: outline(reply.state.clone(), false), ..reply }, clock::now());
+    let not_found = || get::nothing(key, &head).extend_headers(&get::common(&head));
+    let mut living =
+        head.state.siblings().iter().filter_map(|sibling| Some((sibling, sibling.live(at)?)));
+    let (sibling, value) = living.next().ok_or_else(not_found)?;
+    let kind = json::kind_of(value).and_then(|kind| Some((kind, kind.container()?)));
+    let (kind, container) = kind.ok_or_else(|| Problem::of_read(Error::NoMembers))?;
+    let page = db.scan_members(key, kind, cursor, limit).await.map_err(Problem::of_read)?;
+    let members = page.members.unwrap_or_else(|| Document::empty(container));
+    if members.is_empty() && (cursor, page.next) == (0, 0) {
+        return Err(not_found());
+    }
+    let body = db.to_value(&members, None).await.map_err(Problem::of_read)?.bytes;
+    let mut response = Response::new(Body::from(body));
+    let all = response.headers_mut();
+    all.extend(headers::describe(value));
+    all.extend(get::common(&head));
+    all.insert(LAST_MODIFIED, headers::last_modified(sibling));
+    all.extend((page.next != 0).then(|| (NEXT, HeaderValue::from(page.next))));
+    Ok(response)
+}
+
+/// A member of a sorted set.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub(in crate::http) struct ScoredMember {
+    /// Its name; `base64:…` if that is not UTF-8.
+    member: String,
+    /// A number, or `"inf"` or `"-inf"`.
+    score: serde_json::Value,
+}
+
+async fn by_score(front: &Front, key: &ObjectKey, params: &QueryParams, limit: usize) -> Answer {
+    let is_descending = params.choice("order", &["asc", "desc"])? == Some(1);
+    let mut range = ScoreRange::new(bound(params, "min")?, bound(params, "max")?, is_descending);
+    range.after = params.get("after").map(read_cursor).transpose()?;
+    // One more shows whether there is a next page.
+    let ranked = front.db(params.db_options()?).ranked(key, &range, limit + 1).await;
+    let mut ranked = ranked.map_err(Problem::of_read)?;
+    let next = ranked.get(limit).and(ranked.get(limit - 1)).map(write_cursor);
+    ranked.truncate(limit);
+    let members: Vec<ScoredMember> = ranked
+        .iter()
+        .map(|(score, name)| ScoredMember { member: json::text(name), score: shown(*score) })
+        .collect();
+    let mut response = crate::http::json::response(StatusCode::OK, &members);
+    response.headers_mut().extend(next.and_then(|next| Some((NEXT, next.try_into().ok()?))));
+    Ok(response)
+}
+
+fn shown(score: Score) -> serde_json::Value {
+    let text = score.get().to_string();
+    text.parse::<serde_json::Number>().map_or_else(|_| text.into(), Into::into)
+}
+
+fn bound(params: &QueryParams, name: &str) -> Result<Bound<f64>, Problem> {
+    let Some(text) = params.get(name) else { return Ok(Bound::Unbounded) };
+    parse_bound(text).ok_or_else(|| {
+        Problem::new(
+            kind::QUERY_INVALID,
+            format!("{name}={text}: write a score such as 2.5, or (2.5 to leave that score out"),
+        )
+    })
+}
+
+fn write_cursor((Score(score), name): &Rank) -> String {
+    URL_SAFE_NO_PAD.encode([&score.to_be_bytes(), &name[..]].concat())
+}
+
+fn read_cursor(text: &str) -> Result<Rank, Problem> {
+    let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| invalid_cursor())?;
+    let (score, name) = bytes.split_first_chunk().ok_or_else(invalid_cursor)?;
+    Ok((Score(u64::from_be_bytes(*score)), Bytes::copy_from_slice(name)))
+}
+
+fn invalid_cursor() -> Problem {
+    Problem::new(
+        kind::CURSOR_INVALID,
+        "after= is not a valid cursor: send the Stator-Next of the previous page, unchanged",
+    )
+}

@@ -1,0 +1,111 @@
+//! `stator bucket copy`, `drop` and `make-strong`.
+
+use std::io::{self, IsTerminal};
+use std::os::unix::ffi::OsStrExt;
+use std::time::Instant;
+
+use bytes::Bytes;
+use serde_json::json;
+use stator_backup::import::Totals;
+use stator_backup::import::copy::BucketCopy;
+use stator_client::Client;
+use stator_client::human::counted;
+
+use crate::cli::{Connection, CopyArgs};
+use crate::commands::files::{self, Bar};
+use crate::failure::{Ended, Exit, Failure};
+use crate::key_format::show;
+use crate::output;
+use crate::signals::StopSignals;
+
+const AGAIN: &str = "run the same copy again: objects that are equal are skipped";
+
+pub(super) async fn copy(args: CopyArgs) -> Ended {
+    super::is_a_name(&args.target.to_string_lossy())?;
+    if args.source == args.target {
+        return Err(Failure::usage("the source and the target are the same bucket")
+            .try_next("copy it to a new name, drop it, and copy it back"));
+    }
+    let client = args.connection.with_failover(args.connection.administrator().await?).await?;
+    let [source, target] =
+        [&args.source, &args.target].map(|name| Bytes::copy_from_slice(name.as_bytes()));
+    let copy = BucketCopy { client, source, target, jobs: args.jobs.get(), follows: args.follow };
+    copy.prepare(super::parse(&args.settings)).await?;
+    let (stop, bar) = (StopSignals::listen()?.first(), Bar::new(None));
+    let (mut totals, started) = (Totals::default(), Instant::now());
+    tokio::select! {
+    done = copy.run(&mut totals, &bar) => done?,
+    Ok(signal) = stop => if !args.follow {
+    return Err(Failure::new(format!("{signal}: the copy is not complete")).try_next(AGAIN));
+    },
+    }
+    drop(bar);
+    totals.seconds = started.elapsed().as_secs_f64();
+    if args.connection.json {
+        output::json(&totals)?;
+    } else {
+        output::line(&files::copied(totals.objects, totals.bytes, totals.seconds, totals.skipped))?;
+        files::report_newest_only(totals.newest_only)?;
+    }
+    if totals.failed > 0 {
+        let failure =
+            Failure::new(format!("{} could not be copied", counted(totals.failed, "object")));
+        return Err(failure.try_next(format!("correct what is named above, and {AGAIN}")));
+    }
+    Ok(Exit::Done)
+}
+
+pub(super) async fn drop_bucket(
+    bucket: &[u8],
+    is_confirmed: bool,
+    connection: &Connection,
+) -> Ended {
+    let (client, name) = (connection.administrator().await?, show(bucket));
+    if !is_confirmed {
+        confirm(&client, &name).await?;
+    }
+    client.drop_bucket(bucket).await?;
+    if connection.json {
+        output::json(&json!({ "dropped": name }))?;
+    } else {
+        output::line(&format!("dropped {name}; the nodes free its space in the background"))?;
+    }
+    Ok(Exit::Done)
+}
+
+/// Has the user type the bucket's name.
+async fn confirm(client: &Client, name: &str) -> Result<(), Failure> {
+    let stored = client.stored().await.unwrap_or_default();
+    let counted = stored
+        .buckets
+        .iter()
+        .find(|counted| counted.bucket == name)
+        .map(|found| counted(found.stored.objects, "object"));
+    let warning = format!(
+        "this deletes {name} with {}, for good",
+        counted.as_deref().unwrap_or("all its objects")
+    );
+    if !io::stdin().is_terminal() {
+        return Err(Failure::usage(format!("{warning}; nothing was dropped yet"))
+            .try_next("add --yes to confirm"));
+    }
+    anstream::eprint!("warning: {warning}. Type its name to confirm: ");
+    let mut typed = String::new();
+    if io::stdin().read_line(&mut typed).is_err() || typed.trim_end_matches(['\r', '\n']) != name {
+        return Err(Failure::usage("that is not the bucket's name, so nothing was dropped"));
+    }
+    Ok(())
+}
+
+pub(super) async fn make_strong(database: u8, connection: &Connection) -> Ended {
+    connection.administrator().await?.make_strong(database).await?;
+    let bucket = format!("strong.redis.{database}");
+    if connection.json {
+        output::json(&json!({ "database": database, "bucket": bucket }))?;
+    } else {
+        output::line(&format!(
+            "Redis database {database} is strong. Its bucket is {bucket}, which needs rights and limits of its own"
+        ))?;
+    }
+    Ok(Exit::Done)
+}

@@ -1,0 +1,36 @@
+//! `stator range`: prints members of a sorted set in the order of their scores.
+
+use std::ops::Bound;
+
+use serde_json::json;
+use stator_client::types::{ScoreQuery, json::text};
+
+use crate::cli::RangeArgs;
+use crate::failure::{Ended, Exit};
+use crate::key_format::show;
+use crate::output;
+
+const PAGE: u64 = 1000;
+
+pub(super) async fn run(args: RangeArgs) -> Ended {
+    let (bucket, key) = args.object.name()?;
+    let set = args.connection.ring_client().await?.typed(bucket, key);
+    let (min, max) = (args.min.unwrap_or(Bound::Unbounded), args.max.unwrap_or(Bound::Unbounded));
+    let mut query = ScoreQuery { min, max, is_descending: args.desc, ..ScoreQuery::default() };
+    let mut left = args.limit.unwrap_or(u64::MAX);
+    while left > 0 {
+        query.limit = left.min(PAGE) as u32;
+        let page = stator_backup::retried(|| set.by_score(&query)).await?;
+        for (member, score) in &page.members {
+            if args.connection.json {
+                let score = if score.is_finite() { json!(score) } else { json!(score.to_string()) };
+                output::json(&json!({ "member": text(member), "score": score }))?;
+            } else {
+                output::line(&format!("{score}\t{}", show(member)))?;
+            }
+        }
+        left = if page.next.is_some() { left.saturating_sub(page.members.len() as u64) } else { 0 };
+        query.after = page.next;
+    }
+    Ok(Exit::Done)
+}
