@@ -119,11 +119,12 @@ def test_a_dropped_bucket_is_empty_and_ends_its_feed(db, name):
     assert (values(bucket), values(other)) == ({"new": 2}, {"kept": 1})
 
 
-@pytest.mark.xfail(raises=AssertionError, strict=True, reason="the node counts a tally from before the drop in full")
 def test_a_dropped_counter_counts_from_zero(language, node, db, name):
     counter = db.counter(name, "counter")
     counter.add(5)
     language.connect(node.url).bucket(name).drop()
+    with pytest.raises(stator.StatorError, match="bucket was dropped"):
+        counter.add(1)
     assert counter.add(1) == 1
 
 
@@ -221,7 +222,6 @@ def test_a_feed_by_member(db, name):
     assert copy == {"s": {"a"}, "m": {"$scores": "new", "kept": 1}, "z": {"ann": 3, "bob": 2}, "plain": 1}
 
 
-@pytest.mark.xfail(raises=AssertionError, strict=True, reason="the node sends the whole collection after an insertion")
 def test_a_feed_by_member_sends_only_the_inserted_member(db, name):
     bucket, members = db.bucket(name), db.set(name, "s")
     members.add("a", "b")

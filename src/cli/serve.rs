@@ -82,7 +82,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "N")]
     pub(crate) replicas: Option<String>,
     /// With --init: a majority agrees on each change in all databases of the Redis protocol, so that
-    /// SET NX and INCR work in database 0, too; this can't be changed later
+    /// SET NX and INCR work in database 0, too; later, use `stator bucket make-strong`
     #[arg(long)]
     pub(crate) strong_databases: bool,
     /// The number of threads that each serve a part of the keys; 0 for one less than there are cores

@@ -16,7 +16,8 @@ pub(super) async fn run(args: RangeArgs) -> Ended {
     let (bucket, key) = args.object.name()?;
     let set = args.connection.ring_client().await?.typed(bucket, key);
     let (min, max) = (args.min.unwrap_or(Bound::Unbounded), args.max.unwrap_or(Bound::Unbounded));
-    let mut query = ScoreQuery { min, max, is_descending: args.desc, ..ScoreQuery::default() };
+    let mut query = ScoreQuery::between((min, max));
+    query.is_descending = args.desc;
     let mut left = args.limit.unwrap_or(u64::MAX);
     while left > 0 {
         query.limit = left.min(PAGE) as u32;

@@ -16,6 +16,9 @@ use crate::transport::{Call, Client};
 /// How long a list of all buckets may take.
 const LISTING: Duration = Duration::from_secs(10);
 
+/// Longer than a node waits for the other members.
+const AGREEMENT: Duration = Duration::from_secs(15);
+
 /// All properties of a bucket, by name.
 pub type BucketDocument = Map<String, Value>;
 
@@ -48,13 +51,17 @@ impl Client {
     /// Deletes a bucket with all its objects and its properties, for good. Its name can be used again.
     pub async fn drop_bucket(&self, bucket: &[u8]) -> Result<(), ClientError> {
         let path = Query::default().with_bytes("confirm", Some(bucket)).after(&bucket_path(bucket));
-        self.accepted(self.administration(Method::DELETE, path, &Value::Null)?).await.map(drop)
+        self.accepted(self.administration(Method::DELETE, path, &Value::Null)?.within(AGREEMENT))
+            .await
+            .map(drop)
     }
 
     /// Makes one of the Redis databases 0 to 15 strong. It must be empty, and all members must be up.
     pub async fn make_strong(&self, database: u8) -> Result<(), ClientError> {
         let path = format!("/v1/cluster/make-strong?database={database}");
-        self.accepted(self.administration(Method::POST, path, &Value::Null)?).await.map(drop)
+        self.accepted(self.administration(Method::POST, path, &Value::Null)?.within(AGREEMENT))
+            .await
+            .map(drop)
     }
 
     /// Creates a bucket or changes its properties. Returns the resulting properties if the server

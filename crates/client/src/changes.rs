@@ -171,6 +171,7 @@ pub struct ChangeStream {
 
 /// The changes of a bucket, with the changed members of a set or a map in place of all of it.
 #[derive(Debug)]
+#[non_exhaustive]
 pub struct MemberStream(ChangeStream);
 
 impl MemberStream {

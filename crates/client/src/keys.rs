@@ -81,6 +81,7 @@ pub struct KeyStream {
 
 /// A stream of keys with their values.
 #[derive(Debug)]
+#[non_exhaustive]
 pub struct ObjectStream(KeyStream);
 
 #[derive(Debug)]

@@ -1,16 +1,17 @@
 //! Parts of a large collection: pages of members, and ranges of a sorted set by score.
 
-use std::ops::Bound;
+use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
 use http::Response;
 use serde::Deserialize;
+use stator_core::types::Document;
+use stator_db::json;
 
 use crate::error::ClientError;
 use crate::outcome::Effect;
 use crate::path::Query;
 use crate::transport::Client;
-use crate::types::{Document, json};
 
 /// The most members that a node returns at a time.
 pub(crate) const MAX_PAGE: u32 = 4096;
@@ -27,6 +28,7 @@ pub struct MemberPage {
 
 /// A range of a sorted set. The default is the hundred lowest scores.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct ScoreQuery {
     /// The lowest score.
     pub min: Bound<f64>,
@@ -69,6 +71,15 @@ impl Default for ScoreQuery {
 }
 
 impl ScoreQuery {
+    /// The lowest scores in a range such as `5.0..10.0`.
+    pub fn between(scores: impl RangeBounds<f64>) -> Self {
+        Self {
+            min: scores.start_bound().cloned(),
+            max: scores.end_bound().cloned(),
+            ..Self::default()
+        }
+    }
+
     /// The members with the highest scores.
     pub fn top(limit: u32) -> Self {
         Self { is_descending: true, limit, ..Self::default() }

@@ -10,6 +10,8 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use serde::Deserialize;
 use serde_json::json;
+use stator_core::types::{Document, Kind};
+use stator_db::json as typed_json;
 
 use crate::error::ClientError;
 use crate::human;
@@ -19,7 +21,6 @@ use crate::outcome::Effect;
 use crate::path::{direct_path, encode};
 use crate::problem::Problem;
 use crate::transport::{Call, Client};
-use crate::types::{Document, Kind, json as typed_json};
 
 const EXPIRES: HeaderName = HeaderName::from_static("stator-expires");
 

@@ -219,6 +219,7 @@ impl Replica {
                 self.quarantine.written(at, state);
                 entry = self.changes.append(
                     (key, partition),
+                    before,
                     Some((encoded, state)),
                     cause,
                     &mut batch,
@@ -230,7 +231,7 @@ impl Replica {
             if is_indexed {
                 self.key_indexes.written((key, false), None, &mut batch);
             }
-            entry = self.changes.append((key, partition), None, cause, &mut batch);
+            entry = self.changes.append((key, partition), before, None, cause, &mut batch);
         }
         if let Some(after) = after {
             self.mark_written(key, before, after);

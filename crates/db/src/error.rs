@@ -52,7 +52,7 @@ pub enum Error {
         "renew is for a typed object or a strong key, and this is neither: put the value again with Stator-TTL"
     )]
     NotRenewable,
-    #[error("only sets and maps have members: leave out ?member=")]
+    #[error("only sets and maps have members: leave out member=, limit= and after=")]
     NoMembers,
     /// A write may have been executed.
     #[error("the node answered a different request: this is a bug, please report it")]
@@ -80,7 +80,8 @@ impl Error {
     }
 
     /// The same failure after other steps of the call have written something.
-    pub(crate) fn after_write(self) -> Self {
+    #[must_use]
+    pub fn after_write(self) -> Self {
         match self {
             Self::Request(error) if error.outcome() == Outcome::Refused => {
                 RequestError::Partly(Box::new(error)).into()

@@ -14,6 +14,7 @@ use stator_core::object::{BucketName, Key};
 use stator_core::protocol::keys::{KeysPage, KeysRequest};
 use stator_core::protocol::request::{Done, ListEntry, Operation, RequestError};
 use stator_core::ring::transfer::MoveLevel;
+use stator_core::time::Instant;
 use stator_core::types::TypeError;
 
 use crate::{Db, Error, outline};
@@ -50,7 +51,7 @@ impl KeyScan {
         let db = &db.with_budget(&scope);
         let until = db.node.instant().after(db.remaining());
         let pages = loop {
-            match self.ask_quorum(db, limit).await {
+            match self.ask_quorum(db, limit, until).await {
                 Err(error)
                     if error.is_unavailable() && db.node.instant().after(RETRY_PAUSE) < until =>
                 {
@@ -77,7 +78,12 @@ impl KeyScan {
     }
 
     /// Pages that cover each partition as often as the read quorum requires.
-    async fn ask_quorum(&mut self, db: &Db<'_>, limit: u32) -> Result<Vec<KeysPage>, Error> {
+    async fn ask_quorum(
+        &mut self,
+        db: &Db<'_>,
+        limit: u32,
+        until: Instant,
+    ) -> Result<Vec<KeysPage>, Error> {
         let generation = db.node.view().lifecycles.generation(&self.bucket);
         let (requests, quorums) = self.plan(db, limit)?;
         let ask = |node: NodeId, shard: u8, pause: Option<Duration>| {
@@ -101,6 +107,11 @@ impl KeyScan {
                 Ok(Done::Keys(page)) if page.generation != generation => continue,
                 Ok(Done::Keys(page)) => *page,
                 Ok(_) => return Err(Error::Mismatched),
+                // The page's other requests may have taken all places at this node.
+                Err(Error::Request(RequestError::Overloaded)) if db.node.instant() < until => {
+                    in_flight.push(ask(node, shard, Some(RETRY_PAUSE)));
+                    continue;
+                }
                 Err(error) if error.is_unavailable() => continue,
                 Err(error) => return Err(error),
             };

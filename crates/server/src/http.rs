@@ -37,7 +37,6 @@ mod health;
 mod history;
 mod json;
 mod kv;
-mod listing;
 mod locate;
 mod metrics;
 mod ndjson;

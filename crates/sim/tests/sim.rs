@@ -91,6 +91,19 @@ fn redis_commands_keep_their_promises_under_faults() {
     }
 }
 
+/// Rules 26 to 28. In seed 9, the requests of one page overload their own node.
+#[test]
+fn listings_are_complete_and_dropped_buckets_stay_empty() {
+    let (mut listings, mut drops, mut conversions) = (0, 0, 0);
+    Sweep { seeds: 7..10, minutes: 1, nodes: None, life: Life::Lifecycle }.run(|report| {
+        assert_eq!(report.violations, [], "seed {}", report.seed);
+        listings += report.ring_changes["listings"];
+        drops += report.ring_changes["buckets_dropped"];
+        conversions += report.ring_changes["databases_converted"];
+    });
+    assert!(listings > 50 && drops > 5 && conversions > 0, "{listings}, {drops}, {conversions}");
+}
+
 /// With seed 0, nodes let revoked tokens in again if merging forgets what was revoked.
 #[test]
 fn nobody_who_was_locked_out_gets_in_again() {

@@ -72,11 +72,13 @@ pub(super) fn http() -> Vec<Asked> {
         route("DELETE", object, plain),
         route("POST", object, ("?add=one", "")),
         route("GET", "/v1/kv/{bucket}", plain),
+        route("DELETE", "/v1/kv/{bucket}", ("?prefix=none", "")),
         route("GET", "/v1/locate/{bucket}/{key}", plain),
         route("GET", "/v1/replica/{bucket}/{key}", plain),
         route("GET", "/v1/buckets", plain),
         route("GET", "/v1/buckets/{bucket}", plain),
         route("PUT", "/v1/buckets/{bucket}", ("", "{\"ttl\": null}")),
+        route("DELETE", "/v1/buckets/{bucket}", plain),
         route("GET", "/v1/changes/{bucket}", ("?since=now&follow=false", "")),
         route("GET", "/v1/stored", plain),
         route("GET", "/v1/stored/{bucket}", plain),
@@ -112,7 +114,7 @@ pub(super) fn http() -> Vec<Asked> {
     ] {
         all.push(route("GET", path, plain));
     }
-    for path in ["stage", "commit", "discard", "recover", "rescue"] {
+    for path in ["stage", "commit", "discard", "recover", "rescue", "make-strong"] {
         let target = format!("/v1/cluster/{path}");
         all.push(asked(&format!("POST {target}"), move |world, token, _| {
             over_http(world, token, Request::new("POST", format!("{target}?no=1")).body("{}"))

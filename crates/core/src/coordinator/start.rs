@@ -3,6 +3,7 @@
 //! An error is the complete answer: nothing was sent.
 
 use crate::identity::NodeId;
+use crate::object::Generation;
 use crate::object::ObjectKey;
 use crate::protocol::effect::DiskRoom;
 use crate::protocol::message::ShardMessage;
@@ -11,6 +12,7 @@ use crate::protocol::request::{
 };
 use crate::quorum::{QuorumMode, QuorumOptions};
 use crate::ring::Ring;
+use crate::types;
 
 use super::DeleteRequest;
 use super::GetOrigin;
@@ -94,14 +96,8 @@ pub fn start_put(
     ring: &Ring,
     turn: &mut Turn<'_>,
 ) -> Result<(Machine, Step), RequestError> {
-    if let NewValue::Typed(change) = &request.value
-        && change
-            .seen
-            .as_ref()
-            .and_then(|seen| seen.generation)
-            .is_some_and(|read| read != request.key.generation())
-    {
-        return Err(RequestError::BucketDropped);
+    if let NewValue::Typed(change) = &request.value {
+        check_generation(change, request.key.generation())?;
     }
     if matches!(origin, PutOrigin::Client(_)) && is_better_minted_elsewhere(&request, ring, turn) {
         let forward = Forward::start(info, origin, request, ring, turn)?;
@@ -127,4 +123,17 @@ fn is_better_minted_elsewhere(request: &PutRequest, ring: &Ring, turn: &Turn<'_>
     let may_stand_in = mode == QuorumMode::Sloppy
         && read_ring.fallbacks(partition, properties.fixed.n).contains(&me);
     any_other || !may_stand_in
+}
+
+/// Refuses a change that rests on a dropped bucket (rule 27).
+fn check_generation(change: &types::Change, current: Generation) -> Result<(), RequestError> {
+    match change.seen.as_ref().and_then(|seen| seen.generation) {
+        Some(read) if read != current => Err(RequestError::BucketDropped),
+        // A tally carries its writer's whole total.
+        Some(read) if read != Generation::FIRST && change.continues_unseen_run() => {
+            let why = "this tally continues a total that the counter doesn't have, since its bucket was dropped: go on with a new writer";
+            Err(types::TypeError::Invalid(why.to_owned()).into())
+        }
+        _ => Ok(()),
+    }
 }

@@ -32,7 +32,7 @@ pub(super) struct Claim {
     /// Whether to ask all replicas, which repairs those that differ.
     pub(super) asks_all: bool,
     /// If nothing but some members of a collection has changed, their names.
-    pub(super) members: Vec<Bytes>,
+    pub(super) members: Option<Vec<Bytes>>,
 }
 
 #[derive(Debug, Default)]
@@ -112,10 +112,10 @@ impl Gets {
         for (source, claim) in pending.read.drain(..).chain(early) {
             let page = self.pages.entry(source).or_default();
             page.open -= 1;
-            members = members.filter(|_| !claim.members.is_empty());
-            if let Some(members) = &mut members {
-                members.extend(claim.members.iter().cloned());
-            }
+            members = members.zip(claim.members.clone()).map(|(mut all, named)| {
+                all.extend(named);
+                all
+            });
             if found.is_none() || claim.is_exact && !is_found(&claim) {
                 let first = page.first_unconfirmed.unwrap_or(claim.offset);
                 page.first_unconfirmed = Some(first.min(claim.offset));
@@ -132,10 +132,12 @@ impl Gets {
         let bytes: usize = reply.state.siblings().iter().map(|it| it.content.bytes()).sum();
         self.window = (self.window + 1).min(AT_ONCE - 1).min(BYTES_AT_ONCE / bytes.max(1));
         // Each replica reports a changed member. That is no news once the set or map has been replaced.
-        let has_new_member = has_new_member && Head::of(&reply.state).value.is_some();
+        let is_typed = Head::of(&reply.state).value.is_some();
+        let has_new_member = has_new_member && is_typed;
         // The head does not count as delivered then: if it has changed, a log says so.
-        if let Some(members) = members.filter(|_| has_new_member) {
-            return Some(FeedEvent::Members(key.clone(), reply, members.into_iter().collect()));
+        if let Some(members) = members.filter(|_| is_typed) {
+            return has_new_member
+                .then(|| FeedEvent::Members(key.clone(), reply, members.into_iter().collect()));
         }
         let is_new = has_new_member || !found.follows_from(self.delivered(key));
         if self.delivered[0].len() == REMEMBERED {
@@ -178,8 +180,7 @@ mod tests {
     fn a_late_claim_about_a_member_is_no_news_for_a_key_without_members() {
         let (mut gets, key) = (Gets::default(), ObjectKey::named("b", "k").expect("a name"));
         let (offset, fingerprint) = (Offset { boot: 1, micros: 1 }, Some(Fingerprint::MEMBER));
-        let claim =
-            Claim { offset, fingerprint, is_exact: false, asks_all: false, members: Vec::new() };
+        let claim = Claim { offset, fingerprint, is_exact: false, asks_all: false, members: None };
         let news = [(); 2].map(|()| {
             gets.add(Source::Scan, vec![(key.clone(), claim.clone())]);
             gets.ask(&mut Vec::new());

@@ -116,13 +116,7 @@ impl Scan {
             let offset = Offset { boot: 0, micros };
             is_wanted.then_some((
                 key,
-                Claim {
-                    offset,
-                    fingerprint,
-                    is_exact: false,
-                    asks_all: false,
-                    members: Vec::new(),
-                },
+                Claim { offset, fingerprint, is_exact: false, asks_all: false, members: None },
             ))
         };
         (0..).zip(page.entries).filter_map(claim).collect()

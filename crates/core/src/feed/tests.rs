@@ -76,7 +76,7 @@ impl Cluster {
                 key: key().key().clone(),
                 fingerprint: Fingerprint::of(&state(version)),
                 is_current: true,
-                members: Vec::new(),
+                members: None,
             });
         let (entries, may_lack_deletions) = (unread.into_iter().collect(), self.gaps.remove(&node));
         Ok(Done::Changes(Box::new(ChangesPage {

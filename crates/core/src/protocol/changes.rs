@@ -137,5 +137,5 @@ pub struct ChangeEntry {
     /// Whether gets are sure to return this state soon, unless the log gets a later entry for the key.
     pub is_current: bool,
     /// If nothing but some members of a collection has changed, their names.
-    pub members: Vec<Bytes>,
+    pub members: Option<Vec<Bytes>>,
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use self::rows::{Entry, Head, LogId, Subject};
 use super::CommitQueue;
+use super::trees::Before;
 use crate::access::Denied;
 use crate::encoded::EncodedState;
 use crate::identity::BootNumber;
@@ -21,6 +22,7 @@ use crate::protocol::effect::{Effects, Ticket};
 use crate::protocol::store::{Batch, Keyspace, ReadStore, StoreError};
 use crate::time::Now;
 use crate::token::Partition;
+use crate::types;
 
 pub use rows::change_log_rows;
 
@@ -122,6 +124,7 @@ impl ChangeLogs {
     pub(super) fn append(
         &mut self,
         (key, partition): (&ObjectKey, Option<Partition>),
+        before: &Before,
         after: Option<(&EncodedState, &ObjectState)>,
         cause: Cause,
         batch: &mut Batch,
@@ -145,6 +148,9 @@ impl ChangeLogs {
         let subject = match key.member() {
             Some((_, name)) if name.len() <= MAX_MEMBER_NAME_BYTES => {
                 Subject::Member(key.key().clone(), name)
+            }
+            None if after.is_some_and(|(_, after)| is_same_collection(before, after)) => {
+                Subject::Touched(key.key().clone(), fingerprint)
             }
             _ => Subject::Key(key.key().clone(), fingerprint),
         };
@@ -340,6 +346,16 @@ fn trim(
 /// The offset of the present time, or `least` if that is higher.
 fn advanced(least: Offset, now: Now) -> Offset {
     Offset { micros: least.micros.max(now.instant.as_micros()), ..least }
+}
+
+/// Whether a head has the same type, expiry, floor and plain siblings as before.
+fn is_same_collection(before: &Before, after: &ObjectState) -> bool {
+    let (Before::State(before), false) = (before, after.entries().is_empty()) else { return false };
+    let head = types::Head::of(after);
+    head.value.as_ref().is_some_and(|value| value.kind().container().is_some())
+        && before.decode().is_ok_and(|before| {
+            types::Head::of(&before) == head && before.siblings() == after.siblings()
+        })
 }
 
 fn fingerprint(encoded: &EncodedState, state: &ObjectState) -> Fingerprint {

@@ -78,6 +78,18 @@ impl Change {
         Self { seen: Some(seen), edits: vec![Edit::Clear(None)], ..Self::default() }
     }
 
+    /// Whether it continues a client's run of which the read has found no trace.
+    pub fn continues_unseen_run(&self) -> bool {
+        let Some(Seen { state, .. }) = &self.seen else { return false };
+        let is_seen = |run| {
+            state.entries().iter().any(|entry| {
+                entry.cell.is_marker()
+                    || matches!(&entry.cell, Cell::Count(step) if step.run == run)
+            })
+        };
+        self.edits.iter().any(|edit| matches!(edit, Edit::Write(_, Cell::Count(step)) if step.writer == Writer::Client && step.sequence > 1 && !is_seen(step.run)))
+    }
+
     /// Adds the edits for an update of a slot, or of the whole row.
     pub fn push(&mut self, slot: Slot, update: &Update) {
         let cell = match update {

@@ -259,7 +259,7 @@ impl Guarded {
     }
 
     /// What an operator's request requires.
-    fn may_administer(&self, request: &AdminRequest) -> Result<(), Denied> {
+    pub(crate) fn may_administer(&self, request: &AdminRequest) -> Result<(), Denied> {
         match request {
             AdminRequest::Status | AdminRequest::Plan => self.may(Needs::Cluster(Right::Monitor)),
             AdminRequest::Buckets | AdminRequest::UseTypes => self.may(Needs::User),

@@ -51,6 +51,8 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
 /// The name must be given twice, so that a mistyped URL deletes nothing.
 async fn drop_bucket(front: &Front, bucket: BucketName, target: Target<'_>) -> Answer {
     let params = QueryParams::parse(target.query, DROP_PARAMS)?;
+    let allowed = front.client.may_administer(&AdminRequest::DropBucket(bucket.clone()));
+    allowed.map_err(|denied| Problem::from(&denied))?;
     if path::bytes_in(target.query, CONFIRM)?.as_ref() != Some(bucket.as_bytes()) {
         let name = path::shown_bucket(bucket.as_bytes());
         let detail = format!(

@@ -3,6 +3,7 @@
 pub(super) mod current;
 pub(super) mod get;
 pub(super) mod headers;
+pub(super) mod listing;
 pub(super) mod members;
 mod post;
 pub(super) mod put;
@@ -21,10 +22,10 @@ use stator_core::protocol::request::{Answered, PutReply};
 use stator_db::Written;
 
 use crate::http::front::Shared;
-use crate::http::path::{self, Named, PREFIX, Target};
+use crate::http::path::{Named, Target};
 use crate::http::problem::{Answer, Intent, Problem, kind};
+use crate::http::purge;
 use crate::http::query::{GET_PARAMS, KEYED_PARAMS, QueryParams};
-use crate::http::{listing, purge};
 
 const OBJECT_METHODS: &str = "GET, HEAD, PUT, POST, DELETE";
 
@@ -35,10 +36,7 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
         Ok(Named::Bucket(bucket)) if matches!(*request.method(), Method::GET | Method::HEAD) => {
             return listing::answer(front, bucket, target, request.headers()).await;
         }
-        Ok(Named::Bucket(bucket))
-            if request.method() == Method::DELETE
-                && path::bytes_in(target.query, PREFIX)?.is_some() =>
-        {
+        Ok(Named::Bucket(bucket)) if request.method() == Method::DELETE => {
             return Box::pin(purge::answer(front, bucket, target)).await;
         }
         Ok(Named::Bucket(_)) => return Err(no_key(request.method())),
@@ -79,22 +77,15 @@ fn rights(method: &Method) -> &'static [Right] {
     }
 }
 
-/// The error for a path that names only a bucket, which can only be listed.
+/// The error for a path that names only a bucket.
 fn no_key(method: &Method) -> Problem {
-    if !matches!(*method, Method::PUT | Method::DELETE) {
-        return Problem::method_not_allowed(method, "GET, HEAD");
+    const ALLOWED: &str = "GET, HEAD, DELETE";
+    if method != Method::PUT {
+        return Problem::method_not_allowed(method, ALLOWED);
     }
-    let more = if method == Method::DELETE {
-        ". ?prefix=P deletes many keys, and DELETE /v1/buckets/BUCKET drops the bucket"
-    } else {
-        ""
-    };
-    let detail = format!(
-        "{method} requires a key, but the URL names only a bucket: use /v1/kv/BUCKET/KEY, or \
-         /v1/kv/BUCKET?key=KEY{more}"
-    );
+    let detail = "PUT requires a key, but the URL names only a bucket: use /v1/kv/BUCKET/KEY, or /v1/kv/BUCKET?key=KEY";
     Problem::new(kind::METHOD_NOT_ALLOWED, detail)
-        .with_header(ALLOW, HeaderValue::from_static("GET, HEAD"))
+        .with_header(ALLOW, HeaderValue::from_static(ALLOWED))
 }
 
 /// The answer to a write. `is_sum` says whether the client has asked for the new number.

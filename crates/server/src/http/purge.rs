@@ -7,7 +7,8 @@ use futures_util::future::join_all;
 use serde::Serialize;
 use stator_core::access::{Denied, Right};
 use stator_core::object::{BucketName, ObjectKey};
-use stator_db::{Guard, KeyScan, Mutation, Throttle};
+use stator_core::protocol::request::Outcome;
+use stator_db::{Error, Guard, KeyScan, Mutation, Throttle};
 
 use crate::clock;
 use crate::http::front::Shared;
@@ -59,7 +60,7 @@ impl Purge {
     ) -> Result<Self, Problem> {
         // An unset shell variable must not empty a bucket.
         if prefix.is_empty() {
-            let detail = "prefix= is empty, so nothing was deleted: to delete all keys, drop the bucket with DELETE /v1/buckets/BUCKET";
+            let detail = "DELETE requires a key or a prefix, but the URL names only a bucket: use /v1/kv/BUCKET/KEY or /v1/kv/BUCKET?prefix=PREFIX. To delete all keys, drop the bucket with DELETE /v1/buckets/BUCKET";
             return Err(Problem::new(kind::QUERY_INVALID, detail));
         }
         let allowed = front.client.may_on_prefix(&[Right::List, Right::Delete], &bucket, &prefix);
@@ -68,8 +69,29 @@ impl Purge {
         Ok(Self { front, options, scan, keys: Vec::new(), progress: Progress::default() })
     }
 
+    async fn delete_batch(&mut self) -> Result<(), Error> {
+        if self.keys.is_empty() {
+            let mut entries = self.scan.page(&self.front.db(self.options), Throttle::PAGE).await?;
+            entries.retain(|entry| entry.outline.outlined_versions(clock::now()).values > 0);
+            self.keys = entries.into_iter().rev().map(|entry| entry.key).collect();
+        }
+        let batch = self.keys.split_off(self.keys.len().saturating_sub(BATCH));
+        let results = join_all(batch.into_iter().map(|key| self.delete(key))).await;
+        self.progress.deleted += results.iter().flatten().count() as u64;
+        // An error that leaves the outcome open comes first.
+        if let Some(error) = results
+            .into_iter()
+            .filter_map(Result::err)
+            .min_by_key(|error| error.outcome() == Outcome::Refused)
+        {
+            return Err(error);
+        }
+        self.progress.done = self.keys.is_empty() && self.scan.is_done();
+        Ok(())
+    }
+
     /// Each key counts as a request. At the limit, the deletion slows down.
-    async fn delete(&self, key: ObjectKey) -> Result<(), Problem> {
+    async fn delete(&self, key: ObjectKey) -> Result<(), Error> {
         while let Err(Denied::TooFast { .. }) =
             self.front.client.count(|| [(key.bucket().clone(), 1)].into())
         {
@@ -77,7 +99,7 @@ impl Purge {
         }
         let scope = self.front.budget().scope();
         let db = self.front.db(self.options).with_budget(&scope);
-        db.write(key, Mutation::Delete, Guard::default()).await.map(drop).map_err(Problem::of_write)
+        db.write(key, Mutation::Delete, Guard::default()).await.map(drop)
     }
 }
 
@@ -89,18 +111,10 @@ impl Source for Purge {
     }
 
     async fn step(&mut self) -> Result<Bytes, Problem> {
-        if self.keys.is_empty() {
-            let page = self.scan.page(&self.front.db(self.options), Throttle::PAGE).await;
-            let (mut entries, at) = (page.map_err(Problem::of_write)?, clock::now());
-            entries.retain(|entry| entry.outline.outlined_versions(at).values > 0);
-            self.keys = entries.into_iter().rev().map(|entry| entry.key).collect();
+        match self.delete_batch().await {
+            Ok(()) => Ok(ndjson::line(&self.progress).into()),
+            Err(error) if self.progress.deleted > 0 => Err(Problem::of_write(error.after_write())),
+            Err(error) => Err(Problem::of_write(error)),
         }
-        let batch = self.keys.split_off(self.keys.len().saturating_sub(BATCH));
-        for deleted in join_all(batch.into_iter().map(|key| self.delete(key))).await {
-            deleted?;
-            self.progress.deleted += 1;
-        }
-        self.progress.done = self.keys.is_empty() && self.scan.is_done();
-        Ok(ndjson::line(&self.progress).into())
     }
 }

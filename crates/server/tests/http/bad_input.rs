@@ -108,7 +108,8 @@ async fn a_bad_delete_is_refused_and_deletes_nothing() {
     let api = Api::open(fake.clone()).await;
     for (line, header, status, slug) in [
         ("DELETE /v1/kv/b/", None, 400, "key-empty"),
-        ("DELETE /v1/kv/b", None, 405, "method-not-allowed"),
+        ("DELETE /v1/kv/b", None, 400, "query-invalid"),
+        ("DELETE /v1/kv/b?prefix=", None, 400, "query-invalid"),
         ("DELETE /v1/kv/b/k?w=x", None, 400, "query-invalid"),
         ("DELETE /v1/kv/b/k?x=1", None, 400, "query-unknown"),
         ("DELETE /v1/kv/b/k", Some(("Stator-Context", "%%%")), 400, "context-invalid"),
@@ -176,8 +177,8 @@ async fn a_method_that_means_nothing_is_told_which_do() {
     for (line, allowed) in [
         ("PATCH /v1/kv/b/k", "GET, HEAD, PUT, POST, DELETE"),
         ("OPTIONS /v1/kv/b/k", "GET, HEAD, PUT, POST, DELETE"),
-        ("DELETE /v1/kv/b", "GET, HEAD"),
-        ("DELETE /v1/buckets/b", "GET, HEAD, PUT"),
+        ("PUT /v1/kv/b", "GET, HEAD, DELETE"),
+        ("POST /v1/buckets/b", "GET, HEAD, PUT, DELETE"),
         ("PUT /v1/cluster", "GET, HEAD"),
         ("GET /v1/cluster/commit", "POST"),
     ] {

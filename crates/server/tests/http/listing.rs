@@ -105,7 +105,8 @@ async fn keys_come_in_token_order_from_all_partitions() {
             other => panic!("{other:?}"),
         })
         .collect();
-    assert!(asked.is_sorted(), "partitions are asked in token order");
+    let first_asked = (0..4).map(|number| asked.iter().position(|it| it.get() == number));
+    assert!(first_asked.is_sorted(), "partitions are begun in token order");
     assert_eq!((asked[0], asked[asked.len() - 1]), (Partition::new(0), Partition::new(3)));
 }
 

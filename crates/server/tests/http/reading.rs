@@ -125,7 +125,7 @@ async fn a_key_may_be_named_in_the_query() {
         ("GET /v1/kv/b?key=k&key=k", "query-invalid"),
         ("GET /v1/kv/b?key=", "key-empty"),
         ("GET /v1/kv/b?key=%4", "path-malformed"),
-        ("GET /v1/kv/b?key=k&limit=1", "query-unknown"),
+        ("GET /v1/kv/b?key=k&include=live", "query-unknown"),
     ] {
         let answer = api.send(line, &[], b"").await;
         assert_eq!((answer.status, answer.slug().as_str()), (400, slug), "{line}");

@@ -79,7 +79,8 @@ impl ChangesAnswered {
             key: entry.key.as_bytes().clone(),
             fingerprint: entry.fingerprint.0,
             is_current: entry.is_current,
-            members: entry.members.clone(),
+            members: entry.members.clone().unwrap_or_default(),
+            only_members: entry.members.is_some(),
         };
         let page = page.map(|page| Page {
             shards: page.shards.into(),
@@ -128,6 +129,6 @@ fn entry(entry: Entry) -> Result<ChangeEntry, WireError> {
         key: Key::new(entry.key).map_err(|source| WireError::Name { field, source })?,
         fingerprint: Fingerprint(entry.fingerprint),
         is_current: entry.is_current,
-        members: entry.members,
+        members: entry.only_members.then_some(entry.members),
     })
 }

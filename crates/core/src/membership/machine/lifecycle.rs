@@ -125,7 +125,7 @@ impl Membership {
         if ring.strong_databases || self.disk.facts.lifecycles.strong_databases.contains(database) {
             return Ok(Some(AdminDone::MadeStrong));
         }
-        let down = self.names_of(ring.members.keys().copied().filter(|&node| self.is_silent(node)));
+        let down = self.silent_members();
         if !down.is_empty() {
             return Err(AdminError::Unconfirmed { database, names: down });
         }
@@ -141,6 +141,12 @@ impl Membership {
             Some(Led { conversion, requester, ring, deadline: Some(deadline.at()) });
         self.own.has_new_report = true;
         Ok(None)
+    }
+
+    fn silent_members(&self) -> Vec<String> {
+        let members =
+            self.ring_as_member().into_iter().flat_map(|ring| ring.members.keys().copied());
+        self.names_of(members.filter(|&node| self.is_silent(node)))
     }
 
     pub(super) fn shard_inspected(&mut self, shard: u8, conversion: u64, is_empty: bool) {
@@ -176,7 +182,8 @@ impl Membership {
                     ..Facts::default()
                 });
             }
-            Err(AdminError::Unconfirmed { .. }) if self.now.instant < deadline => {}
+            Err(AdminError::Unconfirmed { .. })
+                if self.now.instant < deadline && self.silent_members().is_empty() => {}
             Err(error) => {
                 (self.conversions.led, self.own.has_new_report) = (None, true);
                 self.reply(requester, Err(error));

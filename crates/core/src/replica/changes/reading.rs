@@ -11,6 +11,7 @@ use crate::protocol::effect::Effects;
 use crate::protocol::store::{Batch, ReadStore};
 use crate::replica::{Replica, StoreKey};
 use crate::token::Partition;
+use crate::types::Head;
 
 /// The most entries that one page reads, so that a step stays short.
 const PAGE_ENTRIES: usize = 256;
@@ -84,11 +85,16 @@ impl Replica {
             let place = self.trees.place_of(&key).filter(|(it, _)| covered.contains(it));
             if let Some((partition, _)) = place
                 && entry.fingerprint != Fingerprint::MEMBER
-                && let Some((newest, size)) = self.fingerprint_of(&key, store, out)
+                && let Some((newest, size, is_collection)) = self.fingerprint_of(&key, store, out)
             {
                 bytes += size;
                 let is_on_disk = || self.buffer.get(StoreKey::of(&key).as_bytes()).is_none();
                 if newest != entry.fingerprint && is_on_disk() {
+                    // The later entry may name only members.
+                    if is_collection && entry.members.is_none() {
+                        page.entries
+                            .push(ChangeEntry { fingerprint: Fingerprint::MEMBER, ..entry });
+                    }
                     continue;
                 }
                 // What one owner has of a strong key may never be chosen.
@@ -98,16 +104,21 @@ impl Replica {
         }
     }
 
-    /// The fingerprint and the size of an object; none if it can't be read.
+    /// The fingerprint and the size of an object, and whether it is a collection; none if it can't be read.
     fn fingerprint_of(
         &mut self,
         key: &ObjectKey,
         store: &dyn ReadStore,
         out: &mut Effects,
-    ) -> Option<(Fingerprint, usize)> {
+    ) -> Option<(Fingerprint, usize, bool)> {
         Some(match self.read(key, store, out).ok()? {
-            Some(state) => (fingerprint(&state, &state.decode().ok()?), state.as_bytes().len()),
-            None => (Fingerprint::ABSENT, 0),
+            Some(encoded) => {
+                let state = encoded.decode().ok()?;
+                let is_collection =
+                    Head::of(&state).value.is_some_and(|value| value.kind().container().is_some());
+                (fingerprint(&encoded, &state), encoded.as_bytes().len(), is_collection)
+            }
+            None => (Fingerprint::ABSENT, 0, false),
         })
     }
 }
@@ -127,8 +138,9 @@ fn latest(entries: Entries, prefix: &[u8], partitions: &mut Vec<Partition>) -> V
     let mut latest = BTreeMap::new();
     for (offset, entry) in entries {
         let (key, mut fingerprint, mut members) = match entry.map(|entry| entry.subject) {
-            Some(Subject::Key(key, fingerprint)) => (key, fingerprint, Vec::new()),
-            Some(Subject::Member(key, name)) => (key, Fingerprint::MEMBER, vec![name]),
+            Some(Subject::Key(key, fingerprint)) => (key, fingerprint, None),
+            Some(Subject::Touched(key, fingerprint)) => (key, fingerprint, Some(Vec::new())),
+            Some(Subject::Member(key, name)) => (key, Fingerprint::MEMBER, Some(vec![name])),
             Some(Subject::Partition(partition)) => {
                 partitions.push(partition);
                 continue;
@@ -138,18 +150,13 @@ fn latest(entries: Entries, prefix: &[u8], partitions: &mut Vec<Partition>) -> V
         if !key.as_bytes().starts_with(prefix) {
             continue;
         }
-        if let Some(ChangeEntry { fingerprint: earlier, members: mut named, .. }) =
-            latest.remove(&key)
+        if let Some(ChangeEntry { fingerprint: earlier, members: named, .. }) = latest.remove(&key)
         {
             // A later state of the head says nothing about its members.
             if earlier == Fingerprint::MEMBER {
                 fingerprint = earlier;
             }
-            if named.is_empty() || members.is_empty() {
-                members.clear();
-            } else {
-                members.append(&mut named);
-            }
+            members = named.zip(members).map(|(named, members)| [named, members].concat());
         }
         latest.insert(
             key.clone(),

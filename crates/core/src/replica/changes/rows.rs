@@ -4,7 +4,7 @@
 //! log   = shard (1 byte) offset at which it started (16)
 //! head:   "w/h/" log          shards, bucket, trimmed, until, appended, covered partitions; empty once it has ended
 //! entry:  "w/e/" log offset   number, time, then 0 fingerprint key, or 1 partition, or 2,
-//!                             or 3 member key
+//!                             or 3 member key, or 4 fingerprint key
 //! ```
 
 use std::collections::{BTreeSet, VecDeque};
@@ -65,6 +65,8 @@ pub(super) enum Subject {
     Key(Key, Fingerprint),
     /// The member with this name has changed.
     Member(Key, Bytes),
+    /// The head of a collection has a new stamp, as after each insertion, and says the same as before.
+    Touched(Key, Fingerprint),
     /// This node has received the whole partition.
     Partition(Partition),
     /// The node has started. Readers get a checkpoint of this run even if nothing is written.
@@ -190,9 +192,11 @@ impl Head {
         let mut row = BytesMut::with_capacity(64);
         put_number(&mut row, self.appended);
         put_number(&mut row, at.as_millis());
+        let is_touched = matches!(subject, Subject::Touched(..));
         match subject {
-            Subject::Key(key, Fingerprint(fingerprint)) => {
-                row.put_u8(0);
+            Subject::Key(key, Fingerprint(fingerprint))
+            | Subject::Touched(key, Fingerprint(fingerprint)) => {
+                row.put_u8(if is_touched { 4 } else { 0 });
                 row.put_u64(fingerprint);
                 row.put_slice(key.as_bytes());
             }
@@ -218,9 +222,13 @@ impl Entry {
         let mut row = Reader::new(row);
         let (number, at) = (row.number()?, WallTime::from_millis(row.number()?));
         let subject = match row.byte()? {
-            0 => {
-                let fingerprint = Fingerprint(row.fixed()?);
-                Subject::Key(Key::new(row.rest())?, fingerprint)
+            kind @ (0 | 4) => {
+                let (fingerprint, key) = (Fingerprint(row.fixed()?), Key::new(row.rest())?);
+                if kind == 0 {
+                    Subject::Key(key, fingerprint)
+                } else {
+                    Subject::Touched(key, fingerprint)
+                }
             }
             1 => Subject::Partition(partition(&mut row)?),
             2 => Subject::Boot,

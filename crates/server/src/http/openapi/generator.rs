@@ -110,7 +110,7 @@ fn security() -> [SecurityRequirement; 3] {
 /// The types of all requests and answers.
 fn components() -> ComponentsBuilder {
     use crate::http::{
-        backup, batch, bucket, changes, cluster, kv, listing, node, problem, purge, staleness, top,
+        backup, batch, bucket, changes, cluster, kv, node, problem, purge, staleness, top,
     };
     let mut parts = Parts::default();
     parts.add::<backup::Document>();
@@ -126,7 +126,7 @@ fn components() -> ComponentsBuilder {
     parts.add::<kv::told::Siblings>();
     parts.add::<kv::members::ScoredMember>();
     parts.add::<purge::Progress>();
-    parts.add::<listing::line::Line>();
+    parts.add::<kv::listing::line::Line>();
     parts.add::<problem::Document>();
     parts.add::<top::Document>();
     parts.add::<RescueResponse>();

@@ -13,7 +13,7 @@ use super::client::{Api, written};
 use super::shelf::shelf;
 use crate::fake::{Fake, ME, key};
 
-const CONDITIONAL: &str = "depends on the current value: only databases 16 to 31 support that, which have keys of their own (SELECT 16)";
+const CONDITIONAL: &str = "depends on the current value: only databases 16 to 31 support that, which have keys of their own (SELECT 16). While this database is empty, `stator bucket make-strong redis.N` makes it one of them";
 
 #[tokio::test]
 async fn what_was_set_is_what_is_read() {

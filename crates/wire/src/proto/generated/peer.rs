@@ -867,6 +867,8 @@ pub(crate) struct Entry {
     pub(crate) is_current: bool,
     #[prost(bytes = "bytes", repeated, tag = "5")]
     pub(crate) members: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "6")]
+    pub(crate) only_members: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct OffsetMessage {

@@ -12,14 +12,12 @@ use stator_core::access::{
 };
 use stator_core::bucket::{BucketFact, FixedProperties, LastChanges, Moment, MutableProperties};
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
-use stator_core::lifecycle::{Conversion, ConversionFact, Databases};
 use stator_core::membership::MembershipMessage;
 use stator_core::membership::clocks::ClockSample;
 use stator_core::membership::facts::{
     Addresses, ChangeDigest, ChangeFacts, FactVersion, Facts, FactsDigest, NodeFact, StagedFact,
 };
 use stator_core::membership::register::{Ballot, RegisterMessage, Votes};
-use stator_core::object::Generation;
 use stator_core::ring::transfer::MoveReport;
 use stator_core::ring::{Member, Ring, StageSlot, StagedChange, Walks, Weight};
 use stator_core::time::{Instant, Now, WallTime};
@@ -88,13 +86,12 @@ fn fact_version() -> impl Strategy<Value = FactVersion> {
         .prop_map(|(boot, sequence)| FactVersion { boot: BootNumber(boot), sequence })
 }
 
-fn node_fact() -> impl Strategy<Value = NodeFact> {
+pub(super) fn node_fact() -> impl Strategy<Value = NodeFact> {
     let addresses =
         (text(), text(), text()).prop_map(|(peer, http, resp)| Addresses { peer, http, resp });
     let numbers = (any::<u64>(), ring_version(), any::<u64>());
-    (fact_version(), numbers, text(), text(), addresses, progress(), conversion()).prop_map(
-        |(version, (nonce, ring, votes), name, zone, addresses, progress, conversion)| NodeFact {
-            conversion,
+    (fact_version(), numbers, text(), text(), addresses, progress()).prop_map(
+        |(version, (nonce, ring, votes), name, zone, addresses, progress)| NodeFact {
             version,
             nonce: BootNonce(nonce),
             name,
@@ -103,15 +100,9 @@ fn node_fact() -> impl Strategy<Value = NodeFact> {
             ring,
             votes,
             progress,
+            conversion: stator_core::lifecycle::ConversionFact::default(),
         },
     )
-}
-
-fn conversion() -> impl Strategy<Value = ConversionFact> {
-    let led =
-        (0..Databases::COUNT, any::<u64>()).prop_map(|(database, id)| Conversion { database, id });
-    (option::of(led), btree_map(any::<u64>(), any::<bool>(), 0..3))
-        .prop_map(|(led, verdicts)| ConversionFact { led, verdicts })
 }
 
 fn progress() -> impl Strategy<Value = MoveReport> {
@@ -232,32 +223,17 @@ pub(super) fn facts() -> BoxedStrategy<Facts> {
         change(),
         access(),
         any::<bool>(),
-        btree_map(bucket(), any::<u64>().prop_map(Generation), 0..3),
-        any::<u16>().prop_map(Databases),
     )
-        .prop_map(
-            |(
-                ring,
-                nodes,
-                staged,
-                buckets,
-                change,
-                access,
-                uses_types,
-                generations,
-                strong_databases,
-            )| Facts {
-                generations,
-                strong_databases,
-                ring,
-                change,
-                nodes,
-                staged: staged.into_iter().collect::<BTreeMap<_, _>>(),
-                buckets,
-                access,
-                uses_types,
-            },
-        )
+        .prop_map(|(ring, nodes, staged, buckets, change, access, uses_types)| Facts {
+            ring,
+            change,
+            nodes,
+            staged: staged.into_iter().collect::<BTreeMap<_, _>>(),
+            buckets,
+            access,
+            uses_types,
+            ..Facts::default()
+        })
         .boxed()
 }
 

@@ -13,7 +13,11 @@ use std::time::Duration;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
+use stator_core::lifecycle::{Conversion, ConversionFact, Databases};
+use stator_core::membership::facts::{Facts, NodeFact};
 use stator_core::merkle::TreeSum;
+use stator_core::object::Generation;
+use stator_core::protocol::changes::{ChangeEntry, ChangesPage, Fingerprint, Offset};
 use stator_core::protocol::copy::{CopiedLeaves, CopyAnswer};
 use stator_core::protocol::message::RequestId;
 use stator_core::protocol::request::{RequestError, StrongRequest};
@@ -203,6 +207,40 @@ fn later_fields(golden: &mut Golden) {
         keeps_value: true,
     };
     golden.sample("forward, keeps its value", forward, encode_shard, decode_shard);
+
+    let (request, name) = (RequestId::from_bits(1), key().key().clone());
+    let entry = |members| ChangeEntry {
+        offset: Offset::default(),
+        key: name.clone(),
+        fingerprint: Fingerprint::MEMBER,
+        is_current: false,
+        members,
+    };
+    let entries = vec![entry(Some(vec!["ann".into()])), entry(Some(Vec::new()))];
+    let page = Some(Box::new(ChangesPage { shards: 1, entries, ..ChangesPage::default() }));
+    golden.sample(
+        "changes, members",
+        ShardMessage::ChangesAnswered { request, page },
+        encode_shard,
+        decode_shard,
+    );
+
+    let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
+    let fact = clusters::node_fact()
+        .new_tree(&mut TestRunner::new_with_rng(Config::default(), rng))
+        .unwrap()
+        .current();
+    let conversion = ConversionFact {
+        led: Some(Conversion { database: 0, id: 7 }),
+        verdicts: [(7, true), (8, false)].into(),
+    };
+    let facts = Facts {
+        nodes: [(NodeId::new(1), NodeFact { conversion, ..fact })].into(),
+        generations: [(key().bucket().clone(), Generation(2))].into(),
+        strong_databases: Databases(5),
+        ..Facts::default()
+    };
+    golden.sample("facts, drops and conversions", facts, encode_facts, decode_facts);
 }
 
 #[test]

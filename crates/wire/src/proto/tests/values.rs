@@ -495,14 +495,15 @@ fn changes_message() -> BoxedStrategy<ShardMessage> {
                 may_resume,
             }
         });
-    let entry = (offset(), object_key(), any::<(u64, bool)>(), vec(any::<[u8; 3]>(), 0..3))
-        .prop_map(|(offset, key, (bits, is_current), names)| ChangeEntry {
-            members: names.iter().map(|name| Bytes::copy_from_slice(name)).collect(),
+    let entry = (offset(), object_key(), any::<(u64, bool)>()).prop_map(
+        |(offset, key, (bits, is_current))| ChangeEntry {
             offset,
             key: key.key().clone(),
             fingerprint: Fingerprint(bits),
+            members: None,
             is_current,
-        });
+        },
+    );
     let page = (
         1..=u8::MAX,
         vec(entry, 0..3),

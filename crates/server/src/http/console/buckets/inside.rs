@@ -20,7 +20,7 @@ use crate::http::console::content::Content;
 use crate::http::console::form::{self, Form, KeyForm};
 use crate::http::console::{budget, show};
 use crate::http::front::Front;
-use crate::http::listing::cursor;
+use crate::http::kv::listing::cursor;
 use crate::http::problem::Problem;
 use crate::http::stored::level::{Asked, Level, Reading};
 use crate::http::{stored, when};

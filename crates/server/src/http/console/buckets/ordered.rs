@@ -10,7 +10,7 @@ use crate::clock;
 use crate::http::console::content::Content;
 use crate::http::console::form::{self, Form};
 use crate::http::front::Front;
-use crate::http::listing::cursor;
+use crate::http::kv::listing::cursor;
 use crate::http::problem::Problem;
 use crate::http::query::DbOptions;
 

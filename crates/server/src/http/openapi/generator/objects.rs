@@ -11,9 +11,10 @@ use super::parts::{
     self, BYTES, NAME, PARAMS, READ, WRITE, bytes, document, header, in_header, integer, operation,
     text, typed, with_problems, with_words,
 };
+use crate::http::kv::listing;
 use crate::http::problem::{Intent, Kind, kind};
+use crate::http::purge;
 use crate::http::query::OBJECT_PARAMS;
-use crate::http::{listing, purge};
 
 const CONTEXT: &str = "An opaque, sealed context, in base64url.";
 const CONTEXT_EXAMPLE: &str = "AfNc4pVgT2kq";

@@ -120,6 +120,7 @@ pub(in crate::http) struct Line {
     cursor: String,
     /// Only with `values=true`.
     #[serde(flatten)]
+    #[cfg_attr(test, schema(value_type = Current))]
     pub(super) current: Option<Current>,
 }
 

@@ -4,8 +4,8 @@
 //! `after=`, a listing continues after the cursor of any line. However large the bucket is, a listing holds only one page
 //! in memory.
 
-pub(super) mod cursor;
-pub(super) mod line;
+pub(in crate::http) mod cursor;
+pub(in crate::http) mod line;
 
 use std::collections::VecDeque;
 
@@ -17,16 +17,16 @@ use stator_core::protocol::request::ListEntry;
 use stator_db::{Error, KeyScan, Scan, Throttle, has_members};
 
 use self::line::{Include, Line, Names};
+use super::current::Current;
 use crate::clock;
 use crate::http::body;
 use crate::http::front::{Front, Shared};
-use crate::http::kv::current::Current;
 use crate::http::ndjson::{self, Source};
 use crate::http::path::{self, PREFIX, Target};
 use crate::http::problem::{Answer, Intent, Problem, kind};
 use crate::http::query::{DbOptions, QueryParams};
 
-pub(super) const PARAMS: &[&str] =
+pub(in crate::http) const PARAMS: &[&str] =
     &[PREFIX, "order", "values", "limit", "after", "include", "r", "pr", "quorum", "timeout"];
 
 const PAGE: u32 = Throttle::PAGE;
