@@ -44,6 +44,9 @@ impl Shard {
         state: &EncodedState,
         env: &mut Env<'_>,
     ) -> Option<Stage> {
+        if let Some(epoch) = self.view.refuses_write(incoming.partition, incoming.epoch) {
+            return Some(Err(ReplicateRefusal::Behind(epoch)));
+        }
         match self.view.lifecycles.check(key) {
             Ok(()) => {}
             // Its sender may let go of it, as of any delivered hint.
@@ -56,9 +59,6 @@ impl Shard {
             Err(Inactive::Unknown | Inactive::Converting) => {
                 return Some(Err(ReplicateRefusal::Overloaded));
             }
-        }
-        if let Some(epoch) = self.view.refuses_write(incoming.partition, incoming.epoch) {
-            return Some(Err(ReplicateRefusal::Behind(epoch)));
         }
         if self.is_misdirected(incoming, key) {
             let epoch = self.view.epoch(incoming.partition);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{BucketName, Key, Metadata, ObjectKey, Value};
-use stator_core::protocol::request::{ListEntry, Outcome, StrongDone, StrongReply};
+use stator_core::protocol::request::{ListEntry, Outcome, RequestError, StrongDone, StrongReply};
 use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
 use stator_core::time::Instant;
 use stator_core::types::{Document, Kind, Rank, Score, ScoreRange, Update, score};
@@ -165,8 +165,9 @@ async fn list(
         while !scan.is_done() {
             entries.extend(scan.page(db, limit).await?);
         }
-    } else if let Some(ring) = &db.node().view().ring {
-        let mut scan = Scan::new(ring, bucket, None);
+    } else {
+        let ring = db.node().view().ring.clone().ok_or(RequestError::NotMember)?;
+        let mut scan = Scan::new(&ring, bucket, None);
         while !scan.is_done() {
             entries.extend(scan.page(db, limit).await?.entries);
         }
