@@ -3,10 +3,11 @@
 use std::ops::Bound;
 
 use serde_json::json;
+use stator_client::ClientError;
 use stator_client::types::{ScoreQuery, json::text};
 
 use crate::cli::RangeArgs;
-use crate::failure::{Ended, Exit};
+use crate::failure::{Ended, Exit, Failure};
 use crate::key_format::show;
 use crate::output;
 
@@ -21,7 +22,10 @@ pub(super) async fn run(args: RangeArgs) -> Ended {
     let mut left = args.limit.unwrap_or(u64::MAX);
     while left > 0 {
         query.limit = left.min(PAGE) as u32;
-        let page = stator_backup::retried(|| set.by_score(&query)).await?;
+        let page = stator_backup::retried(|| set.by_score(&query)).await.map_err(failure)?;
+        if page.members.is_empty() && query.after.is_none() {
+            anstream::eprintln!("note: the key doesn't exist, or has no member in this range");
+        }
         for (member, score) in &page.members {
             if args.connection.json {
                 let score = if score.is_finite() { json!(score) } else { json!(score.to_string()) };
@@ -34,4 +38,13 @@ pub(super) async fn run(args: RangeArgs) -> Ended {
         query.after = page.next;
     }
     Ok(Exit::Done)
+}
+
+fn failure(error: ClientError) -> Failure {
+    match &error {
+        ClientError::Problem(problem) if problem.slug == "wrong-type" => {
+            Failure::new("the key is not a sorted set").try_next("read it with `stator get`")
+        }
+        _ => error.into(),
+    }
 }

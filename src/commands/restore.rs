@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use stator_backup::restore::{
-    Action, Contained, Part, Restore, Totals, buckets_of, check_buckets, delete_newer, objects,
-    prepare,
+    Action, Contained, Part, Restore, Totals, buckets_of, check_buckets, delete_newer, made_strong,
+    objects, prepare,
 };
 use stator_backup::{Backup, Target};
 use stator_client::human::counted;
@@ -35,11 +35,13 @@ pub(super) async fn run(args: RestoreArgs) -> Ended {
     let client = args.connection.administrator().await?;
     client.ready().await?;
     let client = args.connection.with_failover(client).await?;
+    let mut renamed = made_strong(&client, &backup, &parts).await?;
+    renamed.extend(parts.first().map(|part| part.bucket().clone()).zip(into));
     let restore = Arc::new(Restore {
         client: client.clone(),
         ring: args.connection.ring_client().await?,
         replaces: args.replace || args.delete,
-        into,
+        renamed,
         dry_run: args.dry_run.then_some(if args.connection.json {
             print_json
         } else {
@@ -113,13 +115,13 @@ fn check_options(
         return Err(Failure::usage("--into takes the objects of one bucket")
             .try_next("restore each bucket by itself"));
     }
-    if into.starts_with(b"strong.") != source.starts_with(b"strong.") {
+    if source.starts_with(b"strong.") && !into.starts_with(b"strong.") {
         return Err(Failure::usage(format!(
-            "only one of {} and {} is a strong bucket",
+            "{} is a strong bucket, and {} is not",
             show(source),
             show(into)
         ))
-        .try_next("restore into a bucket of the same kind, then use `stator bucket copy`"));
+        .try_next("restore into a strong bucket, then use `stator bucket copy`"));
     }
     Ok(())
 }

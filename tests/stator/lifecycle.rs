@@ -220,7 +220,9 @@ fn a_copy_has_other_properties_and_follows_writes_and_deletes() {
     until("the copy follows", || (status(&node, "carts2/carol") == 200).then_some(()));
     succeeds(&node.cli(&["delete", "carts", "bob"]));
     until("the delete arrives", || (keys(&node, "carts2") == "alice carol ").then_some(()));
-    follower.kill().and_then(|()| follower.wait()).expect("the process is ours");
+    succeeds(&node.cli(&["bucket", "drop", "carts2", "--yes"]));
+    let status = until("the copy stops", || follower.try_wait().expect("the process is ours"));
+    assert_eq!((status.code(), keys(&node, "carts2")), (Some(1), String::new()));
 }
 
 #[test]
@@ -247,6 +249,32 @@ fn an_empty_database_becomes_strong_and_one_with_a_key_does_not() {
     cluster.wait_up();
     assert_eq!(Redis::connect(&cluster.nodes[2].resp).say("SET lock you NX"), "nil");
     assert_eq!(cluster.nodes[2].send(&Request::put("/v1/kv/redis.0/key", "lost")).status, 409);
+}
+
+#[test]
+fn a_database_with_keys_is_made_strong_through_a_backup() {
+    let (dir, node) = Node::alone(&[]);
+    let target = dir.path().join("target").to_str().expect("plain").to_owned();
+    let mut redis = Redis::connect(&node.resp);
+    let written =
+        ["INCRBY hits 7", "HSET user a 1 b 2", "SET text v EX 5000"].map(|line| redis.say(line));
+    assert_eq!(written, [":7", ":2", "+OK"]);
+    let expiry = redis.say("PEXPIRETIME text");
+    succeeds(&node.cli(&["backup", &target]));
+    succeeds(&node.cli(&["bucket", "drop", "redis.0", "--yes"]));
+    until("it is strong", || {
+        node.cli(&["bucket", "make-strong", "0"]).status.success().then_some(())
+    });
+    succeeds(&node.cli(&["restore", &target]));
+    let read = ["INCR hits", "HSETNX user a 9", "HLEN user", "TTL user", "PEXPIRETIME text"]
+        .map(|line| redis.say(line));
+    assert_eq!(read, [":8", ":0", ":2", ":-1", &expiry]);
+    for command in [&["bucket", "drop", "redis.0", "--yes"][..], &["keys", "redis.0"]] {
+        assert!(
+            stderr(&node.cli(command)).contains("use the bucket strong.redis.0"),
+            "{command:?}"
+        );
+    }
 }
 
 #[test]

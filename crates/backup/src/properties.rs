@@ -18,7 +18,7 @@ const UNUSED: &[u8] = b".stator-export";
 /// What depends on each other: it is kept as a whole or not at all.
 pub(crate) const QUORUMS: [&str; 7] = ["n", "r", "w", "dw", "pr", "pw", "node_confirms"];
 /// What a node reports of a bucket besides its properties.
-const REPORTED: [&str; 3] = [NAME, "made", "drops"];
+const REPORTED: [&str; 4] = [NAME, "made", "drops", "replaced_by"];
 const NAME: &str = "bucket";
 
 /// The properties of a bucket that nobody has configured. None for a user with rights on some buckets only: all

@@ -143,6 +143,30 @@ pub fn buckets_of(backup: &Backup) -> String {
     }
 }
 
+/// The buckets of Redis databases that were made strong since the backup, each with the bucket that it uses now.
+pub async fn made_strong(
+    client: &Client,
+    backup: &Backup,
+    parts: &[Part],
+) -> Result<BTreeMap<Bytes, Bytes>, Failure> {
+    let mut renamed = BTreeMap::new();
+    let is_restored =
+        |name: &Bytes| parts.is_empty() || parts.iter().any(|part| part.bucket == name);
+    for name in bucket_names(backup)
+        .into_iter()
+        .filter(|name| name.starts_with(b"redis.") && is_restored(name))
+    {
+        let found = files::retried(|| client.bucket(&name)).await?;
+        renamed.extend(
+            found
+                .get("replaced_by")
+                .and_then(Value::as_str)
+                .map(|strong| (name, strong.to_owned().into())),
+        );
+    }
+    Ok(renamed)
+}
+
 /// Creates buckets with their properties, and raises the versions of strong keys.
 pub async fn prepare(restore: &Restore, backup: &Backup, parts: &[Part]) -> Result<(), Failure> {
     let client = &restore.client;

@@ -105,6 +105,13 @@ impl Lifecycles {
         }
     }
 
+    /// The strong bucket that has taken the place of a Redis database's bucket.
+    pub fn replacement(&self, bucket: &BucketName) -> Option<String> {
+        let database =
+            bucket.redis_database().filter(|database| self.strong_databases.contains(*database))?;
+        Some(format!("strong.redis.{database}"))
+    }
+
     /// How many drops there have been. It changes whenever a generation does.
     pub fn drops(&self) -> u64 {
         self.generations.values().fold(0, |sum, generation| sum.wrapping_add(generation.0))

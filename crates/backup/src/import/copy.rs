@@ -6,7 +6,8 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use serde_json::Value;
 use stator_client::{
-    BucketSettings, ChangeEvent, ChangesQuery, Client, ObjectName, RequestOptions, StoredValue,
+    BucketSettings, ChangeEvent, ChangesQuery, Client, ClientError, ObjectName, RequestOptions,
+    StoredValue,
 };
 use stator_tool::failure::Failure;
 use stator_tool::keys::show;
@@ -34,6 +35,8 @@ impl BucketCopy {
     /// Creates the target with the source's properties and these changes. One that exists only gets the changes.
     pub async fn prepare(&self, changes: BucketSettings) -> Result<(), Failure> {
         let exists = |bucket: &BucketSettings| bucket.get("made") != Some(&Value::Bool(false));
+        // Makes the node learn of buckets that were just created at others.
+        self.client.buckets().await?;
         let source = self.client.bucket(&self.source).await?;
         if !exists(&source) {
             return Err(Failure::usage(format!("there is no bucket {}", show(&self.source)))
@@ -56,13 +59,15 @@ impl BucketCopy {
     }
 
     pub async fn run(&self, totals: &mut Totals, progress: &impl Progress) -> Result<(), Failure> {
-        let store = Store::new(self.client.clone(), Buckets::One);
+        let mut store = Store::new(self.client.clone(), Buckets::One);
+        store.noun = "copy";
+        let drops = self.target_drops().await?;
         let mut changes = self
             .client
             .changes(&self.source, ChangesQuery { once: !self.follows, ..ChangesQuery::default() });
         // Only the last change of a key counts, so no two writes of one key race.
         let (mut batch, mut bytes, mut has_caught_up) = (BTreeMap::new(), 0, false);
-        while let Some(event) = changes.next().await? {
+        while let Some(event) = changes.next().await.map_err(|error| self.source_failure(error))? {
             let is_caught_up = matches!(event, ChangeEvent::Position { caught_up: true, .. });
             match event {
                 ChangeEvent::Put { key, object } => {
@@ -73,6 +78,11 @@ impl BucketCopy {
                 ChangeEvent::Position { .. } => bytes = BATCH_BYTES,
             }
             if batch.len() >= BATCH || bytes >= BATCH_BYTES {
+                if self.target_drops().await? != drops {
+                    let what =
+                        format!("the copy has stopped, since {} was dropped", show(&self.target));
+                    return Err(Failure::new(what).try_next("run the copy again to create it anew"));
+                }
                 self.apply(&store, std::mem::take(&mut batch), totals, progress).await?;
                 bytes = 0;
             }
@@ -81,6 +91,18 @@ impl BucketCopy {
             }
         }
         Ok(())
+    }
+
+    async fn target_drops(&self) -> Result<Option<Value>, ClientError> {
+        Ok(files::retried(|| self.client.bucket(&self.target)).await?.remove("drops"))
+    }
+
+    fn source_failure(&self, error: ClientError) -> Failure {
+        if !matches!(&error, ClientError::Problem(problem) if problem.status == 410) {
+            return error.into();
+        }
+        let (source, target) = (show(&self.source), show(&self.target));
+        Failure::new(format!("the copy has stopped, since {source} was dropped or its change feed has a gap; {target} keeps what was copied")).try_next(format!("if {source} still exists, drop {target} and copy again"))
     }
 
     async fn apply(

@@ -63,6 +63,8 @@ struct Rules {
 pub(super) struct Store {
     client: Client,
     buckets: Buckets,
+    /// What its work is called in errors.
+    pub(super) noun: &'static str,
     rules: Mutex<HashMap<Bytes, Rules>>,
     /// The buckets that have reached their `max_bytes`.
     full: Mutex<HashSet<Bytes>>,
@@ -70,7 +72,7 @@ pub(super) struct Store {
 
 impl Store {
     pub(super) fn new(client: Client, buckets: Buckets) -> Self {
-        Self { client, buckets, rules: Mutex::default(), full: Mutex::default() }
+        Self { client, buckets, noun: "import", rules: Mutex::default(), full: Mutex::default() }
     }
 
     pub(super) async fn store(
@@ -96,7 +98,7 @@ impl Store {
                 "its metadata has too many entries or more than 16 KiB: move it into the value"
                     .to_owned(),
             )),
-            Err(error) => Err(match fatal(&error, bucket) {
+            Err(error) => Err(match stopped(self.noun, &error, bucket) {
                 Some(failure) => NotStored::Fatal(failure),
                 None => NotStored::Failed { why: error.to_string(), outcome: error.outcome() },
             }),
@@ -217,17 +219,21 @@ fn parts(bucket: &[u8], value: &StoredValue) -> Option<Vec<Document>> {
 
 /// The end of an import, if no other object of the bucket could be stored after this error.
 pub(super) fn fatal(error: &ClientError, bucket: &[u8]) -> Option<Failure> {
-    const AGAIN: &str = "run the same import again: objects already stored are skipped";
+    stopped("import", error, bucket)
+}
+
+fn stopped(noun: &str, error: &ClientError, bucket: &[u8]) -> Option<Failure> {
+    let again = format!("run the same {noun} again: objects already stored are skipped");
     let advice = match error {
         // A read has timed out on every attempt.
         ClientError::Unreachable { .. }
-        | ClientError::TimedOut { outcome: Outcome::Refused, .. } => AGAIN.to_owned(),
+        | ClientError::TimedOut { outcome: Outcome::Refused, .. } => again,
         ClientError::Problem(problem) if problem.status == 401 => error.advice()?,
-        ClientError::Problem(problem) if problem.slug == "foreign-host" => AGAIN.to_owned(),
-        _ if is_full(error) => format!("{}, and {AGAIN}", make_room(bucket)),
+        ClientError::Problem(problem) if problem.slug == "foreign-host" => again,
+        _ if is_full(error) => format!("{}, and {again}", make_room(bucket)),
         _ => return None,
     };
-    Some(Failure::new(format!("the import has stopped: {error}")).try_next(advice))
+    Some(Failure::new(format!("the {noun} has stopped: {error}")).try_next(advice))
 }
 
 pub(super) fn is_denied(error: &ClientError) -> bool {

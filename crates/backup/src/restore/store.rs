@@ -3,6 +3,7 @@
 //! Members and siblings take several writes. Until the last one, the first value has a provisional expiry, by which the
 //! next restore tells an unfinished object from one that a client has written.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -77,8 +78,8 @@ pub struct Restore {
     pub ring: RingClient,
     /// Whether what was written since the backup is replaced too.
     pub replaces: bool,
-    /// The bucket that gets the objects, in place of their own.
-    pub into: Option<Bytes>,
+    /// The buckets of the backup whose objects go to another one.
+    pub renamed: BTreeMap<Bytes, Bytes>,
     /// In a dry run nothing is written, and this function is told what would be.
     pub dry_run: Option<fn(Action, ObjectName<'_>)>,
 }
@@ -100,7 +101,7 @@ impl Action {
 impl Restore {
     /// The bucket to which that of a backup is restored.
     pub(super) fn target<'a>(&'a self, bucket: &'a Bytes) -> &'a Bytes {
-        self.into.as_ref().unwrap_or(bucket)
+        self.renamed.get(bucket).unwrap_or(bucket)
     }
 
     /// Whether this is a dry run, which then reports the action.

@@ -12,7 +12,7 @@ use stator_core::access::{Denied, Limits, Right};
 use stator_core::bucket::BucketProperties;
 use stator_core::lifecycle::Databases;
 use stator_core::membership::admin::{AdminDone, AdminError, AdminRequest};
-use stator_core::object::{BucketName, Generation};
+use stator_core::object::BucketName;
 use tokio::time::{Instant, sleep};
 
 use self::properties::Changes;
@@ -126,7 +126,7 @@ async fn set(front: Shared, bucket: BucketName, request: Request) -> Answer {
         limits = changed;
     }
     let document =
-        properties::document(&bucket, &held, (limits, generation(&front, &bucket)), true);
+        properties::document(&bucket, &held, (limits, &front.backend.view().lifecycles), true);
     Ok(json::response(StatusCode::OK, &document))
 }
 
@@ -145,11 +145,12 @@ fn describe(
     held: &BucketProperties,
     made: bool,
 ) -> properties::Document {
-    properties::document(bucket, held, (limits(front, bucket), generation(front, bucket)), made)
-}
-
-fn generation(front: &Front, bucket: &BucketName) -> Generation {
-    front.backend.view().lifecycles.generation(bucket)
+    properties::document(
+        bucket,
+        held,
+        (limits(front, bucket), &front.backend.view().lifecycles),
+        made,
+    )
 }
 
 /// What all users of a bucket together may use.
@@ -164,6 +165,9 @@ pub(super) async fn with_majority(
     request: AdminRequest,
     timeout: Duration,
 ) -> Result<AdminDone, Problem> {
+    if let AdminRequest::SetBucket { bucket, .. } | AdminRequest::DropBucket(bucket) = &request {
+        front.check_in_use(bucket)?;
+    }
     let until = Instant::now() + PATIENCE.min(timeout);
     loop {
         match front.backend.admin(request.clone(), timeout).await {

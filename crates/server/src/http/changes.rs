@@ -119,6 +119,7 @@ impl Changes {
         let params = QueryParams::parse(target.query, PARAMS)?;
         let prefix = path::bytes_in(target.query, PREFIX)?.unwrap_or_default();
         front.client.may_watch(&bucket, &prefix).map_err(|denied| Problem::from(&denied))?;
+        front.check_in_use(&bucket)?;
         let follows = params.get("follow").map_or(Ok(true), str::parse).map_err(|_| {
             Problem::new(
                 kind::QUERY_INVALID,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use stator_client::StalenessDocument;
 use stator_core::access::Right;
-use stator_core::object::ObjectKey;
+use stator_core::object::{BucketName, ObjectKey};
 use stator_db::{Budget, Db};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
@@ -20,7 +20,7 @@ use crate::http::HttpConfig;
 use crate::http::console_state::ConsoleState;
 use crate::http::counted::Counted;
 use crate::http::history::History;
-use crate::http::problem::Problem;
+use crate::http::problem::{Problem, kind};
 use crate::http::query::DbOptions;
 use crate::http::requests::Requests;
 use crate::local::LocalNode;
@@ -140,6 +140,17 @@ impl Front {
         let db = Db::new(&self.node, self.config.request_timeout, self.config.max_object_bytes);
         let db = db.with_budget(&self.budget).with_quorum(options.quorum);
         if let Some(timeout) = options.timeout { db.within(timeout) } else { db }
+    }
+
+    /// Refuses the old bucket of a Redis database that was made strong.
+    pub(super) fn check_in_use(&self, bucket: &BucketName) -> Result<(), Problem> {
+        let Some(strong) = self.backend.view().lifecycles.replacement(bucket) else {
+            return Ok(());
+        };
+        Err(Problem::new(
+            kind::DATABASE_STRONG,
+            format!("{bucket} was made strong: use the bucket {strong}"),
+        ))
     }
 
     /// Refuses a client without these rights on an object.

@@ -65,6 +65,7 @@ impl Purge {
         }
         let allowed = front.client.may_on_prefix(&[Right::List, Right::Delete], &bucket, &prefix);
         allowed.map_err(|denied| Problem::from(&denied))?;
+        front.check_in_use(&bucket)?;
         let scan = KeyScan::new(bucket, prefix, None);
         Ok(Self { front, options, scan, keys: Vec::new(), progress: Progress::default() })
     }

@@ -16,7 +16,9 @@ use stator_core::version::Dot;
 
 use super::World;
 use crate::event::{Process, Short};
-use crate::witness::{collected, durable_object, is_collected, knows, object_coming, sent};
+use crate::witness::{
+    collected, durable_object, hints_written, is_collected, knows, object_coming, sent,
+};
 
 #[derive(Debug, Default)]
 pub(super) struct Moves {
@@ -29,6 +31,8 @@ pub(super) struct Moves {
     owed: BTreeMap<(Process, RingVersion, usize), Vec<Dot>>,
     /// Actor ids whose node has dropped something that was minted under them.
     retired: BTreeSet<ActorId>,
+    /// Actor ids of hints, which outlive the handover of their node's own copy (rule 1).
+    of_hints: BTreeSet<ActorId>,
 }
 
 impl World {
@@ -83,6 +87,13 @@ impl World {
         }
         for (name, _) in collected(effects, &self.nodes[at.node].disk) {
             self.judge_handover(at, &name);
+        }
+        for effect in effects {
+            if let Effect::Observe(Observation::Minted { key, dot, .. }) = effect
+                && hints_written(effects).any(|hint| hint.key == *key)
+            {
+                self.moves.of_hints.insert(dot.actor);
+            }
         }
         let reuses = |effect: &Effect| {
             matches!(effect, Effect::Observe(Observation::Minted { dot, .. })
@@ -140,7 +151,9 @@ impl World {
         let is_early = 2 * owners.iter().filter(has_all).count() <= owners.len();
         let mints = key.writes.iter().flat_map(|write| &write.mints);
         let own = mints.filter(|mint| mint.node == self.layout.nodes[at.node]);
-        self.moves.retired.extend(own.map(|mint| mint.dot.actor));
+        let actors =
+            own.map(|mint| mint.dot.actor).filter(|actor| !self.moves.of_hints.contains(actor));
+        self.moves.retired.extend(actors);
         if is_early {
             self.amiss(
                 at.node,

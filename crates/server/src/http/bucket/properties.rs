@@ -7,7 +7,8 @@ use serde_json::{Map, Value};
 use stator_client::human;
 use stator_core::access::Limits;
 use stator_core::bucket::{BucketFact, BucketProperties, MutableProperties, Part};
-use stator_core::object::{BucketName, ConflictRule, Generation};
+use stator_core::lifecycle::Lifecycles;
+use stator_core::object::{BucketName, ConflictRule};
 use stator_core::quorum::{
     ImpossibleQuorum, Level, QuorumMode, QuorumOptions, ReadQuorum, ReplicaCount, WriteQuorum,
 };
@@ -74,6 +75,9 @@ pub(in crate::http) struct Document {
     /// How often a bucket of this name was dropped; absent if never.
     #[serde(skip_serializing_if = "Option::is_none")]
     drops: Option<u64>,
+    /// For a Redis database that was made strong, the bucket that it uses now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replaced_by: Option<String>,
 }
 
 /// A number of replicas, or `one`, `quorum` or `all`.
@@ -88,7 +92,7 @@ pub(in crate::http) enum LevelDocument {
 pub(super) fn document(
     bucket: &BucketName,
     properties: &BucketProperties,
-    (limits, Generation(drops)): (Limits, Generation),
+    (limits, lifecycles): (Limits, &Lifecycles),
     made: bool,
 ) -> Document {
     let n = properties.fixed.n;
@@ -114,7 +118,8 @@ pub(super) fn document(
         max_object_bytes: limits.object_bytes,
         max_bytes: limits.stored_bytes,
         made,
-        drops: (drops > 0).then_some(drops),
+        drops: Some(lifecycles.generation(bucket).0).filter(|drops| *drops > 0),
+        replaced_by: lifecycles.replacement(bucket),
     }
 }
 

@@ -46,6 +46,7 @@ pub(super) async fn answer(
     headers: &HeaderMap,
 ) -> Answer {
     let params = QueryParams::parse(target.query, PARAMS)?;
+    front.check_in_use(&bucket)?;
     let (prefix, with_values) = (path::bytes_in(target.query, PREFIX)?, params.flag("values")?);
     if with_values {
         let allowed = front.client.may_watch(&bucket, &prefix.clone().unwrap_or_default());

@@ -17,7 +17,7 @@ fn changed(document: &Value) -> Result<Document, Problem> {
     Ok(super::document(
         &name,
         &BucketProperties { fixed, mutable },
-        (limits, Generation::FIRST),
+        (limits, &Lifecycles::default()),
         true,
     ))
 }

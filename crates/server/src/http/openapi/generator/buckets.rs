@@ -47,7 +47,8 @@ fn drop_bucket() -> OperationBuilder {
 .parameter(parts::bucket());
     let drop = with_words(drop, DROP_PARAMS)
         .response("204", ResponseBuilder::new().description("It is dropped."));
-    let more: &[Kind] = &[kind::UNCONFIRMED, kind::BUCKET_UNKNOWN, kind::OLD_NODES];
+    let more: &[Kind] =
+        &[kind::UNCONFIRMED, kind::BUCKET_UNKNOWN, kind::DATABASE_STRONG, kind::OLD_NODES];
     with_problems(drop, Intent::Write, &[more, PARAMS, NAME, ADMINISTRATION])
 }
 
@@ -95,6 +96,7 @@ fn set() -> OperationBuilder {
         kind::PROPERTY_UNKNOWN,
         kind::BUCKET_INVALID,
         kind::BUCKET_FIXED,
+        kind::DATABASE_STRONG,
         kind::TOO_MANY_BUCKETS,
         kind::IMPOSSIBLE_QUORUM,
         kind::NOT_BUILT,
