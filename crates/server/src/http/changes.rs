@@ -50,6 +50,7 @@ pub(super) enum Line {
         /// The key as it is written after the bucket in a URL, and in a batch.
         key: String,
         #[serde(flatten)]
+        #[cfg_attr(test, schema(inline))]
         current: Current,
     },
     /// Some members of a set or a map. All of them follow a `put` that is `paged`.

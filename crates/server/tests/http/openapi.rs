@@ -233,7 +233,7 @@ async fn a_real_node_answers_as_described() {
         ask("POST /v1/cluster/make-strong?database=16", "/v1/cluster/make-strong", "", 400),
         ask("DELETE /v1/buckets/b", "/v1/buckets/{bucket}", "", 400),
         ask("DELETE /v1/buckets/none?confirm=none", "/v1/buckets/{bucket}", "", 404),
-        ask("GET /v1/kv/b?prefix=k&values=true", "/v1/kv/{bucket}", "", 200),
+        ask("GET /v1/kv/b?prefix=two&values=true", "/v1/kv/{bucket}", "", 200),
         ask("DELETE /v1/kv/b?prefix=none", "/v1/kv/{bucket}", "", 200),
         ask("GET /v1/cluster/top", "/v1/cluster/top", "", 200),
         ask("GET /v1/cluster/staleness", "/v1/cluster/staleness", "", 200),

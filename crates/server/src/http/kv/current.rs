@@ -17,7 +17,6 @@ use crate::http::query::DbOptions;
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = CurrentValues))]
 pub(in crate::http) struct Current {
     /// Several if they are siblings.
-    #[cfg_attr(test, schema(required = false))]
     values: Vec<Version>,
     /// Goes with the next write of the object.
     context: Option<String>,

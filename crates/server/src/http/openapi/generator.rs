@@ -118,7 +118,7 @@ fn components() -> ComponentsBuilder {
     parts.add::<batch::outcome::Line>();
     parts.add::<bucket::list::Document>();
     parts.add::<bucket::properties::Document>();
-    parts.add::<changes::Line>();
+    parts.add_flattened::<changes::Line>(&[]);
     parts.add::<cluster::Committed>();
     parts.add::<cluster::Staged>();
     parts.add::<cluster::members::Document>();
@@ -126,7 +126,7 @@ fn components() -> ComponentsBuilder {
     parts.add::<kv::told::Siblings>();
     parts.add::<kv::members::ScoredMember>();
     parts.add::<purge::Progress>();
-    parts.add::<kv::listing::line::Line>();
+    parts.add_flattened::<kv::listing::line::Line>(&["values"]);
     parts.add::<problem::Document>();
     parts.add::<top::Document>();
     parts.add::<RescueResponse>();
@@ -161,6 +161,17 @@ impl Parts {
         T::schemas(&mut self.0);
     }
 
+    /// Adds a type with flattened fields, of which these may be absent.
+    fn add_flattened<T: ToSchema>(&mut self, optional: &[&str]) {
+        let place = self.0.len();
+        self.add::<T>();
+        let schema = &mut self.0[place].1;
+        flatten(schema);
+        if let RefOr::T(Schema::Object(whole)) = schema {
+            whole.required.retain(|name| !optional.contains(&name.as_str()));
+        }
+    }
+
     /// Adds a document of the client's types. The client does without fields that older nodes lack, but
     /// this node always sends them.
     fn add_complete<T: ToSchema>(&mut self) {
@@ -170,19 +181,29 @@ impl Parts {
     }
 }
 
+/// Merges the parts of a schema, or of each of its alternatives, into one object.
+fn flatten(schema: &mut RefOr<Schema>) {
+    match schema {
+        RefOr::T(Schema::OneOf(alternatives)) => alternatives.items.iter_mut().for_each(flatten),
+        RefOr::T(Schema::AllOf(parts)) => {
+            let mut whole = ObjectBuilder::new().description(parts.description.take()).build();
+            for mut part in parts.items.drain(..) {
+                // A flattened field with a description has parts of its own.
+                flatten(&mut part);
+                if let RefOr::T(Schema::Object(part)) = part {
+                    whole.properties.extend(part.properties);
+                    whole.required.extend(part.required);
+                }
+            }
+            *schema = RefOr::T(Schema::Object(whole));
+        }
+        _ => {}
+    }
+}
+
 /// Makes a document's schema one object that requires all fields except those that may be null.
 fn complete(schema: &mut RefOr<Schema>) {
-    if let RefOr::T(Schema::AllOf(parts)) = schema {
-        let mut whole = ObjectBuilder::new().description(parts.description.take()).build();
-        for mut part in parts.items.drain(..) {
-            // A flattened field with a description has parts of its own.
-            complete(&mut part);
-            if let RefOr::T(Schema::Object(part)) = part {
-                whole.properties.extend(part.properties);
-            }
-        }
-        *schema = RefOr::T(Schema::Object(whole));
-    }
+    flatten(schema);
     let RefOr::T(Schema::Object(whole)) = schema else { return };
     whole.required.clear();
     for (name, field) in &mut whole.properties {

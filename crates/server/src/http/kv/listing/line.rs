@@ -120,7 +120,7 @@ pub(in crate::http) struct Line {
     cursor: String,
     /// Only with `values=true`.
     #[serde(flatten)]
-    #[cfg_attr(test, schema(value_type = Current))]
+    #[cfg_attr(test, schema(value_type = Current, inline))]
     pub(super) current: Option<Current>,
 }
 
