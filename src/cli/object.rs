@@ -278,7 +278,8 @@ pub(crate) struct RangeArgs {
 }
 
 fn bound(text: &str) -> Result<Bound<f64>, &'static str> {
-    parse_bound(text).ok_or("write a score such as 2.5 or -inf, or (2.5 to leave that score out")
+    parse_bound(text.as_bytes())
+        .ok_or("write a score such as 2.5 or -inf, or (2.5 to leave that score out")
 }
 
 /// `stator watch`.

@@ -57,7 +57,7 @@ impl FromStr for Time {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        // A time without a zone is in UTC, as all that Stator prints.
+        // A time without a zone is in UTC, like the times that Stator prints.
         let in_utc = |rest: &str| humantime::parse_rfc3339_weak(&format!("{text}{rest}")).ok();
         let ago = || {
             SystemTime::now()

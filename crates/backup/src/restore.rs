@@ -47,7 +47,7 @@ pub struct Totals {
     /// Objects that were written since, and stay as they are.
     pub kept: u64,
     pub expired: u64,
-    /// Keys that the backup lacks, and that were deleted for that.
+    /// Keys that were deleted because the backup lacks them.
     pub deleted: u64,
     /// Objects with several values, in buckets that keep one: the newest was stored.
     pub newest_only: u64,

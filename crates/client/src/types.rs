@@ -42,14 +42,14 @@ use crate::ring::RingClient;
 use crate::route::{Repeat, Route};
 use crate::transport::{Call, Client, problem};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An object of any type. [`Counter`], [`Set`] and [`Map`] are more convenient for theirs.
 #[derive(Clone, Debug)]
 pub struct TypedObject {
     path: String,
     route: Arc<Route>,
-    patience: Duration,
+    timeout: Duration,
 }
 
 /// A number to which clients on any nodes add at the same time.
@@ -77,7 +77,11 @@ impl RingClient {
     /// A typed object. Nothing is sent yet.
     pub fn typed(&self, bucket: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> TypedObject {
         let route = Arc::new(Route::new(self.endpoints()));
-        TypedObject { path: direct_path(bucket.as_ref(), key.as_ref()), route, patience: PATIENCE }
+        TypedObject {
+            path: direct_path(bucket.as_ref(), key.as_ref()),
+            route,
+            timeout: DEFAULT_TIMEOUT,
+        }
     }
 
     /// A counter.
@@ -100,7 +104,7 @@ impl TypedObject {
     /// Sets how long a request is repeated on other nodes; ten seconds by default.
     #[must_use]
     pub const fn with_timeout(mut self, timeout: Duration) -> Self {
-        self.patience = timeout;
+        self.timeout = timeout;
         self
     }
 
@@ -139,7 +143,7 @@ impl TypedObject {
             Call::write(Method::POST, self.path.clone(), json::write_update(update).into());
         call.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         let repeat = if adds(update) { Repeat::IfRefused } else { Repeat::Always };
-        let answer = self.route.send(call, repeat, self.patience).await?;
+        let answer = self.route.send(call, repeat, self.timeout).await?;
         if !answer.status().is_success() {
             return Err(problem(&answer, Effect::Write));
         }
@@ -151,7 +155,7 @@ impl TypedObject {
         let at = at.map_or("never".to_owned(), human::rfc3339);
         let path = Query::default().with("renew", Some(at)).after(&self.path);
         let call = Call::write(Method::POST, path, Bytes::new());
-        let error = match self.route.send(call, Repeat::Always, self.patience).await {
+        let error = match self.route.send(call, Repeat::Always, self.timeout).await {
             Ok(answer) if answer.status().is_success() => return Ok(true),
             Ok(answer) => problem(&answer, Effect::Write),
             Err(error) => error,
@@ -165,14 +169,14 @@ impl TypedObject {
     /// Deletes the object.
     pub async fn delete(&self) -> Result<(), ClientError> {
         let call = Call::write(Method::DELETE, self.path.clone(), Bytes::new());
-        let answer = self.route.send(call, Repeat::IfRefused, self.patience).await?;
+        let answer = self.route.send(call, Repeat::IfRefused, self.timeout).await?;
         if answer.status().is_success() { Ok(()) } else { Err(problem(&answer, Effect::Write)) }
     }
 
     /// A successful response; none if there is no such object.
     async fn send_get(&self, query: Query) -> Result<Option<Response<Bytes>>, ClientError> {
         let call = Call::get(query.after(&self.path));
-        let answer = self.route.send(call, Repeat::Always, self.patience).await?;
+        let answer = self.route.send(call, Repeat::Always, self.timeout).await?;
         match answer.status() {
             StatusCode::NOT_FOUND => Ok(None),
             status if status.is_client_error() || status.is_server_error() => {

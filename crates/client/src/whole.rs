@@ -147,21 +147,16 @@ impl Client {
 
     /// Reads a set or a map of any size.
     async fn get_in_pages(&self, name: ObjectName<'_>) -> Result<StoredObject, ClientError> {
-        let (path, mut after, mut found) = (direct_path(name.bucket, name.key), None, None);
-        loop {
-            let answer = self.accepted(Call::get(page_query(after, MAX_PAGE).after(&path))).await?;
-            let page = self.member_page(&answer)?;
-            let (_, members) =
-                found.get_or_insert_with(|| (answer.headers().clone(), None::<Document>));
-            match members {
-                Some(members) => members.extend(page.members),
-                None => *members = Some(page.members),
-            }
-            after = page.next;
-            if let Some((headers, Some(members))) = found.take_if(|_| after.is_none()) {
-                return Ok(collection(&headers, &members));
-            }
+        let path = direct_path(name.bucket, name.key);
+        let read = |after| self.accepted(Call::get(page_query(after, MAX_PAGE).after(&path)));
+        let first = read(None).await?;
+        let mut all = self.member_page(&first)?;
+        while all.next.is_some() {
+            let page = self.member_page(&read(all.next).await?)?;
+            all.members.extend(page.members);
+            all.next = page.next;
         }
+        Ok(collection(first.headers(), &all.members))
     }
 
     /// An object from a line. A collection that is paged has no bytes.

@@ -45,7 +45,6 @@ mod openapi;
 mod path;
 mod peer;
 mod problem;
-mod purge;
 mod query;
 mod replica;
 mod requests;

@@ -69,15 +69,16 @@ impl BucketCopy {
         let (mut batch, mut bytes, mut has_caught_up) = (BTreeMap::new(), 0, false);
         while let Some(event) = changes.next().await.map_err(|error| self.source_failure(error))? {
             let is_caught_up = matches!(event, ChangeEvent::Position { caught_up: true, .. });
+            let is_position = matches!(event, ChangeEvent::Position { .. });
             match event {
                 ChangeEvent::Put { key, object } => {
                     bytes += object.values.iter().map(|value| value.value.len()).sum::<usize>();
                     batch.insert(key, object.values);
                 }
                 ChangeEvent::Delete { key } => _ = batch.insert(key, Vec::new()),
-                ChangeEvent::Position { .. } => bytes = BATCH_BYTES,
+                ChangeEvent::Position { .. } => {}
             }
-            if batch.len() >= BATCH || bytes >= BATCH_BYTES {
+            if is_position || batch.len() >= BATCH || bytes >= BATCH_BYTES {
                 if self.target_drops().await? != drops {
                     let what =
                         format!("the copy has stopped, since {} was dropped", show(&self.target));

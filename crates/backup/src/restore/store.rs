@@ -80,7 +80,7 @@ pub struct Restore {
     pub replaces: bool,
     /// The buckets of the backup whose objects go to another one.
     pub renamed: BTreeMap<Bytes, Bytes>,
-    /// In a dry run nothing is written, and this function is told what would be.
+    /// Set for a dry run: receives each planned action, and nothing is written.
     pub dry_run: Option<fn(Action, ObjectName<'_>)>,
 }
 

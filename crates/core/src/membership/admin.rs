@@ -118,7 +118,7 @@ pub enum AdminDone {
     },
     /// A majority of the members knows the properties.
     BucketSet(BucketProperties),
-    /// A majority of the members, and all that can be reached, know of the drop.
+    /// A majority has saved the drop. So has every reachable member, unless the deadline came first.
     BucketDropped,
     MadeStrong,
     /// A user as it is now.

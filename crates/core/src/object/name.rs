@@ -156,7 +156,7 @@ impl Generation {
     /// That of a bucket that was never dropped, and of all names outside a shard.
     pub const FIRST: Self = Self(0);
 
-    /// How long the beginning of a [spelling](ObjectKey::spelling) is that names this generation.
+    /// The length of its prefix in a [spelling](ObjectKey::spelling).
     const fn spelled_bytes(self) -> usize {
         if self.0 == 0 { 0 } else { 12 }
     }
@@ -203,14 +203,14 @@ impl ObjectKey {
     pub fn new(bucket: BucketName, key: Key) -> Self {
         let token = Token::of(bucket.as_bytes(), key.as_bytes());
         let store_key = StoreKey::new(token, bucket.as_bytes(), key.as_bytes());
-        Self(Arc::new(Name {
-            token,
-            bucket,
-            key,
-            generation: Generation::FIRST,
-            spelled: None,
-            store_key,
-        }))
+        Self::plain(token, bucket, key, store_key)
+    }
+
+    /// The name of a head in the first generation.
+    #[inline]
+    fn plain(token: Token, bucket: BucketName, key: Key, store_key: StoreKey) -> Self {
+        let generation = Generation::FIRST;
+        Self(Arc::new(Name { token, bucket, key, generation, spelled: None, store_key }))
     }
 
     /// The name that a store key spells. Its token is trusted, so the key must come from a peer or from this node.
@@ -220,14 +220,7 @@ impl ObjectKey {
             return Self::spelled(bucket, key).ok();
         }
         let (bucket, key) = (BucketName::new(bucket).ok()?, Key::new(key).ok()?);
-        Some(Self(Arc::new(Name {
-            token,
-            bucket,
-            key,
-            generation: Generation::FIRST,
-            spelled: None,
-            store_key,
-        })))
+        Some(Self::plain(token, bucket, key, store_key))
     }
 
     /// A copy to keep. The name itself may share the memory of a whole message.

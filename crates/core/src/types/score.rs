@@ -30,10 +30,10 @@ impl Score {
 }
 
 /// Parses a bound as Redis writes it: `5`, `(5` without 5 itself, or `-inf`.
-pub fn parse_bound(text: &str) -> Option<Bound<f64>> {
-    match text.strip_prefix('(') {
-        Some(number) => super::score(number.as_bytes()).map(Bound::Excluded),
-        None => super::score(text.as_bytes()).map(Bound::Included),
+pub fn parse_bound(text: &[u8]) -> Option<Bound<f64>> {
+    match text.strip_prefix(b"(") {
+        Some(number) => super::score(number).map(Bound::Excluded),
+        None => super::score(text).map(Bound::Included),
     }
 }
 

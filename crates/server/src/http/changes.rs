@@ -242,7 +242,7 @@ impl Changes {
                 let line = match current.map_err(Problem::of_read)? {
                     None => Line::Delete { key: shown },
                     Some(current) => {
-                        self.pending = current.paged_kind.map(|kind| Pending::all(key, kind));
+                        self.pending = current.paged.map(|kind| Pending::all(key, kind));
                         Line::Put { key: shown, current }
                     }
                 };

@@ -6,6 +6,7 @@ pub(super) mod headers;
 pub(super) mod listing;
 pub(super) mod members;
 mod post;
+pub(super) mod prefix_delete;
 pub(super) mod put;
 mod siblings;
 pub(super) mod strong;
@@ -24,7 +25,6 @@ use stator_db::Written;
 use crate::http::front::Shared;
 use crate::http::path::{Named, Target};
 use crate::http::problem::{Answer, Intent, Problem, kind};
-use crate::http::purge;
 use crate::http::query::{GET_PARAMS, KEYED_PARAMS, QueryParams};
 
 const OBJECT_METHODS: &str = "GET, HEAD, PUT, POST, DELETE";
@@ -37,7 +37,7 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
             return listing::answer(front, bucket, target, request.headers()).await;
         }
         Ok(Named::Bucket(bucket)) if request.method() == Method::DELETE => {
-            return Box::pin(purge::answer(front, bucket, target)).await;
+            return Box::pin(prefix_delete::answer(front, bucket, target)).await;
         }
         Ok(Named::Bucket(_)) => return Err(no_key(request.method())),
         Ok(Named::Object(key)) => Ok(key),

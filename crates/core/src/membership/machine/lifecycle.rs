@@ -168,7 +168,7 @@ impl Membership {
         };
         if self.disk.facts.lifecycles.strong_databases.contains(database) {
             (self.conversions.led, self.own.has_new_report) = (None, true);
-            // The old bucket's tombstones go, and its readers are told.
+            // Dropping the old bucket frees its tombstones and ends its change feeds.
             let facts = self.next_generation(BucketName::of_redis_database(database));
             let deadline = Deadline::after(self.now.instant, Deadline::MAX_TIMEOUT);
             return self.push_done(requester, facts, AdminDone::MadeStrong, deadline);

@@ -34,7 +34,7 @@ pub(super) enum Enough {
     Majority,
     /// A majority of the members, or all that can be heard: a later commit requires a majority anyway.
     MajorityOrAllLive,
-    /// All that can be heard, which must be a majority. At the deadline a majority is enough.
+    /// A majority and every reachable member; at the deadline, only a majority.
     MajorityAndAllLive,
     /// All that can be heard. The facts are in effect anyway, so the operator never gets an error.
     Courtesy,

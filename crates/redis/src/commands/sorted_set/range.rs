@@ -3,7 +3,7 @@
 use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
-use stator_core::types::{ScoreRange, score};
+use stator_core::types::{ScoreRange, parse_bound};
 
 use super::Scored;
 use crate::call::is;
@@ -134,9 +134,5 @@ impl Range {
 }
 
 fn bound(word: &Bytes) -> Result<Bound<f64>, Failure> {
-    let bound = match word.strip_prefix(b"(") {
-        Some(number) => score(number).map(Bound::Excluded),
-        None => score(word).map(Bound::Included),
-    };
-    bound.ok_or_else(|| Failure::err("min or max is not a float"))
+    parse_bound(word).ok_or_else(|| Failure::err("min or max is not a float"))
 }

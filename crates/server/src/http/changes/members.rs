@@ -33,7 +33,7 @@ enum Rest {
 
 /// The type of a collection; none if its head shows that there is none now.
 pub(super) fn kind_of(key: &ObjectKey, head: &GetReply) -> Option<Kind> {
-    Current::without_members(key, head)?.paged_kind
+    Current::without_members(key, head)?.paged
 }
 
 impl Pending {

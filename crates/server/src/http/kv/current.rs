@@ -1,6 +1,6 @@
 //! The present values of an object, as the change feed and listings show them.
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use stator_core::object::ObjectKey;
 use stator_core::protocol::request::{GetReply, RequestError};
 use stator_core::types::Kind;
@@ -24,11 +24,18 @@ pub(in crate::http) struct Current {
     #[serde(skip_serializing_if = "Option::is_none")]
     etag: Option<String>,
     /// The type of a set or a map whose `value` is null, because its members are read in pages.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "kind_name")]
     #[cfg_attr(test, schema(value_type = Option<String>))]
-    paged: Option<&'static str>,
-    #[serde(skip)]
-    pub(in crate::http) paged_kind: Option<Kind>,
+    pub(in crate::http) paged: Option<Kind>,
+}
+
+#[expect(
+    clippy::ref_option,
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
+fn kind_name<S: Serializer>(kind: &Option<Kind>, serializer: S) -> Result<S::Ok, S::Error> {
+    kind.map(Kind::name).serialize(serializer)
 }
 
 impl Current {
@@ -67,18 +74,17 @@ impl Current {
     }
 
     fn of(key: &ObjectKey, reply: &GetReply, is_head: bool) -> Option<Self> {
-        let (at, mut values, mut paged_kind) = (clock::now(), Vec::new(), None);
+        let (at, mut values, mut paged) = (clock::now(), Vec::new(), None);
         for sibling in reply.state.shown(at).siblings() {
             let Some(value) = sibling.live(at) else { continue };
             let kind = json::kind_of(value).filter(|kind| is_head && kind.container().is_some());
             let version = Version::of(sibling, at);
             values.push(if kind.is_some() { version.without_value() } else { version });
-            paged_kind = paged_kind.or(kind);
+            paged = paged.or(kind);
         }
         let etag = key.bucket().is_strong().then(|| strong::tag_of(&reply.digest));
         let etag = etag.and_then(|tag| tag.to_str().ok().map(str::to_owned));
-        let (context, paged) =
-            (reply.context.as_ref().map(context::text), paged_kind.map(Kind::name));
-        (!values.is_empty()).then_some(Self { values, context, etag, paged, paged_kind })
+        let context = reply.context.as_ref().map(context::text);
+        (!values.is_empty()).then_some(Self { values, context, etag, paged })
     }
 }

@@ -148,9 +148,9 @@ impl Listing {
     /// Takes the entries whose lines are sent together.
     fn next_entries(&mut self) -> Vec<ListEntry> {
         let (mut entries, mut bytes) = (Vec::new(), 0);
-        let most = self.left.and_then(|left| usize::try_from(left).ok()).unwrap_or(usize::MAX);
-        let most = if self.with_values { most.min(VALUES_IN_FLIGHT) } else { most };
-        while entries.len() < most
+        let limit = self.left.and_then(|left| usize::try_from(left).ok()).unwrap_or(usize::MAX);
+        let limit = if self.with_values { limit.min(VALUES_IN_FLIGHT) } else { limit };
+        while entries.len() < limit
             && bytes < BYTES_IN_FLIGHT
             && let Some(entry) = self.entries.pop_front()
         {

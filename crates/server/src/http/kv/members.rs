@@ -113,7 +113,7 @@ fn shown(score: Score) -> serde_json::Value {
 
 fn bound(params: &QueryParams, name: &str) -> Result<Bound<f64>, Problem> {
     let Some(text) = params.get(name) else { return Ok(Bound::Unbounded) };
-    parse_bound(text).ok_or_else(|| {
+    parse_bound(text.as_bytes()).ok_or_else(|| {
         Problem::new(
             kind::QUERY_INVALID,
             format!("{name}={text}: write a score such as 2.5, or (2.5 to leave that score out"),

@@ -109,9 +109,7 @@ fn security() -> [SecurityRequirement; 3] {
 
 /// The types of all requests and answers.
 fn components() -> ComponentsBuilder {
-    use crate::http::{
-        backup, batch, bucket, changes, cluster, kv, node, problem, purge, staleness, top,
-    };
+    use crate::http::{backup, batch, bucket, changes, cluster, kv, node, problem, staleness, top};
     let mut parts = Parts::default();
     parts.add::<backup::Document>();
     parts.add::<batch::operation::Written<'static>>();
@@ -125,7 +123,7 @@ fn components() -> ComponentsBuilder {
     parts.add::<cluster::plan::Document>();
     parts.add::<kv::told::Siblings>();
     parts.add::<kv::members::ScoredMember>();
-    parts.add::<purge::Progress>();
+    parts.add::<kv::prefix_delete::Progress>();
     parts.add_flattened::<kv::listing::line::Line>(&["values"]);
     parts.add::<problem::Document>();
     parts.add::<top::Document>();

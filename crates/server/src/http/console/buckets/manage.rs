@@ -17,9 +17,9 @@ use crate::http::console::form::{self, Form};
 use crate::http::console::page::Page;
 use crate::http::console::{check_token, layout, needs_token, sent, show};
 use crate::http::front::{Front, Shared};
+use crate::http::kv::prefix_delete::PrefixDelete;
 use crate::http::ndjson::Source;
 use crate::http::problem::{Answer, Problem, kind};
-use crate::http::purge::Purge;
 use crate::http::query::{ADMIN_TIMEOUT, DbOptions};
 
 /// How long one form deletes keys.
@@ -111,19 +111,19 @@ async fn execute(front: &Shared, asked: &Asked) -> Result<String, Problem> {
         (Some("delete"), _) => {
             confirm("prefix")?;
             let prefix = form::bytes(form, "prefix", "prefix_form")?.unwrap_or_default();
-            let mut purge = Purge::new(
+            let mut deletion = PrefixDelete::new(
                 Shared::clone(front),
                 bucket.clone(),
                 prefix.clone(),
                 DbOptions::default(),
             )?;
             let deadline = Instant::now() + DELETE_TIMEOUT;
-            while !purge.is_done() && Instant::now() < deadline {
-                purge.step().await?;
+            while !deletion.is_done() && Instant::now() < deadline {
+                deletion.step().await?;
             }
             let (done, deleted) = (
-                if purge.is_done() { "deleted" } else { "paused" },
-                purge.progress.deleted.to_string(),
+                if deletion.is_done() { "deleted" } else { "paused" },
+                deletion.progress.deleted.to_string(),
             );
             Ok(address(
                 bucket.as_bytes(),

@@ -12,8 +12,8 @@ use super::parts::{
     text, typed, with_problems, with_words,
 };
 use crate::http::kv::listing;
+use crate::http::kv::prefix_delete;
 use crate::http::problem::{Intent, Kind, kind};
-use crate::http::purge;
 use crate::http::query::OBJECT_PARAMS;
 
 const CONTEXT: &str = "An opaque, sealed context, in base64url.";
@@ -299,7 +299,7 @@ fn delete_by_prefix() -> OperationBuilder {
     let delete = operation("objects", "Deletes the keys with a prefix.", "One by one, for as long as the client reads the response. Keys that are written meanwhile may stay.")
 .operation_id(Some("deleteByPrefix"))
 .parameter(parts::bucket());
-    let delete = with_words(delete, purge::PARAMS).response("200", lines);
+    let delete = with_words(delete, prefix_delete::PARAMS).response("200", lines);
     let more: &[Kind] =
         &[kind::OLD_NODES, kind::BUCKET_EMPTY, kind::PATH_MALFORMED, kind::BUCKET_TOO_LARGE];
     with_problems(delete, Intent::Write, &[more, PARAMS, WRITE])

@@ -17,7 +17,7 @@ use crate::http::path::{self, PREFIX, Target};
 use crate::http::problem::{Answer, Intent, Problem, kind};
 use crate::http::query::{DbOptions, QueryParams};
 
-pub(super) const PARAMS: &[&str] =
+pub(in crate::http) const PARAMS: &[&str] =
     &[PREFIX, "r", "pr", "w", "pw", "dw", "node_confirms", "quorum", "timeout"];
 
 /// How many deletes are in flight.
@@ -29,30 +29,30 @@ const LIMITED_PAUSE: Duration = Duration::from_millis(50);
 /// How far a deletion by prefix has come.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = DeletionProgress))]
-pub(super) struct Progress {
+pub(in crate::http) struct Progress {
     /// The number of keys that were deleted so far.
-    pub(super) deleted: u64,
+    pub(in crate::http) deleted: u64,
     /// True in the last line.
     done: bool,
 }
 
-pub(super) struct Purge {
+pub(in crate::http) struct PrefixDelete {
     front: Shared,
     options: DbOptions,
     scan: KeyScan,
     /// Listed keys that are yet to be deleted.
     keys: Vec<ObjectKey>,
-    pub(super) progress: Progress,
+    pub(in crate::http) progress: Progress,
 }
 
 pub(super) async fn answer(front: Shared, bucket: BucketName, target: Target<'_>) -> Answer {
     let options = QueryParams::parse(target.query, PARAMS)?.db_options()?;
     let prefix = path::bytes_in(target.query, PREFIX)?.unwrap_or_default();
-    ndjson::respond(Purge::new(front, bucket, prefix, options)?).await
+    ndjson::respond(PrefixDelete::new(front, bucket, prefix, options)?).await
 }
 
-impl Purge {
-    pub(super) fn new(
+impl PrefixDelete {
+    pub(in crate::http) fn new(
         front: Shared,
         bucket: BucketName,
         prefix: Bytes,
@@ -104,7 +104,7 @@ impl Purge {
     }
 }
 
-impl Source for Purge {
+impl Source for PrefixDelete {
     const INTENT: Intent = Intent::Write;
 
     fn is_done(&self) -> bool {
