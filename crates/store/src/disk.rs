@@ -43,6 +43,9 @@ pub(crate) trait ReadFile: Send + Sync {
     /// Fills the whole buffer. Fails with [`io::ErrorKind::InvalidData`] if the disk can't read a part of it, or
     /// the file ends before.
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<()>;
+
+    /// Begins to load bytes that will be read soon, without waiting for them. This is only advice.
+    fn prefetch(&self, _at: u64, _length: u32) {}
 }
 
 /// An open file. It stays open, since the system may forget a failed write once a file is closed.

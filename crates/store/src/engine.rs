@@ -281,6 +281,12 @@ impl Engine {
             let entries = self.present(keyspace, &range, most);
             let entries = entries.map_err(|error| self.fail("a scan", &error))?;
             let (count, last) = (entries.len(), entries.last().map(|(key, _)| key.slice(1..)));
+            // Neighbouring keys are scattered over the log. The disk reads the others while the first is awaited.
+            for (_, entry) in entries.iter().skip(1) {
+                if let Entry::Place(place) = entry {
+                    self.log.prefetch(*place);
+                }
+            }
             let items = entries.into_iter();
             found.extend(items.filter_map(|(key, entry)| self.item(keyspace, &key[1..], entry)));
             // Of a full page, some may have been deleted meanwhile.

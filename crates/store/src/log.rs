@@ -202,6 +202,12 @@ impl Log {
         Ok(read.and_then(Result::ok))
     }
 
+    pub(crate) fn prefetch(&self, place: Place) {
+        if let Some(file) = self.segments.get(place.segment) {
+            file.prefetch(place.at, place.length);
+        }
+    }
+
     /// All changes in a segment whose last frame ends at `end`; none if a part of them is damaged.
     pub(crate) fn records(
         &self,

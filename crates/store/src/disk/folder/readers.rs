@@ -118,6 +118,13 @@ impl ReadFile for Reader {
             }
         })
     }
+
+    #[cfg(target_os = "linux")]
+    fn prefetch(&self, at: u64, length: u32) {
+        if let (Ok(file), Some(length)) = (self.file(), std::num::NonZero::new(length.into())) {
+            let _ = rustix::fs::fadvise(&file, at, Some(length), rustix::fs::Advice::WillNeed);
+        }
+    }
 }
 
 impl Drop for Reader {
