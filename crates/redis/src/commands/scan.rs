@@ -52,11 +52,13 @@ const MAX_COUNT: u32 = 10_000;
 const KEY_BYTES: usize = 96;
 /// Keys requested from a partition at a time.
 const PAGE: u32 = 256;
-/// Partitions that one `SCAN` examines before it returns what it has found.
-const PARTITIONS: usize = 64;
-/// Partitions that an estimate examines, spread over the ring.
-const SAMPLED: u32 = 256;
-const SAMPLED_AT_ONCE: usize = 16;
+/// One `SCAN` examines a quarter of the partitions, within these bounds, before it returns what it has found.
+const PARTITIONS: (usize, usize) = (64, 256);
+/// Partitions that an estimate examines, spread over the ring, and the keys that it reads from all of them.
+const SAMPLED: u32 = 1024;
+const SAMPLED_KEYS: u32 = 96 * SAMPLED;
+/// An estimate takes about this many round trips.
+const SAMPLE_ROUNDS: u32 = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Options {
@@ -236,10 +238,11 @@ async fn piece(call: Call<'_>, ring: &Ring, options: &Options) -> Result<Piece, 
     let at = call.now();
     let mut piece = Piece { keys: Vec::new(), next: None };
     let (mut looked_at, mut partitions, mut last) = (0, 0, None);
+    let max_partitions = (ring.table.len() / 4).clamp(PARTITIONS.0, PARTITIONS.1);
     while !scan.is_done() {
         // A group is never split between two partitions: there are fewer partitions than groups.
         let partition = scan.partition();
-        if partitions >= PARTITIONS && scan.is_between_partitions() {
+        if partitions >= max_partitions && scan.is_between_partitions() {
             let begin = upper(ring.partitions.range_of(partition).0);
             piece.next = Some(Cursor::before(group(begin)));
             return Ok(piece);
@@ -274,28 +277,36 @@ async fn dbsize(call: Call<'_>) -> Answer {
     let sampled = partitions.min(SAMPLED);
     let count = |sample| {
         let number = u64::from(sample) * u64::from(partitions) / u64::from(sampled);
-        keys_in(call, ring, Partition::new(number as u32))
+        keys_in(call, ring, Partition::new(number as u32), (SAMPLED_KEYS / sampled).min(PAGE))
     };
+    let at_once = (sampled / SAMPLE_ROUNDS).max(SAMPLE_ROUNDS) as usize;
     let counts: Vec<f64> =
-        stream::iter(0..sampled).map(count).buffered(SAMPLED_AT_ONCE).try_collect().await?;
+        stream::iter(0..sampled).map(count).buffered(at_once).try_collect().await?;
     let estimated: f64 = counts.iter().sum();
     let all = estimated * f64::from(partitions) / f64::from(sampled);
     Ok(Reply::Integer(all.round() as i64))
 }
 
 /// The number of keys in a partition, estimated from its first page.
-async fn keys_in(call: Call<'_>, ring: &Ring, partition: Partition) -> Result<f64, Failure> {
+async fn keys_in(
+    call: Call<'_>,
+    ring: &Ring,
+    partition: Partition,
+    limit: u32,
+) -> Result<f64, Failure> {
     let (first, end) = ring.partitions.range_of(partition);
     let mut scan =
         Scan::new(ring, database::bucket(call.client.database), Some(beginning(upper(first))));
-    let page = scan.page(call.db, PAGE).await?;
+    let page = scan.page(call.db, limit).await?;
     let at = call.now();
     let live = page.entries.iter().filter(|entry| is_live(entry, at)).count() as f64;
     let Some(last) = page.next.and(page.entries.last()) else { return Ok(live) };
     let (begin, reached, end) = (upper(first), upper(last.key.token()), upper(end));
     let looked_at = reached.saturating_sub(begin).saturating_add(1) as f64;
     let whole = end.saturating_sub(begin).saturating_add(1) as f64;
-    Ok(live * whole / looked_at)
+    // The last key only marks the end of the sample. Counting it would overestimate.
+    let before_last = live - f64::from(is_live(last, at));
+    Ok((before_last * whole / looked_at).max(live))
 }
 
 #[cfg(test)]
