@@ -45,7 +45,7 @@ pub(crate) const KNOWN: &[Known] = &[
     Known { name: "tls_client_ca", default: "" },
     Known { name: "audit_log", default: "" },
     Known { name: "audit_writes", default: "false" },
-    Known { name: "partitions", default: "256" },
+    Known { name: "partitions", default: "1024" },
     Known { name: "replicas", default: "3" },
     Known { name: "strong_databases", default: "false" },
     Known { name: "shards", default: "0" },

@@ -158,4 +158,20 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         connection: Connection,
     },
+    /// Stage a new number of replicas for each partition
+    ///
+    /// Buckets that were created with all replicas follow the new number. The plan names them, and
+    /// is refused if a bucket's r or w would exceed its new n.
+    Replicas {
+        /// The new number, 1 to 16
+        #[arg(value_parser = clap::value_parser!(u8).range(1..=i64::from(stator_core::ring::MAX_REPLICAS)))]
+        replicas: u8,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Stage a ring that spreads the work evenly over the members and their shards
+    ///
+    /// Every plan balances the places in the owner lists, which moves no data. This one also moves
+    /// replicas if that relieves a shard. Use it after an upgrade, or after changing --shards.
+    Rebalance(Connection),
 }

@@ -78,7 +78,7 @@ pub(crate) struct ServeArgs {
     /// With --init: the number of partitions, a power of two, which can't be changed later
     #[arg(long, value_name = "Q")]
     pub(crate) partitions: Option<String>,
-    /// With --init: the number of replicas of each partition
+    /// With --init: the number of replicas of each partition; `stator cluster replicas` changes it
     #[arg(long, value_name = "N")]
     pub(crate) replicas: Option<String>,
     /// With --init: a majority agrees on each change in all databases of the Redis protocol, so that

@@ -62,6 +62,14 @@ pub(super) async fn run(command: ClusterCommand) -> Ended {
         ClusterCommand::Zone { node, zone, connection } => {
             stage(StageRequest::Zone { node, zone }, connection).await
         }
+        ClusterCommand::Replicas { replicas, connection } => {
+            connection.administrator().await?.stage_replicas(replicas).await?;
+            done(&connection, STAGED)
+        }
+        ClusterCommand::Rebalance(connection) => {
+            connection.administrator().await?.stage_rebalance().await?;
+            done(&connection, STAGED)
+        }
     }
 }
 

@@ -152,7 +152,9 @@ impl Settings {
                 |text| PartitionCount::new(text.parse().ok()?).ok(),
             )?,
             replicas: checked(layers, "replicas", "write a number from 1 to 16", |text| {
-                text.parse().ok().filter(|replicas| (1..=16).contains(replicas))
+                text.parse()
+                    .ok()
+                    .filter(|replicas| (1..=stator_core::ring::MAX_REPLICAS).contains(replicas))
             })?,
             strong_databases: checked(layers, "strong_databases", "write true or false", truth)?,
             shards: checked(layers, "shards", "write a number from 0 to 255", shards)?,

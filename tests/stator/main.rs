@@ -42,6 +42,7 @@ mod ready;
 mod records;
 mod redis;
 mod redis_import;
+mod replicas;
 mod rescue;
 mod restore;
 mod rights;

@@ -211,6 +211,9 @@ fn without_a_majority_nothing_is_decided() {
     assert_eq!(cluster.nodes[0].send(&Request::put(path, "v")).status, 204);
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
+    // A put that is sent before the node has seen the connections close is in doubt.
+    cluster.wait_down(0, "n2");
+    cluster.wait_down(0, "n3");
     until("the loss is noticed", || {
         let refused = cluster.nodes[0].send(&Request::put(path, "w"));
         assert_eq!(refused.status, 503, "{refused:?}");

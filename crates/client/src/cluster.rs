@@ -157,9 +157,9 @@ pub struct PlanDocument {
 /// A staged change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PlanChange {
-    /// `join`, `leave`, `replace`, `weight`, `zone`, `remove`.
+    /// `join`, `leave`, `replace`, `weight`, `zone`, `remove-dead`, `replicas` or `rebalance`.
     pub kind: String,
-    /// The node that changes.
+    /// The node that changes; empty for `replicas` and `rebalance`.
     pub node: String,
     /// Further fields of the server's answer.
     #[serde(flatten)]
@@ -261,6 +261,17 @@ impl Client {
         let body = serde_json::to_value(change)
             .map_err(|error| ClientError::Invalid(error.to_string()))?;
         self.change("stage", &body, SERVER_TIMEOUT).await.map(drop)
+    }
+
+    /// Stages a new number of replicas for each partition.
+    pub async fn stage_replicas(&self, replicas: u8) -> Result<(), ClientError> {
+        let body = json!({ "kind": "replicas", "replicas": replicas });
+        self.change("stage", &body, SERVER_TIMEOUT).await.map(drop)
+    }
+
+    /// Stages a ring that balances the members' work, even if replicas have to move for that.
+    pub async fn stage_rebalance(&self) -> Result<(), ClientError> {
+        self.change("stage", &json!({ "kind": "rebalance" }), SERVER_TIMEOUT).await.map(drop)
     }
 
     /// What committing everything staged would do.

@@ -14,7 +14,7 @@ use crate::time::Stamp;
 /// What is fixed when a bucket is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FixedProperties {
-    /// How many replicas each object has, from 1 to the cluster's `replicas`.
+    /// How many replicas each object has, from 1 to the cluster's `replicas`. It may change with that number (rule 8).
     pub n: u8,
     /// How concurrent versions are resolved.
     pub conflicts: ConflictRule,
@@ -142,6 +142,8 @@ impl LastChanges {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BucketFact {
     pub fixed: FixedProperties,
+    /// The cluster's `replicas` at the creation. None if that had never been changed, as in earlier releases.
+    pub cluster_replicas: Option<u8>,
     /// When and by which node the bucket was created.
     pub made: Moment,
     pub mutable: MutableProperties,
@@ -149,16 +151,13 @@ pub struct BucketFact {
 }
 
 impl BucketFact {
-    pub const fn properties(&self) -> BucketProperties {
-        BucketProperties { fixed: self.fixed, mutable: self.mutable }
-    }
-
     /// Merges what another node knows: the earliest creation and the latest change of each part win.
     /// Commutative, associative and idempotent. Returns whether anything was new.
     pub fn merge(&mut self, other: &Self) -> bool {
         let before = *self;
         if other.made < self.made {
-            (self.made, self.fixed) = (other.made, other.fixed);
+            (self.made, self.fixed, self.cluster_replicas) =
+                (other.made, other.fixed, other.cluster_replicas);
         }
         for (number, part) in Part::ALL.into_iter().enumerate() {
             if other.changed.0[number] > self.changed.0[number] {

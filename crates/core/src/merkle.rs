@@ -128,19 +128,71 @@ impl BranchSet {
     }
 }
 
+/// Up to this many leaves are kept in a list. Small replicas are common, since a node may own a thousand.
+const MAX_SPARSE: usize = LEAVES / 4;
+
+/// The sums of a tree's leaves.
+#[derive(Clone, Debug)]
+enum Leaves {
+    /// The leaves that ever had objects, ascending, with their sums.
+    Sparse(Vec<(u16, TreeSum)>),
+    Dense(Box<[TreeSum]>),
+}
+
+fn position(leaves: &[(u16, TreeSum)], leaf: u16) -> Result<usize, usize> {
+    leaves.binary_search_by_key(&leaf, |&(index, _)| index)
+}
+
+impl Leaves {
+    fn get_mut(&mut self, leaf: u16) -> &mut TreeSum {
+        if let Self::Sparse(leaves) = self
+            && leaves.len() == MAX_SPARSE
+        {
+            let mut dense = vec![TreeSum::default(); LEAVES].into_boxed_slice();
+            for &mut (index, sum) in leaves {
+                dense[usize::from(index)] = sum;
+            }
+            *self = Self::Dense(dense);
+        }
+        match self {
+            Self::Dense(sums) => &mut sums[usize::from(leaf)],
+            Self::Sparse(leaves) => {
+                let at = position(leaves, leaf).unwrap_or_else(|at| {
+                    leaves.insert(at, (leaf, TreeSum::default()));
+                    at
+                });
+                &mut leaves[at].1
+            }
+        }
+    }
+}
+
 /// The tree of one partition's replica. Until something is added, it allocates nothing.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Tree {
-    /// None until something is added.
-    leaves: Option<Box<[TreeSum]>>,
+    leaves: Leaves,
     /// The sum of all leaves.
     root: TreeSum,
 }
 
+impl Default for Tree {
+    fn default() -> Self {
+        Self::empty()
+    }
+}
+
+impl PartialEq for Tree {
+    fn eq(&self, other: &Self) -> bool {
+        self.occupied().eq(other.occupied())
+    }
+}
+
+impl Eq for Tree {}
+
 impl Tree {
     /// The tree of a replica without objects.
     pub const fn empty() -> Self {
-        Self { leaves: None, root: TreeSum(0) }
+        Self { leaves: Leaves::Sparse(Vec::new()), root: TreeSum(0) }
     }
 
     /// Records that an object of this leaf was added, removed or changed.
@@ -148,44 +200,69 @@ impl Tree {
         if old == new {
             return;
         }
-        let leaves =
-            self.leaves.get_or_insert_with(|| vec![TreeSum::default(); LEAVES].into_boxed_slice());
-        let sum = &mut leaves[usize::from(leaf.0)];
+        let sum = self.leaves.get_mut(leaf.0);
         *sum = sum.minus(old).plus(new);
         self.root = self.root.minus(old).plus(new);
     }
 
     pub fn leaf(&self, leaf: LeafIndex) -> TreeSum {
-        self.leaves.as_ref().map_or_else(TreeSum::default, |leaves| leaves[usize::from(leaf.0)])
+        match &self.leaves {
+            Leaves::Dense(sums) => sums[usize::from(leaf.0)],
+            Leaves::Sparse(leaves) => {
+                position(leaves, leaf.0).map_or(TreeSum(0), |at| leaves[at].1)
+            }
+        }
     }
 
-    /// The sums of all leaves, in order; none if nothing was ever added.
-    pub fn leaves(&self) -> Option<&[TreeSum]> {
-        self.leaves.as_deref()
+    /// The leaves that have objects, in order, with their sums.
+    pub fn occupied(&self) -> impl Iterator<Item = (LeafIndex, TreeSum)> {
+        let (dense, sparse): (&[_], &[_]) = match &self.leaves {
+            Leaves::Dense(sums) => (sums, &[]),
+            Leaves::Sparse(leaves) => (&[], leaves),
+        };
+        let all =
+            dense.iter().zip(0..).map(|(&sum, index)| (index, sum)).chain(sparse.iter().copied());
+        all.filter(|(_, sum)| *sum != TreeSum::default())
+            .map(|(index, sum)| (LeafIndex(index), sum))
     }
 
-    /// The sums of one branch's leaves, in order.
-    pub fn leaves_of(&self, branch: usize) -> [TreeSum; FAN_OUT] {
-        let mut sums = [TreeSum::default(); FAN_OUT];
-        if let Some(leaves) = &self.leaves {
-            sums.copy_from_slice(&leaves[branch * FAN_OUT..(branch + 1) * FAN_OUT]);
+    /// The sums of all leaves, in order; none if there are no objects.
+    pub fn leaves(&self) -> Vec<TreeSum> {
+        let mut sums = Vec::new();
+        for (leaf, sum) in self.occupied() {
+            sums.resize(LEAVES, TreeSum::default());
+            sums[usize::from(leaf.0)] = sum;
         }
         sums
     }
 
+    /// The sums of one branch's leaves, in order.
+    pub fn leaves_of(&self, branch: usize) -> [TreeSum; FAN_OUT] {
+        let (first, mut found) = (branch * FAN_OUT, [TreeSum::default(); FAN_OUT]);
+        match &self.leaves {
+            Leaves::Dense(sums) => found.copy_from_slice(&sums[first..first + FAN_OUT]),
+            Leaves::Sparse(leaves) => {
+                let start =
+                    |leaf: usize| leaves.partition_point(|&(index, _)| usize::from(index) < leaf);
+                for &(index, sum) in &leaves[start(first)..start(first + FAN_OUT)] {
+                    found[usize::from(index) - first] = sum;
+                }
+            }
+        }
+        found
+    }
+
     /// The sums of the branches, in order.
     pub fn branches(&self) -> [TreeSum; FAN_OUT] {
-        std::array::from_fn(|branch| total(&self.leaves_of(branch)))
+        let mut sums = [TreeSum::default(); FAN_OUT];
+        self.occupied().for_each(|(leaf, sum)| sums[leaf.branch()] = sums[leaf.branch()].plus(sum));
+        sums
     }
 
     /// The sum of all objects.
     pub const fn root(&self) -> TreeSum {
         self.root
     }
-}
-
-fn total(sums: &[TreeSum]) -> TreeSum {
-    sums.iter().fold(TreeSum::default(), |sum, &more| sum.plus(more))
 }
 
 #[cfg(test)]

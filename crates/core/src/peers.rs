@@ -2,9 +2,11 @@
 
 pub mod budget;
 pub mod delivery;
+mod distance;
 mod health;
 pub mod probes;
 mod sampler;
 
+pub use distance::MAX_SCALE;
 pub use health::{Peers, RequestKind, TieBreak};
 pub use sampler::DelaySampler;

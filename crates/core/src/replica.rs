@@ -33,6 +33,7 @@ mod rows;
 pub mod salvage;
 mod scrub;
 mod snapshot;
+mod streaming;
 mod strong;
 mod trees;
 mod write;
@@ -54,6 +55,7 @@ pub(crate) use rounds::PROMISED_AT_MOST;
 pub use rounds::{Entry, Rounds, decode_entry, entry_key};
 pub use scrub::Scrubbed;
 pub use snapshot::{delete_snapshot, snapshot_rows};
+pub use streaming::PAGE_OBJECTS;
 pub use write::{MintError, Minted, Stamps, Write};
 
 pub use crate::object::StoreKey;

@@ -2,7 +2,8 @@
 //! ordered list of owners. The paper, 4.2, 4.3 and 6.2 (strategy 3: equal partitions, placed by plan).
 //!
 //! The planner places no two replicas of a partition on one node, spreads them over zones, keeps every
-//! member within one partition of its ideal share, and moves as few replicas as it can (rule 14, planning).
+//! member within one partition of its ideal share, and moves as few replicas as it can. It also balances
+//! each place in the lists, and each member's shards (rule 14, planning).
 //! A ring is immutable and has a number. A majority of its members chooses the next one
 //! ([`crate::membership::register`], rule 15, majorities).
 
@@ -14,7 +15,10 @@ mod grounds;
 mod ideals;
 mod mix;
 mod order;
+mod places;
 mod plan;
+mod replicas;
+mod shards;
 mod staged;
 mod tolerance;
 pub mod transfer;
@@ -25,8 +29,10 @@ mod warnings;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use bucket_limit::BucketLimit;
-pub use plan::{Change, Move, Plan, PlanError, plan};
-pub use staged::{StageSlot, StagedChange};
+pub use plan::{Change, Move, Plan, PlanError, plan, plan_for};
+pub use replicas::{MAX_REPLICAS, ReplicaHistory, review_buckets};
+pub use shards::{ShardCounts, ShardUse};
+pub use staged::{StageSlot, StagedChange, WHOLE_RING};
 pub use tolerance::{Copies, Tolerance, tolerance};
 pub use walk::Walks;
 
@@ -83,6 +89,8 @@ pub struct Ring {
     pub version: RingVersion,
     /// How many replicas each partition has, if there are enough nodes.
     pub replicas: u8,
+    /// None until `replicas` is changed for the first time.
+    pub replica_history: Option<ReplicaHistory>,
     /// Q.
     pub partitions: PartitionCount,
     pub members: BTreeMap<NodeId, Member>,
@@ -114,6 +122,7 @@ impl Ring {
             cluster,
             version: RingVersion(1),
             replicas,
+            replica_history: None,
             partitions,
             members: BTreeMap::from([(founder, member)]),
             removed: BTreeSet::new(),
@@ -136,6 +145,10 @@ impl Ring {
         &replicas[..replicas.len().min(usize::from(n))]
     }
 
+    pub fn zone_of(&self, node: NodeId) -> Option<&str> {
+        self.members.get(&node).map(|member| member.zone.as_str())
+    }
+
     /// Whether `node` is an owner of `partition` in this ring.
     pub fn owns(&self, node: NodeId, partition: Partition) -> bool {
         self.table[partition.index()].contains(&node)
@@ -153,6 +166,18 @@ impl Ring {
         let owners = &self.table[partition.index()];
         let all = self.fallbacks(partition, owners.len() as u8).iter();
         all.filter(|node| !owners.contains(node)).copied().collect()
+    }
+
+    /// The history of `replicas` in a ring that follows this one with that number.
+    fn history_with(&self, replicas: u8) -> Option<ReplicaHistory> {
+        let unchanged = ReplicaHistory { founding: self.replicas, lowest: self.replicas };
+        let history = self.replica_history.or((replicas != self.replicas).then_some(unchanged))?;
+        Some(ReplicaHistory { lowest: history.lowest.min(replicas), ..history })
+    }
+
+    /// The fewest replicas that the cluster has ever been set to.
+    pub fn lowest_replicas(&self) -> u8 {
+        self.replica_history.map_or(self.replicas, |history| history.lowest)
     }
 
     /// How many members form a majority.

@@ -60,7 +60,7 @@ use crate::protocol::request::{
 use crate::protocol::status::BackgroundCounts;
 use crate::protocol::store::ReadStore;
 use crate::random::Random;
-use crate::repair::exchange::{Schedule, shard_of};
+use crate::repair::exchange::Schedule;
 use crate::replica::readable::Readable;
 use crate::replica::{ChangeLogs, LogSettings, Replica, Waiter};
 use crate::ring::view::View;
@@ -71,6 +71,9 @@ use crate::time::{BytesPerSecond, Deadline, Instant, Now};
 use crate::token::Partition;
 use crate::turn::{Env, Event, TaskStep, Turn};
 use crate::types::{Change, Head};
+
+/// With this many requests for strong keys in progress, further repairs of strong keys wait.
+const MAX_STRONG_REPAIRS: usize = 256;
 
 #[derive(Clone, Debug)]
 pub struct ShardConfig {
@@ -128,7 +131,7 @@ impl ShardConfig {
 
     /// Whether a partition belongs to this shard.
     fn is_mine(&self, partition: Partition) -> bool {
-        shard_of(partition, self.shards) == self.shard
+        partition.shard(self.shards) == self.shard
     }
 }
 
@@ -174,9 +177,11 @@ pub struct Shard {
     inbound: Inbound,
     outbound: Outbound,
     /// Answers to old owners that hand a partition over, each with the batch that must be on disk first.
-    unsynced_answers: BTreeMap<(Partition, NodeId), (Ticket, ShardMessage)>,
+    unsynced_answers: Vec<(Ticket, NodeId, ShardMessage)>,
     /// Whether [`Timer::Move`] is set.
     is_moving: bool,
+    /// Whether partitions were confirmed or handed over since membership was last told.
+    has_unreported_progress: bool,
     /// The ring for which this shard has reported that all its hints are where they belong.
     in_place_for: Option<RingVersion>,
     counts: BackgroundCounts,
@@ -242,8 +247,9 @@ impl Shard {
             readable: Readable::default(),
             inbound: Inbound::default(),
             outbound: Outbound::default(),
-            unsynced_answers: BTreeMap::new(),
+            unsynced_answers: Vec::new(),
             is_moving: false,
+            has_unreported_progress: false,
             in_place_for: None,
             counts: BackgroundCounts::default(),
             strong: Some(Box::new(StrongKeys::new(random.child("strong keys")))),
@@ -268,7 +274,7 @@ impl Shard {
             Input::Peer { from, message } => {
                 self.peers.heard(from);
                 if message.is_answer() {
-                    self.peers.probes.answered(now.instant, from);
+                    self.note_answer(now.instant, from, &message);
                 }
                 self.on_peer(from, message, env);
             }
@@ -281,6 +287,7 @@ impl Shard {
             }
             Input::Started => self.on_started(env),
             Input::Disk(room) => self.disk = room,
+            Input::Headroom(headroom) => self.budget.headroom = headroom,
             Input::Query { id, query } => self.on_query(id, query, env),
             Input::Stopping => self.stop(env.out),
             Input::LinkUp(peer) => {
@@ -328,7 +335,10 @@ impl Shard {
 
     #[cold]
     fn repair_undecided(&mut self, env: &mut Env<'_>) {
-        for (key, task) in std::mem::take(&mut self.undecided) {
+        // The others wait, so that repairs never take the places of clients' requests.
+        let running = self.strong.as_deref().map_or(0, StrongKeys::requests);
+        let count = MAX_STRONG_REPAIRS.saturating_sub(running).min(self.undecided.len());
+        for (key, task) in self.undecided.drain(..count).collect::<Vec<_>>() {
             Host::run(self, env, |strong, host| strong.repair(key, task, host));
         }
     }

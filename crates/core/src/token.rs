@@ -76,6 +76,12 @@ impl Partition {
         self.0 as usize
     }
 
+    /// The shard that serves this partition in a node with `shards` shards. Equal nodes agree on it, so their messages
+    /// stay on one thread.
+    pub const fn shard(self, shards: u8) -> u8 {
+        (self.0 % shards as u32) as u8
+    }
+
     /// The index, as sent.
     pub const fn get(self) -> u32 {
         self.0
@@ -96,6 +102,8 @@ pub struct InvalidPartitionCount(pub u32);
 impl PartitionCount {
     /// The largest Q.
     pub const MAX: u32 = 1 << 20;
+    /// Enough for 60 nodes with 15 shards each.
+    pub const DEFAULT: Self = Self { bits: 10 };
 
     /// `count` partitions.
     pub const fn new(count: u32) -> Result<Self, InvalidPartitionCount> {

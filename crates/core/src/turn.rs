@@ -156,7 +156,7 @@ impl Turn<'_> {
     /// stops a read repair, which is small and part of a request.
     pub fn may_deliver(&mut self, to: NodeId, reason: Reason) -> bool {
         self.peers.connected(to)
-            && self.deliveries.has_room(to)
+            && self.deliveries.has_room(to, self.peers.scale(to))
             && (reason == Reason::ReadRepair || self.budget.allows(self.now.instant))
     }
 

@@ -1,7 +1,8 @@
 //! Reads pages for a backup without holding up clients.
 //!
 //! The background budget counts bytes, and reacts only once requests have become slower. This limits time as well: while
-//! the node has clients, a shard's pages are small, and read one at a time with a pause after each.
+//! the node has clients, a shard's pages are small, and read one at a time with a pause after each. The more
+//! time the shard has to spare, the shorter is the pause.
 
 mod pauses;
 
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stator_core::protocol::copy::{Copied, CopyAnswer, CopyAsk, CopyRequest};
+use stator_core::protocol::effect::Headroom;
 use stator_core::protocol::query::{Answer, Query};
 use stator_core::protocol::store::Store;
 use stator_core::replica::read_ahead;
@@ -41,20 +43,22 @@ pub(crate) struct Copying {
 }
 
 impl Copying {
+    /// `headroom` is none if the node has no clients.
     pub(crate) async fn serve(
         &self,
         asked: CopyRequest,
         source: Source<'_>,
-        has_clients: bool,
+        headroom: Option<Headroom>,
     ) -> Option<Copied> {
         let until = Instant::now() + PATIENCE;
         // Leaves are in memory.
-        if !has_clients || asked.ask == CopyAsk::Leaves {
+        let Some(headroom) = headroom.filter(|_| asked.ask != CopyAsk::Leaves) else {
             return source.read(asked, until).await.map(|(page, _)| page);
-        }
+        };
         let (epoch, round) = (source.view.epoch(asked.partition), asked.round);
         let page = source.read(CopyRequest { page_bytes: SMALL_PAGE, ..asked }, until);
-        self.in_turn(page, until, Copied { epoch, round, answer: CopyAnswer::Busy }).await
+        self.in_turn(page, (until, headroom), Copied { epoch, round, answer: CopyAnswer::Busy })
+            .await
     }
 
     /// Does work that says how long it took. The result is `busy` if its turn has not come at `until`, so that no backup
@@ -62,7 +66,7 @@ impl Copying {
     async fn in_turn<T>(
         &self,
         work: impl Future<Output = Option<(T, Took)>>,
-        until: Instant,
+        (until, headroom): (Instant, Headroom),
         busy: T,
     ) -> Option<T> {
         let turn = timeout_at(until, async {
@@ -74,7 +78,7 @@ impl Copying {
         });
         let Ok(mut pauses) = turn.await else { return Some(busy) };
         let (done, took) = work.await?;
-        pauses.begin(Instant::now(), took);
+        pauses.begin(Instant::now(), took, headroom);
         Some(done)
     }
 }
@@ -115,7 +119,10 @@ mod tests {
                 sleep(took).await;
                 Some((Some(began), Took { disk: took, shard: Duration::ZERO }))
             };
-            copying.in_turn(work, arrived + PATIENCE, None).await.expect("an answer")
+            copying
+                .in_turn(work, (arrived + PATIENCE, Headroom::NONE), None)
+                .await
+                .expect("an answer")
         };
         tokio::join!(biased; page(), page(), page()).into()
     }

@@ -227,7 +227,9 @@ impl NodeHandle {
         let has_clients = shared.counters.shards.iter().any(|shard| shard.has_clients(now));
         let source = Source { mailbox, store: shared.store.upgrade()?, view: self.view() };
         let copying = shared.copying.get(usize::from(shard))?;
-        Some(Answer::Copy(Box::new(copying.serve(*request, source, has_clients).await?)))
+        let headroom = shared.counters.shards.get(usize::from(shard))?.headroom();
+        let load = has_clients.then_some(headroom);
+        Some(Answer::Copy(Box::new(copying.serve(*request, source, load).await?)))
     }
 
     /// The cluster as this node sees it now. Never waits.

@@ -3,7 +3,7 @@
 //!
 //! Invariant: strangers cost only a bounded amount of work. A bounded number of connections is greeted
 //! at a time, each within a time limit; those that fail are closed and logged at most once a minute for
-//! each address.
+//! each address. Only the process's open files limit the connections of peers ([`crate::open_files`]).
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use stator_wire::handshake::HandshakeError;
 use stator_wire::hello::{Hello, Lane};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc};
 
 use crate::links::{Accepted, Incoming, MeetError, accept};
 use crate::mail::AcceptedStream;
@@ -25,8 +25,6 @@ use crate::open_files;
 
 /// How many connections are greeted at a time.
 const GREETINGS: usize = 256;
-/// How many connections from peers may be open, over all lanes.
-const CONNECTIONS: usize = 8192;
 /// How long to wait when the system can't accept another connection.
 const PAUSE: Duration = Duration::from_millis(50);
 /// How long until the same address is logged again.
@@ -43,18 +41,13 @@ pub(crate) struct Listener {
 pub(crate) struct Arrival {
     pub(crate) hello: Hello,
     accepted: (TcpStream, crate::links::Decoder),
-    permit: OwnedSemaphorePermit,
 }
 
 /// A connection, ready for its lane.
 #[derive(Debug)]
 pub(crate) enum Lanes {
     /// Read by membership's thread.
-    Membership {
-        incoming: Incoming,
-        /// Counts the connection towards the limit.
-        permit: OwnedSemaphorePermit,
-    },
+    Membership(Incoming),
     Shard(AcceptedStream),
     PubSub(AcceptedStream),
 }
@@ -62,18 +55,16 @@ pub(crate) enum Lanes {
 impl Arrival {
     /// Prepares the connection for the thread that reads its lane.
     pub(crate) fn into_lane(self) -> io::Result<Lanes> {
-        let Self { hello, accepted: (stream, decoder), permit } = self;
+        let Self { hello, accepted: (stream, decoder) } = self;
         match hello.lane {
-            Lane::Membership => {
-                Ok(Lanes::Membership { incoming: Incoming::new(stream, decoder), permit })
-            }
+            Lane::Membership => Ok(Lanes::Membership(Incoming::new(stream, decoder))),
             Lane::Shard(lane) => {
                 let (from, stream) = (hello.node, stream.into_std()?);
-                Ok(Lanes::Shard(AcceptedStream { from, lane, stream, decoder, permit }))
+                Ok(Lanes::Shard(AcceptedStream { from, lane, stream, decoder }))
             }
             Lane::Bulk => {
                 let (from, stream) = (hello.node, stream.into_std()?);
-                Ok(Lanes::PubSub(AcceptedStream { from, lane: 0, stream, decoder, permit }))
+                Ok(Lanes::PubSub(AcceptedStream { from, lane: 0, stream, decoder }))
             }
         }
     }
@@ -95,7 +86,6 @@ impl Listener {
     async fn accept_all(self, arrivals: mpsc::Sender<Arrival>) {
         let _guard = self.me.failure.guard();
         let greetings = Arc::new(Semaphore::new(GREETINGS));
-        let connections = Arc::new(Semaphore::new(CONNECTIONS));
         let complaints = Rc::new(RefCell::new(Complaints::default()));
         loop {
             let Ok(greeting) = Arc::clone(&greetings).acquire_owned().await else { return };
@@ -113,12 +103,6 @@ impl Listener {
                 complaints.borrow_mut().complain(address, cause);
                 continue;
             }
-            let Ok(permit) = Arc::clone(&connections).try_acquire_owned() else {
-                complaints
-                    .borrow_mut()
-                    .complain(address, "there are too many connections from peers");
-                continue;
-            };
             let (me, arrivals) = (Arc::clone(&self.me), arrivals.clone());
             let complaints = Rc::clone(&complaints);
             tokio::task::spawn_local(async move {
@@ -131,7 +115,7 @@ impl Listener {
                     Ok(Some(Accepted { hello, .. })) if me.is_me(&hello) => {}
                     Ok(Some(Accepted { stream, decoder, hello })) => {
                         let accepted = (stream, decoder);
-                        let _ = arrivals.send(Arrival { hello, accepted, permit }).await;
+                        let _ = arrivals.send(Arrival { hello, accepted }).await;
                     }
                     Err(error) => {
                         if matches!(error, MeetError::Handshake(HandshakeError::WrongSecret)) {

@@ -48,8 +48,6 @@ pub(crate) struct AcceptedStream {
     pub(crate) stream: TcpStream,
     /// Decrypts the stream and cuts it into frames.
     pub(crate) decoder: Decoder,
-    /// Counts the connection towards the node's limit.
-    pub(crate) permit: OwnedSemaphorePermit,
 }
 
 /// How other threads reach a shard. Both queues are bounded.

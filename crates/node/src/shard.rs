@@ -6,6 +6,7 @@
 
 mod alarm;
 mod core_loop;
+mod headroom;
 mod reader;
 mod route;
 mod thread;
@@ -28,6 +29,7 @@ use stator_wire::secret::Keyring;
 use tokio::runtime::Handle;
 
 use crate::config::NodeConfig;
+use crate::links::Trunks;
 use crate::lock::lock;
 use crate::mail::{MembershipMailbox, ShardMailbox, mailbox};
 use crate::me::Me;
@@ -42,6 +44,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What the shards of a node share.
 pub(crate) struct ShardParts {
+    pub(crate) trunks: Arc<Trunks>,
     pub(crate) me: Arc<Me>,
     pub(crate) config: NodeConfig,
     pub(crate) store: Arc<dyn Store>,

@@ -10,15 +10,19 @@ mod buckets;
 mod histogram;
 mod writer;
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use stator_core::identity::NodeId;
 use stator_core::membership::effect::MembershipObservation;
+use stator_core::protocol::effect::Headroom;
 use stator_core::protocol::observe::Observation;
 use stator_core::protocol::request::{Answered, Outcome, RequestError};
 use stator_core::protocol::store::StoreStats;
 use stator_core::time::{Instant, WallTime};
+
+use crate::lock::lock;
 
 pub use apis::{Api, ApiStats, OperationKind, RequestOutcome, RequestStats};
 pub use buckets::{BucketLoad, BucketStats};
@@ -164,6 +168,7 @@ pub(crate) struct Counters {
     disk_total_bytes: AtomicU64,
     /// When the shard last worked for a client, in seconds since the clock began, plus one; 0 if it never has.
     served: AtomicU64,
+    headroom: Mutex<Headroom>,
 }
 
 impl Counters {
@@ -175,6 +180,14 @@ impl Counters {
     /// Whether it has done so in this second or the last.
     pub(crate) fn has_clients(&self, now: Instant) -> bool {
         self.served.load(Ordering::Relaxed) >= now.since(Instant::default()).as_secs().max(1)
+    }
+
+    pub(crate) fn set_headroom(&self, headroom: Headroom) {
+        *lock(&self.headroom) = headroom;
+    }
+
+    pub(crate) fn headroom(&self) -> Headroom {
+        *lock(&self.headroom)
     }
 
     /// Counts and logs what a shard observed. Logs refer to nodes by name.

@@ -144,7 +144,12 @@ impl Client {
     /// The client's next call.
     pub fn next(&mut self, layout: &Layout) -> Intent {
         let intent = match self.again.take() {
-            Some(intent) => Intent { node: self.draw.index(layout.nodes.len()), ..intent },
+            Some(intent) => {
+                // `replicas` may have been lowered since the first attempt.
+                let is_possible = layout.properties(intent.key).fixed.n >= 3;
+                let quorum = if is_possible { intent.quorum } else { QuorumOptions::default() };
+                Intent { node: self.draw.index(layout.nodes.len()), quorum, ..intent }
+            }
             None => self.fresh(layout),
         };
         self.current = Some(intent.clone());

@@ -94,6 +94,8 @@ pub struct Call {
     pub asked: Asked,
     /// The number of replicas by the smallest ring that was in use during the call.
     pub existing: u8,
+    /// The same by the largest.
+    pub widest: u8,
     pub fate: Fate,
 }
 
@@ -333,7 +335,18 @@ impl History {
     /// more.
     pub fn exist(&mut self, call: CallId, existing: u8) {
         let call = &mut self.calls[call.0 as usize];
-        call.existing = call.existing.min(existing);
+        (call.existing, call.widest) = (call.existing.min(existing), call.widest.max(existing));
+    }
+
+    /// Lowers a call's quorum to a majority of the smallest ring that was in use during it.
+    pub fn require_majority(&mut self, call: CallId) {
+        let majority = self.call(call).existing / 2 + 1;
+        if let Some((key, place)) = self.write_of(call) {
+            let needs = &mut self.keys[key].writes[place].needs;
+            (needs.w, needs.dw) = (needs.w.min(majority), needs.dw.min(majority));
+        } else if let Asked::Get { r, .. } = &mut self.calls[call.0 as usize].asked {
+            *r = majority.min(*r);
+        }
     }
 
     fn begin(&mut self, begun: Begun, asked: Asked) -> CallId {
@@ -346,6 +359,7 @@ impl History {
             ended: None,
             asked,
             existing: u8::MAX,
+            widest: 0,
             fate: Fate::Open,
         });
         CallId(self.calls.len() as u64 - 1)

@@ -102,16 +102,22 @@ impl Layout {
     }
 
     pub fn properties(&self, key: usize) -> BucketProperties {
+        self.properties_in(&self.ring, key)
+    }
+
+    fn properties_in(&self, ring: &Ring, key: usize) -> BucketProperties {
         let bucket = self.keys[key].bucket();
-        self.buckets.get(bucket).map_or_else(
-            || BucketProperties::defaults(bucket, self.ring.replicas),
-            BucketFact::properties,
-        )
+        let defaults = || BucketProperties::defaults(bucket, ring.replicas);
+        self.buckets.get(bucket).map_or_else(defaults, |fact| fact.properties(ring))
+    }
+
+    pub fn primaries_in<'a>(&self, ring: &'a Ring, key: usize) -> &'a [NodeId] {
+        let partition = ring.partition_of(self.keys[key].token());
+        ring.primaries(partition, self.properties_in(ring, key).fixed.n)
     }
 
     pub fn replicas(&self, key: usize) -> u8 {
-        let partition = self.ring.partition_of(self.keys[key].token());
-        self.ring.primaries(partition, self.properties(key).fixed.n).len() as u8
+        self.primaries_in(&self.ring, key).len() as u8
     }
 
     /// Empty histories of all keys.
@@ -129,14 +135,17 @@ impl Layout {
     }
 
     pub fn shard_at(&self, node: usize, partition: Partition) -> u8 {
-        (partition.get() % u32::from(self.shards[node])) as u8
+        partition.shard(self.shards[node])
     }
 }
 
 /// The number of shopping carts of a service.
 const CARTS: usize = 200;
 
-/// N, if there are enough nodes.
+/// Nodes stand in this many zones, in turn.
+pub const ZONES: usize = 3;
+
+/// N at the founding, if there are enough nodes.
 const MOST_REPLICAS: usize = 3;
 
 /// Each partition has its own order of the nodes, in which its replicas are placed.
@@ -163,7 +172,7 @@ fn ring_of(
 ) -> Ring {
     let member = |place: usize| Member {
         name: format!("n{}", place + 1),
-        zone: format!("z{}", place % 3),
+        zone: format!("z{}", place % ZONES),
         weight: Weight::DEFAULT,
     };
     Ring {
@@ -172,6 +181,7 @@ fn ring_of(
         cluster,
         version: RingVersion(1),
         replicas: ids.len().min(MOST_REPLICAS) as u8,
+        replica_history: None,
         partitions,
         members: ids.iter().enumerate().map(|(place, &id)| (id, member(place))).collect(),
         removed: BTreeSet::new(),
@@ -185,9 +195,15 @@ fn bucket_name(name: &'static str) -> BucketName {
     BucketName::new(Bytes::from_static(name.as_bytes())).expect("the name is short")
 }
 
+/// Quorums with which every read sees every acknowledged write, whatever `replicas` is.
+pub fn overlapping() -> QuorumOptions {
+    let (majority, mode) = (Some(Level::Quorum), Some(QuorumMode::Strict));
+    QuorumOptions { r: majority, w: majority, mode, ..QuorumOptions::default() }
+}
+
 /// Without `default`, which its first write creates.
 fn buckets(maker: NodeId, replicas: u8) -> BTreeMap<BucketName, BucketFact> {
-    let strict = QuorumOptions { mode: Some(QuorumMode::Strict), ..QuorumOptions::default() };
+    let strict = overlapping();
     let quick = QuorumOptions {
         r: Some(Level::One),
         w: Some(Level::Quorum),
@@ -205,6 +221,7 @@ fn buckets(maker: NodeId, replicas: u8) -> BTreeMap<BucketName, BucketFact> {
     let made = (Stamp::default(), maker);
     let fact = |n, conflicts, quorum, max_siblings| BucketFact {
         fixed: FixedProperties { n, conflicts },
+        cluster_replicas: None,
         made,
         mutable: MutableProperties { quorum, ttl: None, max_siblings },
         changed: LastChanges::all(made),

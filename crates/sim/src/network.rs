@@ -5,7 +5,7 @@
 //! Each frame has its own delay. Frames may be lost, duplicated, delayed for seconds and overtaken, even
 //! on healthy connections, which is more than TCP would do. A cut direction loses its frames, or holds
 //! them until it heals (as TCP does with unacknowledged bytes). A frame reaches only the process that it
-//! was sent to, never one that was started later.
+//! was sent to, never one that was started later. Zones may be far apart.
 
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use stator_core::time::Instant;
 
 use crate::draw::{Chance, Draw};
 use crate::faults::{FaultKind, Faults};
+use crate::layout::ZONES;
 
 /// The latest that a duplicate arrives.
 const LATEST: Duration = Duration::from_secs(30);
@@ -34,12 +35,22 @@ struct Cut {
 pub struct Network {
     draw: Draw,
     cuts: Vec<Cut>,
+    /// The additional delay of a frame between zones.
+    pub distance: Duration,
+    /// How many frames had that delay.
+    pub distant_frames: u64,
 }
 
 impl Network {
     /// A network without cuts.
     pub const fn new(draw: Draw) -> Self {
-        Self { draw, cuts: Vec::new() }
+        Self { draw, cuts: Vec::new(), distance: Duration::ZERO, distant_frames: 0 }
+    }
+
+    /// A network whose zones may be up to 100 ms of round trip apart.
+    pub fn with_distance(draw: Draw) -> Self {
+        let millis = *draw.child("distance").pick(&[0, 0, 5, 35, 35, 50]);
+        Self { distance: Duration::from_millis(millis), ..Self::new(draw) }
     }
 
     /// Cuts a direction until the given time.
@@ -108,6 +119,10 @@ impl Network {
         } else if self.draw.happens(weather.reordering) {
             faults.count(FaultKind::Reordering);
             delay += self.draw.wait(weather.delay_most * 8);
+        }
+        if way.from % ZONES != way.to % ZONES && !self.distance.is_zero() {
+            self.distant_frames += 1;
+            delay += self.distance;
         }
         let mut arrivals = vec![start.after(delay)];
         if self.draw.happens(weather.duplication) {

@@ -263,7 +263,7 @@ impl Node {
     }
 
     pub fn shard_of(&self, layout: &Layout, partition: Partition) -> u8 {
-        (partition.get() % u32::from(layout.shards[self.place])) as u8
+        layout.shard_at(self.place, partition)
     }
 }
 

@@ -24,7 +24,17 @@ pub(crate) fn check(ring: &Ring) -> Vec<&'static str> {
     if is_unbalanced(ring, zones >= copies) {
         found.push("gives a member more than one partition above or below its share");
     }
+    if ring.members.keys().any(|&member| has_uneven_places(ring, member, copies)) {
+        found.push("gives a member a place in the owner lists too often or too rarely");
+    }
     found
+}
+
+/// Whether a member has some place more than one time above or below the mean of its places.
+fn has_uneven_places(ring: &Ring, member: NodeId, places: usize) -> bool {
+    let count = |place: usize| ring.table.iter().filter(|owners| owners[place] == member).count();
+    let owned: usize = (0..places).map(count).sum();
+    (0..places).any(|place| (count(place) * places).abs_diff(owned) >= places)
 }
 
 fn count_zones<'a>(ring: &Ring, nodes: impl IntoIterator<Item = &'a NodeId>) -> usize {

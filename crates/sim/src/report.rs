@@ -114,6 +114,10 @@ fn collections(history: &History) -> BTreeMap<&'static str, u64> {
 fn ring_changes(deeds: &Deeds) -> BTreeMap<&'static str, u64> {
     BTreeMap::from([
         ("committed", deeds.committed),
+        ("replicas_raised", deeds.replicas_raised),
+        ("replicas_lowered", deeds.replicas_lowered),
+        ("rebalanced", deeds.rebalanced),
+        ("distant_frames", deeds.distant_frames),
         ("told_to_wait", deeds.told_to_wait),
         ("overtaken", deeds.overtaken),
         ("declared_dead", deeds.declared_dead),

@@ -30,6 +30,7 @@ mod refusals;
 mod rings;
 mod rollbacks;
 mod rounds;
+mod stand_ins;
 mod strike;
 mod strong;
 mod tasks;
@@ -87,7 +88,7 @@ pub enum Life {
     /// Two nodes lose what they have at once, which is more than can be survived: nobody may be told
     /// that there is nothing.
     TwoLosses,
-    /// As swarm, without damaged objects, and operators who change the ring all the while
+    /// As swarm, without damaged objects, often with distant zones, and operators who change the ring all the while
     Elastic,
     /// Strong keys as well: as swarm with odd seeds, as elastic with even ones
     Strong,
@@ -183,6 +184,8 @@ pub struct World {
     /// Writes by key and index that a node acknowledged, lost from its disk, and lacks although it
     /// answers reads again.
     forgotten: BTreeMap<(usize, usize), usize>,
+    /// Open calls that need a majority, which depends on the ring.
+    majority_calls: BTreeSet<CallId>,
     /// Calls that their node has forwarded to another.
     forwarded: BTreeSet<CallId>,
     /// For each open get, the writes that all primaries had when it began.
@@ -368,7 +371,10 @@ impl World {
             nodes: (0..layout.nodes.len()).map(node).collect(),
             rings,
             deeds: Deeds::default(),
-            network: Network::new(draw.child("network")),
+            network: match scope.life {
+                Life::Elastic => Network::with_distance(draw.child("network")),
+                _ => Network::new(draw.child("network")),
+            },
             faults,
             clients,
             rounds: Rounds::of(&layout),
@@ -408,6 +414,7 @@ impl World {
             unsettled: BTreeMap::new(),
             damaged: BTreeMap::new(),
             forgotten: BTreeMap::new(),
+            majority_calls: BTreeSet::new(),
             forwarded: BTreeSet::new(),
             due_reads: BTreeMap::new(),
             deadlines: BTreeMap::new(),
@@ -601,7 +608,8 @@ impl World {
         }
     }
 
-    fn end(self) -> Aftermath {
+    fn end(mut self) -> Aftermath {
+        self.deeds.distant_frames = self.network.distant_frames;
         Aftermath {
             simulated: Duration::from_micros(self.now.as_micros()),
             nodes: self.nodes.len(),

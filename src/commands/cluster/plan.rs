@@ -1,6 +1,6 @@
 //! `stator cluster plan`: shows what a commit would do, and the command for it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::time::Duration;
 
@@ -45,12 +45,19 @@ pub(super) async fn run(connection: Connection) -> Ended {
     output::line("")?;
     output::line(&moves(&plan))?;
     if !plan.moves.is_empty() {
+        let copied = plan.moves.iter().map(|moved| moved.partition).collect::<BTreeSet<_>>().len();
         let size = output::size(plan.bytes);
         let took = humantime::format_duration(Duration::from_secs(plan.seconds));
         output::line(&format!(
             "new owners for {}, about {size}; this takes about {took}",
-            counted(plan.partitions, "partition")
+            counted(copied as u64, "partition")
         ))?;
+        let reordered = plan.partitions.saturating_sub(copied as u64);
+        if reordered > 0 {
+            output::line(&format!(
+                "the owner lists of {reordered} more change, which copies no data"
+            ))?;
+        }
     }
     for warning in warnings {
         output::line(&format!("warning: {warning}"))?;
@@ -79,7 +86,10 @@ fn give_up(plan: &PlanDocument) -> String {
 }
 
 fn describe(change: &PlanChange) -> String {
-    let mut text = format!("{} {}", change.kind, change.node);
+    if let Some(replicas) = change.more.get("replicas") {
+        return format!("replicas {replicas}");
+    }
+    let mut text = format!("{} {}", change.kind, change.node).trim_end().to_owned();
     for (name, value) in change.more.iter().filter(|(name, _)| *name != "id") {
         if let Some(word) = value.as_str() {
             let _ = write!(text, ", {name} {word}");
@@ -92,7 +102,13 @@ fn describe(change: &PlanChange) -> String {
 
 fn moves(plan: &PlanDocument) -> String {
     if plan.moves.is_empty() {
-        return "no replica moves".to_owned();
+        return match plan.partitions {
+            0 => "no replica moves".to_owned(),
+            count => format!(
+                "no replica moves; the owner lists of {} change",
+                counted(count, "partition")
+            ),
+        };
     }
     let mut gained: BTreeMap<&str, u32> = BTreeMap::new();
     for moved in &plan.moves {

@@ -71,6 +71,10 @@ impl Node {
         command.args(&self.settings).args(more);
         // Most requests outlast a machine that stands still for three seconds.
         command.env("STATOR_REQUEST_TIMEOUT", "4s");
+        // A quarter of the default, since an unoptimised build spends seconds on each pass over all partitions.
+        if more.contains(&"--init") {
+            command.env("STATOR_PARTITIONS", "256");
+        }
         command
     }
 

@@ -69,7 +69,7 @@ impl Owners {
                     let sum = TreeSum::of(key, state.digest());
                     tree.replace(leaf(key), TreeSum::default(), sum);
                 }
-                let sums = tree.leaves().map(<[_]>::to_vec).unwrap_or_default();
+                let sums = tree.leaves();
                 let (owners, fallbacks) = (self.has.keys().copied().collect(), [node(4)].into());
                 CopyAnswer::Leaves(CopiedLeaves { owners, fallbacks, sums })
             }

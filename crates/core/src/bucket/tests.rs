@@ -4,6 +4,7 @@ use super::*;
 fn fact(made: u64, n: u8, changed: u64, max_siblings: u32) -> BucketFact {
     let at = |bits| (Stamp::from_bits(bits), NodeId::new(1));
     BucketFact {
+        cluster_replicas: None,
         fixed: FixedProperties { n, conflicts: ConflictRule::Siblings },
         made: at(made),
         mutable: MutableProperties { max_siblings, ..MutableProperties::default() },

@@ -269,10 +269,11 @@ impl Get {
     /// The replicas that were asked are slower than usual, so one more is asked.
     fn on_hedge(&mut self, turn: &mut Turn<'_>) -> GetProgress {
         self.set_deadline_timer(turn);
-        if self.spare.is_empty() {
+        let Some(next) = self.spare.iter().position(|&node| self.may_hedge_to(node, turn)) else {
+            self.set_hedge(turn);
             return GetProgress::Waiting;
-        }
-        let to = self.spare.remove(0);
+        };
+        let to = self.spare.remove(next);
         let request = self.info.id;
         turn.out.push(Effect::Observe(Observation::Hedged { request, to }));
         self.tally.expect(to, self.role_of(to));
@@ -285,6 +286,15 @@ impl Get {
         }
         self.set_hedge(turn);
         self.advance(turn)
+    }
+
+    /// Whether a node may answer in place of one that is late.
+    fn may_hedge_to(&self, node: NodeId, turn: &Turn<'_>) -> bool {
+        let (primaries, now) = (self.primaries(), (turn.view, turn.now.instant));
+        let replaces = |late| {
+            !primaries.contains(&late) || turn.peers.may_stand_in(now, (node, late), primaries)
+        };
+        primaries.contains(&node) || self.tally.outstanding().any(replaces)
     }
 
     /// Returns when one more replica will be asked, if there is one.

@@ -35,6 +35,7 @@ use crate::version::Dot;
 
 use super::tally::Verdict;
 use super::{Progress, PutOrigin, RequestInfo};
+use fallbacks::{Fallback, Fit};
 use plan::{WritePlan, plan_write};
 use resend::Unsent;
 use write_sets::{HeldCopy, WriteSets};
@@ -155,8 +156,22 @@ impl Put {
     /// Sends a hint to the next fallback for a primary, unless another fallback has that already. `node` is
     /// the primary or the fallback that stood in for it.
     fn cover(&mut self, node: NodeId, turn: &mut Turn<'_>) {
-        let healthy = |node: NodeId| turn.peers.healthy(turn.view, turn.now.instant, node);
-        for fallback in self.sets.cover(node, healthy) {
+        self.cover_if(node, false, turn);
+    }
+
+    /// The same. If `node` is only late, some zones are ruled out ([`crate::peers::Peers::may_stand_in`]).
+    fn cover_if(&mut self, node: NodeId, is_only_late: bool, turn: &mut Turn<'_>) {
+        let (peers, view, now) = (&*turn.peers, turn.view, turn.now.instant);
+        let rate = |Fallback { node, owner }, primaries: &[NodeId]| {
+            if is_only_late && !peers.may_stand_in((view, now), (node, owner), primaries) {
+                Fit::Unsuitable
+            } else if peers.healthy(view, now, node) {
+                Fit::Healthy
+            } else {
+                Fit::Doubted
+            }
+        };
+        for fallback in self.sets.cover(node, rate) {
             self.send(fallback.node, Purpose::Hint { owner: fallback.owner }, turn);
         }
     }
@@ -276,7 +291,7 @@ impl Put {
     fn on_hedge(&mut self, turn: &mut Turn<'_>) {
         for node in self.sets.silent() {
             if node != turn.view.me {
-                self.cover(node, turn);
+                self.cover_if(node, true, turn);
             }
         }
         self.set_hedge(turn);

@@ -202,7 +202,8 @@ impl Logs {
             |coverage| self.nodes.values().filter(|it| it.coverage == coverage).count() as u64;
         let gaps = self.lost + with(Coverage::Gap);
         // A cluster may have had fewer members than replicas. Then all of them were owners.
-        let is_missed = gaps >= u64::from(ring.replicas) || gaps > 0 && with(Coverage::Whole) == 0;
+        let is_missed =
+            gaps >= u64::from(ring.lowest_replicas()) || gaps > 0 && with(Coverage::Whole) == 0;
         if !is_missed && self.nodes.values().all(|node| node.is_read_after(self.activity.gaps)) {
             self.lost = 0;
             self.nodes.values_mut().for_each(|node| node.coverage = Coverage::Whole);

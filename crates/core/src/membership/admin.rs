@@ -233,6 +233,12 @@ pub enum AdminError {
         run(names)
     )]
     WithoutLifecycles { names: Vec<String> },
+    /// These nodes could not read the staged change, and would keep each bucket's old `n`.
+    #[error(
+        "{} a version that can neither change replicas nor rebalance: upgrade all nodes first",
+        run(names)
+    )]
+    WithoutResizing { names: Vec<String> },
     #[error("database {database} has keys, as {} found, so nothing was changed: move them away, or delete them with `stator bucket drop redis.{database}`", names.join(", "))]
     NotEmpty { database: u8, names: Vec<String> },
     /// These members are down, or can't tell yet.

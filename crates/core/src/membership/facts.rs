@@ -9,7 +9,7 @@ use crate::identity::{BootNonce, BootNumber, NodeId};
 use crate::lifecycle::{ConversionFact, Databases, Generations, Lifecycles};
 use crate::object::{BucketName, Generation};
 use crate::ring::transfer::MoveReport;
-use crate::ring::{Ring, RingVersion};
+use crate::ring::{Ring, RingVersion, ShardCounts};
 use crate::ring::{StageSlot, StagedChange};
 use crate::time::Stamp;
 
@@ -41,6 +41,8 @@ pub struct NodeFact {
     /// The zone from the node's configuration. For a member, the ring's entry counts.
     pub zone: String,
     pub addresses: Addresses,
+    /// The node's number of shards, for plans. 0 if its release doesn't say.
+    pub shards: u8,
     /// The newest ring that the node knows.
     pub ring: RingVersion,
     /// How many votes the node has given in registers (a safeguard, rule 19).
@@ -129,6 +131,10 @@ pub struct Facts {
 impl Facts {
     pub fn generation(&self, bucket: &BucketName) -> Generation {
         self.generations.get(bucket).copied().unwrap_or_default()
+    }
+
+    pub fn shard_counts(&self) -> ShardCounts {
+        self.nodes.iter().map(|(&node, fact)| (node, fact.shards)).collect()
     }
 
     pub fn lifecycles(&self) -> Lifecycles {

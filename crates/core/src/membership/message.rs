@@ -6,8 +6,8 @@ use crate::membership::register::RegisterMessage;
 use crate::ring::RingVersion;
 
 /// What this version supports, as its heartbeats say: 1 is users, 2 types, 3 probes and clocks, 4 dropped
-/// buckets and conversions. The first release says 0.
-pub const SUPPORTS: u32 = 4;
+/// buckets and conversions, 5 changes of `replicas` and rebalancing. The first release says 0.
+pub const SUPPORTS: u32 = 5;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum MembershipMessage {

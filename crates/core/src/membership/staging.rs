@@ -5,7 +5,7 @@
 
 use crate::identity::NodeId;
 use crate::membership::facts::{Facts, StagedFact};
-use crate::ring::{Change, Ring, StagedChange};
+use crate::ring::{Change, MAX_REPLICAS, Ring, StagedChange, WHOLE_RING};
 use crate::time::Stamp;
 
 /// The changes that a commit would include, in the order of node and slot.
@@ -43,6 +43,8 @@ fn is_done(ring: &Ring, node: NodeId, change: &StagedChange) -> bool {
         }
         StagedChange::Weight(weight) => member.is_none_or(|member| member.weight == *weight),
         StagedChange::Zone(zone) => member.is_none_or(|member| member.zone == *zone),
+        StagedChange::Replicas(replicas) => ring.replicas == *replicas,
+        StagedChange::Rebalance(version) => ring.version > *version,
     }
 }
 
@@ -71,6 +73,14 @@ pub fn objection(facts: &Facts, node: NodeId, change: &StagedChange) -> Option<S
         StagedChange::Zone(zone) if zone.trim().is_empty() => {
             Some("the zone's name is empty: name what fails together, such as a rack".to_owned())
         }
+        StagedChange::Replicas(replicas) if !(1..=MAX_REPLICAS).contains(replicas) => {
+            Some(format!("replicas must be from 1 to {MAX_REPLICAS}"))
+        }
+        StagedChange::Replicas(replicas) if *replicas == ring.replicas => Some(format!(
+            "replicas is {replicas} already; `stator cluster discard` drops a staged change"
+        )),
+        StagedChange::Replicas(_) | StagedChange::Rebalance(_) => (node != WHOLE_RING)
+            .then(|| "this change concerns the whole ring: name no node".to_owned()),
         _ => member_objection(ring, node),
     }
 }

@@ -13,19 +13,22 @@
 //! - There is no preset threshold (the paper compares with 50 ms). The foreground is compared with its own
 //!   usual speed, since machines differ by orders of magnitude. The usual speed is learned only while there
 //!   is little background work, so that a long repair doesn't become the norm.
-//! - The allowance never falls below a floor, since replicas that are never repaired lose data. Backups have a higher
-//!   floor of their own, since the next one is due in a day.
+//! - The allowance never falls below a floor, since replicas that are never repaired lose data. Refills and backups
+//!   have a higher rate of their own, since they move whole stores. It grows with the time that the shard is idle.
 //!
 //! The balance goes into debt rather than refuse something larger than itself. The next task then waits.
 
 mod gauge;
+mod pulls;
 
 use std::time::Duration;
 
+use crate::protocol::effect::Headroom;
 use crate::time::BytesPerSecond;
 use crate::time::Instant;
 
 use gauge::{Gauge, Pace};
+use pulls::Pulls;
 
 /// How often the allowance is adjusted.
 const WINDOW: Duration = Duration::from_secs(1);
@@ -40,8 +43,13 @@ const LONGEST_DEBT: Duration = Duration::from_secs(10);
 /// A good window of one second raises the allowance by one such part of it, or by the floor if that is more. This
 /// is little where little is already too much, and 22 such windows lead from the floor to the usual ceiling.
 const STEP_PARTS: u64 = 4;
-/// A backup may always read one such part of the ceiling.
-const BACKUP_PARTS: u64 = 16;
+/// A refill or a backup may always move one such part of the ceiling ...
+const BULK_PARTS: u64 = 16;
+/// ... and up to this many more parts while the shard has time to spare.
+const IDLE_PARTS: u64 = 3;
+/// A page of a refill has one such part of a second's bytes, within these bounds. Requests wait while it is merged.
+const PAGE_PARTS: u64 = 128;
+const PAGE_BYTES: (u64, u64) = (16 << 10, 64 << 10);
 /// Microseconds in a second. The balance is kept in bytes times microseconds, so that no fraction of
 /// a byte is lost.
 const SECOND: i128 = 1_000_000;
@@ -88,6 +96,10 @@ pub struct Budget {
     wakes: Option<Instant>,
     /// When a backup may read its next page even without a balance.
     backup_due: Instant,
+    /// The balance of refills, while their own rate is above the allowance.
+    refill_balance: i128,
+    pub headroom: Headroom,
+    pub pulls: Pulls,
 }
 
 /// What happened since the allowance was last adjusted.
@@ -120,6 +132,9 @@ impl Budget {
             awaited: false,
             wakes: None,
             backup_due: start,
+            refill_balance: 0,
+            headroom: Headroom::NONE,
+            pulls: Pulls::default(),
         }
     }
 
@@ -155,16 +170,62 @@ impl Budget {
     /// How many bytes can be spent now without debt.
     pub fn room(&mut self, now: Instant) -> u64 {
         self.fill(now);
-        u64::try_from(self.balance.max(0) / SECOND).unwrap_or(u64::MAX)
+        whole_bytes(self.balance)
     }
 
     /// Background work has read or sent this many bytes.
     pub fn spend(&mut self, now: Instant, bytes: u64) {
+        self.count(now, bytes);
+        self.balance = debited(self.balance, bytes, self.allowance);
+    }
+
+    fn count(&mut self, now: Instant, bytes: u64) {
         self.fill(now);
         self.spent = self.spent.saturating_add(bytes);
         self.window.spent = self.window.spent.saturating_add(bytes);
-        let most = worth(self.allowance, LONGEST_DEBT);
-        self.balance = (self.balance - i128::from(bytes) * SECOND).max(-most);
+    }
+
+    /// The rate that refills and backups get however slow requests are.
+    fn bulk_rate(&self) -> BytesPerSecond {
+        let part = self.ceiling.0 / BULK_PARTS;
+        BytesPerSecond((part + self.headroom.of(IDLE_PARTS * part)).max(1))
+    }
+
+    fn has_refill_rate(&self) -> bool {
+        self.bulk_rate() > self.allowance
+    }
+
+    /// The highest rate at which this shard may pull states now.
+    pub fn pull_rate(&self) -> BytesPerSecond {
+        self.bulk_rate().max(self.allowance)
+    }
+
+    /// The size of the pages to request for a refill.
+    pub fn page_bytes(&self) -> u32 {
+        (self.pull_rate().0 / PAGE_PARTS).clamp(PAGE_BYTES.0, PAGE_BYTES.1) as u32
+    }
+
+    /// [`Self::allows`] for objects that the receiver lacks altogether.
+    pub fn allows_refill(&mut self, now: Instant) -> bool {
+        if !self.has_refill_rate() {
+            return self.allows(now);
+        }
+        let has_room = self.refill_room(now) > 0;
+        self.awaited |= !has_room;
+        has_room
+    }
+
+    pub fn refill_room(&mut self, now: Instant) -> u64 {
+        self.fill(now);
+        whole_bytes(if self.has_refill_rate() { self.refill_balance } else { self.balance })
+    }
+
+    pub fn spend_on_refill(&mut self, now: Instant, bytes: u64) {
+        if !self.has_refill_rate() {
+            return self.spend(now, bytes);
+        }
+        self.count(now, bytes);
+        self.refill_balance = debited(self.refill_balance, bytes, self.bulk_rate());
     }
 
     /// Whether a backup may read a page now.
@@ -177,8 +238,7 @@ impl Budget {
         if now < self.backup_due {
             return self.spend(now, bytes);
         }
-        let floor = (self.ceiling.0 / BACKUP_PARTS).max(1);
-        let micros = bytes.saturating_mul(1_000_000) / floor;
+        let micros = bytes.saturating_mul(1_000_000) / self.bulk_rate().0;
         self.backup_due = now.after(Duration::from_micros(micros));
         self.spent = self.spent.saturating_add(bytes);
     }
@@ -248,8 +308,10 @@ impl Budget {
     }
 
     fn fill(&mut self, now: Instant) {
-        let gathered = worth(self.allowance, now.since(self.filled));
-        self.balance = (self.balance + gathered).min(burst(self.allowance));
+        let elapsed = now.since(self.filled);
+        let filled = |balance: i128, rate| (balance + worth(rate, elapsed)).min(burst(rate));
+        self.balance = filled(self.balance, self.allowance);
+        self.refill_balance = filled(self.refill_balance, self.bulk_rate());
         self.filled = self.filled.max(now);
     }
 }
@@ -257,6 +319,14 @@ impl Budget {
 /// The bytes times microseconds that a rate yields in a period.
 fn worth(rate: BytesPerSecond, time: Duration) -> i128 {
     i128::from(rate.0) * i128::try_from(time.as_micros()).unwrap_or(i128::from(u64::MAX))
+}
+
+fn whole_bytes(balance: i128) -> u64 {
+    u64::try_from(balance.max(0) / SECOND).unwrap_or(u64::MAX)
+}
+
+fn debited(balance: i128, bytes: u64, rate: BytesPerSecond) -> i128 {
+    (balance - i128::from(bytes) * SECOND).max(-worth(rate, LONGEST_DEBT))
 }
 
 fn burst(rate: BytesPerSecond) -> i128 {

@@ -12,10 +12,12 @@ use crate::object::{ObjectDigest, ObjectKey};
 use crate::protocol::message::RequestId;
 use crate::time::Instant;
 
-/// How many states of one shard may be on their way to one peer.
+/// How many states of one shard may be on their way to a near peer.
 const MOST_STATES: usize = 64;
 /// No more states are sent while this many bytes of one shard are on their way to a peer.
 const MOST_BYTES: usize = 1 << 20;
+/// The most by which that grows for a distant peer. The link's queue has to hold it beside requests.
+const MAX_BYTES_SCALE: usize = 4;
 pub const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Why a state was sent, which also decides what happens after its arrival.
@@ -60,16 +62,17 @@ struct Load {
 }
 
 impl Deliveries {
-    pub fn has_room(&self, to: NodeId) -> bool {
-        self.load.get(&to).is_none_or(|load| load.states < MOST_STATES && load.bytes < MOST_BYTES)
+    /// `scale` is [`super::Peers::scale`].
+    pub fn has_room(&self, to: NodeId, scale: usize) -> bool {
+        let (states, bytes) = window(scale);
+        self.load.get(&to).is_none_or(|load| load.states < states && load.bytes < bytes)
     }
 
     /// Whether enough deliveries to a peer have ended that more should be prepared. Tasks with many states to
     /// send read them in pages, not one for each delivery that ends.
-    pub fn has_room_for_many(&self, to: NodeId) -> bool {
-        self.load
-            .get(&to)
-            .is_none_or(|load| load.states <= MOST_STATES / 2 && load.bytes <= MOST_BYTES / 2)
+    pub fn has_room_for_many(&self, to: NodeId, scale: usize) -> bool {
+        let (states, bytes) = window(scale);
+        self.load.get(&to).is_none_or(|load| load.states <= states / 2 && load.bytes <= bytes / 2)
     }
 
     /// Whether a state of this object is already on its way to the peer.
@@ -122,6 +125,11 @@ impl Deliveries {
             .collect();
         ids.into_iter().filter_map(|(id, to)| self.end(id, to)).collect()
     }
+}
+
+/// How many states and bytes may be on their way to a peer.
+fn window(scale: usize) -> (usize, usize) {
+    (MOST_STATES * scale, MOST_BYTES * scale.min(MAX_BYTES_SCALE))
 }
 
 #[cfg(test)]

@@ -8,6 +8,8 @@
 //! | doubted | it has missed a deadline, or answers no probes | go to it if there are too few healthy ones |
 //! | down | the failure detector says so | don't go to it |
 //!
+//! Among healthy peers, near ones come first, then fast ones, then those in this node's zone.
+//!
 //! *Reachable* means healthy or doubted. A peer that is *connecting* may become so in a moment.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,10 +17,12 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
+use super::distance;
 use super::probes::Probes;
 use crate::collections::{NodeMap, Nodes};
 use crate::identity::NodeId;
 use crate::object::ObjectKey;
+use crate::ring::Ring;
 use crate::ring::view::{Suspicion, View};
 use crate::time::Instant;
 use crate::token::Partition;
@@ -33,6 +37,8 @@ pub struct Peers {
     suspected: BTreeMap<NodeId, Instant>,
     /// For each [`RequestKind`].
     usual: NodeMap<[UsualTime; 3]>,
+    /// The members in other zones than this node.
+    in_other_zones: NodeMap<()>,
     pub probes: Probes,
 }
 
@@ -52,10 +58,15 @@ pub enum RequestKind {
 /// probes decide. A peer of an older release answers none, and is tried again.
 const AVOIDED_FOR: Duration = Duration::from_secs(2);
 
+/// A peer is distant if its round trip exceeds twice the nearest one's by this much. Less may be a queue.
+const DISTANT_MICROS: u64 = 5_000;
+
 /// A healthy node that may be asked.
 #[derive(Clone, Copy)]
 struct Candidate {
     is_slow: bool,
+    is_in_other_zone: bool,
+    round_trip: u64,
     /// Its usual time; none if it was never asked.
     micros: Option<u64>,
     /// Among equally good nodes.
@@ -64,11 +75,16 @@ struct Candidate {
 }
 
 impl Candidate {
-    /// Lower is better. A node that was never asked comes first, so that it is tried.
+    /// Lower is better. A node that was never asked comes first among the near ones, so that it is tried.
     #[inline]
-    fn order(&self, fastest: u64) -> u64 {
+    fn order(&self, (nearest, fastest): (u64, u64)) -> u64 {
+        let is_distant = self.round_trip > 2 * nearest + DISTANT_MICROS;
         let rank = self.micros.map_or(0, |micros| 1 + UsualTime::rank(micros, fastest));
-        u64::from(self.is_slow) << 63 | u64::from(rank) << 32 | self.position
+        u64::from(self.is_slow) << 63
+            | u64::from(is_distant) << 62
+            | u64::from(rank) << 33
+            | u64::from(self.is_in_other_zone) << 32
+            | self.position
     }
 }
 
@@ -124,6 +140,42 @@ impl Peers {
         self.usual.get_or_default(peer)[kind as usize].observe(now, took);
     }
 
+    /// Notes the zones of a new ring.
+    pub fn locate(&mut self, ring: &Ring, me: NodeId) {
+        self.in_other_zones = NodeMap::default();
+        let Some(own) = ring.zone_of(me) else { return };
+        for (&node, _) in ring.members.iter().filter(|(_, member)| member.zone != own) {
+            self.in_other_zones.insert(node, ());
+        }
+    }
+
+    /// The round trip to a peer; zero if it is unknown.
+    pub fn round_trip(&self, peer: NodeId) -> Duration {
+        Duration::from_micros(self.probes.standing(peer).1)
+    }
+
+    /// How many times more background work may be in flight to a peer than to a near one, for the same throughput.
+    pub fn scale(&self, peer: NodeId) -> usize {
+        distance::scale(self.round_trip(peer))
+    }
+
+    /// Whether a fallback may stand in for a primary that is merely late (rule 8, quorums). While the primary answers its
+    /// probes in time, no fallback may that shares its zone with another primary: both copies could be lost together.
+    pub fn may_stand_in(
+        &self,
+        (view, now): (&View, Instant),
+        (fallback, owner): (NodeId, NodeId),
+        primaries: &[NodeId],
+    ) -> bool {
+        let is_well = self.healthy(view, now, owner)
+            && self.probes.is_probed(owner)
+            && !self.probes.is_slow(owner);
+        let Some(ring) = view.ring.as_deref().filter(|_| is_well) else { return true };
+        let zone = ring.zone_of(fallback);
+        zone == ring.zone_of(owner)
+            || primaries.iter().all(|&primary| ring.zone_of(primary) != zone)
+    }
+
     pub fn connected(&self, peer: NodeId) -> bool {
         self.connected.contains(peer)
     }
@@ -161,7 +213,7 @@ impl Peers {
         self.connected(peer) && view.suspected.get(&peer) != Some(&Suspicion::Down)
     }
 
-    /// The healthy ones of `nodes` except this node, fastest first for this kind of request. Nodes that are
+    /// The healthy ones of `nodes` except this node, best first for this kind of request. Nodes that are
     /// about equally fast are ordered by `tie_break`: the keys of a partition are spread over its replicas, and
     /// each key stays with one replica.
     #[inline]
@@ -174,22 +226,33 @@ impl Peers {
         let count = (nodes.len() - usize::from(nodes.contains(&view.me))) as u64;
         let first_position = count - tie_break.0.checked_rem(count).unwrap_or_default();
         let (mut healthy, mut fastest) = (SmallVec::<[Candidate; 4]>::new(), u64::MAX);
+        let mut nearest = u64::from(u32::MAX);
         for (position, &node) in
             (first_position..).zip(nodes.iter().filter(|&&node| node != view.me))
         {
             if self.healthy(view, now, node) {
                 let micros = self.usual((node, kind)).map(|usual| usual.micros(now));
                 fastest = fastest.min(micros.unwrap_or(u64::MAX));
-                let (is_slow, position) = (self.probes.is_slow(node), position % count);
-                healthy.push(Candidate { is_slow, micros, position, node });
+                let (is_slow, round_trip) = self.probes.standing(node);
+                nearest = nearest.min(round_trip);
+                let (is_in_other_zone, position) =
+                    (self.in_other_zones.contains(node), position % count);
+                healthy.push(Candidate {
+                    is_slow,
+                    is_in_other_zone,
+                    round_trip,
+                    micros,
+                    position,
+                    node,
+                });
             }
         }
-        let healthy = healthy.as_mut_slice();
+        let (healthy, best) = (healthy.as_mut_slice(), (nearest, fastest));
         match healthy {
             // The usual case, in which a call of the sort costs more than the rest.
-            [first, second] if first.order(fastest) > second.order(fastest) => healthy.swap(0, 1),
+            [first, second] if first.order(best) > second.order(best) => healthy.swap(0, 1),
             [_, _] => {}
-            _ => healthy.sort_unstable_by_key(|candidate| candidate.order(fastest)),
+            _ => healthy.sort_unstable_by_key(|candidate| candidate.order(best)),
         }
         let mut sorted = Nodes::new();
         for candidate in healthy {
@@ -212,7 +275,9 @@ impl Peers {
     }
 
     fn patience_micros(&self, now: Instant, asked: (NodeId, RequestKind)) -> u64 {
-        self.usual(asked).map_or(UsualTime::UNKNOWN_MICROS, |usual| usual.patience_micros(now))
+        let (_, round_trip) = self.probes.standing(asked.0);
+        let unknown = round_trip + UsualTime::UNKNOWN_MICROS;
+        self.usual(asked).map_or(unknown, |usual| usual.patience_micros(now, round_trip))
     }
 
     fn usual(&self, (peer, kind): (NodeId, RequestKind)) -> Option<&UsualTime> {
@@ -244,7 +309,7 @@ struct UsualTime {
 }
 
 impl UsualTime {
-    /// How long to wait for a peer about which nothing is known.
+    /// How long to wait, beyond the round trip, for a peer about which nothing else is known.
     const UNKNOWN_MICROS: u64 = 50_000;
     /// Below this, a second request costs more than waiting.
     const MIN_MICROS: u64 = 5_000;
@@ -281,13 +346,13 @@ impl UsualTime {
         Self { mean_micros, deviation_micros, ..*self }
     }
 
-    fn patience_micros(&self, now: Instant) -> u64 {
+    fn patience_micros(&self, now: Instant, round_trip: u64) -> u64 {
         let Self { mean_micros, deviation_micros, .. } = self.faded(now);
         let margin = 4.0 * deviation_micros;
         // After a silence, a small estimate says nothing.
         let is_fresh = now < self.last.after(Self::FADES_IN);
         let min = if is_fresh { Self::MIN_MICROS } else { Self::UNKNOWN_MICROS };
-        whole(mean_micros + margin).max(min)
+        whole(mean_micros + margin).max(round_trip + min)
     }
 
     fn micros(&self, now: Instant) -> u64 {
@@ -311,6 +376,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::identity::BootNumber;
+    use crate::protocol::probe::ProcessTime;
+    use crate::ring::tests::of_one_partition;
 
     const PEER: NodeId = NodeId::new(7);
 
@@ -382,6 +450,57 @@ mod tests {
         peers
             .healthy_by_speed(&view, (now, RequestKind::Read), (nodes, TieBreak(tie_break)))
             .to_vec()
+    }
+
+    /// Connects a peer that answers a probe after so many milliseconds.
+    fn connect_at_distance(peers: &mut Peers, peer: NodeId, millis: u64) {
+        let (sent, answered) = (Instant::default(), Instant::from_micros(millis * 1_000));
+        peers.link_up(peer);
+        peers.probes.connected(peer);
+        peers.probes.probe_sent(sent, peer);
+        peers.probes.probe_answered(
+            answered,
+            peer,
+            ProcessTime { boot: BootNumber(1), instant: answered },
+        );
+    }
+
+    #[test]
+    fn a_near_peer_is_asked_before_distant_ones_that_were_never_tried() {
+        let (mut peers, now) = (Peers::default(), Instant::from_micros(100_000));
+        let nodes = [2, 3, 4].map(NodeId::new);
+        for (node, millis) in nodes.into_iter().zip([70, 1, 70]) {
+            connect_at_distance(&mut peers, node, millis);
+        }
+        peers.answered(now, (nodes[1], RequestKind::Read), Duration::from_millis(2));
+        assert_eq!(
+            [0, 1, 2].map(|tie_break| by_speed(&peers, now, (&nodes, tie_break))[0]),
+            [nodes[1]; 3]
+        );
+        assert_eq!(peers.patience(now, (nodes[0], RequestKind::Put)), Duration::from_millis(120));
+    }
+
+    #[test]
+    fn a_late_primary_is_not_replaced_from_the_zone_of_another() {
+        let mut ring = of_one_partition(7, 3);
+        for (member, zone) in ring.members.values_mut().zip(["a", "b", "c", "a", "b", "c", "d"]) {
+            zone.clone_into(&mut member.zone);
+        }
+        let (primaries, late) = (ring.table[0].clone(), NodeId::new(2));
+        let (view, now) = (
+            View { ring: Some(Arc::new(ring)), ..View::alone(NodeId::new(1)) },
+            Instant::default(),
+        );
+        let allowed = |peers: &Peers| {
+            [4, 5, 6, 7].map(|fallback| {
+                peers.may_stand_in((&view, now), (NodeId::new(fallback), late), &primaries)
+            })
+        };
+        let mut peers = Peers::default();
+        connect_at_distance(&mut peers, late, 70);
+        assert_eq!(allowed(&peers), [false, true, false, true]);
+        peers.suspect(now, late);
+        assert_eq!(allowed(&peers), [true; 4]);
     }
 
     #[test]

@@ -9,8 +9,10 @@
 
 use std::time::Duration;
 
+use super::distance::RoundTrip;
 use crate::collections::NodeMap;
 use crate::identity::NodeId;
+use crate::protocol::message::ShardMessage;
 use crate::protocol::probe::ProcessTime;
 use crate::time::{Deadline, Instant};
 
@@ -41,8 +43,9 @@ struct Probed {
     /// How many more probes the peer must answer in time. It is slow until then.
     probation: u8,
     is_silent: bool,
-    /// The shortest recent round trip.
-    round_trip: Option<Duration>,
+    /// The shortest recent probe. It rises slowly, so that a peer can't excuse late probes with earlier late ones.
+    probe_time: Option<Duration>,
+    round_trip: RoundTrip,
     clock: Option<ClockReading>,
 }
 
@@ -70,7 +73,7 @@ impl ClockReading {
 
 impl Probed {
     fn timeout(&self) -> Duration {
-        (self.round_trip.unwrap_or_default() * 4).clamp(MIN_TIMEOUT, MAX_TIMEOUT)
+        (self.probe_time.unwrap_or_default() * 4).clamp(MIN_TIMEOUT, MAX_TIMEOUT)
     }
 
     fn lacks_clock(&self, now: Instant) -> bool {
@@ -94,17 +97,41 @@ impl Probes {
     }
 
     /// A request was sent to a peer.
-    pub fn asked(&mut self, now: Instant, peer: NodeId) {
-        if let Some(probed) = self.0.get_mut(peer) {
-            probed.awaited_since.get_or_insert(now);
+    pub fn asked(&mut self, now: Instant, peer: NodeId, request: &ShardMessage) {
+        let Some(probed) = self.0.get_mut(peer) else { return };
+        probed.awaited_since.get_or_insert(now);
+        // Forwarded requests take further round trips, and probes are timed by themselves.
+        if let ShardMessage::Replicate { request, .. }
+        | ShardMessage::Read { request, .. }
+        | ShardMessage::AskStrong { request, .. }
+        | ShardMessage::List { request, .. }
+        | ShardMessage::Exchange { request, .. } = request
+        {
+            probed.round_trip.sent(now, *request);
         }
     }
 
-    /// A peer has answered some request.
-    pub fn answered(&mut self, now: Instant, peer: NodeId) {
-        if let Some(probed) = self.0.get_mut(peer) {
-            (probed.awaited_since, probed.last_answer, probed.is_silent) = (None, now, false);
-        }
+    /// A peer has answered some request. Returns how long that took, if it was timed.
+    pub fn answered(
+        &mut self,
+        now: Instant,
+        peer: NodeId,
+        answer: &ShardMessage,
+    ) -> Option<Duration> {
+        let probed = self.0.get_mut(peer)?;
+        (probed.awaited_since, probed.last_answer, probed.is_silent) = (None, now, false);
+        let held = match answer {
+            ShardMessage::Replicated { held: Some(held), .. } => *held,
+            _ => Duration::ZERO,
+        };
+        probed.round_trip.answered(now, answer.request(), held)
+    }
+
+    /// Whether a peer is slow, and its round trip in microseconds; 0 if that is unknown.
+    pub(super) fn standing(&self, peer: NodeId) -> (bool, u64) {
+        self.0
+            .get(peer)
+            .map_or((false, 0), |probed| (probed.probation > 0, probed.round_trip.micros()))
     }
 
     pub fn probe_sent(&mut self, now: Instant, peer: NodeId) {
@@ -122,8 +149,8 @@ impl Probes {
             probed.probation = probed.probation.saturating_sub(1);
         }
         if let Some(took) = took {
-            // The minimum rises slowly, so that a longer route is learned.
-            probed.round_trip = Some(probed.round_trip.map_or(took, |it| took.min(it + it / 8)));
+            probed.probe_time = Some(probed.probe_time.map_or(took, |it| took.min(it + it / 8)));
+            probed.round_trip.observe(took);
         }
         probed.read_clock(ClockReading { time, arrived: now }, is_late);
     }

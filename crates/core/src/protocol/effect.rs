@@ -2,6 +2,7 @@
 //! which is a real node or the simulator.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::identity::NodeId;
 use crate::object::{BucketName, Generation};
@@ -57,10 +58,33 @@ pub enum Input {
     View(Arc<View>),
     /// The free space of the disk has changed to this.
     Disk(DiskRoom),
+    /// The time that the shard's thread has to spare has changed to this.
+    Headroom(Headroom),
     /// A query of this node. Answered by [`Effect::Answered`] with the same id.
     Query { id: QueryId, query: Query },
     /// The node stops in an orderly way. No new work begins afterwards, but other inputs may still arrive.
     Stopping,
+}
+
+/// How much time a shard's thread has to spare: all if it is idle, none if it is busy half of the time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Headroom {
+    percent: u8,
+}
+
+impl Headroom {
+    pub const NONE: Self = Self { percent: 0 };
+    pub const FULL: Self = Self { percent: 100 };
+
+    pub fn after(busy: Duration, elapsed: Duration) -> Self {
+        let used = (200 * busy.as_micros()).checked_div(elapsed.as_micros()).unwrap_or(100);
+        Self { percent: 100 - used.min(100) as u8 }
+    }
+
+    /// This fraction of an amount.
+    pub const fn of(self, amount: u64) -> u64 {
+        (amount as u128 * self.percent as u128 / 100) as u64
+    }
 }
 
 impl Input {

@@ -157,8 +157,16 @@ pub enum ExchangeAsk {
     /// Which states do the objects with these tokens have? At most [`MAX_STATES_ASKED`]. Answered by
     /// `States`.
     States(Vec<Token>),
+    /// Which objects are in these ranges? At most [`MAX_RANGES_ASKED`], ascending. Answered by `Page`, with about
+    /// `page_bytes`. Releases without probes don't know this.
+    Ranges { ranges: Vec<TokenRange>, page_bytes: u32 },
 }
 
+/// The first and the last token of a range.
+pub type TokenRange = (Token, Token);
+
+/// The most ranges in one [`ExchangeAsk::Ranges`].
+pub const MAX_RANGES_ASKED: usize = 128;
 /// The most leaves in one [`ExchangeAsk::Items`].
 pub const MAX_LEAVES_ASKED: usize = 64;
 /// The most tokens in one [`ExchangeAsk::States`].
@@ -184,6 +192,22 @@ pub enum ExchangeAnswer {
         answered: u32,
         states: Vec<(ObjectKey, EncodedState)>,
     },
+    /// Whole states from the beginning of the requested ranges, in token order.
+    Page {
+        states: Vec<(ObjectKey, EncodedState)>,
+        /// The token with which the next page begins; none after the last one.
+        next: Option<Token>,
+    },
+}
+
+impl ExchangeAnswer {
+    /// The states that the answer carries.
+    pub fn states(&self) -> &[(ObjectKey, EncodedState)] {
+        match self {
+            Self::States { states, .. } | Self::Page { states, .. } => states,
+            _ => &[],
+        }
+    }
 }
 
 /// All objects with one token in a leaf.

@@ -215,8 +215,8 @@ pub trait ReadStore {
 
 /// About how many bytes [`scan_page`] reads.
 pub(crate) const PAGE_BYTES: usize = 4 << 20;
-/// How many entries it reads first, to learn how large they are.
-const FIRST_ENTRIES: usize = 4;
+/// It first reads one entry for each so many bytes of the page, to learn how large they are.
+const BYTES_PER_FIRST_ENTRY: usize = 1 << 20;
 
 /// The next entries of a range, at most `limit` and not much more than a few MiB, and whether there may be more.
 /// Values have any size, so a number of entries alone bounds neither memory nor time.
@@ -237,7 +237,7 @@ pub(crate) fn scan_within(
     (limit, most_bytes): (usize, usize),
 ) -> Result<(Vec<ScanItem>, bool), StoreError> {
     let (mut found, mut range) = (Vec::new(), range.clone());
-    let (mut bytes, mut count) = (0, FIRST_ENTRIES.min(limit));
+    let (mut bytes, mut count) = (0, (most_bytes / BYTES_PER_FIRST_ENTRY).clamp(1, 4).min(limit));
     loop {
         let page = store.scan(keyspace, &range, count)?;
         let has_more = page.len() == count;

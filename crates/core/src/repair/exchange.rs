@@ -9,7 +9,8 @@
 //! Root(sum)          -> Same                                          both are equal: one message each way
 //!                     | Branches(64 sums)
 //! Leaves(branches)   -> Leaves(64 sums each)                          of the branches that differ
-//! Items(leaves)      -> Items(token, sum)                             of the leaves that differ
+//! Ranges(tokens)     -> Page(objects)            merged here          of differing leaves that are empty here
+//! Items(leaves)      -> Items(token, sum)                             of the other leaves that differ
 //! States(tokens)     -> States(objects)          merged here          what differs or is missing here
 //! Replicate(object)  -> Replicated                                    what still differs, or is missing there
 //! ```
@@ -17,38 +18,41 @@
 //! An owner whose lost store is being refilled pulls data by exchanges of its own. Others push nothing to it,
 //! since everything would then be sent twice.
 //!
-//! Memory is limited: leaves are compared a few at a time, and nothing more is requested before the received
-//! states are on disk.
+//! Several requests are in flight, and a distant peer gets larger ones. Memory is limited: leaves are compared a few at a
+//! time, and nothing more is requested while the disk is behind.
 
 mod answer;
 mod compare;
 pub mod heal;
 mod schedule;
 mod states;
+mod streams;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 pub use answer::{answer, completeness};
-pub use schedule::{
-    EXCHANGE_EVERY, MOST_EXCHANGES, Pair, Schedule, TRY_AGAIN, begins, pairs, shard_of,
-};
+pub use schedule::{EXCHANGE_EVERY, MOST_EXCHANGES, Pair, Schedule, TRY_AGAIN, begins, pairs};
 
 use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::merkle::{LeafIndex, TreeSum};
 use crate::object::ObjectKey;
+use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{
-    Completeness, ExchangeAnswer, ExchangeAsk, LeafItem, RequestId, ShardMessage,
+    Completeness, ExchangeAnswer, ExchangeAsk, LeafItem, MAX_LEAVES_ASKED, RequestId, ShardMessage,
+    TokenRange,
 };
 use crate::protocol::observe::Observation;
+use crate::replica::PAGE_OBJECTS;
 use crate::ring::Ring;
 use crate::time::Instant;
-use crate::token::Partition;
+use crate::token::{Partition, Token};
 use crate::turn::{Event, TaskStep, Turn};
 
 use states::StateTransfer;
+use streams::Streams;
 
 /// How long an exchange waits for one step before it is aborted.
 pub const PATIENCE: Duration = Duration::from_secs(5);
@@ -59,10 +63,12 @@ pub const MAX_STATES_BYTES: usize = 128 << 10;
 pub const MAX_ITEMS: usize = 256;
 /// How many leaves the first request for items names. Later requests depend on how many items there were.
 const FIRST_LEAVES: usize = 16;
-/// The most leaves in one request. Each takes a search in the store on both sides, while requests wait.
+/// The most leaves in one request to a near peer. Each takes a search in the store on both sides, while requests wait.
 const MOST_LEAVES: usize = 24;
 /// If an answer has more items than this, the next request names fewer leaves.
 const MANY_ITEMS: usize = 64;
+/// How many requests of one exchange may be in flight.
+const MAX_IN_FLIGHT: usize = 4;
 
 /// The purpose of an exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,8 +87,8 @@ pub struct Exchange {
     partition: Partition,
     aim: Aim,
     began: Instant,
-    /// The last request, with an id of its own, so that a repeated answer is recognised.
-    asked: Option<(RequestId, ExchangeAsk)>,
+    /// The requests in flight, each with an id of its own, so that a repeated answer is recognised.
+    asked: Vec<(RequestId, ExchangeAsk)>,
     /// When the exchange is aborted unless something happens before.
     until: Instant,
     /// Whether every answer so far came from a readable copy without damage.
@@ -92,6 +98,9 @@ pub struct Exchange {
     /// Leaves that differ and have not been compared in detail.
     leaves: VecDeque<LeafIndex>,
     leaves_at_once: usize,
+    streams: Streams,
+    /// Whether the peer has run out of budget. No page is requested before this node's next slice.
+    is_throttled: bool,
     transfer: StateTransfer,
 }
 
@@ -159,12 +168,14 @@ impl Exchange {
             partition,
             aim,
             began,
-            asked: None,
+            asked: Vec::new(),
             until: began,
             counts: true,
             lost: false,
             leaves: VecDeque::new(),
             leaves_at_once: FIRST_LEAVES,
+            streams: Streams::default(),
+            is_throttled: false,
             transfer: StateTransfer::new(id, partition, peer),
         };
         exchange.ask(ExchangeAsk::Root(root), turn);
@@ -182,12 +193,12 @@ impl Exchange {
 
     /// Whether the peer has not answered yet.
     pub fn is_first_step(&self) -> bool {
-        matches!(self.asked, Some((_, ExchangeAsk::Root(_))))
+        matches!(self.asked[..], [(_, ExchangeAsk::Root(_))])
     }
 
     /// Whether the exchange waits for the answer to this request.
     pub fn asked(&self, request: RequestId) -> bool {
-        self.asked.as_ref().is_some_and(|(asked, _)| *asked == request)
+        self.asked.iter().any(|(asked, _)| *asked == request)
     }
 
     pub fn on(&mut self, event: Event, turn: &mut Turn<'_>) -> TaskStep<ExchangeEnded> {
@@ -210,7 +221,10 @@ impl Exchange {
                 self.transfer.decided(by_majority);
                 self.made_progress(turn)
             }
-            Event::Room => self.go_on(turn),
+            Event::Room => {
+                self.is_throttled = false;
+                self.go_on(turn)
+            }
             Event::Deadline => self.on_deadline(turn),
             _ => Course::Waiting,
         };
@@ -226,9 +240,15 @@ impl Exchange {
         let ShardMessage::ExchangeAnswered { request, round, has, answer } = message else {
             return Course::Waiting;
         };
-        let Some((_, ask)) = self.asked.take_if(|(asked, _)| *asked == request) else {
+        let Some(at) = self.asked.iter().position(|(asked, _)| *asked == request) else {
             return Course::Waiting;
         };
+        let (_, ask) = self.asked.swap_remove(at);
+        let bytes = bytes_of(answer.states());
+        if matches!(ask, ExchangeAsk::States(_) | ExchangeAsk::Ranges { .. }) {
+            turn.budget.pulls.answered(request, bytes);
+        }
+        self.until = turn.now.instant.after(PATIENCE);
         let Some(ring) = turn.view.ring.clone() else { return Course::Broken };
         self.counts &= has == Completeness::Whole;
         self.lost = has == Completeness::Lost;
@@ -240,13 +260,17 @@ impl Exchange {
                 Course::LeftToPeer
             }
             (ExchangeAsk::Root(_), ExchangeAnswer::Branches(theirs)) => {
-                self.ask_for_leaves(&theirs, turn)
+                self.ask_for_leaves(&theirs, &ring, turn)
             }
             (ExchangeAsk::Leaves(branches), ExchangeAnswer::Leaves(theirs)) => {
-                let tree = turn.replica.tree(self.partition);
-                let differing =
-                    tree.and_then(|tree| compare::differing_leaves(tree, branches, &theirs));
-                let Some(differing) = differing else { return Course::Broken };
+                let Some(tree) = turn.replica.tree(self.partition) else { return Course::Broken };
+                let Some(mut differing) = compare::differing_leaves(tree, branches, &theirs) else {
+                    return Course::Broken;
+                };
+                if self.may_stream(turn) {
+                    self.streams =
+                        Streams::of_leaves((ring.partitions, self.partition), tree, &mut differing);
+                }
                 self.leaves = differing.into();
                 self.go_on(turn)
             }
@@ -259,22 +283,67 @@ impl Exchange {
                 self.go_on(turn)
             }
             (ExchangeAsk::States(tokens), ExchangeAnswer::States { answered, states }) => {
-                turn.budget.spend(turn.now.instant, bytes_of(&states));
-                match self.transfer.take(tokens, answered, states, round, turn) {
+                turn.budget.spend(turn.now.instant, bytes);
+                match self.transfer.take(&tokens, answered, states, round, turn) {
                     Ok(()) => self.go_on(turn),
                     Err(states::ProtocolError) => Course::Broken,
                 }
+            }
+            (ExchangeAsk::Ranges { ranges, page_bytes }, ExchangeAnswer::Page { states, next }) => {
+                turn.budget.spend_on_refill(turn.now.instant, bytes);
+                let is_short = 2 * bytes < u64::from(page_bytes) && 2 * states.len() < PAGE_OBJECTS;
+                if is_short && next.is_some() {
+                    self.is_throttled = true;
+                    turn.budget.wait();
+                }
+                self.take_page(ranges, (states, next), round, turn)
             }
             _ => Course::Broken,
         }
     }
 
-    fn ask_for_leaves(&mut self, theirs: &[TreeSum], turn: &mut Turn<'_>) -> Course {
+    fn may_stream(&self, turn: &Turn<'_>) -> bool {
+        self.aim == Aim::Sync && !turn.view.outdated.contains(&self.peer)
+    }
+
+    fn take_page(
+        &mut self,
+        ranges: Vec<TokenRange>,
+        (states, next): (Vec<(ObjectKey, EncodedState)>, Option<Token>),
+        round: CollectRound,
+        turn: &mut Turn<'_>,
+    ) -> Course {
+        let mut tokens = states.iter().map(|(key, _)| key.token());
+        let advances = |next| {
+            ranges.first().is_some_and(|&(first, _)| first < next)
+                && streams::contains(&ranges, next)
+        };
+        let is_valid =
+            tokens.all(|token| streams::contains(&ranges, token)) && next.is_none_or(advances);
+        // After an earlier round, the rest would be transferred in vain too.
+        if !is_valid || round < turn.replica.rounds.of(self.partition) {
+            return Course::Broken;
+        }
+        self.transfer.take_all(states, round, turn);
+        if let Some(next) = next {
+            let split =
+                self.asked.len() + self.streams.len() + 1 < MAX_IN_FLIGHT && !self.is_throttled;
+            self.streams.resume(ranges, next, split);
+        }
+        self.go_on(turn)
+    }
+
+    fn ask_for_leaves(&mut self, theirs: &[TreeSum], ring: &Ring, turn: &mut Turn<'_>) -> Course {
         let tree = turn.replica.tree(self.partition);
+        let is_empty = tree.is_some_and(|tree| tree.root() == TreeSum::default());
         match tree.and_then(|tree| compare::differing_branches(tree, theirs)) {
             None => Course::Broken,
             // The missing writes have arrived in another way in the meantime.
             Some(branches) if branches.is_empty() => Course::Done,
+            Some(_) if is_empty && self.may_stream(turn) => {
+                self.streams = Streams::of_partition(ring.partitions, self.partition);
+                self.go_on(turn)
+            }
             Some(branches) => {
                 self.ask(ExchangeAsk::Leaves(branches), turn);
                 Course::Waiting
@@ -304,11 +373,13 @@ impl Exchange {
                 Err(_) => return Course::Broken,
             }
         }
-        self.leaves_at_once = if ours.len().max(theirs.len()) > MANY_ITEMS {
-            (leaves.len() / 2).max(1)
-        } else {
-            (self.leaves_at_once * 2).min(MOST_LEAVES)
-        };
+        let scale = turn.peers.scale(self.peer);
+        self.leaves_at_once =
+            if ours.len().max(theirs.len()) > (MANY_ITEMS * scale).min(MAX_ITEMS / 2) {
+                (leaves.len() / 2).max(1)
+            } else {
+                (self.leaves_at_once * 2).min(MOST_LEAVES * scale).min(MAX_LEAVES_ASKED)
+            };
         let found = compare::differences(&ours, theirs);
         self.transfer.add(match self.aim {
             Aim::Sync => found,
@@ -328,33 +399,51 @@ impl Exchange {
         if self.transfer.push(self.aim, turn) > 0 {
             self.until = turn.now.instant.after(PATIENCE);
         }
-        if self.asked.is_some() || self.transfer.is_waiting() {
-            return Course::Waiting;
+        // Older releases defer only one answer for each exchange.
+        let window = if turn.view.outdated.contains(&self.peer) { 1 } else { MAX_IN_FLIGHT };
+        while self.asked.len() < window && self.transfer.keeps_up(turn) {
+            let Some(ask) = self.next_ask(turn) else { break };
+            self.ask(ask, turn);
         }
-        if !self.leaves.is_empty() && self.transfer.wants_more() {
+        let is_compared =
+            self.asked.is_empty() && self.leaves.is_empty() && self.streams.is_empty();
+        if is_compared && self.transfer.is_over() { Course::Done } else { Course::Waiting }
+    }
+
+    /// The next request, if there is one that the budget allows.
+    fn next_ask(&mut self, turn: &mut Turn<'_>) -> Option<ExchangeAsk> {
+        let (now, scale) = (turn.now.instant, turn.peers.scale(self.peer));
+        if !self.leaves.is_empty() && self.transfer.wants_more(scale) {
             let count = self.leaves.len().min(self.leaves_at_once);
-            let leaves = self.leaves.drain(..count).collect();
-            self.ask(ExchangeAsk::Items(leaves), turn);
-            return Course::Waiting;
+            return Some(ExchangeAsk::Items(self.leaves.drain(..count).collect()));
         }
-        if let Some(tokens) = self.transfer.next_to_pull() {
-            if !turn.budget.allows(turn.now.instant) {
-                return Course::Waiting;
-            }
-            self.ask(ExchangeAsk::States(tokens), turn);
-            return Course::Waiting;
+        let may_stream = !self.streams.is_empty() && !self.is_throttled;
+        if !may_stream && !self.transfer.has_tokens_to_pull() {
+            return None;
         }
-        if self.leaves.is_empty() && self.transfer.is_over() {
-            Course::Done
-        } else {
-            Course::Waiting
+        if !turn.budget.pulls.has_room(turn.budget.pull_rate(), turn.peers.round_trip(self.peer)) {
+            turn.budget.wait();
+            return None;
         }
+        if self.transfer.has_tokens_to_pull() && turn.budget.allows(now) {
+            return Some(ExchangeAsk::States(self.transfer.next_to_pull(scale)));
+        }
+        if may_stream && turn.budget.allows_refill(now) {
+            return Some(ExchangeAsk::Ranges {
+                ranges: self.streams.pop()?,
+                page_bytes: turn.budget.page_bytes(),
+            });
+        }
+        None
     }
 
     fn ask(&mut self, ask: ExchangeAsk, turn: &mut Turn<'_>) {
-        let request = turn.ask_owner(self.peer, self.partition, ask.clone());
-        self.asked = request.map(|request| (request, ask));
         self.until = turn.now.instant.after(PATIENCE);
+        let request = turn.ask_owner(self.peer, self.partition, ask.clone());
+        if matches!(ask, ExchangeAsk::States(_) | ExchangeAsk::Ranges { .. }) {
+            turn.budget.pulls.begin(request, self.until);
+        }
+        self.asked.push((request, ask));
     }
 
     /// The timer has expired. If something has happened since it was set, it is set again.
@@ -363,7 +452,7 @@ impl Exchange {
             turn.set_timer(self.until, Timer::Deadline(self.id));
             return Course::Waiting;
         }
-        if self.asked.is_some() || self.transfer.is_waiting() || self.transfer.under_way() > 0 {
+        if !self.asked.is_empty() || self.transfer.is_waiting() || self.transfer.under_way() > 0 {
             return Course::Broken;
         }
         // The exchange only waits for the budget, or for room to send more, since others send to the same peer.
@@ -373,6 +462,7 @@ impl Exchange {
     }
 
     fn end(&self, compared: Compared, turn: &mut Turn<'_>) -> TaskStep<ExchangeEnded> {
+        self.asked.iter().for_each(|(request, _)| turn.budget.pulls.cancel(*request));
         let pulled = compared == Compared::Wholly && self.transfer.pulled_all();
         let transferred =
             (pulled && self.transfer.pushed_all()).then(|| self.transfer.transferred());
@@ -390,18 +480,12 @@ impl Exchange {
 }
 
 impl Turn<'_> {
-    /// Asks another owner of a partition something about its data. Returns the id of the request; none if no ring
-    /// is known.
-    fn ask_owner(
-        &mut self,
-        owner: NodeId,
-        partition: Partition,
-        ask: ExchangeAsk,
-    ) -> Option<RequestId> {
-        let ring = self.view.ring.as_ref()?.version;
+    /// Asks another owner of a partition something about its data. Returns the id of the request.
+    fn ask_owner(&mut self, owner: NodeId, partition: Partition, ask: ExchangeAsk) -> RequestId {
+        let ring = self.view.ring_version();
         let (request, round) = (self.ids.next(), self.replica.rounds.of(partition));
         self.send(owner, ShardMessage::Exchange { request, ring, partition, round, ask });
-        Some(request)
+        request
     }
 }
 

@@ -65,11 +65,9 @@ fn encode(boot: BootNumber, kept: &Kept) -> Bytes {
     row.put_u64(kept.found.tombstones);
     row.put_u32(kept.found.longest_vector);
     row.put_u64(kept.bytes);
-    for (leaf, sum) in kept.tree.leaves().unwrap_or_default().iter().enumerate() {
-        if *sum != TreeSum::default() {
-            row.put_u16(leaf as u16);
-            row.put_u128(sum.to_bits());
-        }
+    for (leaf, sum) in kept.tree.occupied() {
+        row.put_u16(leaf.get());
+        row.put_u128(sum.to_bits());
     }
     row.freeze()
 }

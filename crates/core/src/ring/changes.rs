@@ -18,6 +18,21 @@ pub(super) struct Membership {
     pub(super) replaced: BTreeMap<NodeId, NodeId>,
     /// The names of replaced nodes that have returned under a new id, after the loss of their `identity/`.
     pub(super) returned: Vec<String>,
+    pub(super) replicas: u8,
+}
+
+impl Membership {
+    /// The members of a ring, unchanged.
+    pub(super) fn of(ring: &Ring) -> Self {
+        Self {
+            members: ring.members.clone(),
+            removed: ring.removed.clone(),
+            dead: ring.dead.clone(),
+            replaced: BTreeMap::new(),
+            returned: Vec::new(),
+            replicas: ring.replicas,
+        }
+    }
 }
 
 /// How a member leaves.
@@ -67,7 +82,12 @@ pub(super) fn take_in(ring: &Ring, changes: &[Change]) -> Result<Membership, Pla
     removed.extend(departures.keys());
     let declared = changes.iter().filter(|change| change.change == StagedChange::RemoveDead);
     dead.extend(declared.map(|change| change.node));
-    Ok(Membership { members, removed, dead, replaced, returned })
+    let replicas = changes.iter().find_map(|change| match change.change {
+        StagedChange::Replicas(replicas) => Some(replicas),
+        _ => None,
+    });
+    let replicas = replicas.unwrap_or(ring.replicas);
+    Ok(Membership { members, removed, dead, replaced, returned, replicas })
 }
 
 /// Adds the nodes that join. Returns their ids.
@@ -121,7 +141,11 @@ fn departures(ring: &Ring, changes: &[Change]) -> Result<BTreeMap<NodeId, Depart
         let departure = match change {
             StagedChange::Leave | StagedChange::RemoveDead => Departure::Gone,
             StagedChange::ReplaceBy(new) => Departure::ReplacedBy(*new),
-            StagedChange::Join { .. } | StagedChange::Weight(_) | StagedChange::Zone(_) => continue,
+            StagedChange::Join { .. }
+            | StagedChange::Weight(_)
+            | StagedChange::Zone(_)
+            | StagedChange::Replicas(_)
+            | StagedChange::Rebalance(_) => continue,
         };
         if !ring.members.contains_key(node) {
             return Err(not_a_member(*node));

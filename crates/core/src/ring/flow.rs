@@ -3,7 +3,7 @@
 //! This is the primal-dual method. Potentials make the reduced cost of every usable edge 0 or more. Flow is
 //! pushed along edges whose reduced cost is 0 (Dinic's blocking flows). When there is no such path left,
 //! Dijkstra's algorithm finds the cheapest remaining one, and new potentials make that one free. At every
-//! moment the flow has the least cost for its size. Placing replicas takes two or three phases, so this is
+//! moment the flow has the least cost for its size. Placing replicas takes few phases, so this is
 //! fast. Nothing depends on randomness or on the order of a hash map, so equal networks give equal flows.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -29,6 +29,12 @@ pub(super) struct Lane {
     pub(super) capacity: u32,
     /// The cost of each unit.
     pub(super) cost: i32,
+}
+
+impl Lane {
+    pub(super) const fn free(capacity: u32) -> Self {
+        Self { capacity, cost: 0 }
+    }
 }
 
 /// An edge, with the remaining capacity in both directions.

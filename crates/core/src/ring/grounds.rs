@@ -22,6 +22,11 @@ pub(super) struct Grounds {
 }
 
 impl Grounds {
+    /// The input for a plan without changes.
+    pub(super) fn of(ring: &Ring) -> Self {
+        Self::new(ring, &Membership::of(ring))
+    }
+
     /// The input for a plan that leads from `ring` to `membership`.
     pub(super) fn new(ring: &Ring, membership: &Membership) -> Self {
         let names: BTreeSet<&str> =
@@ -40,7 +45,7 @@ impl Grounds {
             .collect();
         let demand = Demand {
             partitions: u64::from(ring.partitions.get()),
-            copies: u64::from(ring.replicas.max(1)).min(sites.len() as u64),
+            copies: u64::from(membership.replicas.max(1)).min(sites.len() as u64),
             zones: zones.len(),
         };
         let ideals = ideals(&sites, demand);

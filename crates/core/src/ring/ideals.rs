@@ -59,6 +59,14 @@ impl Share {
         self.numerator / self.denominator
     }
 
+    pub(super) const fn ceil(self) -> u64 {
+        self.numerator.div_ceil(self.denominator)
+    }
+
+    pub(super) fn as_f64(self) -> f64 {
+        self.numerator as f64 / self.denominator as f64
+    }
+
     /// Whether the number is not whole.
     pub(super) const fn is_fractional(self) -> bool {
         self.remainder() > 0

@@ -2,18 +2,19 @@
 //!
 //! The steps: apply the staged changes to the list of members (`changes`), compute each member's ideal
 //! number of replicas (`ideals`), assign the partitions to members with the fewest moves (`assign`), and
-//! order each partition's replicas (`order`). The goals, most important first: distinct nodes, distinct
-//! zones, balance within one partition of the ideal, few moves.
+//! order each partition's replicas (`order`, `places`). The goals, most important first: distinct nodes, distinct
+//! zones, balance within one partition of the ideal, few moves, even shards. A staged rebalance swaps the last two.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use super::assign::{Before, assign};
+use super::assign::{Before, Priority, assign};
 use super::changes::{Membership, take_in};
 use super::grounds::Grounds;
-use super::order::{Draft, Shift, draft, place_extra, zones_of};
-use super::warnings::warnings;
+use super::order::{Draft, Shift, draft, zones_of};
+use super::places;
+use super::warnings::{shard_warnings, warnings};
 use crate::identity::NodeId;
-use crate::ring::{Ring, RingVersion, StagedChange, Walks};
+use crate::ring::{Ring, RingVersion, ShardCounts, StagedChange, Walks};
 use crate::token::Partition;
 
 /// A staged change, and the node that it applies to.
@@ -65,24 +66,41 @@ pub enum PlanError {
     /// A change for a node that is not a member, or a join of a node that is one.
     #[error("{0}")]
     InvalidChange(String),
+    /// Buckets have a default quorum above the new number of replicas.
+    #[error(
+        "replicas can't be lowered to {replicas}, since these quorums could no longer be met: {}. Lower them with `stator \
+         bucket set`, or drop the change with `stator cluster discard`",
+        quorums.join(", ")
+    )]
+    QuorumTooHigh { replicas: u8, quorums: Vec<String> },
     /// No member would be left.
     #[error("no member would be left: a cluster's last node can't leave it")]
     NoMembers,
+}
+
+/// [`plan_for`] nodes with one shard each.
+pub fn plan(ring: &Ring, changes: &[Change]) -> Result<Plan, PlanError> {
+    plan_for(&ShardCounts::default(), ring, changes)
 }
 
 /// Plans the ring that follows `ring` with these `changes`.
 ///
 /// The result depends only on the arguments, so nodes that know the same make the same plan. If one change
 /// can't be applied, the result is an error.
-pub fn plan(ring: &Ring, changes: &[Change]) -> Result<Plan, PlanError> {
+pub fn plan_for(shards: &ShardCounts, ring: &Ring, changes: &[Change]) -> Result<Plan, PlanError> {
     let membership = take_in(ring, changes)?;
     let grounds = Grounds::new(ring, &membership);
-    let before =
-        Before { sites: &grounds.sites, ideals: &grounds.ideals, holders: &grounds.holders };
-    let assigned = assign(before, grounds.demand);
+    let Grounds { sites, ideals, holders, demand, .. } = &grounds;
+    let counts: Vec<u8> = sites.iter().map(|site| shards.of(site.node)).collect();
+    let rebalances =
+        changes.iter().any(|change| matches!(change.change, StagedChange::Rebalance(_)));
+    let priority = if rebalances { Priority::EvenShards } else { Priority::FewestMoves };
+    let assigned = assign(Before { sites, ideals, holders, shards: &counts }, *demand, priority);
     let drafts = order(ring, &membership, &grounds, &assigned);
     let moves = drafts.iter().flat_map(|draft| draft.moves.iter().cloned()).collect();
-    let mut warnings = warnings(&membership.members, ring.replicas, &grounds);
+    let mut table: Vec<Vec<NodeId>> = drafts.into_iter().map(|draft| draft.list).collect();
+    places::balance(&mut table, &ring.table);
+    let mut warnings = warnings(&membership.members, membership.replicas, &grounds);
     warnings.extend(membership.returned.iter().map(|name| {
         format!(
             "this replaces {name} with an empty node: data that only the old one has will be lost, \
@@ -92,16 +110,18 @@ pub fn plan(ring: &Ring, changes: &[Change]) -> Result<Plan, PlanError> {
     let ring = Ring {
         cluster: ring.cluster,
         version: ring.version.next(),
-        replicas: ring.replicas,
+        replicas: membership.replicas,
+        replica_history: ring.history_with(membership.replicas),
         partitions: ring.partitions,
         members: membership.members,
         removed: membership.removed,
         dead: membership.dead,
         forced: ring.forced.clone(),
         strong_databases: ring.strong_databases,
-        table: drafts.into_iter().map(|draft| draft.list).collect(),
+        table,
         walks: Walks::default(),
     };
+    warnings.extend(shard_warnings(&ring, shards, priority));
     Ok(Plan { ring, changes: changes.to_vec(), moves, warnings, give_up: BTreeSet::new() })
 }
 
@@ -113,18 +133,13 @@ fn order(
     assigned: &[Vec<usize>],
 ) -> Vec<Draft> {
     let zones = zones_of(&ring.members, &membership.members);
-    let mut totals: BTreeMap<NodeId, u64> = BTreeMap::new();
     let mut drafts = Vec::with_capacity(assigned.len());
     for (partition, holders) in ring.partitions.all().zip(assigned) {
         let after: BTreeSet<NodeId> =
             holders.iter().map(|site| grounds.sites[*site].node).collect();
-        for node in &after {
-            *totals.entry(*node).or_insert(0) += 1;
-        }
         let shift = Shift { partition, before: &ring.table[partition.index()], after: &after };
         drafts.push(draft(shift, &membership.replaced, &zones));
     }
-    place_extra(&mut drafts, &totals, grounds.demand.copies.cast_signed());
     drafts
 }
 

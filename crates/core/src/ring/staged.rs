@@ -1,7 +1,10 @@
 //! Staged changes of the ring, which wait for a commit.
 
-use super::{Member, Weight};
+use super::{Member, RingVersion, Weight};
 use crate::identity::NodeId;
+
+/// Stands in place of a node in changes that concern the whole ring.
+pub const WHOLE_RING: NodeId = NodeId::new(0);
 
 /// A change of the ring that an operator or a joining node has requested, and that is not committed yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +21,11 @@ pub enum StagedChange {
     Weight(Weight),
     /// The node gets another zone.
     Zone(String),
+    /// Each partition gets this many replicas. Staged for [`WHOLE_RING`].
+    Replicas(u8),
+    /// The ring that follows this version evens out the members' shards, even if that moves replicas. Staged for
+    /// [`WHOLE_RING`].
+    Rebalance(RingVersion),
 }
 
 impl From<Member> for StagedChange {
@@ -35,6 +43,8 @@ impl StagedChange {
             }
             Self::Weight(_) => StageSlot::Weight,
             Self::Zone(_) => StageSlot::Zone,
+            Self::Replicas(_) => StageSlot::Replicas,
+            Self::Rebalance(_) => StageSlot::Rebalance,
         }
     }
 }
@@ -46,4 +56,12 @@ pub enum StageSlot {
     Membership,
     Weight,
     Zone,
+    Replicas,
+    Rebalance,
+}
+
+impl StageSlot {
+    pub const fn is_for_whole_ring(self) -> bool {
+        matches!(self, Self::Replicas | Self::Rebalance)
+    }
 }

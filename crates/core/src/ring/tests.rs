@@ -5,6 +5,7 @@ mod certificate;
 mod history;
 mod reference;
 mod replace;
+mod shards;
 mod sizes;
 
 use super::{Member, Ring, RingVersion, Weight};

@@ -172,11 +172,16 @@ impl View {
             || self.ring.as_ref().is_some_and(|ring| ring.strong_databases)
     }
 
-    /// The properties of a bucket; the defaults if nobody has created it.
+    /// The properties of a bucket; the defaults if nobody has created it. While `replicas` changes, `n` is the larger
+    /// of the two rings' numbers, and each ring's lists limit it.
     pub fn bucket(&self, name: &BucketName) -> BucketProperties {
-        let replicas = self.ring.as_ref().map_or(1, |ring| ring.replicas);
-        self.buckets
-            .get(name)
-            .map_or_else(|| BucketProperties::defaults(name, replicas), BucketFact::properties)
+        let Some(newest) = self.ring.as_deref() else { return BucketProperties::defaults(name, 1) };
+        let old =
+            self.transition.as_deref().filter(|change| !change.is_over()).map(Transition::from);
+        let ring = old.filter(|old| old.replicas > newest.replicas).map_or(newest, Arc::as_ref);
+        match self.buckets.get(name) {
+            Some(fact) => fact.properties(ring),
+            None => BucketProperties::defaults(name, ring.replicas),
+        }
     }
 }

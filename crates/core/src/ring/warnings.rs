@@ -2,10 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use super::assign::Priority;
 use super::grounds::Grounds;
 use super::ideals::zone_total;
 use crate::identity::NodeId;
-use crate::ring::Member;
+use crate::ring::{Member, Ring, ShardCounts, ShardUse};
+
+/// A plan warns if the cluster can use less than this fraction of its shards.
+const MIN_SHARD_USE: f64 = 0.8;
+/// A smaller gain is no reason to move data.
+const MIN_GAIN: f64 = 0.1;
 
 /// The warnings as sentences; none if there is nothing unusual.
 pub(super) fn warnings(
@@ -30,6 +36,36 @@ pub(super) fn warnings(
     }
     warnings.extend(shared_zones(grounds));
     warnings.extend(uneven_zones(grounds));
+    warnings
+}
+
+/// Warns of shards that the ring leaves partly idle.
+pub(super) fn shard_warnings(ring: &Ring, shards: &ShardCounts, priority: Priority) -> Vec<String> {
+    let ShardUse { actual, attainable } = ShardUse::of(ring, shards);
+    let percent = |fraction: f64| (fraction * 100.0).floor();
+    let mut warnings = Vec::new();
+    if attainable < MIN_SHARD_USE {
+        let total: usize = ring.members.keys().map(|&node| usize::from(shards.of(node))).sum();
+        warnings.push(format!(
+            "{} for {} on {}: the cluster can use only {}% of its shards. The number of partitions is fixed; to use \
+             more, copy the data to a cluster founded with more --partitions",
+            counted(ring.table.len(), "partition"),
+            counted(total, "shard"),
+            counted(ring.members.len(), "member"),
+            percent(attainable),
+        ));
+    }
+    if priority == Priority::FewestMoves
+        && actual < MIN_SHARD_USE
+        && attainable - actual >= MIN_GAIN
+    {
+        warnings.push(format!(
+            "partitions are spread unevenly over the members' shards, so the cluster can use {}% of them: `stator \
+             cluster rebalance` raises that to {}%",
+            percent(actual),
+            percent(attainable),
+        ));
+    }
     warnings
 }
 

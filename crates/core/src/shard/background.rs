@@ -28,6 +28,9 @@ use crate::turn::{Env, Event};
 const EVERY: Duration = Duration::from_secs(1);
 /// The interval while a tick has more to read, send or drop.
 const SOON: Duration = Duration::from_millis(10);
+/// One step builds the trees of up to this many partitions, until it has read so many bytes.
+const MAX_SCRUBBED_PARTITIONS: usize = 16;
+const SMALL_PARTITION_BYTES: u64 = 64 << 10;
 
 /// How many bytes of objects one step of the scrub reads at most, in production.
 pub const SCRUB_AT_MOST: u64 = 4 << 20;
@@ -95,6 +98,7 @@ impl Shard {
     pub(super) fn update_replica(&mut self) {
         let Some(ring) = self.view.ring.clone() else { return };
         self.sampler.keep(|node| ring.members.contains_key(&node));
+        self.peers.locate(&ring, self.config.me);
         let owned: BTreeSet<Partition> = self.kept_partitions().collect();
         self.replica.own(ring.partitions, owned);
     }
@@ -120,6 +124,21 @@ impl Shard {
     /// Continues or begins a scrub, if one is due. Returns whether there is more to read.
     pub(super) fn scrub(&mut self, env: &mut Env<'_>) -> bool {
         self.replica.clean_leaves(env.store);
+        let (spent, mut has_more) = (self.budget.spent(), self.scrub_page(env));
+        // Small partitions follow each other without a pause, or a thousand of them would take seconds.
+        for _ in 1..MAX_SCRUBBED_PARTITIONS {
+            let is_small =
+                !self.replica.is_scrubbing() && self.budget.spent() - spent < SMALL_PARTITION_BYTES;
+            if !has_more || !is_small || self.read_ahead.is_pending(Scan::Scrub) {
+                break;
+            }
+            // Without budget this does nothing, and the next slice continues.
+            has_more = self.scrub_page(env) || self.replica.lacks_counts();
+        }
+        has_more
+    }
+
+    fn scrub_page(&mut self, env: &mut Env<'_>) -> bool {
         let interval = self.config.scrub_interval;
         if !self.budget.allows(env.now.instant) {
             return false;
@@ -187,6 +206,7 @@ impl Shard {
         for delivery in self.deliveries.expired(env.now.instant) {
             self.delivery_ended(&delivery, Err(()), env);
         }
+        self.budget.pulls.expire(env.now.instant);
         self.hints_counted = self.hints_counted || !self.count_hints(env);
         self.save_marks_if_due(env);
         self.keep_probing(env);

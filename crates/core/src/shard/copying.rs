@@ -1,6 +1,5 @@
 //! Serves backups: shows them this node's replicas.
 
-use crate::merkle::Tree;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::copy::{Copied, CopiedLeaves, CopyAnswer, CopyAsk, CopyRequest};
 use crate::ring::Ring;
@@ -54,7 +53,7 @@ impl Shard {
         CopyAnswer::Leaves(CopiedLeaves {
             owners: place.reads.table[partition.index()].clone(),
             fallbacks: place.rings().flat_map(|ring| ring.hint_holders(partition)).collect(),
-            sums: Tree::leaves(tree).map(<[_]>::to_vec).unwrap_or_default(),
+            sums: tree.leaves(),
         })
     }
 }

@@ -126,7 +126,7 @@ impl Shard {
         // After a complete search, the remaining hints wait for the next tick. Otherwise each delivery
         // would start a new search.
         if self.hint_deliveries.contains_key(&owner)
-            && self.deliveries.has_room_for_many(delivery.to)
+            && self.deliveries.has_room_for_many(delivery.to, self.peers.scale(delivery.to))
         {
             self.deliver_hints_to(owner, env);
         }

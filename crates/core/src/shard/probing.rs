@@ -3,11 +3,13 @@
 
 use super::{Phase, Shard};
 use crate::identity::NodeId;
+use crate::peers::RequestKind;
 use crate::peers::probes::PROBE_INTERVAL;
 use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::mark::Mark;
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::probe::{ProbeAnswer, ProcessTime};
+use crate::time::Instant;
 use crate::turn::{Env, STOOD_STILL};
 
 impl Shard {
@@ -76,6 +78,17 @@ impl Shard {
         self.hear_witness(from, answer, env);
     }
 
+    /// Notes a peer's answer. A get samples the answers that it waits for; a later one is sampled here, or a peer that
+    /// is always too late would never be known to be.
+    pub(super) fn note_answer(&mut self, now: Instant, from: NodeId, answer: &ShardMessage) {
+        if let Some(took) = self.peers.probes.answered(now, from, answer)
+            && let ShardMessage::ReadAnswered { request, .. } = answer
+            && !self.requests.contains_key(request)
+        {
+            self.peers.answered(now, (from, RequestKind::Read), took);
+        }
+    }
+
     /// Notes the messages that a step has sent, from its effect `first` on.
     pub(super) fn note_sent(&mut self, first: usize, env: &mut Env<'_>) {
         let mut has_sent = false;
@@ -85,7 +98,7 @@ impl Shard {
                 continue;
             }
             if !message.is_answer() {
-                self.peers.probes.asked(env.now.instant, *to);
+                self.peers.probes.asked(env.now.instant, *to, message);
                 has_sent = true;
             }
             has_sent |= self.witness.note_sent(*to, message, self.replica.commits.last());

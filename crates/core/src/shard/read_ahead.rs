@@ -39,6 +39,10 @@ impl ReadAhead {
         }
     }
 
+    pub(super) fn is_pending(&self, scan: Scan) -> bool {
+        self.pages.get(&scan).is_some_and(|(_, is_read)| !is_read)
+    }
+
     pub(super) fn done(&mut self, scan: Scan) {
         self.pages.entry(scan).and_modify(|(_, is_read)| *is_read = true);
     }

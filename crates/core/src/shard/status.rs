@@ -113,7 +113,7 @@ impl Shard {
     fn stored(&self) -> BTreeMap<BucketName, BucketPart> {
         let Some(ring) = &self.view.ring else { return BTreeMap::new() };
         let part = |bucket: &BucketName| {
-            let n = self.view.buckets.get(bucket).map_or(ring.replicas, |fact| fact.fixed.n);
+            let n = self.view.bucket(bucket).fixed.n;
             let is_here = |p: &Partition| ring.primaries(*p, n).contains(&self.config.me);
             let counted = self.kept_partitions().filter(is_here);
             let stored = counted.filter_map(|partition| self.replica.stored_of(partition, bucket));
@@ -128,9 +128,7 @@ impl Shard {
     /// so all other nodes together count each object once.
     pub(super) fn stored_part(&self, without: &BTreeSet<NodeId>) -> StoredPart {
         let Some(ring) = &self.view.ring else { return StoredPart::default() };
-        let replicas = |bucket: &BucketName| {
-            self.view.buckets.get(bucket).map_or(ring.replicas, |fact| fact.fixed.n)
-        };
+        let replicas = |bucket: &BucketName| self.view.bucket(bucket).fixed.n.min(ring.replicas);
         let partitions = |replicas| {
             let counts_here = |&partition: &Partition| {
                 let mut primaries = ring.primaries(partition, replicas).iter();

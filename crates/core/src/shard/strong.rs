@@ -223,7 +223,11 @@ impl StrongKeys {
         let (epoch, owners) = voters(turn.view, key, None);
         let seen = self.seen.get(&partition).copied().unwrap_or_default();
         let seen = seen.max(turn.replica.rounds.of(partition).0);
-        let proposer = Proposer::new(turn.view.me, owners.into_vec(), seen);
+        let round_trips =
+            owners.iter().flat_map(|set| set.iter()).map(|&owner| turn.peers.round_trip(owner));
+        let round_trip = round_trips.max().unwrap_or_default();
+        let mut proposer = Proposer::new(turn.view.me, owners.into_vec(), seen);
+        proposer.round_trip = round_trip;
         let key = key.detached();
         self.by_key.insert(key.clone(), id);
         let proposing = Proposing { key, proposer, epoch, told: None, timer: None };

@@ -11,6 +11,7 @@ use std::time::Duration;
 use crate::coordinator::read_repair::ReadRepair;
 use crate::identity::NodeId;
 use crate::object::ObjectKey;
+use crate::peers::MAX_SCALE;
 use crate::protocol::effect::{DiskRoom, Effect, Effects, Ticket};
 use crate::protocol::message::{
     Completeness, ExchangeAnswer, ExchangeAsk, RequestId, ShardMessage,
@@ -37,7 +38,7 @@ pub(super) const MOST_TASKS: usize = 1024;
 #[derive(Clone, Debug)]
 pub(super) enum Task {
     /// Compares a partition with another owner.
-    Exchange(Exchange),
+    Exchange(Box<Exchange>),
     /// Restores damaged objects from the other owners.
     Heal(Heal),
     /// Waits, after the reply to a read, for replicas that may be behind.
@@ -217,7 +218,11 @@ impl Shard {
             _ if self.is_moving => 2 * MOST_EXCHANGES,
             _ => MOST_EXCHANGES,
         };
-        while self.exchanges().count() < most {
+        // An exchange with a distant peer mostly waits, so it counts for less.
+        let weight = |shard: &Self, peer| MAX_SCALE / shard.peers.scale(peer);
+        let mut running: usize =
+            self.exchanges().map(|exchange| weight(self, exchange.peer())).sum();
+        while running < most * MAX_SCALE {
             let Some(pair) = self.schedule.next(env.now.instant) else { return };
             let (partition, peer) = pair;
             if !self.peers.connected(peer) {
@@ -236,7 +241,10 @@ impl Shard {
             let id = self.ids.next();
             let aim = if self.outbound.wants(partition, peer) { Aim::HandOver } else { Aim::Sync };
             match Exchange::begin(id, pair, aim, &mut self.turn(env)) {
-                Some(exchange) => drop(self.tasks.insert(id, Task::Exchange(exchange))),
+                Some(exchange) => {
+                    running += weight(self, peer);
+                    self.tasks.insert(id, Task::Exchange(Box::new(exchange)));
+                }
                 None => self.schedule.after(env.now.instant, soon, pair),
             }
         }
@@ -291,7 +299,7 @@ impl Shard {
 
     fn schedule_next(&mut self, now: Instant, ended: &ExchangeEnded) {
         let pair = (ended.partition, ended.peer);
-        if self.wanted_pairs().contains(&pair) || self.outbound.wants(pair.0, pair.1) {
+        if self.is_wanted(pair) || self.outbound.wants(pair.0, pair.1) {
             return self.schedule.soon_again(now, pair);
         }
         let owned = |ring: &Ring| {
@@ -323,7 +331,8 @@ impl Shard {
         ask: &ExchangeAsk,
         env: &mut Env<'_>,
     ) {
-        let room = self.budget.room(env.now.instant);
+        let (now, is_refill) = (env.now.instant, matches!(ask, ExchangeAsk::Ranges { .. }));
+        let room = if is_refill { self.budget.refill_room(now) } else { self.budget.room(now) };
         // A node answers only if it knows the sender's ring, and from then on it refuses requests that go by
         // an older one. A new owner relies on this (rule 17, moving partitions).
         let mine = |ring: &&std::sync::Arc<Ring>| {
@@ -343,8 +352,11 @@ impl Shard {
         }
         // The first object is sent whatever its size. Bytes beyond the available budget are not counted, so
         // that peers that pull data can't keep this node from its own work.
-        if let ExchangeAnswer::States { states, .. } = &answer {
-            self.budget.spend(env.now.instant, exchange::bytes_of(states).min(room));
+        let bytes = exchange::bytes_of(answer.states()).min(room);
+        if is_refill {
+            self.budget.spend_on_refill(now, bytes);
+        } else {
+            self.budget.spend(now, bytes);
         }
         let has = if self.readable.contains(partition) {
             exchange::completeness(&self.replica, partition, ask)
@@ -356,7 +368,7 @@ impl Shard {
         // Trees count what is only in memory, and an owner that leaves drops whatever it finds here (rule 17).
         let leaves = self.view.transition.as_ref().is_some_and(|it| it.leaves(from, partition));
         if leaves && !self.replica.is_synced(partition) {
-            self.unsynced_answers.insert((partition, from), (self.replica.commits.last(), message));
+            self.unsynced_answers.push((self.replica.commits.last(), from, message));
         } else {
             env.out.push(Effect::Send { to: from, message });
         }
@@ -364,8 +376,8 @@ impl Shard {
 
     /// Sends the answers that have waited for batches up to this ticket.
     pub(super) fn answers_synced(&mut self, synced: Ticket, out: &mut Effects) {
-        let due = self.unsynced_answers.extract_if(.., |_, (ticket, _)| *ticket <= synced);
-        for ((_, to), (_, message)) in due {
+        let due = self.unsynced_answers.extract_if(.., |(ticket, ..)| *ticket <= synced);
+        for (_, to, message) in due {
             out.push(Effect::Send { to, message });
         }
     }

@@ -104,6 +104,8 @@ pub struct Proposer {
     repairing: Option<Reading>,
     writing: Option<Writing>,
     questions: u64,
+    /// The round trip to the most distant owner, which extends the timeouts.
+    pub round_trip: Duration,
 }
 
 #[derive(Clone, Debug)]
@@ -155,6 +157,7 @@ impl Proposer {
             repairing: None,
             writing: None,
             questions: 0,
+            round_trip: Duration::ZERO,
         }
     }
 
@@ -334,7 +337,7 @@ impl Proposer {
         phase: Phase,
         now: Now,
     ) {
-        let (until, again) = (attempt_ends(now), now.instant.after(PATIENCE));
+        let (until, again) = (attempt_ends(now), now.instant.after(self.round_trip + PATIENCE));
         let outbid_by = NodeSet::default();
         let writing = Writing { ask, until, again, ballot, requests, outbid_by, tries, phase };
         self.writing = Some(writing);
@@ -384,7 +387,8 @@ impl Proposer {
                         && writing.tries < 2
                         && !self.is_everyone(|it| got.contains_key(it))
                     {
-                        writing.again = writing.again.min(now.instant.after(LEGACY_TIMEOUT));
+                        writing.again =
+                            writing.again.min(now.instant.after(self.round_trip + LEGACY_TIMEOUT));
                         self.writing = Some(writing);
                         return;
                     }

@@ -333,7 +333,16 @@ fn node(id: NodeId, ring: &Arc<Ring>, cache_bytes: u64) -> Node {
         let name = BucketName::new(Bytes::copy_from_slice(name)).expect("a name");
         let BucketProperties { fixed, mutable } = BucketProperties::defaults(&name, 3);
         let by = (Stamp::default(), NodeId::new(1));
-        (name, BucketFact { fixed, made: by, mutable, changed: LastChanges::all(by) })
+        (
+            name,
+            BucketFact {
+                cluster_replicas: None,
+                fixed,
+                made: by,
+                mutable,
+                changed: LastChanges::all(by),
+            },
+        )
     };
     let buckets = Arc::new(BTreeMap::from([made(SIBLINGS), made(LAST_WRITE_WINS)]));
     let view = View { ring: Some(Arc::clone(ring)), buckets, ..View::alone(id) };

@@ -5,10 +5,11 @@
 
 use std::time::Duration;
 
+use stator_core::protocol::effect::Headroom;
 use tokio::time::Instant;
 
-/// The pause after a page is so many times as long as the page took ...
-const PAUSE_PER_WORK: u32 = 15;
+/// The pause after a page is so many times as long as the page took, on a busy shard and on an idle one ...
+const PAUSE_PER_WORK: (u32, u32) = (15, 1);
 /// ... but no longer than this, or a backup from a slow disk would never end.
 const LONGEST_PAUSE: Duration = Duration::from_millis(20);
 /// A read is a stall if it takes longer than this, and so many times as long as usual.
@@ -45,8 +46,10 @@ impl Pauses {
     }
 
     /// Begins the pause after a page.
-    pub(super) fn begin(&mut self, now: Instant, took: Took) {
-        let pause = ((took.disk + took.shard) * PAUSE_PER_WORK).min(LONGEST_PAUSE);
+    pub(super) fn begin(&mut self, now: Instant, took: Took, headroom: Headroom) {
+        let (busy, idle) = PAUSE_PER_WORK;
+        let factor = busy - headroom.of((busy - idle).into()) as u32;
+        let pause = ((took.disk + took.shard) * factor).min(LONGEST_PAUSE);
         self.ends = Some(now + pause.max(self.back_off(now, took.disk)));
     }
 
@@ -74,11 +77,23 @@ mod tests {
         let pause = |millis| {
             let disk = Duration::from_millis(millis);
             let began = now + disk;
-            pauses.begin(began, Took { disk, shard: Duration::ZERO });
+            pauses.begin(began, Took { disk, shard: Duration::ZERO }, Headroom::NONE);
             now = pauses.ends().expect("it has begun");
             (now - began).as_millis() as u64
         };
         reads.into_iter().map(pause).collect()
+    }
+
+    #[test]
+    fn a_shard_with_time_to_spare_pauses_less() {
+        let (now, millis) = (Instant::now(), Duration::from_millis);
+        let pause = |busy_millis| {
+            let (mut pauses, took) =
+                (Pauses::default(), Took { disk: millis(1), shard: Duration::ZERO });
+            pauses.begin(now, took, Headroom::after(millis(busy_millis), millis(1_000)));
+            (pauses.ends().expect("it has begun") - now).as_millis()
+        };
+        assert_eq!([0, 250, 500, 1_000].map(pause), [1, 8, 15, 15]);
     }
 
     #[test]

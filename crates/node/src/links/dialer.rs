@@ -13,6 +13,7 @@ use tokio::sync::Notify;
 use super::backoff::Backoff;
 use super::handshake::{Dialled, MeetError, dial};
 use super::outbound::Outbound;
+use super::trunk::Trunk;
 use crate::lock::lock;
 use crate::me::Me;
 
@@ -56,6 +57,8 @@ pub(super) struct Dialer {
 pub(super) struct Connected {
     stream: Arc<TcpStream>,
     hello: Hello,
+    /// Whether the link's owner knows already that the peer is connected.
+    is_reported: bool,
 }
 
 impl Connected {
@@ -64,7 +67,7 @@ impl Connected {
         let Dialled { stream, sealer, hello, protocol } = dialled;
         let stream = Arc::new(stream);
         outbound.connect(Arc::clone(&stream), sealer, protocol);
-        Self { stream, hello }
+        Self { stream, hello, is_reported: false }
     }
 }
 
@@ -102,6 +105,29 @@ impl Dialer {
         }
     }
 
+    /// Follows the trunk until a connection of its own is `needed` and made, and then maintains that one.
+    pub(super) async fn run_on_demand(self, trunk: Arc<Trunk>, needed: Arc<Notify>) {
+        let _guard = self.me.failure.guard();
+        let mut is_up = false;
+        let connect = async {
+            let (mut backoff, mut log) = (Backoff::new(), FailureLog::default());
+            loop {
+                needed.notified().await;
+                match self.dial().await {
+                    Ok(connected) => return connected,
+                    Err(error) => log.failed(&self, &error),
+                }
+                self.rest(&mut backoff).await;
+            }
+        };
+        let connected = tokio::select! {
+            biased;
+            () = trunk.follow((self.peer, &self.on_event), &mut is_up) => return,
+            connected = connect => connected,
+        };
+        self.run(Some(Connected { is_reported: is_up, ..connected })).await;
+    }
+
     /// Waits before redialling the peer. A restarted peer dials this node at once, which ends the wait.
     async fn rest(&self, backoff: &mut Backoff) {
         let wait = tokio::time::sleep(backoff.wait());
@@ -135,10 +161,12 @@ impl Dialer {
     }
 
     async fn serve(&self, connected: Connected) {
-        let Connected { stream, hello } = connected;
+        let Connected { stream, hello, is_reported } = connected;
         let _contact = self.me.contact(&hello);
         tracing::debug!(peer = %hello.name, lane = ?self.lane, "connected");
-        (self.on_event)(LinkEvent::Up(hello.introduction()));
+        if !is_reported {
+            (self.on_event)(LinkEvent::Up(hello.introduction()));
+        }
         let reason = tokio::select! {
             biased;
             reason = closed(&stream) => reason,

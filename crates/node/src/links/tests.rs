@@ -1,4 +1,5 @@
 mod cost;
+mod trunks;
 
 use std::cell::RefCell;
 use std::time::Duration;

@@ -141,8 +141,8 @@ impl Actor {
             Ok(crate::listener::Lanes::PubSub(accepted)) => {
                 self.setup.pubsub_peers.accept(accepted);
             }
-            Ok(crate::listener::Lanes::Membership { incoming, permit }) => {
-                self.peers.read(introduction.node, incoming, permit);
+            Ok(crate::listener::Lanes::Membership(incoming)) => {
+                self.peers.read(introduction.node, incoming);
             }
             Ok(crate::listener::Lanes::Shard(accepted)) => {
                 self.dialled_by.insert(introduction.node);

@@ -145,10 +145,9 @@ impl Peers {
     }
 
     /// Starts to read a peer's connection. It replaces an older one.
-    pub(super) fn read(&mut self, from: NodeId, incoming: Incoming, permit: impl Sized + 'static) {
+    pub(super) fn read(&mut self, from: NodeId, incoming: Incoming) {
         let (me, inbox) = (Arc::clone(&self.me), Arc::clone(&self.inbox));
         let task = tokio::task::spawn_local(async move {
-            let _permit = permit;
             read_frames(&me, from, incoming, &inbox).await;
         });
         if let Some(older) = self.readers.insert(from, task.abort_handle()) {

@@ -21,6 +21,7 @@ use stator_core::ring::BucketLimit;
 use stator_core::ring::view::View;
 use stator_core::ring::{Member, Ring};
 use stator_core::shard::StoreStanding;
+use stator_core::token::PartitionCount;
 use stator_store::{MemoryStore, open_on_disk, release_spare};
 
 use super::{Node, Threads};
@@ -146,17 +147,18 @@ fn may_be_alone(
 
 /// Says which settings have no effect, since the cluster was founded with others.
 fn compare(config: &NodeConfig, ring: &Ring) {
-    // The defaults, which say nothing about what the operator wants.
-    const PARTITIONS: u32 = 256;
-    const REPLICAS: u32 = 3;
-    let founded = [
-        ("--partitions", config.partitions.get(), ring.partitions.get(), PARTITIONS),
-        ("--replicas", config.replicas.into(), ring.replicas.into(), REPLICAS),
-    ];
-    for (flag, now, then, usual) in founded {
-        if now != then && now != usual {
-            tracing::warn!("{flag} {now} has no effect: the cluster was founded with {then}");
-        }
+    // The defaults say nothing about what the operator wants.
+    const DEFAULT_REPLICAS: u8 = 3;
+    if ![ring.partitions, PartitionCount::DEFAULT].contains(&config.partitions) {
+        let (now, then) = (config.partitions.get(), ring.partitions.get());
+        tracing::warn!("--partitions {now} has no effect: the cluster was founded with {then}");
+    }
+    let founding = ring.replica_history.map_or(ring.replicas, |history| history.founding);
+    if ![ring.replicas, founding, DEFAULT_REPLICAS].contains(&config.replicas) {
+        let now = config.replicas;
+        tracing::warn!(
+            "--replicas {now} has no effect: the cluster was founded with {founding}; `stator cluster replicas {now}` changes it"
+        );
     }
     if config.strong_databases && !ring.strong_databases {
         tracing::warn!("--strong-databases has no effect: the cluster was founded without it");
@@ -294,6 +296,7 @@ impl Parts {
         let (mailbox, mail) = MembershipMailbox::new();
         let me = self.me();
         let shards = Arc::new(Shards::new(ShardParts {
+            trunks: Arc::default(),
             me: Arc::clone(&me),
             config: self.config.clone(),
             store: Arc::clone(&self.store),

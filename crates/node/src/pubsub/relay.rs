@@ -174,7 +174,7 @@ impl Relay {
 
 /// Passes a peer's messages on until its connection ends.
 async fn read(me: Arc<Me>, accepted: AcceptedStream, inbox: mpsc::Sender<(NodeId, PubSubMessage)>) {
-    let AcceptedStream { from, stream, decoder, permit: _permit, .. } = accepted;
+    let AcceptedStream { from, stream, decoder, .. } = accepted;
     let Ok(stream) = TcpStream::from_std(stream) else { return };
     let mut incoming = Incoming::new(stream, decoder);
     while let Ok(Some(frame)) = incoming.next_frame().await {

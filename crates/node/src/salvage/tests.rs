@@ -128,6 +128,7 @@ fn ring() -> Ring {
     let mut table = vec![vec![ME, OTHER]; PARTITIONS as usize];
     table[0] = vec![OTHER];
     Ring {
+        replica_history: None,
         walks: Walks::default(),
         cluster: ClusterId::new(7),
         version: RingVersion(1),

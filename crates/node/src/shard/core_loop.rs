@@ -17,11 +17,11 @@ use stator_core::protocol::request::{ClientRequest, RequestError};
 use stator_core::protocol::store::{Batch, NextPage};
 use stator_core::shard::Shard;
 use stator_core::time::{Instant, Now};
-use stator_wire::hello::Lane;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::alarm::Alarm;
+use super::headroom::HeadroomGauge;
 use super::reader::{Reader, Readers};
 use super::thread::Setup;
 use super::timers::Timers;
@@ -65,6 +65,7 @@ pub(super) struct CoreLoop {
     timers: Timers,
     alarm: Alarm,
     unsynced: Unsynced,
+    headroom: HeadroomGauge,
     /// This turn's batches, and the ticket of the last.
     batches: Vec<Batch>,
     ticket: Ticket,
@@ -105,11 +106,11 @@ impl CoreLoop {
                 }
             })
         };
-        let lane = Lane::Shard(setup.index.0);
+        let lane = (setup.index.0, Arc::clone(&setup.parts.trunks));
         let tracer = ShardTracer::new(&setup.me);
         Self {
             core: Shard::new(setup.config.clone(), setup.random.clone(), setup.me.view()),
-            links: Links::new(Arc::clone(&setup.me), lane, on_event),
+            links: Links::of_shard(Arc::clone(&setup.me), lane, on_event),
             setup,
             mail,
             inbox,
@@ -118,6 +119,7 @@ impl CoreLoop {
             timers: Timers::default(),
             alarm: Alarm::new(),
             unsynced: Unsynced::default(),
+            headroom: HeadroomGauge::default(),
             batches: Vec::new(),
             ticket: Ticket::default(),
             requests: Vec::new(),
@@ -258,11 +260,19 @@ impl CoreLoop {
         while let Some(timer) = self.timers.pop_due(turn.now.instant) {
             if timer == Timer::Tick {
                 self.look_at_the_disk(turn);
+                self.measure_headroom(turn);
             }
             self.step(turn, Input::Timer(timer));
         }
         if self.setup.disk.as_ref().is_some_and(DiskGauge::is_due) {
             self.look_at_the_disk(turn);
+        }
+    }
+
+    fn measure_headroom(&mut self, turn: &mut Turn) {
+        if let Some(headroom) = self.headroom.measure(turn.now.instant) {
+            self.setup.counters.set_headroom(headroom);
+            self.step(turn, Input::Headroom(headroom));
         }
     }
 

@@ -11,7 +11,6 @@ use stator_core::protocol::effect::Input;
 use stator_core::protocol::message::ShardMessage;
 use stator_wire::{WireError, proto};
 use tokio::net::tcp::OwnedWriteHalf;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::AbortHandle;
 
 use super::route::{Home, home};
@@ -57,7 +56,7 @@ impl Drop for Closes {
 
 impl Readers {
     pub(super) fn read(&mut self, accepted: AcceptedStream, reader: Reader) {
-        let AcceptedStream { from, lane, stream, decoder, permit } = accepted;
+        let AcceptedStream { from, lane, stream, decoder } = accepted;
         let stream = match tokio::net::TcpStream::from_std(stream) {
             Ok(stream) => stream,
             Err(error) => {
@@ -70,7 +69,7 @@ impl Readers {
         let closes = Closes(other_half.clone());
         let task = tokio::spawn(async move {
             let _closes = closes;
-            reader.run(from, incoming, permit).await;
+            reader.run(from, incoming).await;
         });
         let reading = Reading { task: task.abort_handle(), other_half };
         if let Some(older) = self.tasks.insert((from, lane), reading) {
@@ -105,7 +104,7 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    async fn run(self, from: NodeId, mut incoming: Incoming, _permit: OwnedSemaphorePermit) {
+    async fn run(self, from: NodeId, mut incoming: Incoming) {
         let (mut own, mut others) = (VecDeque::new(), Vec::new());
         loop {
             self.inbox.room().await;

@@ -31,7 +31,7 @@ pub(crate) fn home(route: Route<'_>, ring: Option<&Ring>, shards: u8) -> Home {
 }
 
 pub(crate) fn of_partition(partition: Partition, shards: u8) -> ShardIndex {
-    ShardIndex((partition.get() % u32::from(shards)) as u8)
+    ShardIndex(partition.shard(shards))
 }
 
 #[cfg(test)]

@@ -48,6 +48,7 @@ fn config(me: &Me) -> NodeConfig {
 fn shards(me: &Arc<Me>) -> Shards {
     let (membership, _) = MembershipMailbox::new();
     Shards::new(ShardParts {
+        trunks: Arc::default(),
         me: Arc::clone(me),
         config: config(me),
         store: Arc::new(MemoryStore::new()),

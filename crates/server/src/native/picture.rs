@@ -43,11 +43,15 @@ fn draw(status: &ClusterStatus, view: &View) -> RingPicture {
         })
         .collect();
     let usual = status.ring.as_ref().map_or(0, |ring| ring.replicas);
-    let replicas = view.buckets.iter().filter(|(_, fact)| fact.fixed.n != usual);
+    let replicas = view
+        .buckets
+        .keys()
+        .map(|name| (name, view.bucket(name).fixed.n))
+        .filter(|(_, n)| *n != usual);
     RingPicture {
         ring: status.ring.as_deref().cloned(),
         nodes,
         suspected: view.suspected.keys().copied().collect(),
-        replicas: replicas.take(BUCKETS).map(|(name, fact)| (name.clone(), fact.fixed.n)).collect(),
+        replicas: replicas.take(BUCKETS).map(|(name, n)| (name.clone(), n)).collect(),
     }
 }

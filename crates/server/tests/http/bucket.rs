@@ -29,8 +29,13 @@ fn made() -> Arc<Fake> {
         AdminRequest::Bucket(_) => {
             let stamp = (Stamp::default(), ME);
             let mutable = current().mutable;
-            let fact =
-                BucketFact { fixed: FIXED, made: stamp, mutable, changed: LastChanges::all(stamp) };
+            let fact = BucketFact {
+                cluster_replicas: None,
+                fixed: FIXED,
+                made: stamp,
+                mutable,
+                changed: LastChanges::all(stamp),
+            };
             Ok(AdminDone::Bucket { properties: current(), fact: Some(fact) })
         }
         AdminRequest::SetBucket { bucket, n: Some(2), .. } => {

@@ -192,6 +192,7 @@ async fn buckets_are_exact_estimated_or_not_counted() {
     fake.set_stored(StoredPart { buckets, others_empty: 0 });
     let api = Api::open(Arc::<Fake>::clone(&fake)).await;
     let fact = BucketFact {
+        cluster_replicas: None,
         fixed: FixedProperties { n: 3, conflicts: ConflictRule::Siblings },
         made: (Stamp::default(), ME),
         mutable: MutableProperties::default(),

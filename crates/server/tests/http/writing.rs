@@ -112,6 +112,7 @@ async fn a_value_expires_as_its_put_or_its_bucket_says() {
     let ttl = Some(Duration::from_mins(10));
     fake.set_view(|view| {
         let fact = BucketFact {
+            cluster_replicas: None,
             fixed: FixedProperties { n: 3, conflicts: ConflictRule::Siblings },
             made: (Stamp::default(), ME),
             mutable: MutableProperties { ttl, ..MutableProperties::default() },

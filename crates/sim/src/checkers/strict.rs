@@ -1,13 +1,14 @@
 //! g. With strict quorums and R + dw > N, each read sees every write that was acknowledged before the
 //! read began: the write itself, or one that had seen it. In a last-write-wins bucket it sees nothing
-//! older than such a write, and nothing that the write superseded.
+//! older than such a write, and nothing that the write superseded. If `replicas` changes, N is the largest number in
+//! use during the write or the read.
 
 use stator_core::object::ConflictRule;
 use stator_core::quorum::QuorumMode;
 use stator_core::time::Instant;
 
 use super::{stamps_of_collected, writes_of};
-use crate::history::{Author, Bits, Fate, History, KeyHistory, Reading};
+use crate::history::{Author, Bits, Call, Fate, History, KeyHistory, Reading};
 
 pub(super) fn check(history: &History, key: &KeyHistory) -> Vec<String> {
     let promised = acknowledged_strictly(history, key);
@@ -16,10 +17,7 @@ pub(super) fn check(history: &History, key: &KeyHistory) -> Vec<String> {
             && !reading.versions.iter().any(|version| version.author == Author::Untraced)
     });
     strict
-        .filter_map(|reading| {
-            let ended = history.call(reading.call).ended;
-            stale(key, reading, ended, &promised)
-        })
+        .filter_map(|reading| stale(key, reading, history.call(reading.call), &promised))
         .collect()
 }
 
@@ -28,6 +26,7 @@ struct Promised {
     at: Instant,
     place: usize,
     dw: u8,
+    replicas: u8,
 }
 
 fn acknowledged_strictly(history: &History, key: &KeyHistory) -> Vec<Promised> {
@@ -37,21 +36,33 @@ fn acknowledged_strictly(history: &History, key: &KeyHistory) -> Vec<Promised> {
         if let (QuorumMode::Strict, Fate::Done, Some(at)) =
             (write.needs.mode, &call.fate, call.ended)
         {
-            promised.push(Promised { at, place, dw: write.needs.dw });
+            promised.push(Promised {
+                at,
+                place,
+                dw: write.needs.dw,
+                replicas: replicas_during(key, call),
+            });
         }
     }
     promised.sort_by_key(|promise| (promise.at, promise.place));
     promised
 }
 
+const fn replicas_during(key: &KeyHistory, call: &Call) -> u8 {
+    if call.widest == 0 { key.replicas } else { call.widest }
+}
+
 fn stale(
     key: &KeyHistory,
     reading: &Reading,
-    ended: Option<Instant>,
+    call: &Call,
     promised: &[Promised],
 ) -> Option<String> {
+    let (ended, replicas) = (call.ended, replicas_during(key, call));
     let before = promised.partition_point(|promise| promise.at < reading.began);
-    let due = promised[..before].iter().filter(|promise| reading.r + promise.dw > key.replicas);
+    let due = promised[..before]
+        .iter()
+        .filter(|promise| reading.r + promise.dw > replicas.max(promise.replicas));
     let missed = match key.rule {
         ConflictRule::Siblings => {
             let due: Bits = due.map(|promise| promise.place).collect();
@@ -82,7 +93,7 @@ fn stale(
             "the strict get #{} (r={} of {}) returned {} and missed {}, acknowledged before it began",
             reading.call.0,
             reading.r,
-            key.replicas,
+            replicas,
             writes_of(key, reading.writes()),
             writes_of(key, [place]),
         )

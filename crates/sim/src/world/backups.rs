@@ -181,7 +181,7 @@ impl World {
             return None;
         }
         let at = Process { node: place, boot: self.nodes[place].boot };
-        let shard = (asked.partition.get() % u32::from(self.layout.shards[place])) as u8;
+        let shard = self.layout.shard_at(place, asked.partition);
         let input = Input::Query { id: QueryId(0), query: Query::Copy(Box::new(asked)) };
         self.take_turn(at, shard, input, None);
         self.backups.as_mut()?.answer.take()

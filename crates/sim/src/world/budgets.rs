@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use stator_core::protocol::effect::{Effect, Input, Timer};
-use stator_core::protocol::message::{ExchangeAnswer, ExchangeAsk, Purpose, ShardMessage};
+use stator_core::protocol::message::{ExchangeAsk, Purpose, ShardMessage};
 use stator_core::protocol::observe::Observation;
 use stator_core::time::{BytesPerSecond, Instant};
 
@@ -104,12 +104,8 @@ fn pulled_bytes(input: &Input, effects: &[Effect]) -> usize {
     let Input::Peer { message: ShardMessage::ExchangeAnswered { answer, .. }, .. } = input else {
         return 0;
     };
-    match answer {
-        ExchangeAnswer::States { states, .. } if tokens_written(effects).next().is_some() => {
-            states.iter().map(|(_, state)| state.as_bytes().len()).sum()
-        }
-        _ => 0,
-    }
+    let states = answer.states().iter().filter(|_| tokens_written(effects).next().is_some());
+    states.map(|(_, state)| state.as_bytes().len()).sum()
 }
 
 /// What it costs to send a message, if that needs budget. A pull is paid for when it is answered.
@@ -118,7 +114,9 @@ fn pushed_bytes(message: &ShardMessage) -> Option<usize> {
         ShardMessage::Replicate { purpose: Purpose::Repair, state, .. } => {
             Some(state.as_bytes().len())
         }
-        ShardMessage::Exchange { ask: ExchangeAsk::States(_), .. } => Some(0),
+        ShardMessage::Exchange {
+            ask: ExchangeAsk::States(_) | ExchangeAsk::Ranges { .. }, ..
+        } => Some(0),
         _ => None,
     }
 }

@@ -8,7 +8,7 @@ use stator_core::protocol::request::{
     ClientReply, ClientRequest, ClientRequestId, Done, Operation, Precedence, PutRequest,
     RequestError,
 };
-use stator_core::quorum::QuorumOptions;
+use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::time::Deadline;
 
 use super::{Life, World};
@@ -55,7 +55,7 @@ impl World {
     fn call(&mut self, client: usize, intent: Intent) -> CallId {
         let begun = Begun { key: intent.key, client, node: intent.node, at: self.now };
         let (call, operation) = self.operation(begun, intent.action, intent.quorum);
-        self.history.exist(call, self.fewest_replicas(begun.key));
+        self.note_replicas(call);
         let to_node = self.draw.duration(Duration::from_micros(50), Duration::from_millis(1));
         self.after(intent.timeout + PATIENCE, Event::Patience(call));
         // When the call arrives, the node sets the deadline by its own clock.
@@ -63,6 +63,12 @@ impl World {
         let request = ClientRequest { id: ClientRequestId(call.0), operation, deadline };
         self.after(to_node, Event::Arrive { call, node: begun.node, request: Box::new(request) });
         call
+    }
+
+    fn note_replicas(&mut self, call: CallId) {
+        for count in self.replica_counts(self.history.call(call).key).collect::<Vec<_>>() {
+            self.history.exist(call, count);
+        }
     }
 
     fn operation(
@@ -78,6 +84,9 @@ impl World {
             let read =
                 properties.read_quorum(existing, &quorum).expect("clients ask for what can be");
             let call = self.history.begin_get(begun, (read.r(), read.pr()), read.mode());
+            if quorum.r.or(properties.mutable.quorum.r) == Some(Level::Quorum) {
+                self.majority_calls.insert(call);
+            }
             return (call, Operation::Get { key, quorum, with_context: true });
         }
         let write =
@@ -93,6 +102,9 @@ impl World {
             None => (None, Seen::default()),
         };
         let call = self.history.begin_write(begun, kind, needs, &seen);
+        if quorum.w.or(properties.mutable.quorum.w) == Some(Level::Quorum) {
+            self.majority_calls.insert(call);
+        }
         let value = match kind {
             WriteKind::Value(len) => payload(call, len),
             WriteKind::Tombstone => Content::Tombstone.into(),
@@ -132,7 +144,10 @@ impl World {
             self.history.answered_twice.push(call);
             return;
         }
-        self.history.exist(call, self.fewest_replicas(self.history.call(call).key));
+        self.note_replicas(call);
+        if self.majority_calls.remove(&call) {
+            self.history.require_majority(call);
+        }
         let existing = self.history.call(call).existing;
         if let Ok(Done::Written(written)) = &reply {
             self.count_disks(call);
@@ -298,7 +313,7 @@ impl World {
             let timeout = Duration::from_secs(10);
             let call = self.call(0, Intent { key, node, action: Action::Get, quorum, timeout });
             self.history.last_reads.push(call);
-            self.run_until(self.now.after(Duration::from_millis(5)));
+            self.run_until(self.now.after(Duration::from_millis(5) + 4 * self.network.distance));
         }
     }
 }

@@ -17,9 +17,7 @@ impl World {
             return;
         };
         let history = &self.history.keys[key];
-        let partition = self.layout.ring.partition_of(history.name.token());
-        let n = self.layout.properties(key).fixed.n;
-        let primaries = self.rings_in_use().flat_map(|ring| ring.primaries(partition, n));
+        let primaries = self.rings_in_use().flat_map(|ring| self.layout.primaries_in(ring, key));
         let disks = primaries.map(|&primary| &self.nodes[self.layout.place_of(primary)].disk);
         let states: Option<Vec<_>> =
             disks.map(|disk| durable_object(disk, &history.name)).collect();

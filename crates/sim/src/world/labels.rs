@@ -5,9 +5,7 @@ use stator_core::encoded::EncodedState;
 use stator_core::object::ObjectKey;
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::effect::{Effect, Input};
-use stator_core::protocol::message::{
-    ExchangeAnswer, Purpose, ReadAnswer, RequestId, ShardMessage,
-};
+use stator_core::protocol::message::{Purpose, ReadAnswer, RequestId, ShardMessage};
 use stator_core::protocol::store::{Keyspace, WriteOp};
 use stator_core::replica::{StoreKey, decode_record};
 use stator_core::token::Partition;
@@ -50,8 +48,7 @@ impl World {
                 Some(Brought::States { partition, round: *round, by: By::Sender })
             }
             ShardMessage::ExchangeAnswered { round, answer, .. } => {
-                let ExchangeAnswer::States { states, .. } = answer else { return None };
-                let (key, _) = states.first()?;
+                let (key, _) = answer.states().first()?;
                 let partition = self.layout.ring.partition_of(key.token());
                 Some(Brought::States { partition, round: *round, by: By::Asked })
             }

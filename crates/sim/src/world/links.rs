@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stator_core::membership::effect::MembershipInput;
-use stator_core::protocol::effect::Input;
+use stator_core::protocol::effect::{Headroom, Input};
 use stator_core::ring::view::Suspicion;
 use stator_core::time::Instant;
 
@@ -136,6 +136,9 @@ impl World {
         self.restore_snapshot(node);
         let effects = self.nodes[node].start(self.now, &self.layout, self.limits, self.pace);
         self.tell_all_shards(node, &Input::Started);
+        if self.nodes[node].boot.is_multiple_of(2) {
+            self.tell_all_shards(node, &Input::Headroom(Headroom::FULL));
+        }
         self.heed_membership(node, effects);
         let peers: BTreeSet<usize> = (0..self.nodes.len()).filter(|&peer| peer != node).collect();
         for peer in peers {

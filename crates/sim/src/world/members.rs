@@ -111,6 +111,9 @@ impl World {
         }
         self.rings.insert(ring.version, Arc::clone(ring));
         if ring.version > self.layout.ring.version {
+            self.deeds.replicas_raised += u64::from(ring.replicas > self.layout.ring.replicas);
+            self.deeds.replicas_lowered += u64::from(ring.replicas < self.layout.ring.replicas);
+            self.deeds.rebalanced += u64::from(self.orders.rebalances(ring.version));
             self.layout.ring = Arc::clone(ring);
         }
     }
@@ -139,10 +142,12 @@ impl World {
     /// The number of a key's replicas by the smallest ring in use. A cluster that shrinks to one node
     /// and grows again requires no more in the meantime.
     pub(super) fn fewest_replicas(&self, key: usize) -> u8 {
-        let (name, n) = (&self.layout.keys[key], self.layout.properties(key).fixed.n);
-        let partition = self.layout.ring.partition_of(name.token());
-        let counts = self.rings_in_use().map(|ring| ring.primaries(partition, n).len() as u8);
-        counts.min().unwrap_or(n)
+        self.replica_counts(key).min().unwrap_or(0)
+    }
+
+    /// The numbers of a key's replicas by the rings in use.
+    pub(super) fn replica_counts(&self, key: usize) -> impl Iterator<Item = u8> {
+        self.rings_in_use().map(move |ring| self.layout.primaries_in(ring, key).len() as u8)
     }
 
     /// All owners of a partition by any ring in use, those of the newest ring first.

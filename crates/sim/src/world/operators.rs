@@ -7,14 +7,14 @@ use stator_core::membership::admin::{AdminDone, AdminError, AdminId, AdminReply,
 use stator_core::membership::effect::MembershipInput;
 use stator_core::protocol::store::Keyspace;
 use stator_core::replica::StoreKey;
-use stator_core::ring::{RingVersion, StagedChange, Weight};
+use stator_core::ring::{RingVersion, StagedChange, WHOLE_RING, Weight};
 use stator_core::time::Deadline;
 
 use super::World;
 use crate::draw::Chance;
 use crate::event::{Act, Event};
 
-/// The fewest members of the ring, which is the number of replicas of each partition.
+/// The fewest members of the ring, which is the number of replicas at its founding.
 const FEWEST: usize = 3;
 /// How long an operator waits for an answer.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -30,6 +30,12 @@ pub struct Deeds {
     pub left: u64,
     /// Rings that were chosen on their request.
     pub committed: u64,
+    /// Rings with more or fewer replicas than the one before, and rings for which a rebalance was staged.
+    pub replicas_raised: u64,
+    pub replicas_lowered: u64,
+    pub rebalanced: u64,
+    /// Frames between zones that are far apart.
+    pub distant_frames: u64,
     /// Commits that were refused because another change was in progress.
     pub told_to_wait: u64,
     /// Commits that lost against another one.
@@ -87,6 +93,7 @@ impl World {
             }
             _ => self.draw.happens(Chance::percent(20)) && self.operate(Act::Discard),
         };
+        self.change_whole_ring();
         self.commit_soon();
         if self.draw.happens(Chance::percent(25)) {
             self.commit_soon();
@@ -95,6 +102,16 @@ impl World {
             self.operate(Act::StopWhoLeft(node));
         }
         begun
+    }
+
+    /// Sometimes stages a new number of replicas or a rebalance as well.
+    fn change_whole_ring(&mut self) {
+        let change = match self.draw.below(10) {
+            0..=2 => StagedChange::Replicas(*self.draw.pick(&[2, 3, 3, 4, 5])),
+            3 | 4 => StagedChange::Rebalance(self.layout.ring.version),
+            _ => return,
+        };
+        self.operate(Act::Stage { node: WHOLE_RING, change });
     }
 
     fn commit_soon(&mut self) {

@@ -22,6 +22,9 @@ pub(super) struct Orders {
     /// Members that are to leave the ring, in any way.
     departures: BTreeSet<NodeId>,
     dead: BTreeSet<NodeId>,
+    replicas: BTreeSet<u8>,
+    /// The versions of the rings that are to be rebalanced ones.
+    rebalanced: BTreeSet<RingVersion>,
     /// Whether a ring was to be forced while a majority was gone for good. That gives up every silent member.
     is_forced: bool,
 }
@@ -30,6 +33,10 @@ impl Orders {
     /// Whether an operator has allowed the cluster to go on without this node.
     pub(super) fn gives_up(&self, node: NodeId) -> bool {
         self.is_forced || self.dead.contains(&node)
+    }
+
+    pub(super) fn rebalances(&self, version: RingVersion) -> bool {
+        self.rebalanced.contains(&version)
     }
 }
 
@@ -47,6 +54,12 @@ impl World {
                 change: StagedChange::Leave | StagedChange::ReplaceBy(_),
             } => {
                 self.orders.departures.insert(*node);
+            }
+            AdminRequest::Stage { change: StagedChange::Replicas(replicas), .. } => {
+                self.orders.replicas.insert(*replicas);
+            }
+            AdminRequest::Stage { change: StagedChange::Rebalance(version), .. } => {
+                self.orders.rebalanced.insert(version.next());
             }
             AdminRequest::Recover => {
                 self.orders.is_forced |= self.living_members().len() < self.layout.ring.majority();
@@ -105,6 +118,9 @@ impl World {
         let may_go = |node: &NodeId| orders.departures.contains(node) || orders.gives_up(*node);
         if before.members.keys().any(|node| !ring.members.contains_key(node) && !may_go(node)) {
             found.push("lacks a member that no operator has removed");
+        }
+        if ring.replicas != before.replicas && !orders.replicas.contains(&ring.replicas) {
+            found.push("has a number of replicas that no operator has asked for");
         }
         if ring.forced.contains(&ring.version) {
             if !orders.is_forced {

@@ -77,6 +77,7 @@ impl World {
         self.judge_move(at, shard, &input, &effects);
         self.judge_promises(at, &input, &effects);
         self.judge_budget(at, shard, &input, &effects);
+        self.judge_stand_ins(at, shard, &input, &effects);
         self.judge_log(at, shard, &input, &effects);
         self.note_collected(at, &effects);
         self.judge_turn(at, &watched, &effects);

@@ -214,6 +214,7 @@ fn facts(ids: &[NodeId], partitions: PartitionCount) -> Facts {
     let ring = Arc::new(ring(ids, partitions));
     let said = |(place, node): (usize, &NodeId)| {
         let fact = NodeFact {
+            shards: 0,
             version: FactVersion { boot: BOOT, sequence: 1 },
             nonce: nonce(place),
             name: name(place),

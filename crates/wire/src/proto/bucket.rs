@@ -40,6 +40,7 @@ impl From<&BucketFact> for BucketFactMessage {
         Self {
             n: fact.fixed.n.into(),
             conflicts: fact.fixed.conflicts.code(),
+            cluster_replicas: fact.cluster_replicas.map_or(0, u32::from),
             made: Some(fact.made.into()),
             quorum: Some((&fact.mutable.quorum).into()),
             ttl: fact.mutable.ttl.map(Span::from),
@@ -62,6 +63,9 @@ impl TryFrom<BucketFactMessage> for BucketFact {
                 conflicts: Code::of_code("bucket_fact.conflicts", fact.conflicts)?,
                 n: positive_byte("bucket_fact.n", fact.n)?,
             },
+            cluster_replicas: (fact.cluster_replicas > 0)
+                .then(|| positive_byte("bucket_fact.cluster_replicas", fact.cluster_replicas))
+                .transpose()?,
             made: moment("bucket_fact.made", fact.made)?,
             mutable: MutableProperties {
                 quorum: required("bucket_fact.quorum", fact.quorum)?.try_into()?,

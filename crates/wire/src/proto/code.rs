@@ -48,7 +48,7 @@ codes! {
     MoveLevel { New = 0, Old = 1, Both = 2, ReadNew = 3 }
     QuorumMode { Sloppy = 1, Strict = 2 }
     ReadKind { State = 1, Digest = 2 }
-    StageSlot { Membership = 1, Weight = 2, Zone = 3 }
+    StageSlot { Membership = 1, Weight = 2, Zone = 3, Replicas = 4, Rebalance = 5 }
 }
 
 /// A refusal that comes with the replica's epoch (its `Epoch`).

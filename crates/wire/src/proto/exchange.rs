@@ -9,15 +9,15 @@ use stator_core::merkle::{BranchSet, FAN_OUT, LEAVES, LeafIndex, TreeSum};
 use stator_core::object::ObjectKey;
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::message::{
-    Completeness, ExchangeAnswer, ExchangeAsk, LeafItem, MAX_LEAVES_ASKED, MAX_STATES_ASKED,
-    RequestId, ShardMessage,
+    Completeness, ExchangeAnswer, ExchangeAsk, LeafItem, MAX_LEAVES_ASKED, MAX_RANGES_ASKED,
+    MAX_STATES_ASKED, RequestId, ShardMessage,
 };
 use stator_core::ring::RingVersion;
 use stator_core::token::{Partition, Token};
 
 use super::field::{bounded, from_object_key, known, object_key};
 use super::generated::peer::{
-    Exchange, ExchangeAnswered, NamedState, Numbers, States, exchange::Ask,
+    Exchange, ExchangeAnswered, NamedState, Numbers, RangePage, Ranges, States, exchange::Ask,
     exchange_answered::Answer,
 };
 use crate::error::WireError;
@@ -40,8 +40,10 @@ impl Exchange {
                 let numbers = leaves.iter().map(|leaf| leaf.get().into()).collect();
                 Ask::Items(Numbers { numbers })
             }
-            ExchangeAsk::States(tokens) => {
-                Ask::States(tokens.iter().flat_map(|token| token.to_be_bytes()).collect())
+            ExchangeAsk::States(tokens) => Ask::States(from_tokens(tokens.iter().copied())),
+            ExchangeAsk::Ranges { ranges, page_bytes } => {
+                let tokens = from_tokens(ranges.iter().flat_map(|&(first, last)| [first, last]));
+                Ask::Ranges(Ranges { tokens, page_bytes: *page_bytes })
             }
         };
         Self {
@@ -62,7 +64,15 @@ impl TryFrom<Exchange> for ShardMessage {
             Ask::Root(sum) => ExchangeAsk::Root(one_sum("exchange.root", &sum)?),
             Ask::Leaves(branches) => ExchangeAsk::Leaves(BranchSet(branches)),
             Ask::Items(leaves) => ExchangeAsk::Items(leaf_indices(&leaves.numbers)?),
-            Ask::States(tokens) => ExchangeAsk::States(take_tokens(&tokens)?),
+            Ask::States(tokens) => {
+                ExchangeAsk::States(take_tokens("exchange.states", &tokens, (1, MAX_STATES_ASKED))?)
+            }
+            Ask::Ranges(Ranges { tokens, page_bytes }) => {
+                let ends = take_tokens("exchange.ranges", &tokens, (2, MAX_RANGES_ASKED))?;
+                let ranges =
+                    ends.as_chunks().0.iter().map(|&[first, last]| (first, last)).collect();
+                ExchangeAsk::Ranges { ranges, page_bytes }
+            }
         };
         Ok(Self::Exchange {
             request: RequestId::from_bits(message.request),
@@ -90,6 +100,10 @@ impl ExchangeAnswered {
             ExchangeAnswer::States { answered, states } => {
                 let states = states.iter().map(|(key, state)| named(key, state)).collect();
                 Answer::States(States { answered: *answered, states })
+            }
+            ExchangeAnswer::Page { states, next } => {
+                let states = states.iter().map(|(key, state)| named(key, state)).collect();
+                Answer::Page(RangePage { states, next: from_tokens(next.iter().copied()) })
             }
         };
         let request = request.to_bits();
@@ -121,6 +135,10 @@ impl TryFrom<ExchangeAnswered> for ShardMessage {
                 let states = states.into_iter().map(unnamed).collect::<Result<_, _>>()?;
                 ExchangeAnswer::States { answered, states }
             }
+            Answer::Page(RangePage { states, next }) => ExchangeAnswer::Page {
+                states: states.into_iter().map(unnamed).collect::<Result<_, _>>()?,
+                next: take_tokens("exchange_answered.next", &next, (1, 1))?.pop(),
+            },
         };
         Ok(Self::ExchangeAnswered {
             request: RequestId::from_bits(message.request),
@@ -193,13 +211,23 @@ fn leaf_indices(numbers: &[u32]) -> Result<Vec<LeafIndex>, WireError> {
     numbers.iter().map(|number| leaf(number).ok_or_else(|| unknown(*number))).collect()
 }
 
-fn take_tokens(bytes: &Bytes) -> Result<Vec<Token>, WireError> {
+fn from_tokens(tokens: impl Iterator<Item = Token>) -> Bytes {
+    tokens.flat_map(Token::to_be_bytes).collect()
+}
+
+/// Decodes at most `max_groups` groups of tokens.
+fn take_tokens(
+    field: &'static str,
+    bytes: &Bytes,
+    (group, max_groups): (usize, usize),
+) -> Result<Vec<Token>, WireError> {
     let (tokens, rest) = bytes.as_chunks::<WIDE>();
-    if !rest.is_empty() || tokens.len() > MAX_STATES_ASKED {
+    if !rest.is_empty() || !tokens.len().is_multiple_of(group) || tokens.len() > group * max_groups
+    {
         return Err(WireError::Length {
-            field: "exchange.states",
+            field,
             found: bytes.len(),
-            expected: MAX_STATES_ASKED * WIDE,
+            expected: group * max_groups * WIDE,
         });
     }
     Ok(tokens.iter().map(|token| Token::new(u128::from_be_bytes(*token))).collect())

@@ -109,6 +109,7 @@ impl From<(&NodeId, &NodeFact)> for NodeEntry {
             peer: fact.addresses.peer.clone(),
             http: fact.addresses.http.clone(),
             resp: fact.addresses.resp.clone(),
+            shards: fact.shards.into(),
             ring: fact.ring.0,
             votes: fact.votes,
             conversion: (fact.conversion != ConversionFact::default())
@@ -128,6 +129,7 @@ impl TryFrom<NodeEntry> for (NodeId, NodeFact) {
             name: entry.name,
             zone: entry.zone,
             addresses: Addresses { peer: entry.peer, http: entry.http, resp: entry.resp },
+            shards: u8::try_from(entry.shards).unwrap_or(0),
             ring: RingVersion(entry.ring),
             votes: entry.votes,
             conversion: entry.conversion.map(TryInto::try_into).transpose()?.unwrap_or_default(),

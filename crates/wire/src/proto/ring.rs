@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use stator_core::identity::NodeId;
-use stator_core::ring::{Member, Ring, RingVersion, Walks, Weight};
+use stator_core::ring::{Member, ReplicaHistory, Ring, RingVersion, Walks, Weight};
 use stator_core::token::PartitionCount;
 
 use super::field::{Field, cluster, from_cluster, positive_byte, within};
@@ -30,6 +30,8 @@ impl From<&Ring> for RingMessage {
             dead: ring.dead.iter().map(|node| node.get()).collect(),
             forced: ring.forced.iter().map(|version| version.0).collect(),
             strong_databases: ring.strong_databases,
+            founding_replicas: ring.replica_history.map_or(0, |history| history.founding.into()),
+            lowest_replicas: ring.replica_history.map_or(0, |history| history.lowest.into()),
         }
     }
 }
@@ -70,11 +72,19 @@ impl TryFrom<RingMessage> for Ring {
         if !dead.is_subset(&removed) {
             return Err(WireError::Disordered { field: "ring.dead" });
         }
+        let replica_history = match (message.founding_replicas, message.lowest_replicas) {
+            (0, 0) => None,
+            (founding, lowest) => Some(ReplicaHistory {
+                founding: positive_byte("ring.founding_replicas", founding)?,
+                lowest: positive_byte("ring.lowest_replicas", lowest)?,
+            }),
+        };
         let table = table(&message.table, partitions, replicas, &members)?;
         Ok(Self {
             cluster: cluster("ring.cluster", &message.cluster)?,
             version: RingVersion(message.version),
             replicas,
+            replica_history,
             partitions,
             members,
             removed,

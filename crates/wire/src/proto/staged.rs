@@ -2,11 +2,11 @@
 
 use stator_core::identity::NodeId;
 use stator_core::membership::facts::StagedFact;
-use stator_core::ring::{StageSlot, StagedChange};
+use stator_core::ring::{RingVersion, StageSlot, StagedChange};
 
 use super::bucket::moment;
 use super::code::Code;
-use super::field::known;
+use super::field::{known, positive_byte};
 use super::generated::peer::{
     ChangeMessage, Join, StagedEntry, change_message::Kind as ChangeKind,
 };
@@ -47,6 +47,8 @@ impl From<&StagedChange> for ChangeMessage {
             StagedChange::ReplaceBy(node) => ChangeKind::ReplaceBy(node.get()),
             StagedChange::Weight(weight) => ChangeKind::Weight(weight.get()),
             StagedChange::Zone(zone) => ChangeKind::Zone(zone.clone()),
+            StagedChange::Replicas(replicas) => ChangeKind::Replicas((*replicas).into()),
+            StagedChange::Rebalance(version) => ChangeKind::Rebalance(version.0),
         };
         Self { kind: Some(kind) }
     }
@@ -65,6 +67,10 @@ impl TryFrom<ChangeMessage> for StagedChange {
             ChangeKind::ReplaceBy(node) => Self::ReplaceBy(NodeId::new(node)),
             ChangeKind::Weight(number) => Self::Weight(weight("staged.weight", number)?),
             ChangeKind::Zone(zone) => Self::Zone(zone),
+            ChangeKind::Replicas(replicas) => {
+                Self::Replicas(positive_byte("staged.replicas", replicas)?)
+            }
+            ChangeKind::Rebalance(version) => Self::Rebalance(RingVersion(version)),
         })
     }
 }

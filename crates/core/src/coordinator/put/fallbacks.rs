@@ -12,6 +12,19 @@ pub(super) struct Fallback {
     pub(super) owner: NodeId,
 }
 
+/// How well a fallback suits its task, best first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Fit {
+    Healthy,
+    Doubted,
+    Unsuitable,
+}
+
+/// Rates a fallback, given the primaries of its ring.
+pub(super) trait Rate: Fn(Fallback, &[NodeId]) -> Fit {}
+
+impl<F: Fn(Fallback, &[NodeId]) -> Fit> Rate for F {}
+
 /// The fallbacks of one put in one ring. Each is used once, and each primary has one at a time.
 #[derive(Clone, Debug)]
 pub(super) struct Fallbacks {
@@ -49,13 +62,8 @@ impl Fallbacks {
     }
 
     /// The next fallback for `node`, which is a primary or stands in for one, and the owner for which it is
-    /// to store the state. `None` if another fallback stands in already, or none is left. Unhealthy fallbacks
-    /// are used last.
-    pub(super) fn next_for(
-        &mut self,
-        node: NodeId,
-        healthy: impl Fn(NodeId) -> bool,
-    ) -> Option<Fallback> {
+    /// to store the state. `None` if another fallback stands in already, or no suitable one is left.
+    pub(super) fn next_for(&mut self, node: NodeId, rate: impl Rate) -> Option<Fallback> {
         if self.left.is_empty() {
             return None;
         }
@@ -64,7 +72,8 @@ impl Fallbacks {
         if self.current.get(&owner).is_some_and(|&current| current != node) {
             return None;
         }
-        let next = self.left.iter().position(|&fallback| healthy(fallback)).unwrap_or(0);
+        let rated = self.left.iter().map(|&node| rate(Fallback { node, owner }, &self.primaries));
+        let (_, next) = rated.zip(0..).filter(|(fit, _)| *fit != Fit::Unsuitable).min()?;
         let next = Fallback { node: self.left.remove(next), owner };
         self.appoint(next);
         Some(next)
@@ -94,11 +103,28 @@ mod tests {
         ids.map(NodeId::new)
     }
 
+    fn all(_: Fallback, _: &[NodeId]) -> Fit {
+        Fit::Healthy
+    }
+
+    fn doubting(node: NodeId) -> impl Rate {
+        move |fallback: Fallback, _: &[NodeId]| {
+            if fallback.node == node { Fit::Doubted } else { Fit::Healthy }
+        }
+    }
+
+    #[test]
+    fn an_unsuitable_fallback_is_kept_for_later() {
+        let [p1, p2, f1] = nodes([1, 2, 11]);
+        let mut fallbacks = Fallbacks::new(&[p1, p2], vec![f1], None);
+        assert_eq!(fallbacks.next_for(p2, |_: Fallback, _: &[NodeId]| Fit::Unsuitable), None);
+        assert_eq!(fallbacks.next_for(p2, all), Some(Fallback { node: f1, owner: p2 }));
+    }
+
     #[test]
     fn each_primary_has_one_fallback_and_each_fallback_one_owner() {
         let [p1, p2, p3, f1, f2, f3] = nodes([1, 2, 3, 11, 12, 13]);
         let mut fallbacks = Fallbacks::new(&[p1, p2, p3], vec![f1, f2, f3], None);
-        let all = |_| true;
         assert_eq!(fallbacks.next_for(p3, all), Some(Fallback { node: f1, owner: p3 }));
         assert_eq!(fallbacks.next_for(p3, all), None, "it has one");
         assert_eq!(fallbacks.next_for(p2, all), Some(Fallback { node: f2, owner: p2 }));
@@ -115,7 +141,6 @@ mod tests {
     fn a_fallback_keeps_its_owner_when_another_one_takes_its_place() {
         let [p1, p2, f1, f2, f3] = nodes([1, 2, 11, 12, 13]);
         let mut fallbacks = Fallbacks::new(&[p1, p2], vec![f1, f2, f3], None);
-        let all = |_| true;
         assert_eq!(fallbacks.next_for(p2, all), Some(Fallback { node: f1, owner: p2 }));
         assert_eq!(fallbacks.next_for(f1, all), Some(Fallback { node: f2, owner: p2 }));
         assert_eq!(fallbacks.owner_of(f1), Some(p2), "it may take the hint yet");
@@ -128,14 +153,8 @@ mod tests {
     fn one_that_is_not_healthy_is_used_last() {
         let [p1, p2, f1, f2] = nodes([1, 2, 11, 12]);
         let mut fallbacks = Fallbacks::new(&[p1, p2], vec![f1, f2], None);
-        assert_eq!(
-            fallbacks.next_for(p2, |node| node != f1),
-            Some(Fallback { node: f2, owner: p2 })
-        );
-        assert_eq!(
-            fallbacks.next_for(f2, |node| node != f1),
-            Some(Fallback { node: f1, owner: p2 })
-        );
+        assert_eq!(fallbacks.next_for(p2, doubting(f1)), Some(Fallback { node: f2, owner: p2 }));
+        assert_eq!(fallbacks.next_for(f2, doubting(f1)), Some(Fallback { node: f1, owner: p2 }));
         assert!(!fallbacks.any_left());
     }
 
@@ -144,7 +163,6 @@ mod tests {
         let [p1, p2, f1, f2] = nodes([1, 2, 11, 12]);
         let mut fallbacks =
             Fallbacks::new(&[p1, p2], vec![f2], Some(Fallback { node: f1, owner: p1 }));
-        let all = |_| true;
         assert_eq!(fallbacks.next_for(p1, all), None);
         assert_eq!(fallbacks.next_for(p2, all), Some(Fallback { node: f2, owner: p2 }));
     }

@@ -8,7 +8,7 @@ use crate::protocol::message::Purpose;
 use crate::protocol::request::{Answered, RequestError};
 use crate::ring::RingVersion;
 
-use super::fallbacks::{Fallback, Fallbacks};
+use super::fallbacks::{Fallback, Fallbacks, Rate};
 use super::plan::{MintersCopy, Replicas};
 
 /// A copy that a node has acknowledged.
@@ -104,12 +104,8 @@ impl WriteSets {
 
     /// Chooses the next fallback for a node in each set, unless another one stands in there already. `node` is
     /// a primary, or the fallback that stood in for it.
-    pub(super) fn cover(
-        &mut self,
-        node: NodeId,
-        healthy: impl Fn(NodeId) -> bool,
-    ) -> Vec<Fallback> {
-        distinct(self.all_mut().filter_map(|set| set.cover(node, &healthy)))
+    pub(super) fn cover(&mut self, node: NodeId, rate: impl Rate) -> Vec<Fallback> {
+        distinct(self.all_mut().filter_map(|set| set.cover(node, &rate)))
     }
 
     /// Why a node was sent the put: as a primary, or as a fallback for one owner in either ring.
@@ -220,8 +216,8 @@ impl WriteSet {
         }
     }
 
-    fn cover(&mut self, node: NodeId, healthy: impl Fn(NodeId) -> bool) -> Option<Fallback> {
-        let next = self.fallbacks.next_for(node, healthy)?;
+    fn cover(&mut self, node: NodeId, rate: impl Rate) -> Option<Fallback> {
+        let next = self.fallbacks.next_for(node, rate)?;
         self.tally.expect_fallback(next.node, next.owner);
         Some(next)
     }

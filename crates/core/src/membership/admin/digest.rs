@@ -32,6 +32,8 @@ fn text(change: &StagedChange) -> String {
         StagedChange::ReplaceBy(new) => format!("replace {new}"),
         StagedChange::Weight(weight) => format!("weight {}", weight.get()),
         StagedChange::Zone(zone) => format!("zone {zone:?}"),
+        StagedChange::Replicas(replicas) => format!("replicas {replicas}"),
+        StagedChange::Rebalance(_) => "rebalance".to_owned(),
     }
 }
 

@@ -43,6 +43,7 @@ fn progress(boot: u64, sequence: u64) -> MoveReport {
 
 fn node_fact(boot: u64, sequence: u64) -> NodeFact {
     NodeFact {
+        shards: 0,
         version: FactVersion { boot: BootNumber(boot), sequence },
         nonce: BootNonce(boot),
         name: format!("{boot}.{sequence}"),
@@ -70,7 +71,7 @@ fn bucket_fact(made: (Stamp, NodeId), changed: (Stamp, NodeId)) -> BucketFact {
     let fixed = FixedProperties { n, conflicts: ConflictRule::Siblings };
     let max_siblings = changed.0.wall().as_millis() as u32;
     let mutable = MutableProperties { max_siblings, ..MutableProperties::default() };
-    BucketFact { fixed, made, mutable, changed: LastChanges::all(changed) }
+    BucketFact { cluster_replicas: None, fixed, made, mutable, changed: LastChanges::all(changed) }
 }
 
 fn bucket(number: u8) -> BucketName {

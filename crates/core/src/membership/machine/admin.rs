@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Membership;
 use super::spread::{Enough, Waiting};
-use super::versions::TYPES;
+use super::versions::{RESIZING, TYPES};
 use crate::bucket::{
     BucketFact, BucketProperties, FixedProperties, LastChanges, MutableProperties, Part,
 };
@@ -126,6 +126,9 @@ impl Membership {
         if let Some(objection) = staging::objection(self.facts.facts(), node, &change) {
             return Err(AdminError::InvalidChange(objection));
         }
+        if change.slot().is_for_whole_ring() {
+            self.do_all_support(RESIZING, |names| AdminError::WithoutResizing { names })?;
+        }
         let key = (node, change.slot());
         let fact = StagedFact { at: self.mint(), change: Some(change) };
         let facts = Facts { staged: [(key, fact)].into(), ..Facts::default() };
@@ -142,13 +145,13 @@ impl Membership {
         let ring = self.member_ring()?;
         let fact = self.facts.facts().buckets.get(bucket).copied();
         let defaults = || BucketProperties::defaults(bucket, ring.replicas);
-        let properties = fact.as_ref().map_or_else(defaults, BucketFact::properties);
+        let properties = fact.as_ref().map_or_else(defaults, |fact| fact.properties(ring));
         Ok(AdminDone::Bucket { properties, fact })
     }
 
     /// First writes have created these buckets with default properties. Their data exists, so no limit applies here.
     pub(super) fn add_buckets(&mut self, mut buckets: BTreeSet<(BucketName, Generation)>) {
-        let Ok(&Ring { replicas, .. }) = self.member_ring() else { return };
+        let Some(ring) = self.ring_as_member().cloned() else { return };
         let known = self.facts.facts();
         buckets.retain(|(bucket, generation)| {
             !known.buckets.contains_key(bucket) && *generation == known.generation(bucket)
@@ -160,8 +163,8 @@ impl Membership {
         // This stamp is below all others, so properties that an operator sets at the same time on another node win.
         let changed = LastChanges::all((Stamp::default(), made.1));
         let fact = |(bucket, _): (BucketName, _)| {
-            let BucketProperties { fixed, mutable } = BucketProperties::defaults(&bucket, replicas);
-            (bucket, BucketFact { fixed, made, mutable, changed })
+            let properties = BucketProperties::defaults(&bucket, ring.replicas);
+            (bucket, BucketFact::new(properties, &ring, made, changed))
         };
         self.learn(&known.about(buckets.into_iter().map(fact).collect()));
     }
@@ -171,22 +174,19 @@ impl Membership {
         self.can_reach_majority(ring)?;
         check_strong(&request)?;
         let at = self.mint();
-        let fact = match self.facts.facts().buckets.get(&request.bucket) {
-            Some(known) => {
-                let fixed = unchanged(&request, known.fixed)?;
-                let mut fact = BucketFact { fixed, ..*known };
-                request.parts.iter().for_each(|&part| fact.change(part, &request.mutable, at));
-                fact
-            }
-            None => BucketFact {
-                fixed: fixed_by(&request, ring)?,
-                made: at,
-                mutable: request.mutable,
-                changed: LastChanges::all(at),
-            },
+        let fact = if let Some(mut fact) = self.facts.facts().buckets.get(&request.bucket).copied()
+        {
+            check_unchanged(&request, fact.properties(ring).fixed)?;
+            request.parts.iter().for_each(|&part| fact.change(part, &request.mutable, at));
+            fact
+        } else {
+            let properties =
+                BucketProperties { fixed: fixed_by(&request, ring)?, mutable: request.mutable };
+            BucketFact::new(properties, ring, at, LastChanges::all(at))
         };
-        check_mutable(fact.fixed, &fact.mutable)?;
-        let done = AdminDone::BucketSet(fact.properties());
+        let properties = fact.properties(ring);
+        check_mutable(properties.fixed, &properties.mutable)?;
+        let done = AdminDone::BucketSet(properties);
         let facts = self.facts.facts().about([(request.bucket, fact)].into());
         Ok((facts, done))
     }
@@ -204,15 +204,12 @@ impl Membership {
     }
 }
 
-/// The fixed properties of an existing bucket, if the request doesn't change them.
-fn unchanged(
-    request: &BucketRequest,
-    fixed: FixedProperties,
-) -> Result<FixedProperties, AdminError> {
+/// Fails if the request would change the fixed properties of an existing bucket.
+fn check_unchanged(request: &BucketRequest, fixed: FixedProperties) -> Result<(), AdminError> {
     let same_n = request.n.is_none_or(|n| n == fixed.n);
     let same_conflicts = request.conflicts.is_none_or(|conflicts| conflicts == fixed.conflicts);
     if same_n && same_conflicts {
-        return Ok(fixed);
+        return Ok(());
     }
     Err(AdminError::BucketFixed { bucket: request.bucket.clone(), fixed })
 }

@@ -43,6 +43,7 @@ impl Membership {
             name: self.config.name.clone(),
             zone: self.config.zone.clone(),
             addresses: self.config.addresses.clone(),
+            shards: self.config.shards,
             ring: self.disk.ring_version(),
             votes: self.disk.votes,
             progress: self.own_progress(),

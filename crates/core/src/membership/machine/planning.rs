@@ -13,7 +13,7 @@ use crate::identity::NodeId;
 use crate::membership::admin::AdminError;
 use crate::membership::staging;
 use crate::ring::view::Suspicion;
-use crate::ring::{Change, Plan, Ring, StageSlot, StagedChange, plan};
+use crate::ring::{Change, Plan, Ring, StageSlot, StagedChange, plan_for, review_buckets};
 use crate::token::Partition;
 
 /// The staged changes, split into those that are included and those that are not.
@@ -35,7 +35,9 @@ impl Membership {
             let (moves, give_up) = (Vec::new(), BTreeSet::new());
             return Ok(Plan { ring, changes: taken, moves, warnings: left_out, give_up });
         }
-        let mut plan = plan(ring, &taken)?;
+        let facts = self.facts.facts();
+        let mut plan = plan_for(&facts.shard_counts(), ring, &taken)?;
+        plan.warnings.extend(review_buckets(&facts.buckets, ring, &plan.ring)?);
         let known_dead = self.facts.facts().dead();
         let dead = plan.ring.dead.difference(&known_dead).copied().collect();
         let (give_up, dangers) = self.dangers(&dead);

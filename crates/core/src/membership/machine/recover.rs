@@ -14,7 +14,7 @@ use crate::membership::detector::Detector;
 use crate::membership::effect::{MembershipEffect, MembershipObservation};
 use crate::membership::facts::Facts;
 use crate::ring::view::Suspicion;
-use crate::ring::{Change, StagedChange, plan};
+use crate::ring::{Change, StagedChange, plan_for};
 use crate::time::Deadline;
 
 impl Membership {
@@ -32,7 +32,8 @@ impl Membership {
             return Ok(());
         }
         let gone = silent.into_iter().map(|node| Change { node, change: StagedChange::RemoveDead });
-        let mut next = plan(&ring, &gone.collect::<Vec<_>>())?.ring;
+        let mut next =
+            plan_for(&self.facts.facts().shard_counts(), &ring, &gone.collect::<Vec<_>>())?.ring;
         next.forced.insert(next.version);
         let version = next.version;
         let next = Arc::new(next);

@@ -14,6 +14,8 @@ pub(super) const PROBES: u32 = 3;
 
 /// What it must support to drop buckets and to make databases strong.
 pub(super) const LIFECYCLES: u32 = 4;
+/// What it must support to read staged changes of the whole ring.
+pub(super) const RESIZING: u32 = 5;
 
 impl Membership {
     /// Fails unless every member has said that its version supports a feature.
@@ -31,7 +33,7 @@ impl Membership {
         if unheard.is_empty() { Ok(()) } else { Err(AdminError::Unheard { names: unheard }) }
     }
 
-    /// Refuses to let a node join that would ignore users or drops, or could not read typed objects.
+    /// Refuses to let a node join that would ignore users or drops, or could not read typed objects or the staged changes.
     pub(super) fn may_join(&self, plan: &Plan) -> Result<(), AdminError> {
         let joins = plan.changes.iter().filter(|it| matches!(it.change, StagedChange::Join { .. }));
         let joining = joins.map(|change| change.node);
@@ -44,6 +46,13 @@ impl Membership {
             .names_of(joining.clone().filter(|node| has_dropped && self.lacks(*node, LIFECYCLES)));
         if !names.is_empty() {
             return Err(AdminError::WithoutLifecycles { names });
+        }
+        let has_resized =
+            self.facts.facts().staged.keys().any(|(_, slot)| slot.is_for_whole_ring());
+        let names = self
+            .names_of(joining.clone().filter(|node| has_resized && self.lacks(*node, RESIZING)));
+        if !names.is_empty() {
+            return Err(AdminError::WithoutResizing { names });
         }
         let uses_types = self.facts.facts().uses_types;
         let names = self.names_of(joining.filter(|node| uses_types && self.lacks(*node, TYPES)));

@@ -45,6 +45,23 @@ fn a_backup_gets_a_sixteenth_of_the_ceiling_however_slow_requests_are() {
     assert_eq!(budget.spent(), read);
 }
 
+#[test]
+fn a_refill_gets_up_to_a_quarter_of_the_ceiling_as_the_shard_has_time_to_spare() {
+    let mib_per_second = |headroom| {
+        let mut budget = Budget::new(rate(64 * MIB));
+        budget.headroom = headroom;
+        for now in (0..10_000).map(at) {
+            if budget.allows_refill(now) {
+                budget.spend_on_refill(now, MIB / 4);
+            }
+        }
+        assert!(budget.allows(at(10_000)), "other work keeps its allowance");
+        (budget.spent() + 5 * MIB) / MIB / 10
+    };
+    let half = Headroom::after(Duration::from_millis(250), Duration::from_secs(1));
+    assert_eq!([Headroom::NONE, half, Headroom::FULL].map(mib_per_second), [4, 10, 16]);
+}
+
 #[derive(Clone, Debug)]
 enum Act {
     Pass(u64),

@@ -11,6 +11,13 @@ fn time(millis: u64) -> ProcessTime {
     ProcessTime { boot: BootNumber(3), instant: at(millis) }
 }
 
+fn untimed() -> ShardMessage {
+    ShardMessage::ChangesAnswered {
+        request: crate::protocol::message::RequestId::new(0, 1),
+        page: None,
+    }
+}
+
 /// The peer's clock is 5 s ahead.
 fn connected() -> Probes {
     let mut probes = Probes::default();
@@ -24,14 +31,14 @@ fn connected() -> Probes {
 fn a_peer_that_misses_a_probe_is_slow_until_it_answers_ten_in_a_row() {
     let mut probes = connected();
     assert!(!probes.needs_review(at(1_000), PEER));
-    probes.asked(at(1_000), PEER);
+    probes.asked(at(1_000), PEER, &untimed());
     assert!(!probes.review(at(1_050), PEER, false) && probes.review(at(1_100), PEER, false));
     probes.probe_sent(at(1_100), PEER);
     probes.review(at(1_400), PEER, false);
     assert!(probes.is_slow(PEER) && !probes.is_silent(PEER));
     probes.review(at(2_600), PEER, false);
     assert!(probes.is_silent(PEER));
-    probes.answered(at(3_000), PEER);
+    probes.answered(at(3_000), PEER, &untimed());
     probes.probe_answered(at(3_000), PEER, time(8_000));
     assert!(!probes.is_silent(PEER));
     for now in (31..41).map(|tenths| tenths * 100) {

@@ -4,12 +4,15 @@
 use super::{MAX_ITEMS, MAX_STATES_BYTES};
 use crate::merkle::{LeafIndex, Tree, TreeSum};
 use crate::protocol::message::{
-    Completeness, ExchangeAnswer, ExchangeAsk, MAX_LEAVES_ASKED, MAX_STATES_ASKED,
+    Completeness, ExchangeAnswer, ExchangeAsk, MAX_LEAVES_ASKED, MAX_RANGES_ASKED, MAX_STATES_ASKED,
 };
 use crate::protocol::store::ReadStore;
 use crate::replica::Replica;
 use crate::ring::Ring;
 use crate::token::{Partition, PartitionCount, Token};
+
+/// The most bytes of a page, whatever the peer asks for.
+const MAX_PAGE_BYTES: u64 = 1 << 20;
 
 /// Answers one step of an exchange. This node is an owner of the partition in its own ring. If the request
 /// can't be answered or asks for too much at once, the answer is `NotReady`. An answer with states contains
@@ -35,6 +38,15 @@ pub fn answer(
             let most = usize::try_from(room).unwrap_or(usize::MAX).min(MAX_STATES_BYTES);
             states(ring, (partition, tokens), most, replica, store)
         }
+        ExchangeAsk::Ranges { ranges, page_bytes } => {
+            let ends = || ranges.iter().flat_map(|&(first, last)| [first, last]);
+            let is_valid = ranges.len() <= MAX_RANGES_ASKED
+                && ends().is_sorted()
+                && ends().all(|token| ring.partition_of(token) == partition);
+            let most = room.min(u64::from(*page_bytes)).min(MAX_PAGE_BYTES) as usize;
+            let page = is_valid.then(|| replica.stream(ranges, most, store).ok());
+            page.flatten().unwrap_or(ExchangeAnswer::NotReady)
+        }
     }
 }
 
@@ -43,9 +55,10 @@ pub fn answer(
 pub fn completeness(replica: &Replica, partition: Partition, ask: &ExchangeAsk) -> Completeness {
     let lacks = match ask {
         ExchangeAsk::States(tokens) => tokens.iter().any(|&token| replica.sets_aside_at(token)),
-        ExchangeAsk::Root(_) | ExchangeAsk::Leaves(_) | ExchangeAsk::Items(_) => {
-            replica.quarantined_count(partition) > 0
-        }
+        ExchangeAsk::Root(_)
+        | ExchangeAsk::Leaves(_)
+        | ExchangeAsk::Items(_)
+        | ExchangeAsk::Ranges { .. } => replica.quarantined_count(partition) > 0,
     };
     if lacks { Completeness::Damaged } else { Completeness::Whole }
 }

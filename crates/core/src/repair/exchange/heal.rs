@@ -157,10 +157,7 @@ impl Heal {
             return TaskStep::Waiting;
         }
         let ask = ExchangeAsk::States(self.tokens.iter().copied().collect());
-        let Some(request) = turn.ask_owner(owner, self.partition, ask) else {
-            return TaskStep::Ended(0);
-        };
-        self.asked = Some((request, owner));
+        self.asked = Some((turn.ask_owner(owner, self.partition, ask), owner));
         self.until = turn.now.instant.after(PATIENCE);
         TaskStep::Waiting
     }

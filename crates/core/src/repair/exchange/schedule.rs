@@ -22,7 +22,7 @@ const SOON_AGAIN: Duration = Duration::from_millis(50);
 const AT_ONCE: Duration = Duration::from_millis(500);
 /// The same if a change of the ring waits for the exchanges.
 const WHILE_MOVING: Duration = Duration::from_millis(100);
-/// How many exchanges of one shard may be in progress.
+/// How many exchanges of one shard with near peers may be in progress. With distant ones, there are more.
 pub const MOST_EXCHANGES: usize = 4;
 
 /// A partition and another owner of it.
@@ -146,11 +146,6 @@ impl Schedule {
     }
 }
 
-/// The shard to which a partition belongs in a node with `shards` shards.
-pub const fn shard_of(partition: Partition, shards: u8) -> u8 {
-    (partition.get() % (shards as u32)) as u8
-}
-
 /// Whether this node begins the regular exchanges of a pair. Each of two owners does so for half of the partitions.
 pub fn begins(me: NodeId, (partition, peer): Pair) -> bool {
     (partition.get() % 2 == 0) == (me < peer)
@@ -160,7 +155,7 @@ pub fn begins(me: NodeId, (partition, peer): Pair) -> bool {
 pub fn pairs(ring: &Ring, me: NodeId, (shard, shards): (u8, u8)) -> impl Iterator<Item = Pair> {
     ring.partitions
         .all()
-        .filter(move |&partition| shard_of(partition, shards) == shard && ring.owns(me, partition))
+        .filter(move |&partition| partition.shard(shards) == shard && ring.owns(me, partition))
         .flat_map(move |partition| {
             let others = ring.table[partition.index()].iter().filter(move |&&other| other != me);
             others.map(move |&other| (partition, other))

@@ -16,8 +16,12 @@ use crate::replica::{Durability, Waiter};
 use crate::token::{Partition, Token};
 use crate::turn::Turn;
 
-/// For how many tokens one request asks. Requests wait while all their states are merged.
+/// For how many tokens one request asks a near peer. Requests wait while all their states are merged.
 const PULL_AT_ONCE: usize = 16;
+/// The most for a distant peer.
+const MAX_PULLED: usize = 256;
+/// With this many bytes on their way to the disk, nothing more is requested.
+const MAX_UNSYNCED_BYTES: usize = 1 << 20;
 /// How many strong keys are decided at the same time.
 const DECIDED_AT_ONCE: usize = 64;
 /// With more tokens than this to push, no further leaves are compared.
@@ -30,12 +34,15 @@ pub(super) struct StateTransfer {
     partition: Partition,
     peer: NodeId,
     pull: BTreeMap<Token, Pull>,
+    /// Tokens that were requested.
+    pulling: BTreeMap<Token, Pull>,
     push: VecDeque<Token>,
     /// Objects of the last token that found no room. They are read again: a state that waits may be deleted and collected,
     /// and must not come back (rule 13).
     deferred: VecDeque<ObjectKey>,
-    /// States that were merged here and are not on disk yet.
-    unsynced: usize,
+    /// The sizes of the states that were merged here and are not on disk yet, and their sum.
+    unsynced: VecDeque<usize>,
+    unsynced_bytes: usize,
     /// Strong keys that are being decided by a majority.
     undecided: usize,
     /// States that were sent and have not been acknowledged.
@@ -58,9 +65,11 @@ impl StateTransfer {
             partition,
             peer,
             pull: BTreeMap::new(),
+            pulling: BTreeMap::new(),
             push: VecDeque::new(),
             deferred: VecDeque::new(),
-            unsynced: 0,
+            unsynced: VecDeque::new(),
+            unsynced_bytes: 0,
             undecided: 0,
             sent: 0,
             transferred: 0,
@@ -75,21 +84,33 @@ impl StateTransfer {
     }
 
     /// Whether more leaves may be compared before the known differences have been moved.
-    pub(super) fn wants_more(&self) -> bool {
-        self.pull.len() < PULL_AT_ONCE && self.push.len() < PUSH_BACKLOG
+    pub(super) fn wants_more(&self, scale: usize) -> bool {
+        self.pull.len() < batch(scale) && self.push.len() < PUSH_BACKLOG
+    }
+
+    pub(super) fn has_tokens_to_pull(&self) -> bool {
+        !self.pull.is_empty()
     }
 
     /// The tokens to request next.
-    pub(super) fn next_to_pull(&self) -> Option<Vec<Token>> {
-        let tokens: Vec<Token> = self.pull.keys().copied().take(PULL_AT_ONCE).collect();
-        (!tokens.is_empty()).then_some(tokens)
+    pub(super) fn next_to_pull(&mut self, scale: usize) -> Vec<Token> {
+        let next: Vec<_> =
+            std::iter::from_fn(|| self.pull.pop_first()).take(batch(scale)).collect();
+        self.pulling.extend(next.iter().copied());
+        next.into_iter().map(|(token, _)| token).collect()
+    }
+
+    /// Whether the disk and the majorities of strong keys keep up with the states that have arrived.
+    pub(super) fn keeps_up(&self, turn: &Turn<'_>) -> bool {
+        self.unsynced_bytes < MAX_UNSYNCED_BYTES
+            && self.undecided + turn.undecided.len() < DECIDED_AT_ONCE
     }
 
     /// Merges the peer's states for the first `answered` tokens of a request. The limits on clients' writes
     /// don't apply here.
     pub(super) fn take(
         &mut self,
-        asked: Vec<Token>,
+        asked: &[Token],
         answered: u32,
         states: Vec<(ObjectKey, EncodedState)>,
         round: CollectRound,
@@ -103,25 +124,13 @@ impl StateTransfer {
         if states.iter().any(|(key, _)| !tokens.contains(&key.token())) {
             return Err(ProtocolError);
         }
-        // A node that has lost its data takes what others have. Any other one must not be told what to have of a
-        // strong key by a single owner.
-        let is_lost = turn.readable.is_lost(self.partition);
-        let (strong, states): (Vec<_>, Vec<_>) =
-            states.into_iter().partition(|(_, state)| state.is_strong() && !is_lost);
-        // A state from before a collection round must not bring back what was collected (rule 13).
-        if round < turn.replica.rounds.of(self.partition) {
-            self.not_pulled += states.len() as u64;
-        } else {
-            for (key, state) in &states {
-                self.merge(key, state, turn);
+        let (states, strong_tokens) = self.take_all(states, round, turn);
+        for &token in asked {
+            let Some(pull) = self.pulling.remove(&token) else { continue };
+            if !tokens.contains(&token) {
+                self.pull.insert(token, pull);
+                continue;
             }
-        }
-        let strong_tokens: BTreeSet<Token> = strong.iter().map(|(key, _)| key.token()).collect();
-        for (key, _) in strong {
-            self.decide(key, turn);
-        }
-        for token in tokens {
-            let Some(pull) = self.pull.remove(&token) else { continue };
             if strong_tokens.contains(&token) {
                 continue;
             }
@@ -131,6 +140,33 @@ impl StateTransfer {
             }
         }
         Ok(())
+    }
+
+    /// Merges the peer's states, except those of strong keys that need a majority. Returns the former, and the tokens of
+    /// the latter.
+    pub(super) fn take_all(
+        &mut self,
+        mut states: Vec<(ObjectKey, EncodedState)>,
+        round: CollectRound,
+        turn: &mut Turn<'_>,
+    ) -> (Vec<(ObjectKey, EncodedState)>, BTreeSet<Token>) {
+        // A node that has lost its data takes what others have. Any other one must not be told what to have of a
+        // strong key by a single owner.
+        let is_lost = turn.readable.is_lost(self.partition);
+        let mut strong_tokens = BTreeSet::new();
+        for (key, _) in states.extract_if(.., |(_, state)| state.is_strong() && !is_lost) {
+            strong_tokens.insert(key.token());
+            self.decide(key, turn);
+        }
+        // A state from before a collection round must not bring back what was collected (rule 13).
+        if round < turn.replica.rounds.of(self.partition) {
+            self.not_pulled += states.len() as u64;
+        } else {
+            for (key, state) in &states {
+                self.merge(key, state, turn);
+            }
+        }
+        (states, strong_tokens)
     }
 
     /// Has a strong key decided by a majority, which brings all owners up to date.
@@ -151,7 +187,8 @@ impl StateTransfer {
         match turn.replica.merge(key, state, waiter, turn.store, turn.out) {
             Ok(Durability::OnDisk) => {}
             Ok(Durability::Pending) => {
-                self.unsynced += 1;
+                self.unsynced.push_back(state.as_bytes().len());
+                self.unsynced_bytes += state.as_bytes().len();
                 self.moved(state.as_bytes().len(), turn);
             }
             Err(_) => self.not_pulled += 1,
@@ -211,7 +248,7 @@ impl StateTransfer {
 
     /// Another merged state is on disk.
     pub(super) fn synced(&mut self) {
-        self.unsynced = self.unsynced.saturating_sub(1);
+        self.unsynced_bytes -= self.unsynced.pop_front().unwrap_or(0);
     }
 
     /// Another state that was sent is on the peer's disk.
@@ -234,7 +271,7 @@ impl StateTransfer {
 
     /// Whether the exchange waits for the disk, or for a majority of owners.
     pub(super) fn is_waiting(&self) -> bool {
-        self.unsynced > 0 || self.undecided > 0
+        !self.unsynced.is_empty() || self.undecided > 0
     }
 
     /// States on their way to the peer.
@@ -248,7 +285,10 @@ impl StateTransfer {
 
     /// Whether everything that was requested is on disk here.
     pub(super) fn pulled_all(&self) -> bool {
-        self.not_pulled == 0 && self.pull.is_empty() && !self.is_waiting()
+        self.not_pulled == 0
+            && self.pull.is_empty()
+            && self.pulling.is_empty()
+            && !self.is_waiting()
     }
 
     /// Whether the peer has accepted everything that was sent.
@@ -259,6 +299,10 @@ impl StateTransfer {
     pub(super) fn transferred(&self) -> u64 {
         self.transferred
     }
+}
+
+fn batch(scale: usize) -> usize {
+    (PULL_AT_ONCE * scale).min(MAX_PULLED)
 }
 
 /// This node's objects of a token after the merge. If there were none before, these are the received objects.

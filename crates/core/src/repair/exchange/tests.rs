@@ -3,6 +3,7 @@ mod answering;
 mod coming;
 mod settling;
 mod slowly;
+mod streaming;
 pub(crate) mod world;
 
 use std::collections::BTreeMap;
@@ -177,12 +178,9 @@ fn a_broken_exchange_is_tried_again_after_the_return() {
     }
     world.start();
     let moving = |world: &World| {
-        world.sent.iter().any(|(_, _, message)| {
-            matches!(
-                message,
-                ShardMessage::Replicate { .. }
-                    | ShardMessage::ExchangeAnswered { answer: ExchangeAnswer::States { .. }, .. }
-            )
+        world.sent.iter().any(|(_, _, message)| match message {
+            ShardMessage::ExchangeAnswered { answer, .. } => !answer.states().is_empty(),
+            other => matches!(other, ShardMessage::Replicate { .. }),
         })
     };
     assert!(world.until(LONG, moving));

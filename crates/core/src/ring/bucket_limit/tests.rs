@@ -14,7 +14,16 @@ fn view(names: &[&str]) -> View {
     let fact = |name: &&str| {
         let BucketProperties { fixed, mutable } = BucketProperties::defaults(&bucket(name), 3);
         let made = (Stamp::default(), me);
-        (bucket(name), BucketFact { fixed, made, mutable, changed: LastChanges::all(made) })
+        (
+            bucket(name),
+            BucketFact {
+                cluster_replicas: None,
+                fixed,
+                made,
+                mutable,
+                changed: LastChanges::all(made),
+            },
+        )
     };
     View { buckets: Arc::new(names.iter().map(fact).collect()), ..View::alone(me) }
 }

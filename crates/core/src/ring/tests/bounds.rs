@@ -18,7 +18,7 @@ pub(super) fn check(before: &Ring, planned: &Plan) {
     check_lists(after);
     check_balance(after);
     check_moves(before, planned);
-    check_order(before, after);
+    check_places(after);
 }
 
 pub(super) fn copies(ring: &Ring) -> usize {
@@ -118,20 +118,16 @@ fn check_moves(before: &Ring, planned: &Plan) {
     }
 }
 
-/// Replicas that stay must keep their order, and also their positions if the length of the list does not
-/// change.
-fn check_order(before: &Ring, after: &Ring) {
-    for (old, new) in before.table.iter().zip(&after.table) {
-        let stay = |list: &[NodeId]| -> Vec<NodeId> {
-            list.iter().filter(|node| old.contains(node) && new.contains(node)).copied().collect()
-        };
-        assert_eq!(stay(old), stay(new), "{old:?} to {new:?}");
-        if old.len() != new.len() {
-            continue;
-        }
-        for (was, is) in old.iter().zip(new) {
-            assert!(was == is || !new.contains(was), "{old:?} to {new:?}");
-        }
+/// Each member has each place equally often, rounded up or down.
+fn check_places(ring: &Ring) {
+    let places = copies(ring);
+    let mut counts: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+    for (place, node) in ring.table.iter().flat_map(|list| list.iter().enumerate()) {
+        counts.entry(*node).or_insert_with(|| vec![0; places])[place] += 1;
+    }
+    for (node, counts) in counts {
+        let (fewest, most) = (counts.iter().min().unwrap(), counts.iter().max().unwrap());
+        assert!(most - fewest <= 1, "{node} has the places {counts:?} times");
     }
 }
 

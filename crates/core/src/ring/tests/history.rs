@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::bounds::{check, check_movement};
 use crate::identity::{ClusterId, NodeId};
-use crate::ring::{Change, Member, Plan, Ring, StagedChange, Weight, plan};
+use crate::ring::{Change, Member, Plan, Ring, StagedChange, WHOLE_RING, Weight, plan};
 use crate::token::PartitionCount;
 
 /// An operator's next change. Numbers are positions in the list of members.
@@ -15,6 +15,7 @@ pub(super) enum Act {
     Replace { old: usize, zone: u8 },
     Weigh(usize, u32),
     Rezone(usize, u8),
+    Replicas(u8),
 }
 
 pub(super) fn weight() -> impl Strategy<Value = u32> {
@@ -29,6 +30,7 @@ pub(super) fn act(zones: u8) -> impl Strategy<Value = Act> {
         2 => place.clone().prop_map(Act::Leave),
         1 => (place.clone(), zone()).prop_map(|(old, zone)| Act::Replace { old, zone }),
         1 => (place.clone(), weight()).prop_map(|(node, weight)| Act::Weigh(node, weight)),
+        1 => (1_u8..=5).prop_map(Act::Replicas),
         1 => (place, zone()).prop_map(|(node, zone)| Act::Rezone(node, zone)),
     ]
 }
@@ -63,13 +65,14 @@ impl Cluster {
         for act in acts {
             let node = match act {
                 Act::Join { .. } => self.fresh(),
+                Act::Replicas(_) => WHOLE_RING,
                 Act::Leave(place)
                 | Act::Replace { old: place, .. }
                 | Act::Weigh(place, _)
                 | Act::Rezone(place, _) => members[place % members.len()],
             };
             let last = matches!(act, Act::Leave(_)) && touched.len() + 1 >= members.len();
-            if touched.contains(&node) || last {
+            if changes.iter().any(|change: &Change| change.node == node) || last {
                 continue;
             }
             if members.contains(&node) {
@@ -85,6 +88,7 @@ impl Cluster {
                 }
                 Act::Weigh(_, weight) => StagedChange::Weight(weight_of(*weight)),
                 Act::Rezone(_, zone) => StagedChange::Zone(zone_name(*zone)),
+                Act::Replicas(replicas) => StagedChange::Replicas(*replicas),
             };
             changes.push(Change { node, change });
         }
@@ -204,11 +208,8 @@ fn first_places_are_balanced_in_a_cluster_that_grew_from_one_node() {
         let members = cluster.ring.members.len();
         for node in cluster.ring.members.keys() {
             let firsts = cluster.ring.table.iter().filter(|list| list[0] == *node).count();
-            let fair = 256 / members;
-            // Nodes that join later take over whole places, whether first or not.
-            let off = if commits == 1 { 2 } else { fair * 2 / 3 + 1 };
             assert!(
-                firsts.abs_diff(fair) <= off,
+                (firsts * members).abs_diff(256) <= members,
                 "{node} is first {firsts} times of 256 among {members}"
             );
         }

@@ -676,6 +676,7 @@ fn brief_ask(ask: &ExchangeAsk) -> String {
         ExchangeAsk::Leaves(branches) => format!("{} branches", branches.iter().count()),
         ExchangeAsk::Items(leaves) => format!("{} leaves", leaves.len()),
         ExchangeAsk::States(tokens) => format!("{} objects", tokens.len()),
+        ExchangeAsk::Ranges { ranges, .. } => format!("{} ranges", ranges.len()),
     }
 }
 
@@ -686,7 +687,7 @@ fn brief_answer(answer: &ExchangeAnswer) -> String {
         ExchangeAnswer::Branches(_) => "these branches".to_owned(),
         ExchangeAnswer::Leaves(_) => "these leaves".to_owned(),
         ExchangeAnswer::Items(items) => format!("{} items", items.len()),
-        ExchangeAnswer::States { states, .. } => {
+        ExchangeAnswer::States { states, .. } | ExchangeAnswer::Page { states, .. } => {
             let states = states.iter().map(|(_, state)| show(&state.decode().expect("a state")));
             format!("states {}", states.collect::<Vec<_>>().join(", "))
         }

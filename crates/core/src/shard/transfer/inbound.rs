@@ -120,31 +120,36 @@ impl Shard {
     /// Partitions that come to this shard and are not confirmed, while the old owners certainly have all
     /// their data. Later, a lost store is refilled from the new owners (rule 19, lost data).
     fn unconfirmed(&self) -> impl Iterator<Item = Partition> {
-        let me = self.config.me;
-        self.view.transition.iter().flat_map(move |transition| {
-            transition
-                .moving()
-                .filter(move |(partition, level)| {
-                    *level <= MoveLevel::Both
-                        && self.config.is_mine(*partition)
-                        && transition.new_owners(*partition).contains(&me)
-                        && !self.inbound.confirmed.has(*partition)
-                })
-                .map(|(partition, _)| partition)
+        let moving = self.view.transition.iter().flat_map(|transition| transition.moving());
+        moving.map(|(partition, _)| partition).filter(|&partition| self.is_unconfirmed(partition))
+    }
+
+    fn is_unconfirmed(&self, partition: Partition) -> bool {
+        self.view.transition.as_ref().is_some_and(|transition| {
+            transition.level(partition).is_some_and(|level| level <= MoveLevel::Both)
+                && self.config.is_mine(partition)
+                && transition.new_owners(partition).contains(&self.config.me)
+                && !self.inbound.confirmed.has(partition)
         })
+    }
+
+    /// Whether a pair is one of [`Self::wanted_pairs`].
+    pub(in crate::shard) fn is_wanted(&self, (partition, peer): Pair) -> bool {
+        let is_old_owner =
+            |transition: &Transition| transition.old_owners(partition).contains(&peer);
+        peer != self.config.me
+            && self.view.transition.as_deref().is_some_and(is_old_owner)
+            && self.is_unconfirmed(partition)
+            && self.inbound.wants(partition, peer)
     }
 
     /// The old owners with which a partition has yet to be compared.
     pub(in crate::shard) fn wanted_pairs(&self) -> Vec<Pair> {
         let Some(transition) = &self.view.transition else { return Vec::new() };
-        let others = |partition: Partition| {
-            let old = transition.old_owners(partition).iter();
-            old.filter(move |&&owner| {
-                owner != self.config.me && self.inbound.wants(partition, owner)
-            })
+        let pairs = |partition| {
+            transition.old_owners(partition).iter().map(move |&owner| (partition, owner))
         };
-        let unconfirmed = self.unconfirmed();
-        unconfirmed.flat_map(|p| others(p).map(move |owner| (p, *owner))).collect()
+        self.unconfirmed().flat_map(pairs).filter(|&pair| self.is_wanted(pair)).collect()
     }
 
     /// Whether this node and the peer are both old owners of a partition that moves. They continue to repair
@@ -178,15 +183,20 @@ impl Shard {
             && ended.began >= self.inbound.since.max(self.readable.counts_from);
         if is_source && ended.pulled && ended.counts {
             self.inbound.agrees(ended.partition, ended.peer);
-            self.confirm_what_agrees(out);
+            if self.is_unconfirmed(ended.partition) {
+                self.confirm(vec![ended.partition], out);
+            }
         }
     }
 
     /// Confirms the partitions that were pulled from enough old owners. This node may be one of them.
     pub(in crate::shard) fn confirm_what_agrees(&mut self, out: &mut Effects) {
+        self.confirm(self.unconfirmed().collect(), out);
+    }
+
+    fn confirm(&mut self, unconfirmed: Vec<Partition>, out: &mut Effects) {
         let Some(transition) = self.view.transition.clone() else { return };
         let me = self.config.me;
-        let unconfirmed: Vec<Partition> = self.unconfirmed().collect();
         for partition in unconfirmed {
             let old = transition.old_owners(partition);
             let was_owner = old.contains(&me);

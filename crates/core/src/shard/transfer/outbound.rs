@@ -128,6 +128,8 @@ impl Outbound {
 
 /// How many objects one step drops.
 const DROPPED_AT_ONCE: usize = 512;
+/// Large objects count for more, since they are read before they are dropped.
+const BYTES_PER_DROPPED_OBJECT: u64 = 4 << 10;
 /// How often a shard checks partitions that move, since each of their levels waits for some node.
 const EVERY: Duration = Duration::from_millis(50);
 /// The pause before the next check if there is more to read or drop.
@@ -172,6 +174,7 @@ impl Shard {
 
     /// Continues to move partitions, until all are settled.
     pub(in crate::shard) fn on_move(&mut self, env: &mut Env<'_>) {
+        self.report_new_progress(env.out);
         self.is_moving = self.view.transition.as_ref().is_some_and(|moves| !moves.is_over());
         if !self.is_moving {
             return;
@@ -206,23 +209,27 @@ impl Shard {
     /// Drops some of the data that enough new owners have. Returns whether there is more.
     pub(in crate::shard) fn drop_handed_over(&mut self, env: &mut Env<'_>) -> bool {
         self.begin_drops();
-        let Some((partition, after)) = self.outbound.next_to_drop() else { return false };
-        if !self.replica.is_synced(partition) {
-            return true;
+        let mut room = DROPPED_AT_ONCE;
+        while let Some((partition, after)) = self.outbound.next_to_drop() {
+            if room < DROPPED_AT_ONCE / 2 || !self.replica.is_synced(partition) {
+                return true;
+            }
+            let forgotten = self.replica.forget(partition, after.as_ref(), room, env.store);
+            // If the data can't be read now, this is tried again.
+            let Ok(mut forgotten) = forgotten else { return true };
+            if let Some(last) = forgotten.more_after {
+                self.replica.commits.write(forgotten.batch, env.out);
+                self.outbound.dropped_up_to(partition, last);
+                return true;
+            }
+            self.outbound.handed_over.record(&mut forgotten.batch, partition);
+            self.readable.given_up(partition, &mut forgotten.batch);
+            let freed = forgotten.batch.freed / BYTES_PER_DROPPED_OBJECT;
+            room = room.saturating_sub(forgotten.batch.len() + freed as usize);
+            let ticket = self.replica.commits.write(forgotten.batch, env.out);
+            self.outbound.hand_over(partition, ticket);
         }
-        let forgotten = self.replica.forget(partition, after.as_ref(), DROPPED_AT_ONCE, env.store);
-        // If the data can't be read now, this is tried again.
-        let Ok(mut forgotten) = forgotten else { return true };
-        if let Some(last) = forgotten.more_after {
-            self.replica.commits.write(forgotten.batch, env.out);
-            self.outbound.dropped_up_to(partition, last);
-            return true;
-        }
-        self.outbound.handed_over.record(&mut forgotten.batch, partition);
-        self.readable.given_up(partition, &mut forgotten.batch);
-        let ticket = self.replica.commits.write(forgotten.batch, env.out);
-        self.outbound.hand_over(partition, ticket);
-        self.outbound.next_to_drop().is_some()
+        false
     }
 
     fn begin_drops(&mut self) {
@@ -283,7 +290,15 @@ impl Shard {
     /// All batches up to this ticket are on disk.
     pub(in crate::shard) fn moves_synced(&mut self, ticket: Ticket, out: &mut Effects) {
         let confirmed = self.inbound.confirmed.synced(ticket);
-        if self.outbound.handed_over.synced(ticket) || confirmed {
+        self.has_unreported_progress |= self.outbound.handed_over.synced(ticket) || confirmed;
+        // Each report costs every member a pass over all partitions, so the timer sends them together.
+        if !self.is_moving {
+            self.report_new_progress(out);
+        }
+    }
+
+    fn report_new_progress(&mut self, out: &mut Effects) {
+        if std::mem::take(&mut self.has_unreported_progress) {
             self.report_progress(out);
         }
     }

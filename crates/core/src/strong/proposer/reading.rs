@@ -84,7 +84,7 @@ impl Proposer {
             ask,
             scope,
             until: attempt_ends(now),
-            again: now.instant.after(PATIENCE),
+            again: now.instant.after(self.round_trip + PATIENCE),
             tries,
             asks_all,
             requests,
@@ -157,7 +157,8 @@ impl Proposer {
                 return self.put_back(reading);
             }
             if !have_all && !is_due && states.clone().any(StrongState::is_legacy) {
-                reading.again = reading.again.min(now.instant.after(LEGACY_TIMEOUT));
+                reading.again =
+                    reading.again.min(now.instant.after(self.round_trip + LEGACY_TIMEOUT));
                 return self.put_back(reading);
             }
             let newest = StrongState::newest(states, now.wall);

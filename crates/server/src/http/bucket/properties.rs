@@ -257,7 +257,7 @@ impl Changes {
         }
         // An existing bucket's n can't change, so this is refused later for that reason, whatever the
         // quorums are.
-        if fact.is_some_and(|fact| self.n.is_some_and(|n| n != fact.fixed.n)) {
+        if fact.is_some() && self.n.is_some_and(|n| n != current.fixed.n) {
             return Ok(mutable);
         }
         let n = self.n.unwrap_or(current.fixed.n);

@@ -6,19 +6,21 @@ use serde_json::{Map, Value};
 use stator_client::human::name_list;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{AdminRequest, ClusterStatus, MemberState, MemberStatus};
-use stator_core::ring::{StagedChange, Weight};
+use stator_core::ring::{MAX_REPLICAS, StagedChange, WHOLE_RING, Weight};
 
 use crate::http::problem::{Problem, kind};
 
-/// The members that each kind of change may have, besides `node`, which all of them have.
+/// The members that each kind of change may have.
 const KINDS: &[(&str, &[&str])] = &[
-    ("join", &["zone", "weight"]),
-    ("leave", &[]),
-    ("remove-dead", &["give_up"]),
-    ("remove", &["give_up"]),
-    ("replace", &["with", "by"]),
-    ("weight", &["weight"]),
-    ("zone", &["zone"]),
+    ("join", &["node", "zone", "weight"]),
+    ("leave", &["node"]),
+    ("remove-dead", &["node", "give_up"]),
+    ("remove", &["node", "give_up"]),
+    ("replace", &["node", "with", "by"]),
+    ("weight", &["node", "weight"]),
+    ("zone", &["node", "zone"]),
+    ("replicas", &["replicas"]),
+    ("rebalance", &[]),
 ];
 
 /// The requests that stage a document's changes: the document itself, or those in its `changes`.
@@ -49,11 +51,17 @@ fn change(document: &Map<String, Value>, known: &ClusterStatus) -> Result<AdminR
         let detail = format!("unknown kind of change {kind}; known kinds: {}", names.join(", "));
         return Err(malformed(&detail));
     };
-    let stranger = document
-        .keys()
-        .find(|name| *name != "kind" && *name != "node" && !params.contains(&name.as_str()));
+    let stranger = document.keys().find(|name| *name != "kind" && !params.contains(&name.as_str()));
     if let Some(stranger) = stranger {
         return Err(malformed(&format!("{stranger} is not allowed in a change of kind {kind}")));
+    }
+    if !params.contains(&"node") {
+        let version = known.ring.as_ref().map(|ring| ring.version).unwrap_or_default();
+        let change = match *kind {
+            "replicas" => StagedChange::Replicas(replicas(document)?),
+            _ => StagedChange::Rebalance(version),
+        };
+        return Ok(AdminRequest::Stage { node: WHOLE_RING, change });
     }
     let named = text(document, "node")?;
     let prefer = if *kind == "join" { Prefer::Joining } else { Prefer::Members };
@@ -107,6 +115,16 @@ fn weight(document: &Map<String, Value>) -> Result<Weight, Problem> {
     let weight = number.and_then(|number| u32::try_from(number).ok()).and_then(Weight::new);
     weight.ok_or_else(|| {
         malformed(&format!("weight must be a whole number from 1 to {}", Weight::MAX))
+    })
+}
+
+fn replicas(document: &Map<String, Value>) -> Result<u8, Problem> {
+    let number = document
+        .get("replicas")
+        .and_then(Value::as_u64)
+        .and_then(|number| u8::try_from(number).ok());
+    number.filter(|replicas| (1..=MAX_REPLICAS).contains(replicas)).ok_or_else(|| {
+        malformed(&format!("replicas must be a whole number from 1 to {MAX_REPLICAS}"))
     })
 }
 

@@ -35,11 +35,15 @@ pub(in crate::http) struct Document {
 #[derive(Clone, Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(as = StagedChange))]
 pub(super) struct Staged {
-    /// `join`, `leave`, `remove-dead`, `replace`, `weight` or `zone`.
+    /// `join`, `leave`, `remove-dead`, `replace`, `weight`, `zone`, `replicas` or `rebalance`.
     kind: &'static str,
-    /// The name of the node that changes.
+    /// The name of the node that changes; empty for `replicas` and `rebalance`.
     node: String,
+    /// Its id; empty for `replicas` and `rebalance`.
     id: String,
+    /// `replicas`: the new number of replicas.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replicas: Option<u8>,
     /// `join` and `zone`: the node's zone.
     #[serde(skip_serializing_if = "Option::is_none")]
     zone: Option<String>,
@@ -108,10 +112,12 @@ pub(super) fn changes(plan: &Plan, view: &View) -> Vec<Staged> {
 }
 
 fn staged(plan: &Plan, view: &View, change: &Change) -> Staged {
+    let node = Some(change.node).filter(|_| !change.change.slot().is_for_whole_ring());
     let told = Staged {
         kind: "leave",
-        node: name(plan, view, change.node),
-        id: change.node.to_string(),
+        node: node.map(|node| name(plan, view, node)).unwrap_or_default(),
+        id: node.map(|node| node.to_string()).unwrap_or_default(),
+        replicas: None,
         zone: None,
         weight: None,
         with: None,
@@ -134,6 +140,10 @@ fn staged(plan: &Plan, view: &View, change: &Change) -> Staged {
             Staged { kind: "weight", weight: Some(weight.get()), ..told }
         }
         StagedChange::Zone(zone) => Staged { kind: "zone", zone: Some(zone.clone()), ..told },
+        StagedChange::Replicas(replicas) => {
+            Staged { kind: "replicas", replicas: Some(*replicas), ..told }
+        }
+        StagedChange::Rebalance(_) => Staged { kind: "rebalance", ..told },
     }
 }
 

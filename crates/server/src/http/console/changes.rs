@@ -12,7 +12,7 @@ use stator_core::membership::admin::{
     AdminDone, AdminError, AdminRequest, ChangeStatus, ClusterStatus, MemberState, MemberStatus,
     PlanDigest,
 };
-use stator_core::ring::{Change, Plan, StagedChange};
+use stator_core::ring::{Change, MAX_REPLICAS, Plan, StagedChange};
 
 use super::content::Content;
 use super::form::Form;
@@ -138,6 +138,8 @@ fn in_words(cluster: &ClusterStatus, plan: &Plan, change: &Change) -> String {
         StagedChange::ReplaceBy(other) => format!("{} replaces {node}", name(*other)),
         StagedChange::Weight(weight) => format!("{node} gets weight {}", weight.get()),
         StagedChange::Zone(zone) => format!("{node} moves to zone {zone}"),
+        StagedChange::Replicas(replicas) => format!("The number of replicas becomes {replicas}"),
+        StagedChange::Rebalance(_) => "The ring is rebalanced".to_owned(),
     }
 }
 
@@ -237,11 +239,15 @@ fn stage(front: &Front, cluster: &ClusterStatus) -> Markup {
                     option value="replace" { "is replaced by another node" }
                     option value="remove-dead" { "is dead for good" }
                     option value="join" { "joins" }
+                    option value="replicas" { "whole ring: new number of replicas" }
+                    option value="rebalance" { "whole ring: rebalance" }
                 }
                 label for="weight" { "Weight" }
                 input id="weight" name="weight" type="number" min="1" max="10000" placeholder="for weight and join";
                 label for="zone" { "Zone" }
                 input id="zone" name="zone" placeholder="for zone and join" autocapitalize="none";
+                label for="replicas" { "Replicas" }
+                input id="replicas" name="replicas" type="number" min="1" max=(MAX_REPLICAS) placeholder="for the number of replicas";
                 label for="with" { "Replaced by" }
                 select id="with" name="with" {
                     option value="" { "–" }

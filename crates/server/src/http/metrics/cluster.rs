@@ -83,8 +83,8 @@ fn peers(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     )?;
     page.gauge(
         "stator_peer_links",
-        "Connections of this node's shards to peers: shards times other members, if all are \
-         connected.",
+        "Links of this node's shards to peers: shards times other members, if all are \
+         connected. Links that were never used share a connection.",
         stats.queues.iter().map(|queues| queues.links).sum::<u64>() as f64,
     )?;
     page.counter(

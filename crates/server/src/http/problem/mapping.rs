@@ -177,6 +177,7 @@ fn admin_kind(error: &AdminError) -> Kind {
         AdminError::TooOld { .. }
         | AdminError::WithoutTypes { .. }
         | AdminError::WithoutLifecycles { .. }
+        | AdminError::WithoutResizing { .. }
         | AdminError::Unheard { .. } => kind::OLD_NODES,
         AdminError::Busy => kind::COMMIT_UNDER_WAY,
         _ => kind::INTERNAL,

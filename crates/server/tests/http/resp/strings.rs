@@ -157,6 +157,7 @@ async fn values_of_a_bucket_that_expires_expire() {
     fake.set_view(|view| {
         let ttl = Some(Duration::from_mins(10));
         let fact = BucketFact {
+            cluster_replicas: None,
             fixed: FixedProperties { n: 3, conflicts: ConflictRule::LastWriteWins },
             made: (Stamp::default(), ME),
             mutable: MutableProperties { ttl, ..MutableProperties::default() },

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{BucketName, Key, Metadata, ObjectKey, Value};
 use stator_core::protocol::request::{ListEntry, Outcome, RequestError, StrongDone, StrongReply};
-use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
+use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::time::Instant;
 use stator_core::types::{Document, Kind, Rank, Score, ScoreRange, Update, score};
 use stator_db::{Db, Error, Expiry, Guard, KeyScan, Mutation, Put, Scan, Written};
@@ -113,7 +113,7 @@ impl Call {
     }
 
     async fn execute(self, db: Db<'_>, client: usize) -> Result<Response, Error> {
-        let strict = QuorumOptions { mode: Some(QuorumMode::Strict), ..QuorumOptions::default() };
+        let strict = crate::layout::overlapping();
         let db =
             if matches!(self, Self::Lock | Self::Set(_)) { db } else { db.with_quorum(strict) };
         let (bucket, value) =

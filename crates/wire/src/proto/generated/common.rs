@@ -242,6 +242,10 @@ pub(crate) struct RingMessage {
     pub(crate) forced: ::prost::alloc::vec::Vec<u64>,
     #[prost(bool, tag = "10")]
     pub(crate) strong_databases: bool,
+    #[prost(uint32, tag = "11")]
+    pub(crate) founding_replicas: u32,
+    #[prost(uint32, tag = "12")]
+    pub(crate) lowest_replicas: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct MemberMessage {

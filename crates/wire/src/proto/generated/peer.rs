@@ -673,7 +673,7 @@ pub(crate) struct Exchange {
     pub(crate) partition: u32,
     #[prost(uint64, tag = "4")]
     pub(crate) round: u64,
-    #[prost(oneof = "exchange::Ask", tags = "5, 6, 7, 8")]
+    #[prost(oneof = "exchange::Ask", tags = "5, 6, 7, 8, 9")]
     pub(crate) ask: ::core::option::Option<exchange::Ask>,
 }
 /// Nested message and enum types in `Exchange`.
@@ -688,7 +688,23 @@ pub(crate) mod exchange {
         Items(super::Numbers),
         #[prost(bytes, tag = "8")]
         States(::prost::bytes::Bytes),
+        #[prost(message, tag = "9")]
+        Ranges(super::Ranges),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub(crate) struct Ranges {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) tokens: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub(crate) page_bytes: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub(crate) struct RangePage {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) states: ::prost::alloc::vec::Vec<NamedState>,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) next: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct Numbers {
@@ -705,7 +721,7 @@ pub(crate) struct ExchangeAnswered {
     pub(crate) counts: bool,
     #[prost(bool, tag = "10")]
     pub(crate) leaves_out_damaged: bool,
-    #[prost(oneof = "exchange_answered::Answer", tags = "4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "exchange_answered::Answer", tags = "4, 5, 6, 7, 8, 9, 11")]
     pub(crate) answer: ::core::option::Option<exchange_answered::Answer>,
 }
 /// Nested message and enum types in `ExchangeAnswered`.
@@ -724,6 +740,8 @@ pub(crate) mod exchange_answered {
         Items(::prost::bytes::Bytes),
         #[prost(message, tag = "9")]
         States(super::States),
+        #[prost(message, tag = "11")]
+        Page(super::RangePage),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1076,6 +1094,8 @@ pub(crate) struct NodeEntry {
     pub(crate) progress: ::core::option::Option<ProgressMessage>,
     #[prost(message, optional, tag = "12")]
     pub(crate) conversion: ::core::option::Option<ConversionMessage>,
+    #[prost(uint32, tag = "13")]
+    pub(crate) shards: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct VersionMessage {
@@ -1145,7 +1165,7 @@ pub(crate) struct StagedEntry {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct ChangeMessage {
-    #[prost(oneof = "change_message::Kind", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "change_message::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub(crate) kind: ::core::option::Option<change_message::Kind>,
 }
 /// Nested message and enum types in `ChangeMessage`.
@@ -1164,6 +1184,10 @@ pub(crate) mod change_message {
         Weight(u32),
         #[prost(string, tag = "6")]
         Zone(::prost::alloc::string::String),
+        #[prost(uint32, tag = "7")]
+        Replicas(u32),
+        #[prost(uint64, tag = "8")]
+        Rebalance(u64),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1193,6 +1217,8 @@ pub(crate) struct BucketFactMessage {
     pub(crate) changed: ::core::option::Option<MomentMessage>,
     #[prost(message, repeated, tag = "8")]
     pub(crate) parts: ::prost::alloc::vec::Vec<MomentMessage>,
+    #[prost(uint32, tag = "9")]
+    pub(crate) cluster_replicas: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct MomentMessage {

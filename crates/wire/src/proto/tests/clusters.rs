@@ -61,6 +61,7 @@ pub(super) fn ring() -> BoxedStrategy<Ring> {
             let removed: BTreeSet<NodeId> =
                 removed.into_iter().filter(|node| !members.contains_key(node)).collect();
             Ring {
+                replica_history: None,
                 walks: Walks::default(),
                 cluster: ClusterId::new(cluster),
                 version,
@@ -92,6 +93,7 @@ pub(super) fn node_fact() -> impl Strategy<Value = NodeFact> {
     let numbers = (any::<u64>(), ring_version(), any::<u64>());
     (fact_version(), numbers, text(), text(), addresses, progress()).prop_map(
         |(version, (nonce, ring, votes), name, zone, addresses, progress)| NodeFact {
+            shards: 0,
             version,
             nonce: BootNonce(nonce),
             name,
@@ -141,7 +143,7 @@ fn staged() -> impl Strategy<Value = ((NodeId, StageSlot), StagedFact)> {
     )
 }
 
-fn bucket_fact() -> impl Strategy<Value = BucketFact> {
+pub(super) fn bucket_fact() -> impl Strategy<Value = BucketFact> {
     let fixed =
         (1..=u8::MAX, conflict_rule()).prop_map(|(n, conflicts)| FixedProperties { n, conflicts });
     let mutable = (quorum(), option::of(duration()), any::<u32>())
@@ -152,6 +154,7 @@ fn bucket_fact() -> impl Strategy<Value = BucketFact> {
         [at(), at(), at(), at(), at()].prop_map(LastChanges),
     ];
     (fixed, at(), mutable, changed).prop_map(|(fixed, made, mutable, changed)| BucketFact {
+        cluster_replicas: None,
         fixed,
         made,
         mutable,

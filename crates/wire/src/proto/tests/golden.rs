@@ -12,17 +12,24 @@ use std::time::Duration;
 
 use proptest::strategy::ValueTree;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
+use stator_core::bucket::BucketFact;
+use stator_core::encoded::EncodedState;
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use stator_core::lifecycle::{Conversion, ConversionFact, Databases};
-use stator_core::membership::facts::{Facts, NodeFact};
+use stator_core::membership::facts::{Facts, NodeFact, StagedFact};
 use stator_core::merkle::TreeSum;
 use stator_core::object::Generation;
+use stator_core::object::ObjectState;
 use stator_core::protocol::changes::{ChangeEntry, ChangesPage, Fingerprint, Offset};
+use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::copy::{CopiedLeaves, CopyAnswer};
-use stator_core::protocol::message::RequestId;
+use stator_core::protocol::message::{Completeness, ExchangeAnswer, ExchangeAsk, RequestId};
 use stator_core::protocol::request::{RequestError, StrongRequest};
 use stator_core::ring::transfer::MoveLevel;
+use stator_core::ring::{ReplicaHistory, Ring, StagedChange, WHOLE_RING};
 use stator_core::strong::Work;
+use stator_core::time::Stamp;
+use stator_core::token::{Partition, Token};
 use stator_core::types::{Kind, TypeError};
 
 use super::*;
@@ -225,11 +232,7 @@ fn later_fields(golden: &mut Golden) {
         decode_shard,
     );
 
-    let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
-    let fact = clusters::node_fact()
-        .new_tree(&mut TestRunner::new_with_rng(Config::default(), rng))
-        .unwrap()
-        .current();
+    let fact = first_of(clusters::node_fact());
     let conversion = ConversionFact {
         led: Some(Conversion { database: 0, id: 7 }),
         verdicts: [(7, true), (8, false)].into(),
@@ -243,6 +246,57 @@ fn later_fields(golden: &mut Golden) {
     golden.sample("facts, drops and conversions", facts, encode_facts, decode_facts);
 }
 
+fn first_of<T: std::fmt::Debug>(strategy: impl Strategy<Value = T>) -> T {
+    let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
+    strategy.new_tree(&mut TestRunner::new_with_rng(Config::default(), rng)).unwrap().current()
+}
+
+/// Streamed ranges, and changes of the whole ring.
+fn scaling(golden: &mut Golden) {
+    let (request, round, token) = (RequestId::from_bits(1), CollectRound(2), Token::new);
+    let ask = ExchangeAsk::Ranges {
+        ranges: vec![(token(1), token(2)), (token(5), token(5))],
+        page_bytes: 300,
+    };
+    let ranges = ShardMessage::Exchange {
+        request,
+        ring: RingVersion(3),
+        partition: Partition::new(4),
+        round,
+        ask,
+    };
+    golden.sample("exchange, ranges", ranges, encode_shard, decode_shard);
+    let answer = ExchangeAnswer::Page {
+        states: vec![(key(), EncodedState::of(&ObjectState::default()))],
+        next: Some(token(5)),
+    };
+    let page = ShardMessage::ExchangeAnswered { request, round, has: Completeness::Whole, answer };
+    golden.sample("exchange, page", page, encode_shard, decode_shard);
+
+    let replica_history = Some(ReplicaHistory { founding: 3, lowest: 1 });
+    let staged = |change: StagedChange| {
+        (
+            (WHOLE_RING, change.slot()),
+            StagedFact { at: (Stamp::default(), NodeId::new(1)), change: Some(change) },
+        )
+    };
+    let facts = Facts {
+        ring: Some(Ring { replica_history, ..first_of(clusters::ring()) }.into()),
+        nodes: [(NodeId::new(1), NodeFact { shards: 15, ..first_of(clusters::node_fact()) })]
+            .into(),
+        staged: [StagedChange::Replicas(5), StagedChange::Rebalance(RingVersion(6))]
+            .map(staged)
+            .into(),
+        buckets: [(
+            key().bucket().clone(),
+            BucketFact { cluster_replicas: Some(4), ..first_of(clusters::bucket_fact()) },
+        )]
+        .into(),
+        ..Facts::default()
+    };
+    golden.sample("facts, replicas and rebalance", facts, encode_facts, decode_facts);
+}
+
 #[test]
 fn messages_have_the_recorded_bytes() {
     let mut golden = Golden::default();
@@ -251,6 +305,7 @@ fn messages_have_the_recorded_bytes() {
     calls_and_answers(&mut golden);
     answers_to_backups(&mut golden);
     later_fields(&mut golden);
+    scaling(&mut golden);
 
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/src/proto/tests/golden.txt");
     if std::env::var_os("UPDATE_GOLDEN").is_some() {

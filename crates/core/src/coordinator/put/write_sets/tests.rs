@@ -53,7 +53,9 @@ impl Moving {
         let mut coming = vec![HeldCopy { holder: me, kept_for: copy.hint_for }];
         coming.extend(asked.into_iter().map(|holder| HeldCopy { holder, kept_for: None }));
         for &node in down {
-            let covered = sets.cover(node, |_| true).into_iter();
+            let covered = sets
+                .cover(node, |_: Fallback, _: &[NodeId]| super::super::fallbacks::Fit::Healthy)
+                .into_iter();
             coming.extend(covered.map(|Fallback { node: holder, owner }| HeldCopy {
                 holder,
                 kept_for: (!is_owner(holder)).then_some(owner),

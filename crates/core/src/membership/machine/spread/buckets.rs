@@ -148,9 +148,12 @@ impl Membership {
                 self.drop_bucket(listing.requester, bucket, &listing.alike, deadline);
                 continue;
             }
-            let buckets = self.facts.facts().buckets.iter();
+            let facts = self.facts.facts();
+            let buckets = facts.buckets.iter().filter_map(|(name, fact)| {
+                Some((name.clone(), fact.properties(facts.ring.as_ref()?)))
+            });
             let done = AdminDone::Buckets {
-                buckets: buckets.map(|(name, fact)| (name.clone(), fact.properties())).collect(),
+                buckets: buckets.collect(),
                 not_asked: self.missing(&listing.alike),
             };
             self.reply(listing.requester, Ok(done));

@@ -85,9 +85,9 @@ fn a_refill_moves_each_object_about_once() {
     world.pass(seconds(8));
     let moved = world.sent.iter().filter(|(_, to, _)| *to == LOST).map(|(_, _, said)| match said {
         ShardMessage::Replicate { state, .. } => state.as_bytes().len(),
-        ShardMessage::ExchangeAnswered {
-            answer: ExchangeAnswer::States { states, .. }, ..
-        } => states.iter().map(|(_, state)| state.as_bytes().len()).sum(),
+        ShardMessage::ExchangeAnswered { answer, .. } => {
+            answer.states().iter().map(|(_, state)| state.as_bytes().len()).sum()
+        }
         _ => 0,
     });
     let moved: usize = moved.sum();

@@ -409,12 +409,13 @@ pub(crate) fn size(message: &ShardMessage) -> usize {
             ExchangeAsk::Leaves(_) => 8,
             ExchangeAsk::Items(leaves) => 2 * leaves.len(),
             ExchangeAsk::States(tokens) => 16 * tokens.len(),
+            ExchangeAsk::Ranges { ranges, .. } => 4 + 32 * ranges.len(),
         },
         ShardMessage::ExchangeAnswered { answer, .. } => match answer {
             ExchangeAnswer::NotReady | ExchangeAnswer::Same => 0,
             ExchangeAnswer::Branches(sums) | ExchangeAnswer::Leaves(sums) => 16 * sums.len(),
             ExchangeAnswer::Items(items) => 24 * items.len(),
-            ExchangeAnswer::States { states, .. } => {
+            ExchangeAnswer::States { states, .. } | ExchangeAnswer::Page { states, .. } => {
                 states.iter().map(|(key, bytes)| state(key, bytes)).sum()
             }
         },

@@ -233,6 +233,7 @@ impl Toy {
         host.said += 1;
         let version = FactVersion { boot: BootNumber(host.boot), sequence: host.said };
         let fact = NodeFact {
+            shards: 0,
             version,
             nonce: BootNonce(host.boot),
             name: String::new(),

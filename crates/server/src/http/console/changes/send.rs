@@ -66,14 +66,16 @@ async fn stage(front: &Front, form: &Form) -> Result<&'static str, Problem> {
 /// The change as the API expects it, with only those fields of the form that its kind uses.
 fn document(form: &Form) -> Result<Map<String, Value>, Problem> {
     let kind = form.get("kind").unwrap_or_default();
-    let mut document = Map::from_iter([
-        ("kind".to_owned(), json!(kind)),
-        ("node".to_owned(), json!(form.get("node").unwrap_or_default())),
-    ]);
-    if matches!(kind, "weight" | "join")
-        && let Some(weight) = form.number("weight")?
-    {
-        document.insert("weight".to_owned(), json!(weight));
+    let mut document = Map::from_iter([("kind".to_owned(), json!(kind))]);
+    if !matches!(kind, "replicas" | "rebalance") {
+        document.insert("node".to_owned(), json!(form.get("node").unwrap_or_default()));
+    }
+    for (name, of) in [("weight", &["weight", "join"][..]), ("replicas", &["replicas"])] {
+        if of.contains(&kind)
+            && let Some(number) = form.number(name)?
+        {
+            document.insert(name.to_owned(), json!(number));
+        }
     }
     for (name, of) in [("zone", &["zone", "join"][..]), ("with", &["replace"])] {
         if let Some(text) = form.get(name).filter(|_| of.contains(&kind)) {

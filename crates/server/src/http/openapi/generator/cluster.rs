@@ -83,7 +83,8 @@ pub(super) fn change() -> Described {
     )
     .request_body(Some(body(
         "One change, or several as `changes`: `kind` is `join`, `leave`, `remove-dead`, `replace` \
-         (`with`), `weight` (`weight`) or `zone` (`zone`); all name a `node`.",
+         (`with`), `weight` (`weight`) or `zone` (`zone`), which all name a `node`; or, for the whole ring, \
+         `replicas` (`replicas`) or `rebalance`.",
         "StageRequest",
         json!({ "kind": "weight", "node": "n2", "weight": 200 }),
     )))

@@ -99,16 +99,18 @@ fn bucket_changes() -> Value {
 }
 
 fn ring_change() -> Value {
-    let kinds = ["join", "leave", "remove-dead", "replace", "weight", "zone"];
+    let kinds =
+        ["join", "leave", "remove-dead", "replace", "weight", "zone", "replicas", "rebalance"];
     let properties = json!({
         "kind": { "type": "string", "enum": kinds },
-        "node": described("string", "The node's name or id."),
+        "node": described("string", "The node's name or id, for all kinds except `replicas` and `rebalance`."),
+        "replicas": described("integer", "For `replicas`: the new number, from 1 to 16."),
         "with": described("string", "For `replace`: the new node."),
         "weight": described("integer", "For `weight` and `join`."),
         "zone": described("string", "For `zone` and `join`."),
         "give_up": strings("For `remove-dead`: the nodes whose data may be lost."),
     });
-    object(&["kind", "node"], properties)
+    object(&["kind"], properties)
 }
 
 fn stage() -> Value {

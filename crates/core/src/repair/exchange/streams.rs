@@ -1,0 +1,117 @@
+//! The parts of a partition in which this node has nothing. They need no comparison: their objects are pulled page by
+//! page, in several streams at once.
+
+use std::collections::VecDeque;
+
+use crate::merkle::{LeafIndex, Tree, TreeSum};
+use crate::protocol::message::{MAX_RANGES_ASKED, TokenRange};
+use crate::token::{Partition, PartitionCount, Token};
+
+/// The streams that wait for their next page to be requested. Each is a list of ascending ranges.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Streams(VecDeque<Vec<TokenRange>>);
+
+impl Streams {
+    pub(super) fn of_partition(partitions: PartitionCount, partition: Partition) -> Self {
+        Self([vec![partitions.range_of(partition)]].into())
+    }
+
+    /// Takes the leaves out of `differing` that are empty in `ours`. Two share a range if no object here lies between them.
+    pub(super) fn of_leaves(
+        (partitions, partition): (PartitionCount, Partition),
+        ours: &Tree,
+        differing: &mut Vec<LeafIndex>,
+    ) -> Self {
+        let start = partitions.range_of(partition).0;
+        let mut occupied = ours.occupied().map(|(leaf, _)| leaf).peekable();
+        let mut ranges: Vec<TokenRange> = Vec::new();
+        for leaf in differing.extract_if(.., |leaf| ours.leaf(*leaf) == TreeSum::default()) {
+            let passed = std::iter::from_fn(|| occupied.next_if(|&other| other < leaf)).count();
+            let (first, last) = leaf.range(partitions, start);
+            match ranges.last_mut() {
+                Some((_, end)) if passed == 0 => *end = last,
+                _ => ranges.push((first, last)),
+            }
+        }
+        Self(ranges.chunks(MAX_RANGES_ASKED).map(<[_]>::to_vec).collect())
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn pop(&mut self) -> Option<Vec<TokenRange>> {
+        self.0.pop_front()
+    }
+
+    /// Continues a stream at `next`, a token in its ranges. With `split`, the rest becomes two streams.
+    pub(super) fn resume(&mut self, mut ranges: Vec<TokenRange>, next: Token, split: bool) {
+        ranges.retain(|&(_, last)| last >= next);
+        let Some((first, _)) = ranges.first_mut() else { return };
+        *first = next.max(*first);
+        match &mut ranges[..] {
+            _ if !split => {}
+            [(first, last)] if first.get() < last.get() => {
+                let middle = u128::midpoint(first.get(), last.get());
+                self.0.push_back(vec![(Token::new(middle + 1), *last)]);
+                *last = Token::new(middle);
+            }
+            [_] => {}
+            _ => self.0.push_back(ranges.split_off(ranges.len() / 2)),
+        }
+        self.0.push_back(ranges);
+    }
+}
+
+/// Whether a token is in one of these ascending ranges.
+pub(super) fn contains(ranges: &[TokenRange], token: Token) -> bool {
+    let at = ranges.partition_point(|&(_, last)| last < token);
+    ranges.get(at).is_some_and(|&(first, _)| first <= token)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn range(first: u128, last: u128) -> TokenRange {
+        (Token::new(first), Token::new(last))
+    }
+
+    #[test]
+    fn ranges_end_at_the_leaves_that_have_objects_here() {
+        let leaf = |index| LeafIndex::new(index).expect("a leaf");
+        let (one, mut ours) = (PartitionCount::new(1).expect("a power of two"), Tree::empty());
+        for index in [5, 20] {
+            ours.replace(leaf(index), TreeSum::default(), TreeSum::from_bits(1));
+        }
+        let mut differing = [1, 3, 5, 6, 19, 21].map(leaf).to_vec();
+        let mut streams = Streams::of_leaves((one, Partition::new(0)), &ours, &mut differing);
+        let span = |first, last| {
+            (leaf(first).range(one, Token::new(0)).0, leaf(last).range(one, Token::new(0)).1)
+        };
+        assert_eq!(streams.pop(), Some(vec![span(1, 3), span(6, 19), span(21, 21)]));
+        assert_eq!(differing, [leaf(5)]);
+    }
+
+    #[test]
+    fn a_split_loses_no_token() {
+        for ranges in
+            [vec![range(0, 9)], vec![range(0, 2), range(4, 6), range(8, 9)], vec![range(5, 5)]]
+        {
+            let mut streams = Streams::default();
+            streams.resume(ranges.clone(), Token::new(5), true);
+            for token in (0..12).map(Token::new) {
+                let found = streams.0.iter().filter(|stream| contains(stream, token)).count();
+                assert_eq!(
+                    found,
+                    usize::from(token.get() >= 5 && contains(&ranges, token)),
+                    "{token} of {ranges:?}"
+                );
+            }
+        }
+    }
+}
