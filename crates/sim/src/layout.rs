@@ -17,6 +17,7 @@ use stator_core::token::{Partition, PartitionCount};
 
 use crate::draw::Draw;
 use crate::history::KeyHistory;
+use crate::network::ZONES;
 
 /// What stays the same during a run.
 #[derive(Clone, Debug)]
@@ -141,9 +142,6 @@ impl Layout {
 
 /// The number of shopping carts of a service.
 const CARTS: usize = 200;
-
-/// Nodes stand in this many zones, in turn.
-pub const ZONES: usize = 3;
 
 /// N at the founding, if there are enough nodes.
 const MOST_REPLICAS: usize = 3;

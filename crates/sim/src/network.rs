@@ -13,8 +13,9 @@ use stator_core::time::Instant;
 
 use crate::draw::{Chance, Draw};
 use crate::faults::{FaultKind, Faults};
-use crate::layout::ZONES;
 
+/// Nodes stand in this many zones, in turn.
+pub const ZONES: usize = 3;
 /// The latest that a duplicate arrives.
 const LATEST: Duration = Duration::from_secs(30);
 
