@@ -207,13 +207,16 @@ fn commands_of_strong_databases_depend_on_the_value() {
 #[test]
 fn without_a_majority_nothing_is_decided() {
     let mut cluster = Cluster::three();
-    let path = "/v1/kv/strong.config/k?timeout=2s";
+    // The key's proposer would write before it has noticed the loss, which leaves that put in doubt.
+    let is_proposed_elsewhere = |key: &u32| {
+        let place = cluster.nodes[0].send(&Request::get(format!("/v1/locate/strong.config/{key}")));
+        place.json()["primaries"][0]["name"] != "n1"
+    };
+    let key = (0..100).find(is_proposed_elsewhere).expect("n1 is first owner of a third");
+    let path = &format!("/v1/kv/strong.config/{key}?timeout=2s");
     assert_eq!(cluster.nodes[0].send(&Request::put(path, "v")).status, 204);
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
-    // A put that is sent before the node has seen the connections close is in doubt.
-    cluster.wait_down(0, "n2");
-    cluster.wait_down(0, "n3");
     until("the loss is noticed", || {
         let refused = cluster.nodes[0].send(&Request::put(path, "w"));
         assert_eq!(refused.status, 503, "{refused:?}");
