@@ -147,8 +147,8 @@ impl StrongKeys {
         }
         host.turn().set_timer(info.deadline.at(), Timer::Deadline(info.id));
         let may_glance = work == Work::Read && origin.is_client();
-        match may_glance.then(|| glance::second_owner(&call.key, host)).flatten() {
-            Some(other) => self.glance(call, other, host),
+        match may_glance.then(|| glance::witnesses(&call.key, host)).flatten() {
+            Some(witnesses) => self.glance(call, witnesses, host),
             None => self.route(call, work, routing::Tried::default(), host),
         }
     }

@@ -1,11 +1,10 @@
-//! A read of a strong key at one of its three owners, as cheap as a get: this owner and one other are a majority, and
-//! if they have the same state on disk, that is the answer (rule 21, strong keys). In any other case the key's proposer
-//! carries out the read.
+//! A read of a strong key with three owners, as cheap as a get: two owners are a majority, and if they have the same
+//! state on disk, that is the answer (rule 21, strong keys). In any other case the key's proposer carries out the read.
 
 use super::routing::Tried;
 use super::{Asker, Call, Host, Pending, Place, Question, StrongKeys};
 use crate::identity::NodeId;
-use crate::object::{ObjectKey, StrongState};
+use crate::object::{Ballot, ObjectKey, StrongState};
 use crate::peers::{RequestKind, TieBreak};
 use crate::protocol::effect::Timer;
 use crate::protocol::message::{RequestId, ShardMessage};
@@ -15,55 +14,81 @@ use crate::shard::partition_of;
 use crate::strong::{self, Answer, Work};
 use crate::turn::Turn;
 
-/// A read that waits for one other owner.
-#[derive(Clone, Debug)]
-pub(super) struct Glance {
-    pub(super) other: NodeId,
-    /// What this node has on disk, once it has said so.
-    own: Option<Box<StrongState>>,
+/// The two owners that a glance asks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Witnesses {
+    /// Sends its state. That is this node, if it is an owner.
+    of_state: NodeId,
+    /// Sends only its ballot.
+    of_ballot: NodeId,
 }
 
-/// The owner that is a majority together with this node, if there is one.
-pub(super) fn second_owner(key: &ObjectKey, host: &mut Host<'_, '_>) -> Option<NodeId> {
-    let partition = partition_of(host.view(), key);
-    if !host.has_voice(partition) {
-        return None;
+/// A read that waits for two owners.
+#[derive(Clone, Debug)]
+pub(super) struct Glance {
+    witnesses: Witnesses,
+    state: Option<Box<StrongState>>,
+    ballot: Option<Ballot>,
+}
+
+impl Glance {
+    pub(super) fn asks(&self, node: NodeId) -> bool {
+        [self.witnesses.of_state, self.witnesses.of_ballot].contains(&node)
     }
+}
+
+/// Two healthy owners, if they are a majority.
+pub(super) fn witnesses(key: &ObjectKey, host: &mut Host<'_, '_>) -> Option<Witnesses> {
+    let partition = partition_of(host.view(), key);
+    let has_voice = host.has_voice(partition);
     let Turn { view, peers, now, .. } = host.turn();
     let owners = &view.ring.as_ref()?.table[partition.index()][..];
     // A bucket with a lower `n` has legacy objects, which only its first owners store.
     let two_suffice = owners.len() <= usize::from(view.bucket(key.bucket()).fixed.n.min(3))
-        && owners.contains(&view.me)
         && !view.is_moving(partition);
     if !two_suffice {
         return None;
     }
     let asked = (now.instant, RequestKind::Read);
-    peers.healthy_by_speed(view, asked, (owners, TieBreak::from(key))).first().copied()
+    match (
+        owners.contains(&view.me),
+        &peers.healthy_by_speed(view, asked, (owners, TieBreak::from(key)))[..],
+    ) {
+        (true, &[of_ballot, ..]) if has_voice => Some(Witnesses { of_state: view.me, of_ballot }),
+        (false, &[of_state, of_ballot, ..]) => Some(Witnesses { of_state, of_ballot }),
+        _ => None,
+    }
 }
 
 impl StrongKeys {
-    pub(super) fn glance(&mut self, call: Call, other: NodeId, host: &mut Host<'_, '_>) {
+    pub(super) fn glance(&mut self, call: Call, witnesses: Witnesses, host: &mut Host<'_, '_>) {
         let mut turn = host.turn();
-        let (request, key) = (call.info.id, call.key.clone());
+        let (request, key, me) = (call.info.id, call.key.clone(), turn.view.me);
         let partition = partition_of(turn.view, &key);
         let (epoch, round) = (turn.view.epoch(partition), turn.replica.rounds.of(partition));
-        let at = Place::Glance(Glance { other, own: None });
+        let at = Place::Glance(Glance { witnesses, state: None, ballot: None });
         self.requests.insert(request, Pending { call, at });
-        let message = ShardMessage::AskStrong {
+        let message = |question| ShardMessage::AskStrong {
             request,
             number: 0,
             epoch,
             round,
             key: key.clone(),
-            question: Box::new(strong::Question::ReadBallot),
+            question: Box::new(question),
         };
-        turn.send(other, message);
-        let at = turn.peers.all_slow_at((turn.now.instant, RequestKind::Read), [other].into_iter());
+        let Witnesses { of_state, of_ballot } = witnesses;
+        turn.send(of_ballot, message(strong::Question::ReadBallot));
+        if of_state != me {
+            turn.send(of_state, message(strong::Question::Read));
+        }
+        let peers = [of_state, of_ballot].into_iter().filter(|&node| node != me);
+        let at = turn.peers.all_slow_at((turn.now.instant, RequestKind::Read), peers);
         turn.set_timer(at, Timer::Again(request));
-        let asker = Asker { node: turn.view.me, request, number: 0 };
-        let question = strong::Question::Read;
-        self.on_question(Question { asker, epoch, round, key, question }, host);
+        if of_state == me {
+            let (asker, question) =
+                (Asker { node: me, request, number: 0 }, strong::Question::Read);
+            self.on_question(Question { asker, epoch, round, key, question }, host);
+        }
     }
 
     /// One of the two owners has answered.
@@ -77,23 +102,28 @@ impl StrongKeys {
         let Some(Pending { at: Place::Glance(glance), call }) = self.requests.get_mut(&id) else {
             return;
         };
-        let ballot = match answer {
-            Ok(Answer::Has { state, .. }) if from == host.view().me => {
-                return glance.own = Some(Box::new(state));
-            }
-            Ok(Answer::At(ballot)) if from == glance.other => Some(ballot),
-            _ => None,
-        };
         let (now, info) = (host.now(), call.info);
-        let took = now.instant.since(info.began);
-        host.turn().peers.answered(now.instant, (from, RequestKind::Read), took);
+        if from != host.view().me {
+            let took = now.instant.since(info.began);
+            host.turn().peers.answered(now.instant, (from, RequestKind::Read), took);
+        }
+        match answer {
+            Ok(Answer::Has { state, is_durable: true }) if from == glance.witnesses.of_state => {
+                glance.state = Some(Box::new(state));
+            }
+            Ok(Answer::At(ballot)) if from == glance.witnesses.of_ballot => {
+                glance.ballot = Some(ballot)
+            }
+            _ => return self.end_glance(id, host),
+        }
+        let Some(ballot) = glance.ballot else { return };
+        let Some(state) = glance.state.take() else { return };
         // Only a proposer deletes what has expired, and merges legacy objects.
-        let is_final = |own: &StrongState| {
-            Some(own.ballot) == ballot && !own.has_expired(now.wall) && !own.is_legacy()
-        };
-        match glance.own.take().filter(|own| is_final(own) && !info.deadline.expired(now.instant)) {
-            Some(own) => self.finish(id, Ok(StrongReply::State(*own)), host),
-            None => self.end_glance(id, host),
+        let is_final = state.ballot == ballot && !state.has_expired(now.wall) && !state.is_legacy();
+        if is_final && !info.deadline.expired(now.instant) {
+            self.finish(id, Ok(StrongReply::State(*state)), host);
+        } else {
+            self.end_glance(id, host);
         }
     }
 

@@ -168,7 +168,7 @@ impl StrongKeys {
     fn waiting_for(&self, node: NodeId) -> Vec<RequestId> {
         self.requests.keys(|pending| match &pending.at {
             Place::Forwarded(forwarded) => forwarded.to == node,
-            Place::Glance(glance) => glance.other == node,
+            Place::Glance(glance) => glance.asks(node),
             Place::Here(_) => false,
         })
     }
