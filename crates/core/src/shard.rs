@@ -180,8 +180,6 @@ pub struct Shard {
     unsynced_answers: Vec<(Ticket, NodeId, ShardMessage)>,
     /// Whether [`Timer::Move`] is set.
     is_moving: bool,
-    /// Whether partitions were confirmed or handed over since membership was last told.
-    has_unreported_progress: bool,
     /// The ring for which this shard has reported that all its hints are where they belong.
     in_place_for: Option<RingVersion>,
     counts: BackgroundCounts,
@@ -249,7 +247,6 @@ impl Shard {
             outbound: Outbound::default(),
             unsynced_answers: Vec::new(),
             is_moving: false,
-            has_unreported_progress: false,
             in_place_for: None,
             counts: BackgroundCounts::default(),
             strong: Some(Box::new(StrongKeys::new(random.child("strong keys")))),

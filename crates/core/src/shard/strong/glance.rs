@@ -112,7 +112,7 @@ impl StrongKeys {
                 glance.state = Some(Box::new(state));
             }
             Ok(Answer::At(ballot)) if from == glance.witnesses.of_ballot => {
-                glance.ballot = Some(ballot)
+                glance.ballot = Some(ballot);
             }
             _ => return self.end_glance(id, host),
         }

@@ -33,6 +33,8 @@ pub fn receivers_needed(new: &[NodeId], dead: &BTreeSet<NodeId>) -> usize {
 pub struct Outbound {
     going: BTreeMap<Partition, Going>,
     pub handed_over: Marks,
+    /// Whether partitions were handed over or confirmed since membership was last told.
+    has_unreported_progress: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -48,7 +50,7 @@ impl Outbound {
     /// Begins when this node learns of the change. Earlier handovers for the same ring are read from the store.
     pub fn begin(ring: RingVersion, store: &dyn ReadStore) -> Result<Self, StoreError> {
         let handed_over = Marks::load(b"handed-over/", ring, store)?;
-        Ok(Self { going: BTreeMap::new(), handed_over })
+        Ok(Self { handed_over, ..Self::default() })
     }
 
     /// Begins to send a partition to its new owners. Nobody writes to this node's copy any more.
@@ -290,7 +292,8 @@ impl Shard {
     /// All batches up to this ticket are on disk.
     pub(in crate::shard) fn moves_synced(&mut self, ticket: Ticket, out: &mut Effects) {
         let confirmed = self.inbound.confirmed.synced(ticket);
-        self.has_unreported_progress |= self.outbound.handed_over.synced(ticket) || confirmed;
+        self.outbound.has_unreported_progress |=
+            self.outbound.handed_over.synced(ticket) || confirmed;
         // Each report costs every member a pass over all partitions, so the timer sends them together.
         if !self.is_moving {
             self.report_new_progress(out);
@@ -298,7 +301,7 @@ impl Shard {
     }
 
     fn report_new_progress(&mut self, out: &mut Effects) {
-        if std::mem::take(&mut self.has_unreported_progress) {
+        if std::mem::take(&mut self.outbound.has_unreported_progress) {
             self.report_progress(out);
         }
     }

@@ -24,7 +24,7 @@ fn refill(objects: usize, weather: Weather) -> (Vec<ExchangeAsk>, usize) {
                 in_flight += 1;
             }
             ShardMessage::ExchangeAnswered { .. } if from == node(1) => {
-                in_flight = in_flight.saturating_sub(1)
+                in_flight = in_flight.saturating_sub(1);
             }
             _ => {}
         }
