@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use bytes::Bytes;
 use rustix::io::Errno;
 use stator_core::protocol::store::{
-    Batch, KeyRange, Keyspace, ScanItem, StoreError, StoreStats, WriteOp,
+    Batch, KeyRange, Keyspace, ScanItem, SizedKey, StoreError, StoreStats, WriteOp,
 };
 
 use self::upkeep::Upkeep;
@@ -345,11 +345,19 @@ impl Engine {
         keyspace: Keyspace,
         range: &KeyRange,
         limit: usize,
-    ) -> Result<Vec<Bytes>, StoreError> {
+    ) -> Result<Vec<SizedKey>, StoreError> {
         limits::check_range(range)?;
         let entries = self.present(keyspace, range, limit);
         let entries = entries.map_err(|error| self.fail("a scan", &error))?;
-        Ok(entries.into_iter().map(|(key, _)| key.slice(1..)).collect())
+        let sized = |(key, entry): (Bytes, Entry)| {
+            let bytes = match entry {
+                Entry::Value(value) => (key.len() + value.len()) as u64,
+                Entry::Place(place) => place.length.into(),
+                Entry::Deleted => 0,
+            };
+            SizedKey { key: key.slice(1..), bytes }
+        };
+        Ok(entries.into_iter().map(sized).collect())
     }
 
     /// The first keys of a range that the store knows, deleted ones included.

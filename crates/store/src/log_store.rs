@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use stator_core::protocol::store::{
-    Batch, KeyRange, Keyspace, ReadStore, ScanItem, Store, StoreError, StoreStats,
+    Batch, KeyRange, Keyspace, ReadStore, ScanItem, SizedKey, Store, StoreError, StoreStats,
 };
 
 use self::threads::Threads;
@@ -188,6 +188,17 @@ impl ReadStore for LogStore {
     ) -> Result<Vec<ScanItem>, StoreError> {
         self.noted(self.engine.scan(keyspace, range, limit))
     }
+
+    fn scan_keys(
+        &self,
+        keyspace: Keyspace,
+        range: &KeyRange,
+        limit: usize,
+    ) -> Result<(Vec<SizedKey>, bool), StoreError> {
+        let keys = self.noted(self.engine.keys(keyspace, range, limit))?;
+        let has_more = keys.len() == limit;
+        Ok((keys, has_more))
+    }
 }
 
 impl Store for LogStore {
@@ -211,9 +222,9 @@ impl Store for LogStore {
         loop {
             let keys = self.noted(self.engine.keys(keyspace, &range, DROPPED_AT_ONCE))?;
             let Some(last) = keys.last() else { return Ok(()) };
-            range.from = just_after(last);
+            range.from = just_after(&last.key);
             let mut batch = Batch::new();
-            for key in keys {
+            for SizedKey { key, .. } in keys {
                 batch.delete(keyspace, key);
             }
             self.write(&[batch])?;

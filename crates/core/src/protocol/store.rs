@@ -159,6 +159,13 @@ impl ScanItem {
     }
 }
 
+/// A key, and the approximate size of its entry.
+#[derive(Clone, Debug)]
+pub struct SizedKey {
+    pub key: Bytes,
+    pub bytes: u64,
+}
+
 /// Figures about a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreStats {
@@ -211,6 +218,19 @@ pub trait ReadStore {
         range: &KeyRange,
         limit: usize,
     ) -> Result<Vec<ScanItem>, StoreError>;
+
+    /// The first keys of `range`, at most `limit`, and whether there may be more. An engine that stores values
+    /// apart from their keys doesn't read them.
+    fn scan_keys(
+        &self,
+        keyspace: Keyspace,
+        range: &KeyRange,
+        limit: usize,
+    ) -> Result<(Vec<SizedKey>, bool), StoreError> {
+        let (items, has_more) = scan_within(self, keyspace, range, (limit, PAGE_BYTES))?;
+        let sized = |item: ScanItem| SizedKey { bytes: item.bytes() as u64, key: item.key };
+        Ok((items.into_iter().map(sized).collect(), has_more))
+    }
 }
 
 /// About how many bytes [`scan_page`] reads.
@@ -231,7 +251,7 @@ pub fn scan_page(
 
 /// The same, of at most so many entries and about so many bytes.
 pub(crate) fn scan_within(
-    store: &dyn ReadStore,
+    store: &(impl ReadStore + ?Sized),
     keyspace: Keyspace,
     range: &KeyRange,
     (limit, most_bytes): (usize, usize),
@@ -323,6 +343,15 @@ impl<S: ReadStore + ?Sized> ReadStore for std::sync::Arc<S> {
         limit: usize,
     ) -> Result<Vec<ScanItem>, StoreError> {
         (**self).scan(keyspace, range, limit)
+    }
+
+    fn scan_keys(
+        &self,
+        keyspace: Keyspace,
+        range: &KeyRange,
+        limit: usize,
+    ) -> Result<(Vec<SizedKey>, bool), StoreError> {
+        (**self).scan_keys(keyspace, range, limit)
     }
 }
 

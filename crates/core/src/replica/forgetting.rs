@@ -2,7 +2,7 @@
 //! here or merges into it.
 
 use super::{Replica, StoreKey, delete_snapshot, quarantine_row};
-use crate::protocol::store::{Batch, Keyspace, ReadStore, StoreError, scan_page};
+use crate::protocol::store::{Batch, Keyspace, ReadStore, StoreError};
 use crate::token::Partition;
 
 /// One step of deleting a partition's objects.
@@ -39,11 +39,11 @@ impl Replica {
         };
         self.actors.retire(&partition);
         let range = StoreKey::range_after(partitions, partition, after.map(StoreKey::as_bytes));
-        let (rows, has_more) = scan_page(store, Keyspace::Objects, &range, limit)?;
+        let (rows, has_more) = store.scan_keys(Keyspace::Objects, &range, limit)?;
         let mut last = None;
         for row in rows {
             batch.delete(Keyspace::Objects, row.key.clone());
-            batch.freed += row.bytes() as u64;
+            batch.freed += row.bytes;
             let at = StoreKey::from_bytes(row.key);
             self.cache.remove(&at);
             last = Some(at);

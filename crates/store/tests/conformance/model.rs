@@ -141,4 +141,13 @@ fn check_scan(
     let expected: Vec<_> =
         held.take(limit).map(|((_, key), value)| (key.clone(), value.clone())).collect();
     assert_eq!(found, expected);
+    if limit > 0 {
+        let (keys, has_more) = store.scan_keys(keyspace, range, limit).expect("scanned");
+        assert!(keys.len() == expected.len() || has_more && keys.len() < expected.len());
+        assert!(has_more || keys.len() < limit);
+        for (sized, (key, value)) in keys.iter().zip(&expected) {
+            assert_eq!(sized.key, key);
+            assert!(sized.bytes.abs_diff((key.len() + value.len()) as u64) < 64, "{sized:?}");
+        }
+    }
 }

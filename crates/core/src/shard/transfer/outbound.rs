@@ -130,7 +130,7 @@ impl Outbound {
 
 /// How many objects one step drops.
 const DROPPED_AT_ONCE: usize = 512;
-/// Large objects count for more, since they are read before they are dropped.
+/// Large objects count for more, since the engine may have to read them.
 const BYTES_PER_DROPPED_OBJECT: u64 = 4 << 10;
 /// How often a shard checks partitions that move, since each of their levels waits for some node.
 const EVERY: Duration = Duration::from_millis(50);
