@@ -54,6 +54,9 @@ fn replicas_are_raised_and_lowered_and_buckets_follow() {
     }
     assert_eq!(Redis::connect(&first.resp).say("SADD tags a b"), ":2");
     assert!(stderr(&first.cli(&["cluster", "replicas", "3"])).contains("replicas is 3 already"));
+    succeeds(&first.cli(&["cluster", "replicas", "5"]));
+    succeeds(&first.cli(&["cluster", "replicas", "3"]));
+    assert!(succeeds(&first.cli(&["cluster", "plan"])).starts_with("nothing is staged"));
 
     succeeds(&first.cli(&["cluster", "replicas", "4"]));
     let plan = commit(&cluster);
@@ -71,7 +74,11 @@ fn replicas_are_raised_and_lowered_and_buckets_follow() {
     succeeds(&first.cli(&["bucket", "set", "carts", "w=2"]));
     let rebalance = json!({ "kind": "rebalance" }).to_string();
     assert_eq!(first.send(&Request::new("POST", "/v1/cluster/stage").body(rebalance)).status, 200);
-    assert!(commit(&cluster).starts_with("replicas 2\nrebalance\n"));
+    let plan = commit(&cluster);
+    assert!(
+        plan.starts_with("replicas 2\nrebalance\n") && plan.contains("keeps 2 of its 4 replicas"),
+        "{plan}"
+    );
     assert_eq!(primaries(last), [2, 1, 2]);
     assert!(succeeds(&first.cli(&["cluster", "plan"])).starts_with("nothing is staged"));
     cluster.converge("60s").expect("the owners agree");

@@ -76,9 +76,13 @@ pub fn objection(facts: &Facts, node: NodeId, change: &StagedChange) -> Option<S
         StagedChange::Replicas(replicas) if !(1..=MAX_REPLICAS).contains(replicas) => {
             Some(format!("replicas must be from 1 to {MAX_REPLICAS}"))
         }
-        StagedChange::Replicas(replicas) if *replicas == ring.replicas => Some(format!(
-            "replicas is {replicas} already; `stator cluster discard` drops a staged change"
-        )),
+        // Staging the present number withdraws a staged one.
+        StagedChange::Replicas(replicas)
+            if *replicas == ring.replicas
+                && pending(facts).iter().all(|staged| staged.change.slot() != change.slot()) =>
+        {
+            Some(format!("replicas is {replicas} already, so there is nothing to change"))
+        }
         StagedChange::Replicas(_) | StagedChange::Rebalance(_) => (node != WHOLE_RING)
             .then(|| "this change concerns the whole ring: name no node".to_owned()),
         _ => member_objection(ring, node),

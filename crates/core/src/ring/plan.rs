@@ -12,7 +12,7 @@ use super::changes::{Membership, take_in};
 use super::grounds::Grounds;
 use super::order::{Draft, Shift, draft, zones_of};
 use super::places;
-use super::warnings::{shard_warnings, warnings};
+use super::warnings::{fewer_replicas, shard_warnings, warnings};
 use crate::identity::NodeId;
 use crate::ring::{Ring, RingVersion, ShardCounts, StagedChange, Walks};
 use crate::token::Partition;
@@ -101,6 +101,13 @@ pub fn plan_for(shards: &ShardCounts, ring: &Ring, changes: &[Change]) -> Result
     let mut table: Vec<Vec<NodeId>> = drafts.into_iter().map(|draft| draft.list).collect();
     places::balance(&mut table, &ring.table);
     let mut warnings = warnings(&membership.members, membership.replicas, &grounds);
+    warnings.extend(fewer_replicas(ring.replicas, membership.replicas));
+    if rebalances && changes.len() == 1 && table == ring.table {
+        warnings.push(
+            "the ring is balanced already, so this changes nothing: drop it with `stator cluster discard`"
+                .to_owned(),
+        );
+    }
     warnings.extend(membership.returned.iter().map(|name| {
         format!(
             "this replaces {name} with an empty node: data that only the old one has will be lost, \

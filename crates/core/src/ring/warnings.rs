@@ -39,6 +39,20 @@ pub(super) fn warnings(
     warnings
 }
 
+/// Warns of the redundancy that is lost if `replicas` is lowered.
+pub(super) fn fewer_replicas(before: u8, after: u8) -> Option<String> {
+    let risk = match after {
+        1 => {
+            ". The loss of a disk then loses data, and a node that is down makes its keys unreadable"
+        }
+        2 => ". A strong key is then unavailable while either of its owners is down",
+        _ => "",
+    };
+    (after < before).then(|| {
+        format!("each partition keeps {after} of its {before} replicas, and the others are deleted{risk}")
+    })
+}
+
 /// Warns of shards that the ring leaves partly idle.
 pub(super) fn shard_warnings(ring: &Ring, shards: &ShardCounts, priority: Priority) -> Vec<String> {
     let ShardUse { actual, attainable } = ShardUse::of(ring, shards);

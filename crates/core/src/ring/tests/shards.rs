@@ -73,7 +73,10 @@ fn a_rebalance_evens_out_a_ring_that_was_planned_without_shards() {
     let rebalanced = rebalance(&mut cluster, 15);
     assert!(used(&cluster.ring, 15) > 0.93 && rebalanced.warnings.is_empty());
     assert!(rebalanced.moves.len() < 3 * 1024 / 8, "{} moves", rebalanced.moves.len());
-    assert!(rebalance(&mut cluster, 15).moves.is_empty());
+    let again = rebalance(&mut cluster, 15);
+    assert!(
+        again.moves.is_empty() && again.warnings[0].starts_with("the ring is balanced already")
+    );
 }
 
 #[test]
@@ -88,7 +91,7 @@ fn a_rebalance_shares_out_first_places_without_moving_data() {
 fn a_plan_warns_when_partitions_run_short() {
     let mut cluster = Cluster::found(256, 3);
     cluster.grow(59, 1, |_| 100);
-    assert_eq!(rebalance(&mut cluster, 1).warnings, Vec::<String>::new());
+    assert_eq!(commit(&mut cluster, 1, &[]).warnings, Vec::<String>::new());
     let warnings = rebalance(&mut cluster, 31).warnings;
     assert!(
         warnings[0].starts_with(
