@@ -25,7 +25,7 @@ use crate::token::Partition;
 use crate::turn::{Env, Event};
 
 /// The interval between ticks if nothing is urgent.
-const EVERY: Duration = Duration::from_secs(1);
+pub(super) const EVERY: Duration = Duration::from_secs(1);
 /// The interval while a tick has more to read, send or drop.
 const SOON: Duration = Duration::from_millis(10);
 /// One step builds the trees of up to this many partitions, until it has read so many bytes.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Phase, Shard};
+use super::{Phase, Shard, background};
 use crate::identity::NodeId;
 use crate::protocol::collect::{Candidate, CollectAnswer, CollectAsk, CollectRound};
 use crate::protocol::effect::{Effect, Effects, Scan, Ticket};
@@ -26,6 +26,8 @@ const ASKED_AT_ONCE: usize = 64;
 pub(super) struct Collections {
     /// When each partition may be searched next.
     due: BTreeMap<Partition, Instant>,
+    /// No partition is searched before this time.
+    not_before: Instant,
     /// Owners that have lost the round of a partition too.
     at_a_loss: BTreeMap<Partition, BTreeSet<NodeId>>,
     /// Agreements that will be sent once they are on disk.
@@ -35,7 +37,9 @@ pub(super) struct Collections {
 impl Shard {
     /// Searches the next partition that is due, and begins a round for what it finds, unless one is in progress.
     pub(super) fn begin_collection(&mut self, env: &mut Env<'_>) {
-        if self.tasks.values().any(Task::is_collection) {
+        if env.now.instant < self.collections.not_before
+            || self.tasks.values().any(Task::is_collection)
+        {
             return;
         }
         // Young garbage waits, so that one round takes much of it.
@@ -60,6 +64,12 @@ impl Shard {
         if found.is_empty() {
             return self.budget.wait();
         }
+        if !has_more {
+            // No timer is set for this, so each tick makes up for the time since the last one.
+            let late = now.instant.since(self.collections.not_before);
+            let since = self.collections.not_before.after(late.saturating_sub(background::EVERY));
+            self.collections.not_before = since.after(self.collection_spacing());
+        }
         let (id, disputed) =
             (self.ids.next(), found.iter().map(|candidate| candidate.token).collect());
         match Collection::begin(id, (partition, CollectRound(highest)), found, &mut self.turn(env))
@@ -72,6 +82,17 @@ impl Shard {
                 );
             }
         }
+    }
+
+    /// The time from a partition's last round to the next partition's first. A round takes syncs on up to three times
+    /// `replicas` nodes however little it collects, so a busy shard spreads its partitions over `collect_every`.
+    fn collection_spacing(&self) -> Duration {
+        let Some(ring) = &self.view.ring else { return Duration::ZERO };
+        let leads =
+            |partition: &Partition| ring.table[partition.index()].first() == Some(&self.config.me);
+        let partitions = self.partitions_here().filter(leads).count().max(1);
+        let micros = self.config.collect_every.as_micros() as u64 / partitions as u64;
+        Duration::from_micros(micros - self.budget.headroom.of(micros))
     }
 
     /// Of the partitions that have garbage and can have a round now, the one that has waited longest. So none is left

@@ -1,6 +1,8 @@
 //! Golden scripts (`crates/core/testscripts/*`): each command is followed by what happened. Run the tests
 //! with `UPDATE_SCRIPTS=1` to record the present behaviour, then review the difference.
 
+mod alone;
+mod collecting;
 mod handoff;
 mod healing;
 mod read_ahead;

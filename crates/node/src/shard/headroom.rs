@@ -1,4 +1,4 @@
-//! Measures the time that a shard's thread has to spare, which refills and backups may use.
+//! Measures the time that a shard's thread has to spare, which refills, backups and collection may use.
 
 use std::time::Duration;
 
