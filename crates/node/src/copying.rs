@@ -2,7 +2,7 @@
 //!
 //! The background budget counts bytes, and reacts only once requests have become slower. This limits time as well: while
 //! the node has clients, a shard's pages are small, and read one at a time with a pause after each. The more
-//! time the shard has to spare, the shorter is the pause.
+//! time the shard has to spare, the larger is the page and the shorter the pause.
 
 mod pauses;
 
@@ -25,7 +25,7 @@ use crate::mail::ShardMailbox;
 const PATIENCE: Duration = Duration::from_secs(1);
 /// How long a page waits before it asks for the budget again.
 const FOR_BUDGET: Duration = Duration::from_millis(5);
-/// The size of a page while there are clients, whose requests wait for it.
+/// The size of a page on a shard without headroom, whose clients wait for it.
 const SMALL_PAGE: usize = 64 << 10;
 
 /// Where a page comes from.
@@ -56,7 +56,8 @@ impl Copying {
             return source.read(asked, until).await.map(|(page, _)| page);
         };
         let (epoch, round) = (source.view.epoch(asked.partition), asked.round);
-        let page = source.read(CopyRequest { page_bytes: SMALL_PAGE, ..asked }, until);
+        let extra = headroom.of(asked.page_bytes.saturating_sub(SMALL_PAGE) as u64) as usize;
+        let page = source.read(CopyRequest { page_bytes: SMALL_PAGE + extra, ..asked }, until);
         self.in_turn(page, (until, headroom), Copied { epoch, round, answer: CopyAnswer::Busy })
             .await
     }

@@ -9,9 +9,9 @@ use stator_core::protocol::effect::Headroom;
 use tokio::time::Instant;
 
 /// The pause after a page is so many times as long as the page took, on a busy shard and on an idle one ...
-const PAUSE_PER_WORK: (u32, u32) = (15, 1);
-/// ... but no longer than this, or a backup from a slow disk would never end.
-const LONGEST_PAUSE: Duration = Duration::from_millis(20);
+const PAUSE_PER_WORK: (u64, u64) = (15, 1);
+/// ... but at most so many microseconds, or a backup from a slow disk would never end.
+const MAX_PAUSE_MICROS: (u64, u64) = (20_000, 2_000);
 /// A read is a stall if it takes longer than this, and so many times as long as usual.
 const STALL: (Duration, u32) = (Duration::from_millis(20), 8);
 /// The back-off after a stall is so many times as long, since the 99th percentile allows one part in a hundred ...
@@ -47,9 +47,9 @@ impl Pauses {
 
     /// Begins the pause after a page.
     pub(super) fn begin(&mut self, now: Instant, took: Took, headroom: Headroom) {
-        let (busy, idle) = PAUSE_PER_WORK;
-        let factor = busy - headroom.of((busy - idle).into()) as u32;
-        let pause = ((took.disk + took.shard) * factor).min(LONGEST_PAUSE);
+        let for_headroom = |(busy, idle): (u64, u64)| busy - headroom.of(busy - idle);
+        let pause = ((took.disk + took.shard) * for_headroom(PAUSE_PER_WORK) as u32)
+            .min(Duration::from_micros(for_headroom(MAX_PAUSE_MICROS)));
         self.ends = Some(now + pause.max(self.back_off(now, took.disk)));
     }
 
@@ -87,13 +87,14 @@ mod tests {
     #[test]
     fn a_shard_with_time_to_spare_pauses_less() {
         let (now, millis) = (Instant::now(), Duration::from_millis);
-        let pause = |busy_millis| {
+        let pause = |read_millis, busy_millis| {
             let (mut pauses, took) =
-                (Pauses::default(), Took { disk: millis(1), shard: Duration::ZERO });
+                (Pauses::default(), Took { disk: millis(read_millis), shard: Duration::ZERO });
             pauses.begin(now, took, Headroom::after(millis(busy_millis), millis(1_000)));
             (pauses.ends().expect("it has begun") - now).as_millis()
         };
-        assert_eq!([0, 250, 500, 1_000].map(pause), [1, 8, 15, 15]);
+        assert_eq!([0, 250, 500, 1_000].map(|busy| pause(1, busy)), [1, 8, 15, 15]);
+        assert_eq!([0, 250, 500, 1_000].map(|busy| pause(5, busy)), [2, 11, 20, 20]);
     }
 
     #[test]
