@@ -54,6 +54,9 @@ pub struct PartitionCopy {
     round: CollectRound,
     /// The owners that are read; none until they were compared.
     sources: Option<Vec<NodeId>>,
+    /// Chooses the source of the leaves that all have alike. It begins at the partition's number, so that all owners
+    /// share the work.
+    source_index: usize,
     /// The nodes that may have the only copies of some writes.
     missing: BTreeSet<NodeId>,
     /// Leaves that all sources have alike, and those in which they differ.
@@ -122,6 +125,7 @@ impl PartitionCopy {
             leaves: BTreeMap::new(),
             round: CollectRound::default(),
             sources: None,
+            source_index: place.1.index(),
             missing: BTreeSet::new(),
             alike: BTreeMap::new(),
             differing: BTreeSet::new(),
@@ -168,7 +172,7 @@ impl PartitionCopy {
             return;
         }
         match answer {
-            Some(Copied { answer: CopyAnswer::Busy, .. }) => {}
+            Some(Copied { answer: CopyAnswer::Busy, .. }) => self.switch_source(),
             Some(Copied { round, answer: CopyAnswer::Objects { objects, next }, .. }) => {
                 if self.take_objects(round, objects, next).is_err() {
                     self.lose(from);
@@ -243,14 +247,27 @@ impl PartitionCopy {
     }
 
     fn batch_of(&self, leaves: BTreeSet<LeafIndex>, is_merged: bool) -> Batch {
-        let mut readers = self.sources.clone().unwrap_or_default();
-        if !is_merged && !readers.is_empty() {
-            // So that all owners share the work.
-            let place = self.place.1.index() % readers.len();
-            readers = vec![readers[place]];
-        }
+        let readers = self.readers(is_merged);
         let (requested, objects, bytes) = (self.without_gaps(&leaves), BTreeMap::new(), 0);
         Batch { leaves, requested, is_merged, readers, from: None, objects, bytes }
+    }
+
+    fn readers(&self, is_merged: bool) -> Vec<NodeId> {
+        let sources = self.sources.as_deref().unwrap_or_default();
+        match self.source_index.checked_rem(sources.len()) {
+            Some(index) if !is_merged => vec![sources[index]],
+            _ => sources.to_vec(),
+        }
+    }
+
+    /// Continues at the next source if any will do. Otherwise all partitions in progress would soon wait for the one node
+    /// that backs off.
+    fn switch_source(&mut self) {
+        self.source_index += 1;
+        let readers = self.readers(false);
+        if let Some(batch) = self.batch.as_mut().filter(|batch| !batch.is_merged) {
+            batch.readers = readers;
+        }
     }
 
     /// Adds the empty leaves between two of these, since a node searches its store once for each run of leaves.

@@ -23,6 +23,7 @@ type Objects = BTreeMap<ObjectKey, EncodedState>;
 struct Owners {
     has: BTreeMap<NodeId, Objects>,
     down: BTreeSet<NodeId>,
+    busy: BTreeSet<NodeId>,
     round: CollectRound,
 }
 
@@ -55,6 +56,7 @@ impl Owners {
         Self {
             has: (1..=3).map(|number| (node(number), all.clone())).collect(),
             down: BTreeSet::new(),
+            busy: BTreeSet::new(),
             round: CollectRound::default(),
         }
     }
@@ -73,6 +75,7 @@ impl Owners {
                 let (owners, fallbacks) = (self.has.keys().copied().collect(), [node(4)].into());
                 CopyAnswer::Leaves(CopiedLeaves { owners, fallbacks, sums })
             }
+            CopyAsk::Objects { .. } if self.busy.contains(&from) => CopyAnswer::Busy,
             CopyAsk::Objects { leaves, .. } => {
                 let those = objects.iter().filter(|(key, _)| leaves.contains(&leaf(key)));
                 let objects = those.map(|(key, state)| (key.clone(), state.clone())).collect();
@@ -264,4 +267,23 @@ fn answers_of_two_collection_rounds_are_not_merged() {
         }
     });
     assert_eq!(objects(&copied.expect("all are up")), Objects::new());
+}
+
+#[test]
+fn a_busy_owner_is_awaited_only_for_leaves_in_which_the_owners_differ() {
+    let mut owners = Owners::alike(&NAMES);
+    owners.busy = [node(1), node(2)].into();
+    let mut requests = 0;
+    let copied = owners.copy(Vec::new(), |_, _| {
+        requests += 1;
+        assert!(requests < 10, "it waits for a busy owner");
+    });
+    assert_eq!(objects(&copied.expect("copied")), owners.has[&node(3)]);
+
+    owners.has.get_mut(&node(1)).expect("an owner").insert(object("z"), written(2, Some("v")));
+    let copied = owners.copy(Vec::new(), |owners, _| {
+        requests += 1;
+        owners.busy.retain(|_| requests < 30);
+    });
+    assert_eq!(objects(&copied.expect("copied")), owners.has[&node(1)]);
 }
