@@ -8,9 +8,9 @@ use std::time::Duration;
 use stator_core::protocol::effect::Headroom;
 use tokio::time::Instant;
 
-/// The pause after a page is so many times as long as the page took, on a busy shard and on an idle one ...
+/// The pause after a page as a multiple of the time that the page took, on a busy shard and on an idle one.
 const PAUSE_PER_WORK: (u64, u64) = (15, 1);
-/// ... but at most so many microseconds, or a backup from a slow disk would never end.
+/// The longest pause on a busy shard and on an idle one. Without a limit, a backup from a slow disk would never end.
 const MAX_PAUSE_MICROS: (u64, u64) = (20_000, 2_000);
 /// A read is a stall if it takes longer than this, and so many times as long as usual.
 const STALL: (Duration, u32) = (Duration::from_millis(20), 8);
