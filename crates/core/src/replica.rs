@@ -18,6 +18,7 @@ mod dropped;
 mod expiry;
 mod forgetting;
 mod key_index;
+mod limits;
 mod listing;
 mod lost;
 mod marks;
@@ -47,6 +48,7 @@ pub use copying::{CopiedPage, read_ahead};
 pub use expiry::{EXPIRY_GRACE, Expired};
 pub use forgetting::Forgotten;
 pub use key_index::key_index_rows;
+pub use limits::ListingLimits;
 pub use marks::Chore;
 pub use merge::{Durability, MergeError};
 pub use quarantine::{drop_set_aside, mark_set_aside, quarantine_row};
@@ -91,6 +93,7 @@ pub struct Replica {
     pub stamps: Stamps,
     /// The shard's batches. All other writes of the shard go through the same order.
     pub commits: CommitQueue,
+    limits: ListingLimits,
     trees: Trees,
     scrub: Scrub,
     lifecycles: Arc<Lifecycles>,
@@ -151,6 +154,7 @@ impl Replica {
             cache: ObjectCache::within(cache_bytes),
             stamps: Stamps::default(),
             commits: CommitQueue::default(),
+            limits: ListingLimits::DEFAULT,
             trees: Trees::default(),
             scrub: Scrub::default(),
             lifecycles: Arc::default(),

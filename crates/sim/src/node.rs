@@ -11,6 +11,7 @@ use stator_core::membership::effect::MembershipEffect;
 use stator_core::protocol::effect::{Input, Timer};
 use stator_core::protocol::message::{Route, ShardMessage};
 use stator_core::protocol::store::Batch;
+use stator_core::replica::ListingLimits;
 use stator_core::replica::readable::mark_lost;
 use stator_core::ring::view::{Suspicion, View};
 use stator_core::shard::{Shard, ShardConfig, StoreStanding};
@@ -19,7 +20,7 @@ use stator_core::token::Partition;
 
 use crate::clock::true_time;
 use crate::disk::Disk;
-use crate::draw::Draw;
+use crate::draw::{Chance, Draw};
 use crate::event::Process;
 use crate::layout::Layout;
 use crate::members::Member;
@@ -47,6 +48,27 @@ pub struct Limits {
     pub requests: usize,
     /// Hints stored by one shard.
     pub hints: HintLimits,
+    pub listings: ListingLimits,
+    /// Whether each start draws a new number of shards.
+    pub redraws_shards: bool,
+}
+
+impl Limits {
+    /// Also draws the limits of listings and counts, and whether the number of shards changes.
+    #[must_use]
+    pub fn varied(self, draw: &mut Draw) -> Self {
+        let default = ListingLimits::DEFAULT;
+        let listings = ListingLimits {
+            counted_buckets: *draw.pick(&[1, 3, 3, default.counted_buckets]),
+            page_rows: *draw.pick(&[2, 16, default.page_rows]),
+            page_keys: *draw.pick(&[2, default.page_keys]),
+            member_rows: *draw.pick(&[1, 2, default.member_rows]),
+            index_rows: *draw.pick(&[8, default.index_rows]),
+            inspected_rows: *draw.pick(&[8, default.inspected_rows]),
+            sparse_bytes: *draw.pick(&[0, default.sparse_bytes]),
+        };
+        Self { listings, redraws_shards: draw.happens(Chance::percent(75)), ..self }
+    }
 }
 
 #[derive(Debug)]
@@ -178,6 +200,7 @@ impl Node {
                 max_requests: limits.requests,
             };
             Shard::new(config, self.draw.child(&name).into_random(), Arc::clone(&view))
+                .with_listing_limits(limits.listings)
         };
         self.shards = (0..count).map(shard).collect();
         effects.unwrap_or_default()

@@ -270,7 +270,7 @@ pub fn run(scope: Scope) -> Aftermath {
 fn limits(load: &mut Draw, draw: &mut Draw) -> Limits {
     let requests = *load.pick(&[4, 1_000, 1_000]);
     let few = HintLimits { objects: draw.between(0, 3), ..HintLimits::default() };
-    Limits { requests, hints: *draw.pick(&[few, HintLimits::default()]) }
+    Limits { requests, hints: *draw.pick(&[few, HintLimits::default()]), ..Limits::default() }
 }
 
 fn two_of(nodes: usize, draw: &mut Draw) -> BTreeSet<usize> {
@@ -310,6 +310,7 @@ impl World {
         let backups = (scope.life == Life::Backups).then(|| Backups::new(draw.child("backups")));
         let lifecycle =
             (scope.life == Life::Lifecycle).then(|| Lifecycle::new(draw.child("lifecycle")));
+        let varies_limits = lifecycle.is_some();
         let typed = TypedClients::new(scope.life == Life::Types, draw.child("typed clients"));
         let commands =
             CommandClients::new(scope.life == Life::Commands, draw.child("command clients"));
@@ -403,7 +404,9 @@ impl World {
             healing: false,
             last: false,
             limits: match scope.life {
-                Life::Service => Limits { requests: 1_000, hints: HintLimits::default() },
+                Life::Service => Limits { requests: 1_000, ..Limits::default() },
+                _ if varies_limits => limits(&mut load, &mut draw.child("limits"))
+                    .varied(&mut draw.child("varied limits")),
                 _ => limits(&mut load, &mut draw.child("limits")),
             },
             requests: BTreeMap::new(),

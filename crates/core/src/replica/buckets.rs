@@ -1,28 +1,33 @@
 //! What a shard has of each bucket, in each of its partitions ([`crate::protocol::stored`]).
 //!
-//! A scrub counts the objects of a partition, and each write changes the counts. The first [`MOST`] buckets of a shard
+//! A scrub counts the objects of a partition, and each write changes the counts. The first buckets of a shard
 //! are counted, and all buckets whose size is limited. Each gets a number, so that a partition keeps only a list of
 //! counts, and a write finds its bucket once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Replica;
+use super::{ListingLimits, Replica};
 use crate::object::BucketName;
 use crate::protocol::stored::{BucketPart, Stored, StoredPart};
 use crate::token::Partition;
 
-/// How many buckets a shard counts, apart from those whose size is limited. With 256 partitions, the counts take up to
-/// 8 MiB.
-pub(super) const MOST: usize = 1000;
-
 /// The buckets that a shard counts.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct CountedBuckets {
+    /// See [`ListingLimits::counted_buckets`].
+    pub(super) max: usize,
     numbers: BTreeMap<BucketName, usize>,
     /// How many buckets had a number when the first one was left out. Those have been counted since their first object.
     complete_below: Option<usize>,
     /// The buckets whose size is limited.
     limited: BTreeSet<BucketName>,
+}
+
+impl Default for CountedBuckets {
+    fn default() -> Self {
+        let max = ListingLimits::DEFAULT.counted_buckets;
+        Self { max, numbers: BTreeMap::new(), complete_below: None, limited: BTreeSet::new() }
+    }
 }
 
 /// What one partition has of each bucket.
@@ -55,7 +60,7 @@ impl CountedBuckets {
         if let Some(number) = self.numbers.get(bucket) {
             return Some(*number);
         }
-        if self.numbers.len() >= MOST {
+        if self.numbers.len() >= self.max {
             self.leave_some_out();
         }
         if self.lack_some() {
@@ -159,7 +164,7 @@ impl Replica {
     }
 
     /// Whether a partition is known to have no row of a bucket. Damaged rows are not counted.
-    pub(super) fn lacks_bucket(&self, partition: Partition, bucket: &BucketName) -> bool {
+    pub fn lacks_bucket(&self, partition: Partition, bucket: &BucketName) -> bool {
         self.stored_of(partition, bucket) == Some(Stored::default())
             && self.tree(partition).is_some()
             && (self.quarantine.is_empty() || self.quarantined_count(partition) == 0)

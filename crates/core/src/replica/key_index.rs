@@ -35,7 +35,7 @@ const SAVED_EVERY: Duration = Duration::from_hours(1);
 /// The most indexes of a shard. A new one replaces the one that was unused for longest.
 const MAX_INDEXES: usize = 2048;
 
-/// How many rows one step indexes or deletes.
+/// How many rows one step deletes.
 const ROWS_PER_STEP: usize = 2048;
 
 #[derive(Clone, Debug, Default)]
@@ -325,7 +325,7 @@ impl Replica {
         let missing: Vec<_> = missing
             .map(|&partition| (partition, index.building.get(&partition).cloned()))
             .collect();
-        let (mut rows_left, mut bytes_left) = (ROWS_PER_STEP, PAGE_BYTES);
+        let (mut rows_left, mut bytes_left) = (self.limits.index_rows, PAGE_BYTES);
         for (partition, after) in missing {
             let (mut found, mut more_after) = (Vec::new(), None);
             if !self.lacks_bucket(partition, bucket) {

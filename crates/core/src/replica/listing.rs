@@ -11,10 +11,6 @@ use crate::protocol::request::{ListEntry, ListPage, ListPosition, ListRequest, M
 use crate::protocol::store::ReadStore;
 use crate::token::{PartitionCount, Token};
 
-/// The most stored objects that one page reads, so that a step stays short. A page may therefore have few
-/// keys or none, and still name a position from which to continue.
-const ROWS_PER_PAGE: usize = 1024;
-
 impl Replica {
     /// The keys of a bucket in one partition on this replica, or the members of an object, after the position that the
     /// order names.
@@ -30,7 +26,8 @@ impl Replica {
         let mut range = StoreKey::range_after(partitions, request.partition, after);
         let generation = self.lifecycles.generation(&request.bucket);
         let limit = (request.limit.max(1)) as usize;
-        let (mut page, mut rows) = (ListPage { generation, ..ListPage::default() }, ROWS_PER_PAGE);
+        let (mut page, mut rows) =
+            (ListPage { generation, ..ListPage::default() }, self.limits.page_rows);
         let of = request.members.as_ref().map(|members| &members.key);
         if let Some(key) = of {
             let (first, last) = Token::of(request.bucket.as_bytes(), key.as_bytes()).members();

@@ -19,9 +19,6 @@ use crate::time::Stamp;
 use crate::token::Token;
 use crate::types::{Rank, Score, ScoreRange, member_value};
 
-/// How many rows one step indexes.
-const ROWS_PER_STEP: usize = 2048;
-
 /// A collection with fewer rows is read anew for each question.
 const MIN_ROWS: usize = 128;
 
@@ -212,7 +209,7 @@ impl Replica {
         let mut is_large = known.is_some();
         let mut index = known.unwrap_or_else(|| MemberIndex::new(head, query));
         if let Some(unread) = index.unread.take() {
-            let page = self.page_within(&unread, (ROWS_PER_STEP, PAGE_BYTES), store)?;
+            let page = self.page_within(&unread, (self.limits.index_rows, PAGE_BYTES), store)?;
             is_large |= page.rows.len() >= MIN_ROWS || page.more_after.is_some();
             index.unread = page.more_after.map(|last| unread.after(last.as_bytes()));
             for row in page.rows {

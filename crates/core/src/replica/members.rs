@@ -9,8 +9,8 @@ use crate::protocol::store::ReadStore;
 use crate::time::{Stamp, WallTime};
 use crate::types::{Head, REMEMBERED, is_spent, member_value};
 
-/// How many rows are read to find a member: first a few, and then at most so many.
-const ROWS_READ: [usize; 2] = [4, 256];
+/// So many rows usually show that a collection has a member.
+const FIRST_ROWS: usize = 4;
 
 /// The rows of an object's members on one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +31,7 @@ impl Replica {
         if self.quarantine.holds_any_in(&range) {
             return Members::Unknown;
         }
-        for limit in ROWS_READ {
+        for limit in [FIRST_ROWS.min(self.limits.member_rows), self.limits.member_rows] {
             let Ok(page) = self.page(&range, limit, store) else { break };
             let mut found = Members::None;
             for row in page.rows {

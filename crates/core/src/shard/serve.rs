@@ -15,7 +15,7 @@ use crate::protocol::message::{
     AckMode, AckStage, Purpose, ReadAnswer, ReadKind, ReplicateRefusal, RequestId,
 };
 use crate::protocol::request::{ListPage, ListRequest};
-use crate::replica::{Durability, MergeError, Waiter};
+use crate::replica::{Durability, ListingLimits, MergeError, Waiter};
 use crate::ring::RingVersion;
 use crate::ring::transfer::{Epoch, MoveLevel};
 use crate::shard::{Phase, Shard, partition_of};
@@ -36,6 +36,13 @@ pub(super) struct Incoming {
 type Stage = Result<AckStage, ReplicateRefusal>;
 
 impl Shard {
+    /// Replaces the default limits, before the first step.
+    #[must_use]
+    pub const fn with_listing_limits(mut self, limits: ListingLimits) -> Self {
+        self.replica.set_limits(limits);
+        self
+    }
+
     /// Stores a peer's state. Returns the answer, unless that has to wait for the disk.
     pub(super) fn serve_write(
         &mut self,

@@ -134,6 +134,9 @@ impl World {
             return;
         }
         self.restore_snapshot(node);
+        if self.limits.redraws_shards {
+            self.layout.shards[node] = self.draw.between(1, 4) as u8;
+        }
         let effects = self.nodes[node].start(self.now, &self.layout, self.limits, self.pace);
         self.tell_all_shards(node, &Input::Started);
         if self.nodes[node].boot.is_multiple_of(2) {

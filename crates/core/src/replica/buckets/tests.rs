@@ -13,6 +13,7 @@ use crate::quorum::QuorumOptions;
 use crate::random::Random;
 use crate::time::{Now, WallTime};
 
+const MAX: usize = ListingLimits::DEFAULT.counted_buckets;
 const WHOLE: Partition = Partition::new(0);
 const WALL: WallTime = WallTime::from_millis(0);
 
@@ -198,23 +199,23 @@ fn where_no_counts_were_saved_the_objects_are_counted_again() {
 fn of_too_many_buckets_those_are_counted_that_came_first_or_are_limited() {
     let mut bench = Bench::new();
     bench.scrub();
-    for number in 0..MOST + 2 {
+    for number in 0..MAX + 2 {
         bench.put(&object(&bucket(number).to_string(), b"k"), "x");
     }
-    let (first, last) = (bucket(MOST - 1), bucket(MOST));
+    let (first, last) = (bucket(MAX - 1), bucket(MAX));
     let part = bench.part();
-    assert_eq!((part.buckets.len(), part.others_empty), (MOST, 0));
+    assert_eq!((part.buckets.len(), part.others_empty), (MAX, 0));
     assert_eq!((bench.counts(&first), bench.counts(&last)), (Some((1, 0, 0)), None));
     assert!(!bench.scrub(), "nothing is missing that should be there");
 
-    bench.replica.limit_buckets(BTreeSet::from([last.clone(), bucket(MOST + 9)]));
+    bench.replica.limit_buckets(BTreeSet::from([last.clone(), bucket(MAX + 9)]));
     assert_eq!(bench.counts(&last), None, "its object was never counted");
     assert!(bench.scrub());
     assert_eq!(bench.counts(&last), Some((1, 0, 0)));
-    assert_eq!(bench.counts(&bucket(MOST + 1)), None);
+    assert_eq!(bench.counts(&bucket(MAX + 1)), None);
     assert!(!bench.scrub());
 
     bench.restart(1);
     assert_eq!([&first, &last].map(|bucket| bench.counts(bucket)), [Some((1, 0, 0)); 2]);
-    assert_eq!(bench.counts(&bucket(MOST + 1)), None);
+    assert_eq!(bench.counts(&bucket(MAX + 1)), None);
 }

@@ -15,16 +15,11 @@ use crate::replica::rows::{Row, Rows};
 use crate::replica::{Replica, StoreKey, Unreadable};
 use crate::token::{Partition, PartitionCount, Token};
 
-/// The most keys in one page.
-const MAX_KEYS: u64 = 2048;
-
 /// A shard returns so many keys beyond its share, since keys are spread only about evenly.
 const SPARE_KEYS: u64 = 8;
 
-/// A listing in token order uses an index if its partition is so many times as large as its bucket's part, and larger by
-/// so many bytes.
+/// A listing in token order uses an index if its partition is so many times as large as its bucket's part.
 const SPARSE_RATIO: u64 = 8;
-const SPARSE_BYTES: u64 = 16 << 10;
 
 impl Replica {
     /// The next keys of a bucket in these partitions, in key order.
@@ -54,7 +49,7 @@ impl Replica {
             return Ok(KeysPage { is_building: true, ..KeysPage::default() });
         };
         let share = u64::from(request.limit) * partitions.len() as u64 / u64::from(count.get());
-        let limit = (share + share / 8 + SPARE_KEYS).min(MAX_KEYS) as usize;
+        let limit = ((share + share / 8 + SPARE_KEYS) as usize).min(self.limits.page_keys);
         let Some((keys, reached)) = self.read_keys(index, request, limit, store)? else {
             self.key_indexes.void(bucket);
             return Ok(KeysPage { is_building: true, ..KeysPage::default() });
@@ -139,7 +134,9 @@ impl Replica {
         out: &mut Effects,
     ) -> Result<Option<Rows>, Unreadable> {
         let own = self.stored_of(partition, bucket).map_or(0, |stored| stored.bytes);
-        if self.bytes(partition) <= own.saturating_mul(SPARSE_RATIO).saturating_add(SPARSE_BYTES) {
+        if self.bytes(partition)
+            <= own.saturating_mul(SPARSE_RATIO).saturating_add(self.limits.sparse_bytes)
+        {
             return Ok(None);
         }
         let Some(index) =
