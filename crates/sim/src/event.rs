@@ -90,6 +90,8 @@ pub enum Event {
     CommandThink(usize),
     /// A client of buckets that are dropped makes its next call.
     LifecycleThink(usize),
+    /// A client creates a session that will expire.
+    BeginSession,
     /// The sleep of a task is over.
     TaskWakes(u64),
     /// A task's client waits no longer for this request.
@@ -187,6 +189,7 @@ impl fmt::Display for Line<'_> {
             Event::Tick(at, _) => write!(f, "n{}.{} is woken", at.node + 1, at.boot),
             Event::Operate(act) => write!(f, "an operator: {act:?}"),
             Event::TypedThink(client) => write!(f, "client {client} of typed objects goes on"),
+            Event::BeginSession => write!(f, "a session begins"),
             Event::LifecycleThink(client) => {
                 write!(f, "client {client} of dropped buckets goes on")
             }

@@ -104,8 +104,7 @@ impl FaultKind {
         matches!(self, Self::DamagedBlock | Self::Rollback | Self::HungDisk | Self::WrongClock)
     }
 
-    /// Whether the fault damages a part of the stored data. Such faults occur only where rings don't
-    /// change.
+    /// Whether the fault damages a part of the stored data. Only the life `all` has such faults while rings change.
     pub const fn damages(self) -> bool {
         matches!(self, Self::OldBackup | Self::CorruptObject | Self::DamagedBlock | Self::Rollback)
     }
@@ -232,12 +231,17 @@ impl Faults {
         self
     }
 
-    /// Removes the faults that damage parts of the stored data, and adds those that need membership: operators who
-    /// change the ring, and a clock that the others outvote.
+    /// Removes the faults that damage parts of the stored data.
     #[must_use]
-    pub fn and_changes(mut self) -> Self {
+    pub fn without_damage(mut self) -> Self {
         self.on.retain(|kind, _| !kind.damages());
         self.intervals.retain(|kind, _| !kind.damages());
+        self
+    }
+
+    /// Adds the faults that need membership: operators who change the ring, and a clock that the others outvote.
+    #[must_use]
+    pub fn and_changes(mut self) -> Self {
         self.on.insert(FaultKind::RingChange, 0);
         self.intervals.insert(FaultKind::RingChange, Duration::from_secs(15));
         self.on.insert(FaultKind::WrongClock, 0);

@@ -228,6 +228,8 @@ pub struct History {
     pub amiss: Vec<String>,
     /// How the copies that consumers of the change feed have built differ from their buckets.
     pub feed: Vec<String>,
+    /// Sessions that were lost, or never freed.
+    pub expiry: Vec<String>,
     /// What prevented convergence at the end.
     pub unconverged: Vec<String>,
     /// How long after everything had healed all replicas agreed; none if they never did.

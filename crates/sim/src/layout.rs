@@ -40,9 +40,14 @@ pub struct Layout {
 impl Layout {
     /// A cluster of `nodes` nodes; everything else is drawn.
     pub fn drawn(nodes: usize, draw: &mut Draw) -> Self {
+        Self::with_replicas(nodes, DEFAULT_REPLICAS, draw)
+    }
+
+    /// Like [`Self::drawn`], with this many replicas if there are enough nodes.
+    pub fn with_replicas(nodes: usize, replicas: u8, draw: &mut Draw) -> Self {
         let ids: Vec<NodeId> = (0..nodes).map(|_| NodeId::new(draw.bits())).collect();
         let shards = (0..nodes).map(|_| *draw.pick(&[1, 1, 2, 4])).collect();
-        let ring = Arc::new(ring(&ids, draw));
+        let ring = Arc::new(ring(&ids, replicas, draw));
         let sealer = Sealer::new(ContextKey::derive(b"simulated", ring.cluster), Vec::new());
         let buckets = Arc::new(buckets(ids[0], ring.replicas));
         let count = draw.between(8, 120) as usize;
@@ -84,7 +89,12 @@ impl Layout {
     pub fn plain(nodes: usize) -> Self {
         let ids: Vec<NodeId> = (1..=nodes as u64).map(NodeId::new).collect();
         let whole = PartitionCount::new(1).expect("1 is a power of two");
-        let ring = Arc::new(ring_of(&ids, whole, ClusterId::new(1), vec![ids.clone()]));
+        let ring = Arc::new(ring_of(
+            &ids,
+            (whole, DEFAULT_REPLICAS),
+            ClusterId::new(1),
+            vec![ids.clone()],
+        ));
         let sealer = Sealer::new(ContextKey::derive(b"simulated", ring.cluster), Vec::new());
         let key = Key::new(Bytes::from_static(b"k")).expect("the key is short");
         Self {
@@ -144,10 +154,10 @@ impl Layout {
 const CARTS: usize = 200;
 
 /// N at the founding, if there are enough nodes.
-const MOST_REPLICAS: usize = 3;
+pub const DEFAULT_REPLICAS: u8 = 3;
 
 /// Each partition has its own order of the nodes, in which its replicas are placed.
-fn ring(ids: &[NodeId], draw: &mut Draw) -> Ring {
+fn ring(ids: &[NodeId], replicas: u8, draw: &mut Draw) -> Ring {
     let partitions = PartitionCount::new(*draw.pick(&[1, 8, 16, 64])).expect("a power of two");
     let mut table = Vec::new();
     for _ in partitions.all() {
@@ -155,16 +165,16 @@ fn ring(ids: &[NodeId], draw: &mut Draw) -> Ring {
         for place in (1..order.len()).rev() {
             order.swap(place, draw.index(place + 1));
         }
-        order.truncate(ids.len().min(MOST_REPLICAS));
+        order.truncate(replicas.into());
         table.push(order);
     }
     let cluster = ClusterId::new(u128::from(draw.bits()));
-    ring_of(ids, partitions, cluster, table)
+    ring_of(ids, (partitions, replicas), cluster, table)
 }
 
 fn ring_of(
     ids: &[NodeId],
-    partitions: PartitionCount,
+    (partitions, replicas): (PartitionCount, u8),
     cluster: ClusterId,
     table: Vec<Vec<NodeId>>,
 ) -> Ring {
@@ -173,12 +183,13 @@ fn ring_of(
         zone: format!("z{}", place % ZONES),
         weight: Weight::DEFAULT,
     };
+
     Ring {
         walks: Walks::default(),
         table,
         cluster,
         version: RingVersion(1),
-        replicas: ids.len().min(MOST_REPLICAS) as u8,
+        replicas: replicas.min(ids.len() as u8),
         replica_history: None,
         partitions,
         members: ids.iter().enumerate().map(|(place, &id)| (id, member(place))).collect(),

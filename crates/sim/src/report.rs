@@ -135,6 +135,7 @@ fn ring_changes(deeds: &Deeds) -> BTreeMap<&'static str, u64> {
         ("listings", deeds.listings),
         ("buckets_dropped", deeds.buckets_dropped),
         ("databases_converted", deeds.databases_converted),
+        ("sessions_checked", deeds.sessions_checked),
     ])
 }
 

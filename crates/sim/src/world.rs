@@ -12,6 +12,8 @@ mod clocks;
 mod commands;
 mod consumers;
 mod destroy;
+#[cfg(test)]
+mod drills;
 mod gets;
 mod half_dead;
 mod identities;
@@ -30,6 +32,7 @@ mod refusals;
 mod rings;
 mod rollbacks;
 mod rounds;
+mod sessions;
 mod stand_ins;
 mod strike;
 mod strong;
@@ -52,6 +55,7 @@ use lifecycle::Lifecycle;
 use losses::Loss;
 use rollbacks::Snapshot;
 use rounds::Rounds;
+use sessions::Sessions;
 use stator_core::hints::HintLimits;
 use stator_core::ring::{Ring, RingVersion};
 use stator_core::time::{Instant, Stamp};
@@ -67,7 +71,7 @@ use crate::draw::Draw;
 use crate::event::{Event, Line, Process};
 use crate::faults::{FaultKind, Faults};
 use crate::history::{Fate, History};
-use crate::layout::Layout;
+use crate::layout::{DEFAULT_REPLICAS, Layout};
 use crate::members::Member;
 use crate::network::Network;
 use crate::node::{Limits, Node};
@@ -104,9 +108,28 @@ pub enum Life {
     Commands,
     /// Listings, and buckets that are dropped or made strong: as elastic, and as swarm with every fourth seed
     Lifecycle,
+    /// All clients, operators and faults together, with small internal limits. Every fourth seed has a fixed ring
+    All,
 }
 
 impl Life {
+    /// Whether this life has the clients and operators of another.
+    fn includes(self, other: Self) -> bool {
+        self == other || self == Self::All
+    }
+
+    /// The life to which this one adds its clients.
+    const fn base(self, seed: u64) -> Self {
+        match self {
+            Self::Swarm | Self::Service | Self::TwoLosses => self,
+            Self::Strong | Self::Backups | Self::Types | Self::Commands if seed % 2 == 1 => {
+                Self::Swarm
+            }
+            Self::Feed | Self::Lifecycle | Self::All if seed % 4 == 3 => Self::Swarm,
+            _ => Self::Elastic,
+        }
+    }
+
     /// Whether a cluster with this life may meet a fault.
     pub const fn has(self, kind: FaultKind) -> bool {
         match self {
@@ -117,7 +140,8 @@ impl Life {
             | Self::Feed
             | Self::Types
             | Self::Commands
-            | Self::Lifecycle => true,
+            | Self::Lifecycle
+            | Self::All => true,
         }
     }
 }
@@ -216,6 +240,7 @@ pub struct World {
     commands: CommandClients,
     tasks: Tasks,
     users: Option<Users>,
+    sessions: Option<Sessions>,
     lifecycle: Option<Lifecycle>,
     backups: Option<Backups>,
     consumers: Consumers,
@@ -263,6 +288,7 @@ pub fn run(scope: Scope) -> Aftermath {
     world.note_strong(last);
     world.read_all_typed();
     world.judge_lifecycle();
+    world.judge_sessions();
     world.end()
 }
 
@@ -283,46 +309,36 @@ impl World {
     fn new(scope: Scope) -> Self {
         let draw = Draw::of_seed(scope.seed);
         let clients = draw.child("strong clients");
-        let has_consumers = scope.life == Life::Feed;
+        let has_consumers = scope.life.includes(Life::Feed);
         let has_strong_keys =
-            scope.life == Life::Strong || has_consumers && scope.seed.is_multiple_of(5);
+            scope.life.includes(Life::Strong) || has_consumers && scope.seed.is_multiple_of(5);
         let strong = if has_strong_keys {
             StrongClients::drawn(clients, scope.life)
         } else {
             StrongClients::none(clients)
         };
-        // These lives add clients to another one.
-        let life = match scope.life {
-            Life::Strong | Life::Backups | Life::Types | Life::Commands if scope.seed % 2 == 1 => {
-                Life::Swarm
-            }
-            Life::Feed | Life::Lifecycle if scope.seed % 4 == 3 => Life::Swarm,
-            Life::Strong
-            | Life::Backups
-            | Life::Users
-            | Life::Feed
-            | Life::Types
-            | Life::Lifecycle
-            | Life::Commands => Life::Elastic,
-            life => life,
-        };
-        let users = (scope.life == Life::Users).then(|| Users::new(draw.child("users")));
-        let backups = (scope.life == Life::Backups).then(|| Backups::new(draw.child("backups")));
+        let (life, has_all) = (scope.life.base(scope.seed), scope.life == Life::All);
+        let users = (scope.life.includes(Life::Users) && life == Life::Elastic)
+            .then(|| Users::new(draw.child("users")));
+        let backups =
+            scope.life.includes(Life::Backups).then(|| Backups::new(draw.child("backups")));
         let lifecycle =
-            (scope.life == Life::Lifecycle).then(|| Lifecycle::new(draw.child("lifecycle")));
+            scope.life.includes(Life::Lifecycle).then(|| Lifecycle::new(draw.child("lifecycle")));
         let varies_limits = lifecycle.is_some();
-        let typed = TypedClients::new(scope.life == Life::Types, draw.child("typed clients"));
+        let typed =
+            TypedClients::new(scope.life.includes(Life::Types), draw.child("typed clients"));
         let commands =
-            CommandClients::new(scope.life == Life::Commands, draw.child("command clients"));
+            CommandClients::new(scope.life.includes(Life::Commands), draw.child("command clients"));
         let scope = Scope { life, ..scope };
         let mut size = draw.child("size");
         let drawn = *size.pick(&[3, 4, 5, 5, 5, 7]);
         let count = scope.nodes.unwrap_or(drawn).max(1);
+        let replicas = if has_all { *size.pick(&[2, 3, 3, 3, 4, 5]) } else { DEFAULT_REPLICAS };
         let layout = match scope.life {
-            Life::Elastic => Layout::drawn(count, &mut draw.child("layout"))
+            Life::Elastic => Layout::with_replicas(count, replicas, &mut draw.child("layout"))
                 .with_spares(SPARES, &mut draw.child("spares")),
             Life::Service => Layout::of_a_service(count, &mut draw.child("layout")),
-            _ => Layout::drawn(count, &mut draw.child("layout")),
+            _ => Layout::with_replicas(count, replicas, &mut draw.child("layout")),
         };
         let watched = layout.keys.iter().take(3).chain(strong.keys().first());
         let watched: Vec<_> = watched.filter(|_| has_consumers).collect();
@@ -344,7 +360,11 @@ impl World {
             let think = Duration::from_millis(load.between(100, 800));
             let draw_of = |number| draw.child(&format!("client {number}"));
             let drawn = Faults::drawn(&mut draw.child("faults"));
-            let drawn = if scope.life == Life::Elastic { drawn.and_changes() } else { drawn };
+            let drawn = match scope.life {
+                Life::Elastic if has_all => drawn.and_changes(),
+                Life::Elastic => drawn.without_damage().and_changes(),
+                _ => drawn,
+            };
             let faults = if victims.is_empty() { drawn } else { drawn.and_losses() };
             if let Some(pressure) = pace.pressure {
                 let client = |number| Client::deleting(number, think, draw_of(number));
@@ -389,6 +409,7 @@ impl World {
             typed,
             commands,
             tasks: Tasks::default(),
+            sessions: has_all.then(|| Sessions::new(draw.child("sessions"))),
             users,
             lifecycle,
             backups,
@@ -444,6 +465,7 @@ impl World {
         self.begin_strong();
         self.begin_typed();
         self.begin_commands();
+        self.begin_session();
         self.begin_users();
         self.begin_lifecycle();
         self.begin_backups();
@@ -502,6 +524,7 @@ impl World {
             Event::TypedThink(client) => self.typed_think(client),
             Event::CommandThink(client) => self.command_think(client),
             Event::LifecycleThink(client) => self.lifecycle_think(client),
+            Event::BeginSession => self.begin_session(),
             Event::TaskWakes(wait) => self.resume_task(wait, None),
             Event::TaskTimeout(wait) => self.time_out_task(wait),
             Event::Arrive { call, node, request } => self.arrive(call, node, *request),

@@ -345,3 +345,15 @@ fn explorations_come_as_one_line_per_world_and_the_sums_last() {
     }
     assert!(lines[10].starts_with("{\"explored\":") && lines[10].contains("\"scope\":\"small\""));
 }
+
+/// If an expiry takes all siblings, seed 1 loses the puts that follow expired maps and counters.
+#[test]
+#[ignore = "the expiry takes all siblings"]
+fn all_features_meet_in_one_life() {
+    Sweep { seeds: 1..2, minutes: 1, nodes: None, life: Life::All }.run(|report| {
+        assert_eq!(report.violations, []);
+        for count in ["sessions_checked", "listings", "typed_calls", "commands_replied"] {
+            assert!(report.ring_changes[count] > 0, "{count}");
+        }
+    });
+}

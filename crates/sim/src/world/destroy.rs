@@ -117,7 +117,9 @@ impl World {
         }
         let (me, ring) = (self.layout.nodes[node], &self.layout.ring);
         let partition = ring.partition_of(self.draw.pick(&self.layout.keys).token());
-        if !ring.owns(me, partition) {
+        // A salvage goes by the ring that its node has saved.
+        let known = self.nodes[node].member.as_ref().and_then(|member| member.rings().0);
+        if self.nodes[node].is_away || !known.unwrap_or(ring).owns(me, partition) {
             return false;
         }
         let (first, last) = ring.partitions.range_of(partition);
@@ -128,8 +130,10 @@ impl World {
                 self.excuse(key, node);
             }
         }
-        self.note_lost_rounds(node, [partition]);
-        self.lose(node, partition);
+        if !self.is_elastic() {
+            self.note_lost_rounds(node, [partition]);
+            self.lose(node, partition);
+        }
         let mut marks = Batch::new();
         readable::mark_partitions_lost(&mut marks, [partition]);
         let disk = &mut self.nodes[node].disk;
@@ -155,8 +159,10 @@ impl World {
         let is_it = |name| *StoreKey::of(name).as_bytes() == at;
         if let Some(key) = self.layout.keys.iter().position(is_it) {
             self.excuse(key, node);
-            let loss = self.loss(node, [key]);
-            self.damaged.insert((node, key), loss);
+            if !self.is_elastic() {
+                let loss = self.loss(node, [key]);
+                self.damaged.insert((node, key), loss);
+            }
         }
         true
     }

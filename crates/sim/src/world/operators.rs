@@ -61,6 +61,7 @@ pub struct Deeds {
     pub listings: u64,
     pub buckets_dropped: u64,
     pub databases_converted: u64,
+    pub sessions_checked: u64,
 }
 
 impl Deeds {

@@ -93,7 +93,8 @@ impl StrongClients {
         Self {
             count: draw.between(2, 8) as usize,
             think: Duration::from_millis(draw.between(20, 500)),
-            sets_expiry: life == Life::Strong && draw.child("expiry").happens(Chance::percent(50)),
+            sets_expiry: life.includes(Life::Strong)
+                && draw.child("expiry").happens(Chance::percent(50)),
             keys: (0..KEYS).map(key).collect(),
             known: vec![0; KEYS],
             ..Self::none(draw)

@@ -16,7 +16,7 @@ use stator_core::protocol::effect::Input;
 use stator_core::protocol::request::{ClientReply, ClientRequest, ClientRequestId, Operation};
 use stator_core::ring::view::View;
 use stator_core::time::{Deadline, Instant, Now, WallTime};
-use stator_db::{Db, KeyLock, Node};
+use stator_db::{Db, Error, KeyLock, Node};
 
 use super::World;
 use crate::event::{Event, Process};
@@ -105,6 +105,13 @@ impl SimulatedNode {
         })
         .await
     }
+}
+
+/// The values that a get shows, separated by spaces.
+pub(super) async fn read_text(db: &Db<'_>, key: &ObjectKey) -> Result<String, Error> {
+    let state = db.get(key).await?.state;
+    let values = state.siblings().iter().filter_map(|sibling| sibling.live(db.now()));
+    Ok(values.map(|value| String::from_utf8_lossy(&value.bytes)).collect::<Vec<_>>().join(" "))
 }
 
 impl Node for SimulatedNode {

@@ -1,0 +1,170 @@
+//! Drills: scripted faults that random runs almost never line up. The script fixes the order of the faults, and the seed
+//! draws the ring, the shards and all delays. The checkers of every turn run as in any other world.
+
+mod counters;
+mod expiry;
+mod last_copy;
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use stator_core::hints::HintLimits;
+use stator_core::membership::admin::AdminRequest;
+use stator_core::object::{BucketName, Key, ObjectKey};
+use stator_core::ring::{StagedChange, WHOLE_RING};
+use stator_core::time::WallTime;
+use stator_core::types::Update;
+use stator_db::{Db, Error, Expiry, Guard, Mutation};
+
+use super::tasks::{SimulatedNode, read_text};
+use super::{Life, Scope, World};
+use crate::clock::true_time;
+use crate::faults::Faults;
+use crate::network::Direction;
+use crate::pace::Pace;
+use crate::tracer::Keep;
+
+/// How many seeds play each drill.
+const SEEDS: usize = 3;
+
+/// A cluster with real membership, in which nothing happens unless the script says so.
+struct Drill {
+    world: World,
+}
+
+fn key(bucket: &'static str, name: impl Into<String>) -> ObjectKey {
+    let bucket = BucketName::new(bucket.into()).expect("the name is short");
+    ObjectKey::new(bucket, Key::new(name.into().into()).expect("the key is short"))
+}
+
+fn add(number: i64) -> Update {
+    Update::add(number.into())
+}
+
+fn in_field(update: Update) -> Update {
+    Update::Fields([("field".into(), Some(update))].into())
+}
+
+/// Plays a script with the first seeds whose rings have this many partitions.
+fn play(nodes: usize, partitions: u32, script: impl Fn(&mut Drill)) {
+    let (life, nodes, pace) = (Life::Elastic, Some(nodes), Some(Pace::USUAL));
+    let world = |seed| World::new(Scope { seed, minutes: 0, nodes, pace, life, keep: Keep::Hash });
+    let worlds = (0..1_000).map(|seed| (seed, world(seed)));
+    let fitting = worlds.filter(|(_, world)| world.layout.ring.partitions.get() == partitions);
+    for (seed, mut world) in fitting.take(SEEDS) {
+        println!("seed {seed}");
+        world.faults = Faults::none();
+        world.clients.clear();
+        (world.limits.requests, world.limits.hints) = (1_000, HintLimits::default());
+        world.network.distance = Duration::ZERO;
+        world.begin();
+        let mut drill = Drill { world };
+        drill.wait(5);
+        script(&mut drill);
+        assert_eq!(drill.world.history.amiss, [""; 0]);
+    }
+}
+
+impl Drill {
+    fn wait(&mut self, seconds: u64) {
+        self.advance(Duration::from_secs(seconds));
+    }
+
+    fn advance(&mut self, duration: Duration) {
+        self.world.run_until(self.world.now.after(duration));
+    }
+
+    #[track_caller]
+    fn wait_until(&mut self, condition: impl Fn(&World) -> bool) {
+        let deadline = self.world.now.after(Duration::from_mins(2));
+        while !condition(&self.world) {
+            assert!(self.world.now < deadline, "timed out: {:?}", self.world.unrest());
+            self.advance(Duration::from_micros(200));
+        }
+    }
+
+    fn in_seconds(&self, seconds: u64) -> WallTime {
+        true_time(self.world.now).after(Duration::from_secs(seconds))
+    }
+
+    /// The owners of a key in their order, and then the other members.
+    fn nodes_for(&self, key: &ObjectKey) -> Vec<usize> {
+        let owners = self.world.owners_of(key);
+        let mut nodes: Vec<_> = owners.iter().map(|&id| self.world.layout.place_of(id)).collect();
+        let mut others = self.world.living_members();
+        others.retain(|node| !nodes.contains(node));
+        nodes.extend(others);
+        nodes
+    }
+
+    /// Cuts these nodes off from all others.
+    fn split(&mut self, side: &[usize], seconds: u64) {
+        let until = self.world.now.after(Duration::from_secs(seconds));
+        for other in (0..self.world.nodes.len()).filter(|node| !side.contains(node)) {
+            for &node in side {
+                self.world.cut(Direction { from: node, to: other }, until);
+                self.world.cut(Direction { from: other, to: node }, until);
+            }
+        }
+    }
+
+    fn kill(&mut self, nodes: &[usize]) {
+        for &node in nodes {
+            self.world.nodes[node].is_away = true;
+            self.world.crash(node);
+        }
+    }
+
+    fn start(&mut self, nodes: &[usize]) {
+        for &node in nodes {
+            self.world.nodes[node].is_away = false;
+            self.world.start(node);
+        }
+    }
+
+    /// Stages and commits a change of one member, or of the whole ring.
+    fn commit(&mut self, through: usize, member: Option<usize>, change: StagedChange) {
+        let node = member.map_or(WHOLE_RING, |member| self.world.layout.nodes[member]);
+        self.world.ask(through, AdminRequest::Stage { node, change });
+        self.wait(1);
+        let version = self.world.layout.ring.version.next();
+        let give_up = [node.to_string()].into_iter().collect();
+        self.world.ask(through, AdminRequest::Commit { version, give_up });
+    }
+
+    fn call<T: 'static>(
+        &mut self,
+        node: usize,
+        call: impl AsyncFnOnce(Db<'_>) -> T + 'static,
+    ) -> T {
+        let output = Rc::new(Cell::new(None));
+        let slot = Rc::clone(&output);
+        let task = |node: SimulatedNode| async move { call(node.db()).await };
+        self.world.spawn(node, task, move |_, result| slot.set(result));
+        self.world.finish_tasks();
+        output.take().expect("the node responds")
+    }
+
+    fn write(&mut self, node: usize, key: &ObjectKey, mutation: Mutation) -> Result<(), Error> {
+        let key = key.clone();
+        self.call(node, async |db| db.write(key, mutation, Guard::default()).await.map(drop))
+    }
+
+    #[track_caller]
+    fn update(&mut self, node: usize, key: &ObjectKey, update: Update, expiry: Expiry) {
+        self.write(node, key, Mutation::Update(update, expiry)).expect("the update succeeds");
+    }
+
+    #[track_caller]
+    fn set(&mut self, node: usize, key: &ObjectKey, text: &'static str, expiry: Expiry) {
+        let key = key.clone();
+        let result = self.call(node, async move |db| db.set(key, text.into(), expiry).await);
+        result.expect("the put succeeds");
+    }
+
+    fn get(&mut self, node: usize, key: &ObjectKey) -> Result<String, Error> {
+        let key = key.clone();
+        self.call(node, async move |db| read_text(&db, &key).await)
+    }
+}

@@ -1,0 +1,124 @@
+//! A deleted or dropped total never returns, and a counter doesn't grow with time (rule 24).
+
+use std::time::Duration;
+
+use stator_core::membership::admin::AdminRequest;
+use stator_core::object::ObjectKey;
+use stator_core::types::{Document, Tally, Update};
+use stator_db::{Expiry, Mutation};
+
+use super::{Drill, SimulatedNode, add, in_field, key, play};
+use crate::witness::durable_object;
+
+fn tally(drill: &Drill, sequence: u64, total: i64) -> Update {
+    Update::Tally(Tally { writer: 7, sequence, total: total.into(), since: drill.in_seconds(0) })
+}
+
+fn add_and_delete(drill: &mut Drill, node: usize, key: &ObjectKey) {
+    drill.update(node, key, add(1), Expiry::Never);
+    drill.write(node, key, Mutation::Delete).expect("deleted");
+}
+
+fn stored_bytes(drill: &Drill, node: usize, key: &ObjectKey) -> usize {
+    durable_object(&drill.world.nodes[node].disk, key).expect("it is stored").encode().len()
+}
+
+#[test]
+#[ignore = "a marker keeps 16 runs"]
+fn many_deletes_in_a_split_forget_no_run_of_the_other_side() {
+    play(5, 8, |drill| {
+        let key = key("default", "quota");
+        let nodes = drill.nodes_for(&key);
+        drill.update(nodes[2], &key, add(100), Expiry::Never);
+        drill.split(&nodes[..2], 30);
+        drill.wait(10);
+        (0..40).for_each(|_| add_and_delete(drill, nodes[0], &key));
+        let bytes = stored_bytes(drill, nodes[0], &key);
+        drill.update(nodes[2], &key, add(1), Expiry::Never);
+        drill.wait(60);
+        assert_eq!(drill.get(nodes[0], &key).as_deref(), Ok("1"));
+        assert!(bytes < 300, "the marker has {bytes} bytes for two actors");
+    });
+}
+
+#[test]
+#[ignore = "a marker keeps a client's run for twelve minutes"]
+fn deletes_in_a_long_split_forget_no_tally_of_the_other_side() {
+    play(5, 1, |drill| {
+        let key = key("default", "quota");
+        let nodes = drill.nodes_for(&key);
+        drill.update(nodes[2], &key, tally(drill, 1, 100), Expiry::Never);
+        drill.split(&nodes[..2], 850);
+        for (count, pause) in [(1_u8, 10), (2, 400), (3, 400)] {
+            drill.wait(pause);
+            add_and_delete(drill, nodes[0], &key);
+            let next = tally(drill, 1 + u64::from(count), 100 + i64::from(count));
+            drill.update(nodes[2], &key, next, Expiry::Never);
+        }
+        drill.wait(100);
+        assert_eq!(drill.get(nodes[0], &key).as_deref(), Ok("3"));
+    });
+}
+
+#[test]
+#[ignore = "any marker passes for a trace of the run"]
+fn a_tally_brings_nothing_back_from_a_dropped_bucket() {
+    play(5, 1, |drill| {
+        let key = key("likes", "post");
+        let nodes = drill.nodes_for(&key);
+        drill.update(0, &key, tally(drill, 1, 50), Expiry::Never);
+        drill.wait(2);
+        drill.world.ask(0, AdminRequest::DropBucket(key.bucket().clone()));
+        drill.wait(5);
+        drill.update(0, &key, add(1), Expiry::Never);
+        drill.update(0, &key, Update::Set(Document::Counter(0.into())), Expiry::Never);
+        let next = Mutation::Update(tally(drill, 2, 51), Expiry::Never);
+        assert!(drill.write(0, &key, next.clone()).is_err());
+        // Without an owner, the update is written blind.
+        drill.split(&nodes[..3], 20);
+        drill.wait(10);
+        assert!(drill.write(nodes[3], &key, next).is_err());
+        drill.wait(40);
+        assert_eq!(drill.get(0, &key).as_deref(), Ok("0"));
+    });
+}
+
+#[test]
+#[ignore = "a floor forgets the runs of clients"]
+fn a_tally_brings_nothing_back_from_a_deleted_map() {
+    play(3, 8, |drill| {
+        let key = key("strict", "post");
+        drill.update(0, &key, in_field(tally(drill, 1, 50)), Expiry::Never);
+        drill.write(1, &key, Mutation::Delete).expect("deleted");
+        drill.update(2, &key, in_field(tally(drill, 2, 51)), Expiry::Never);
+        assert_eq!(drill.get(0, &key).as_deref(), Ok(r#"{"field":1}"#));
+    });
+}
+
+#[test]
+#[ignore = "each round adds three actors"]
+fn a_counter_that_is_written_without_pause_does_not_grow() {
+    play(3, 1, |drill| {
+        drill.world.network.distance = Duration::from_millis(50);
+        let (counter, mut sizes) = (key("default", "hits"), Vec::new());
+        for step in 0..6_000 {
+            let (counter, garbage) = (counter.clone(), key("default", format!("{step}")));
+            if step % 2_000 == 1_999 {
+                sizes.push(stored_bytes(drill, 0, &counter));
+            }
+            let task = async move |node: SimulatedNode| {
+                if step % 100 == 0 {
+                    node.db().set(garbage.clone(), "a".into(), Expiry::Never).await?;
+                    node.db().delete(garbage, None).await?;
+                }
+                node.db().update(&counter, &add(1), Expiry::Never).await
+            };
+            drill.world.spawn(step % 3, task, |_, result| assert!(matches!(result, Some(Ok(_)))));
+            drill.advance(Duration::from_millis(40));
+        }
+        assert!(sizes[2] < sizes[0] + 50, "{sizes:?}");
+        drill.wait(120);
+        assert_eq!(drill.get(0, &counter).as_deref(), Ok("6000"));
+        assert!(stored_bytes(drill, 0, &counter) < sizes[0], "a pause lets a round fold the runs");
+    });
+}

@@ -1,0 +1,153 @@
+//! Expiry destroys nothing that a client could still be owed (rule 25).
+
+use std::time::Duration;
+
+use stator_core::object::{Container, ObjectKey};
+use stator_core::types::{Document, Update};
+use stator_db::{Error, Expiry, Mutation};
+
+use super::{Drill, add, in_field, key, play};
+use crate::witness::durable_object;
+
+const MAP: &str = r#"{"field":"ann"}"#;
+const TWO_HOURS_MS: i64 = 2 * 3_600_000;
+
+fn session() -> Update {
+    in_field(Update::Set(Document::Register("ann".into())))
+}
+
+fn is_stored(drill: &Drill, key: &ObjectKey) -> bool {
+    let mut states = drill.world.nodes.iter().filter_map(|node| durable_object(&node.disk, key));
+    states.any(|state| state.has_values())
+}
+
+#[test]
+#[ignore = "the sweep trusts a quorum"]
+fn a_renewal_on_one_owner_and_in_hints_survives_a_split() {
+    play(5, 8, |drill| {
+        let key = key("redis.0", "session");
+        let nodes = drill.nodes_for(&key);
+        drill.update(nodes[2], &key, session(), Expiry::At(drill.in_seconds(20)));
+        drill.split(&nodes[..2], 90);
+        drill.wait(10);
+        drill.write(nodes[2], &key, Mutation::Renew(None)).expect("renewed");
+        drill.wait(180);
+        assert_eq!(drill.get(nodes[0], &key).as_deref(), Ok(MAP));
+    });
+}
+
+/// Stores a map, a strong key and a string for an hour, and kills all nodes.
+fn power_cut(drill: &mut Drill) -> [(ObjectKey, &'static str); 3] {
+    let keys =
+        [(key("redis.0", "map"), MAP), (key("strong.a", "k"), "a"), (key("redis.0", "k"), "a")];
+    let expiry = Expiry::At(drill.in_seconds(3_600));
+    drill.update(0, &keys[0].0, session(), expiry);
+    keys[1..].iter().for_each(|(key, text)| drill.set(0, key, text, expiry));
+    drill.wait(2);
+    drill.kill(&[0, 1, 2]);
+    keys
+}
+
+fn assert_kept_with_right_clocks(drill: &mut Drill, keys: &[(ObjectKey, &str)]) {
+    drill.world.nodes.iter_mut().for_each(|node| node.wall_ahead = 0);
+    drill.start(&[0, 1, 2]);
+    drill.wait(70);
+    for (key, text) in keys {
+        assert_eq!(drill.get(0, key).as_deref(), Ok(*text), "{key}");
+    }
+}
+
+#[test]
+#[ignore = "the sweep trusts its own clock"]
+fn wrong_clocks_delete_nothing_while_one_is_right_or_unmeasured() {
+    for (wrong, running) in [(1, 2), (2, 2), (2, 3)] {
+        play(3, 1, |drill| {
+            let keys = power_cut(drill);
+            let nodes = drill.nodes_for(&keys[0].0);
+            for &node in &nodes[..wrong] {
+                drill.world.nodes[node].wall_ahead = TWO_HOURS_MS;
+            }
+            drill.start(&nodes[..running]);
+            drill.wait(100);
+            for &node in &nodes {
+                let string = durable_object(&drill.world.nodes[node].disk, &keys[2].0);
+                assert!(string.is_some_and(|state| state.has_values()), "n{} stripped", node + 1);
+            }
+            assert_kept_with_right_clocks(drill, &keys);
+        });
+    }
+}
+
+#[test]
+#[ignore = "requests trust their node's clock"]
+fn requests_delete_nothing_while_the_time_is_disputed() {
+    play(3, 1, |drill| {
+        let keys = power_cut(drill);
+        let nodes = drill.nodes_for(&keys[0].0);
+        drill.world.nodes[nodes[0]].wall_ahead = TWO_HOURS_MS;
+        drill.start(&nodes[..2]);
+        drill.wait(10);
+        let other_field = Update::Fields([("other".into(), Some(add(1)))].into());
+        let update = Mutation::Update(other_field, Expiry::Never);
+        assert!(drill.write(nodes[0], &keys[0].0, update).is_err());
+        let _ = drill.get(nodes[0], &keys[1].0);
+        assert_kept_with_right_clocks(drill, &keys);
+    });
+}
+
+#[test]
+#[ignore = "the expiry takes all siblings"]
+fn a_plain_put_outlives_the_typed_value_beside_it() {
+    play(3, 8, |drill| {
+        let keys = ["before", "after a map", "after a counter"].map(|name| key("default", name));
+        for (key, update) in keys.iter().zip([session(), session(), add(3)]) {
+            drill.update(0, key, update, Expiry::At(drill.in_seconds(1)));
+        }
+        drill.set(0, &keys[0], "7", Expiry::Never);
+        drill.wait(2);
+        keys[1..].iter().for_each(|key| drill.set(0, key, "7", Expiry::Never));
+        for seconds in [0, 120] {
+            drill.wait(seconds);
+            for key in &keys {
+                assert_eq!(drill.get(1, key).as_deref(), Ok("7"), "{key}");
+                let insert = Update::Members([("apple".into(), true)].into());
+                assert!(drill.write(1, key, Mutation::Update(insert, Expiry::Never)).is_err());
+            }
+        }
+    });
+}
+
+#[test]
+#[ignore = "a late renewal deletes its key"]
+fn a_renewal_at_the_last_moment_keeps_its_key_or_says_not_found() {
+    play(3, 8, |drill| {
+        drill.world.network.distance = Duration::from_millis(35);
+        let mut renewed = 0;
+        for early in 0..20 {
+            let (key, began) = (key("strict", format!("session {early}")), drill.world.now);
+            drill.update(0, &key, session(), Expiry::At(drill.in_seconds(2)));
+            drill.world.run_until(began.after(Duration::from_millis(2_000 - 20 * early)));
+            let result = drill.write(0, &key, Mutation::Renew(None));
+            drill.wait(1);
+            let expected = if result == Err(Error::NotFound) { "" } else { MAP };
+            assert_eq!(drill.get(1, &key).as_deref(), Ok(expected), "{key}: {result:?}");
+            renewed += u32::from(result.is_ok());
+        }
+        assert!((1..20).contains(&renewed), "{renewed}");
+    });
+}
+
+#[test]
+fn a_healthy_cluster_frees_values_in_seconds_and_collections_in_70() {
+    play(5, 8, |drill| {
+        let (map, values) = (key("redis.0", "map"), [key("redis.0", "k"), key("strong.a", "k")]);
+        let (field, expiry) = (map.of_member(Container::Map, b"field"), drill.in_seconds(1));
+        drill.update(0, &map, session(), Expiry::At(expiry));
+        values.iter().for_each(|key| drill.set(0, key, "a", Expiry::At(expiry)));
+        assert!(values.iter().chain([&field]).all(|key| is_stored(drill, key)));
+        drill.wait(6);
+        assert!(!values.iter().any(|key| is_stored(drill, key)));
+        drill.wait(65);
+        assert!(!is_stored(drill, &field));
+    });
+}

@@ -1,0 +1,124 @@
+//! The last copy of a write stays and counts, whatever happens to the other owners (rules 17, 19 and 21).
+
+use std::time::Duration;
+
+use stator_core::membership::admin::AdminRequest;
+use stator_core::ring::{StagedChange, Weight};
+use stator_db::Expiry;
+
+use super::{Drill, key, play};
+use crate::witness::durable_object;
+use crate::world::World;
+
+fn wipe(drill: &mut Drill, nodes: &[usize]) {
+    drill.kill(nodes);
+    for &node in nodes {
+        drill.world.nodes[node].disk.wipe();
+        drill.world.nodes[node].store_lost = true;
+    }
+}
+
+fn is_readable(world: &World, node: usize) -> bool {
+    let mut replicas = world.nodes[node].shards.iter().flat_map(|shard| shard.status().partitions);
+    replicas.any(|(_, replica)| replica.is_readable)
+}
+
+#[test]
+#[ignore = "a majority of the survivors decides"]
+fn survivors_do_not_outvote_the_only_one_with_the_last_write() {
+    play(6, 1, |drill| {
+        drill.commit(0, None, StagedChange::Replicas(6));
+        drill.wait(20);
+        let lock = key("strong.locks", "lock");
+        drill.set(0, &lock, "old", Expiry::Never);
+        drill.kill(&[3, 4]);
+        drill.wait(10);
+        drill.set(0, &lock, "new", Expiry::Never);
+        drill.kill(&[0, 1, 2]);
+        drill.start(&[3, 4]);
+        drill.wait(60);
+        drill.world.ask(3, AdminRequest::Recover);
+        drill.split(&[5], 20);
+        drill.wait(10);
+        assert_eq!(drill.world.layout.ring.members.len(), 3);
+        assert_ne!(drill.get(3, &lock).as_deref(), Ok("old"));
+        drill.wait(60);
+        assert_eq!(drill.get(3, &lock).as_deref(), Ok("new"));
+    });
+}
+
+#[test]
+#[ignore = "the first readable owner blocks the others"]
+fn owners_that_all_lost_their_stores_recover_in_any_order() {
+    for restart in [Drill::kill, wipe] {
+        play(3, 1, |drill| {
+            wipe(drill, &[0, 1, 2]);
+            drill.start(&[0]);
+            drill.wait(15);
+            while !is_readable(&drill.world, 0) {
+                drill.start(&[1, 2]);
+                drill.wait(8);
+                restart(drill, &[1, 2]);
+            }
+            drill.kill(&[0]);
+            drill.start(&[0, 1, 2]);
+            drill.wait(60);
+            assert_eq!(drill.world.unrest(), [""; 0]);
+
+            // Now one owner has kept its store, and the two others may have had a write that it lacks.
+            wipe(drill, &[1, 2]);
+            drill.start(&[1, 2]);
+            drill.wait(60);
+            assert!(!is_readable(&drill.world, 1) && !is_readable(&drill.world, 2));
+        });
+    }
+}
+
+#[test]
+#[ignore = "a handover needs no receiver"]
+fn an_old_owner_keeps_its_copy_if_all_receivers_are_dead() {
+    play(5, 1, |drill| {
+        let cart = key("default", "cart");
+        drill.set(0, &cart, "apple", Expiry::Never);
+        drill.commit(0, None, StagedChange::Replicas(1));
+        drill.wait(20);
+        let old = drill.nodes_for(&cart)[0];
+        drill.commit(0, Some(old), StagedChange::Leave);
+        drill.wait_until(|world| world.handover(world.nodes[old].process(), &cart).is_some());
+        let nodes = drill.nodes_for(&cart);
+        drill.kill(&nodes[..1]);
+        drill.wait(10);
+        drill.commit(nodes[2], Some(nodes[0]), StagedChange::RemoveDead);
+        drill.wait(30);
+        assert_eq!(drill.world.deeds.declared_dead, 1);
+        assert!(durable_object(&drill.world.nodes[old].disk, &cart).is_some());
+    });
+}
+
+#[test]
+#[ignore = "a second change admits old epochs"]
+fn two_quick_ring_changes_allow_no_stale_strict_read() {
+    play(5, 1, |drill| {
+        let cart = key("strict", "cart");
+        drill.set(0, &cart, "old", Expiry::Never);
+        drill.commit(0, None, StagedChange::Replicas(1));
+        drill.wait(20);
+        let old = drill.nodes_for(&cart)[0];
+        drill.commit(old, None, StagedChange::Replicas(3));
+        drill.wait_until(|world| world.layout.ring.replicas == 3);
+        let mut nodes = drill.nodes_for(&cart);
+        nodes.retain(|&node| node != old);
+        // This node still reads from the one old owner, since it can't save the next level.
+        let (new, late) = (nodes[0], nodes[3]);
+        drill
+            .wait_until(|world| world.view_of(late).is_some_and(|view| view.ring_version().0 == 3));
+        drill.world.nodes[late].disk_slowness = Duration::from_mins(5);
+        drill.wait(10);
+        drill.commit(new, Some(late), StagedChange::Weight(Weight::new(50).expect("valid")));
+        drill.wait(5);
+        assert_eq!(drill.world.layout.ring.version.0, 4);
+        drill.split(&[old, late], 20);
+        drill.call(new, async |db| db.delete(key("strict", "cart"), None).await).expect("deleted");
+        assert_ne!(drill.get(late, &cart).as_deref(), Ok("old"));
+    });
+}
