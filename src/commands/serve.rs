@@ -12,7 +12,7 @@ use stator_node::{
     Api, Engine, Founding, HintLimits, Node, NodeConfig, Restore, Restored, Traces, declare_restore,
 };
 use stator_server::tls::Identity;
-use stator_server::{AccessControl, Audit, HttpConfig, NativeConfig, RespConfig, Tls};
+use stator_server::{AccessControl, Audit, Freezes, HttpConfig, NativeConfig, RespConfig, Tls};
 use stator_store::{DiskSettings, FjallSettings, file_system};
 use stator_wire::secret::{Keyring, Secret};
 use tokio::net::TcpListener;
@@ -135,6 +135,7 @@ async fn serve(
             .try_next("stop the program that uses the port, or choose another address with --http")
     })?;
     let resp_listener = listen_for_resp(settings.resp).await?;
+    let bound_at = std::time::Instant::now();
     let mut config = node_config(settings, secret);
     if let Some((address, _)) = &resp_listener {
         config.advertise.resp = settings.advertised(*address);
@@ -150,7 +151,13 @@ async fn serve(
         }
     };
     let access = access_control(settings, secret, node.handle().name())?;
-    let http = http_config(settings, secret, (tls, &access));
+    let freezes = Freezes::detect().map_err(|error| {
+        Failure::new(format!("can't start a thread: {error}"))
+            .try_next("raise the limit of processes (`ulimit -u`, or TasksMax in systemd)")
+    })?;
+    // The ports were open during the start, so to their clients it looked like a freeze.
+    freezes.record(bound_at.elapsed());
+    let http = HttpConfig { freezes, ..http_config(settings, secret, (tls, &access)) };
     let (stop_apis, apis_stop) = watch::channel(());
     let mut apis = JoinSet::new();
     apis.spawn(stator_server::serve(
@@ -160,8 +167,11 @@ async fn serve(
         stopped(apis_stop.clone()),
     ));
     let resp = resp_listener.map(|(address, listener)| {
-        let config =
-            RespConfig { memory: http.memory.clone(), ..resp_config(settings, tls, &access) };
+        let config = RespConfig {
+            memory: http.memory.clone(),
+            freezes: http.freezes.clone(),
+            ..resp_config(settings, tls, &access)
+        };
         let until = stopped(apis_stop.clone());
         let node = node.handle().through(Api::Resp);
         apis.spawn(stator_server::resp::serve(listener, node, config, until));
@@ -169,8 +179,11 @@ async fn serve(
     });
     let resp = resp.map_or_else(|| "nowhere".to_owned(), |address| address.to_string());
     if let Some(clients) = node.clients() {
-        let config =
-            NativeConfig { memory: http.memory.clone(), ..native_config(settings, &access) };
+        let config = NativeConfig {
+            memory: http.memory.clone(),
+            freezes: http.freezes.clone(),
+            ..native_config(settings, &access)
+        };
         let until = stopped(apis_stop);
         let node = node.handle().through(Api::Native);
         apis.spawn(stator_server::native::serve(clients, node, config, until));

@@ -3,6 +3,7 @@
 //!
 //! Each test has nodes of its own, on ports and in directories of its own; they end with it.
 
+mod abandoned;
 mod architecture;
 mod backup;
 mod bad_input;

@@ -7,6 +7,7 @@
 use std::net::{SocketAddr, TcpStream};
 use std::os::fd::AsFd;
 use std::sync::OnceLock;
+use std::time::Instant;
 
 use bytes::BytesMut;
 use stator_wire::hello::{Refusal, RefusalCode};
@@ -33,6 +34,8 @@ pub struct ClientConnection {
     /// The version of the client protocol on which both sides agree.
     pub protocol: u32,
     pub from: SocketAddr,
+    /// When the node answered its handshake. No call can be older.
+    pub welcomed_at: Instant,
 }
 
 /// Passes clients from the listener to the native API; refuses them while there is none.

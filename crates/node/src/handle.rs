@@ -39,7 +39,7 @@ use crate::stats::{Api, ApiCounters, BucketCounters, Counters, NodeStats, Writer
 use crate::store_writer::{ShardIndex, WriteQueue};
 use crate::top::{Top, TopKeys};
 
-pub use request::PendingReply;
+pub use request::{PendingReply, written_bucket};
 
 /// How long to wait past the deadline of an operator's request. Only a thread that hangs is later.
 const GRACE: Duration = Duration::from_secs(1);

@@ -59,7 +59,7 @@ pub use clients::ClientConnection;
 pub use clock::cluster_time;
 pub use config::{DiskReserve, Engine, Founding, NodeConfig};
 pub use error::StartError;
-pub use handle::{NodeHandle, PendingReply, Readiness};
+pub use handle::{NodeHandle, PendingReply, Readiness, written_bucket};
 pub use key_locks::KeyGuard;
 pub use log_limit::LogLimit;
 pub use node::Node;

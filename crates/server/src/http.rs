@@ -63,6 +63,7 @@ use std::time::Duration;
 
 use crate::access::AccessControl;
 use crate::backend::DEFAULT_TIMEOUT;
+use crate::freeze::Freezes;
 use crate::memory::Memory;
 use crate::tls::Tls;
 
@@ -77,6 +78,8 @@ pub struct HttpConfig {
     pub request_timeout: Duration,
     /// The memory for requests, which the node's other APIs share.
     pub memory: Memory,
+    /// Writes that waited through one of these are refused.
+    pub freezes: Freezes,
     /// What `Authorization: Bearer` must have for administration through a listener that is not on
     /// loopback, derived from the cluster's secret. Without it, nobody can administer there.
     pub admin_token: Option<String>,
@@ -107,6 +110,7 @@ impl Default for HttpConfig {
             max_object_bytes: 8 * 1024 * 1024,
             request_timeout: DEFAULT_TIMEOUT,
             memory: Memory::default(),
+            freezes: Freezes::default(),
             admin_token: None,
             is_loopback: true,
             tls: Tls::Off,

@@ -1,7 +1,7 @@
 //! The APIs of a node: HTTP, the Redis protocol, and the native protocol.
 //!
 //! The APIs don't know each other. What several of them need has modules of its own: `listener`,
-//! `access`, `tls`, `memory`, `workers`, `feed`, `local`, `locate`, `clock`.
+//! `access`, `tls`, `memory`, `workers`, `feed`, `freeze`, `local`, `locate`, `clock`.
 //!
 //! An API decides nothing about data: it parses a request, makes one call of [`stator_db::Db`], and encodes the result in its
 //! own protocol. The calls reach the node through the trait [`Backend`], as administrative requests do.
@@ -14,6 +14,7 @@ pub mod backend;
 mod clock;
 mod endurance;
 mod feed;
+mod freeze;
 pub mod http;
 mod listener;
 mod local;
@@ -27,6 +28,7 @@ mod workers;
 
 pub use access::{AccessControl, Audit};
 pub use backend::{Backend, Reply};
+pub use freeze::Freezes;
 pub use http::{HttpConfig, serve, serve_within};
 pub use listener::ConnectionLimits;
 pub use memory::Memory;

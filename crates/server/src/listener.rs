@@ -1,7 +1,9 @@
 //! What the listeners of all APIs have in common: limits on connections and on silence, and accepting
 //! connections until the server stops.
 
+use std::future::poll_fn;
 use std::io;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use socket2::SockRef;
@@ -13,6 +15,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep_until, timeout};
 
+use crate::freeze::{Backlog, Freezes, Tracked};
 use crate::socket::Socket;
 use crate::tls::NotAccepted;
 
@@ -67,19 +70,20 @@ impl Default for ConnectionLimits {
 /// Accepts connections until `shutdown` resolves. Each is served by a task of its own, on the runtime
 /// that `runtime` returns; connections above the limit are refused.
 pub(crate) async fn accept<F>(
-    listener: &TcpListener,
+    (listener, freezes): (&TcpListener, &Freezes),
     limits: ConnectionLimits,
     connections: &mut JoinSet<()>,
     shutdown: impl Future<Output = ()>,
     refuse: impl Fn(&TcpStream),
     runtime: impl Fn() -> Option<Handle>,
-    mut serve: impl FnMut(TcpStream) -> F,
+    mut serve: impl FnMut(Tracked) -> F,
 ) where
     F: Future<Output = ()> + Send + 'static,
 {
     let mut shutdown = std::pin::pin!(shutdown);
     let mut turned_away = TurnedAway::default();
     let mut closes_at = None;
+    let mut backlog = Backlog::new(freezes.earliest_arrival());
     loop {
         // A client that connects before the port closes must not find a broken connection.
         let last = async {
@@ -95,12 +99,13 @@ pub(crate) async fn accept<F>(
                 continue;
             }
             Some(_) = connections.join_next() => continue,
-            accepted = listener.accept() => accepted.map(|(stream, _)| stream),
+            accepted = poll_fn(|context| poll_accept(listener, &mut backlog, context)) => accepted,
             () = last => match waiting(listener) {
-                Some(stream) => Ok(stream),
-                None => return,
+                Ok(stream) => Ok(stream),
+                Err(_) => return,
             },
         };
+        let mut serve = |stream| serve(Tracked::new(stream, backlog.arrival()));
         match accepted {
             Ok(stream) if connections.len() >= limits.connections => {
                 refuse(&stream);
@@ -128,12 +133,30 @@ pub(crate) async fn accept<F>(
     }
 }
 
+/// Accepts the next connection. After a freeze it asks the kernel directly, to find the end of those that have waited.
+fn poll_accept(
+    listener: &TcpListener,
+    backlog: &mut Backlog,
+    context: &mut Context<'_>,
+) -> Poll<io::Result<TcpStream>> {
+    backlog.watch(context);
+    let mut accepted = None;
+    backlog.refresh(|| {
+        accepted = match waiting(listener) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,
+            result => Some(result),
+        };
+        accepted.is_none()
+    });
+    accepted.map_or_else(|| listener.poll_accept(context).map_ok(|(stream, _)| stream), Poll::Ready)
+}
+
 /// The next connection that the kernel has made and nobody has accepted. A busy runtime may not have heard of it yet, and
 /// closing the port would break it.
-fn waiting(listener: &TcpListener) -> Option<TcpStream> {
-    let (socket, _) = SockRef::from(listener).accept().ok()?;
-    socket.set_nonblocking(true).ok()?;
-    TcpStream::from_std(socket.into()).ok()
+fn waiting(listener: &TcpListener) -> io::Result<TcpStream> {
+    let (socket, _) = SockRef::from(listener).accept()?;
+    socket.set_nonblocking(true)?;
+    TcpStream::from_std(socket.into())
 }
 
 /// Resolves when the server stops, and the client has been quiet for a while since this time.
@@ -222,7 +245,7 @@ mod tests {
         // The runtime does nothing meanwhile, so it hears of none of them.
         let clients: Vec<Client> =
             (0..3).map(|_| Client::connect(address).expect("the kernel connects")).collect();
-        let found = std::iter::from_fn(|| waiting(&listener)).count();
+        let found = std::iter::from_fn(|| waiting(&listener).ok()).count();
         assert_eq!(found, clients.len());
     }
 }

@@ -23,6 +23,7 @@ mod picture;
 pub use connection::{serve, serve_within};
 
 use crate::access::AccessControl;
+use crate::freeze::Freezes;
 use crate::memory::Memory;
 
 #[derive(Clone, Debug)]
@@ -36,6 +37,8 @@ pub struct NativeConfig {
     pub max_under_way: usize,
     /// The memory for requests, which the node's other APIs share.
     pub memory: Memory,
+    /// Writes that waited through one of these are refused.
+    pub freezes: Freezes,
     /// Who may do what, as the node's other APIs have it.
     pub access: AccessControl,
 }
@@ -47,6 +50,7 @@ impl Default for NativeConfig {
             max_object_bytes: 8 * 1024 * 1024,
             max_under_way: 1024,
             memory: Memory::default(),
+            freezes: Freezes::default(),
             access: AccessControl::default(),
         }
     }

@@ -43,6 +43,7 @@ use std::time::Duration;
 
 use crate::access::AccessControl;
 use crate::backend::DEFAULT_TIMEOUT;
+use crate::freeze::Freezes;
 use crate::memory::Memory;
 use crate::tls::Tls;
 
@@ -60,6 +61,8 @@ pub struct RespConfig {
     pub max_under_way: usize,
     /// The memory for requests, which the node's other APIs share.
     pub memory: Memory,
+    /// Writes that waited through one of these are refused.
+    pub freezes: Freezes,
     /// How many bytes of replies a client may leave unread while its commands go on. As many bytes of
     /// further commands are read and stored until it reads its replies.
     pub max_unread_bytes: usize,
@@ -76,6 +79,7 @@ impl Default for RespConfig {
             request_timeout: DEFAULT_TIMEOUT,
             max_under_way: 1024,
             memory: Memory::default(),
+            freezes: Freezes::default(),
             max_unread_bytes: 64 * 1024 * 1024,
             tls: Tls::Off,
             access: AccessControl::default(),

@@ -2,21 +2,32 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
+use crate::freeze::{InputAge, Tracked};
+
 #[derive(Debug)]
 pub(crate) enum Socket {
-    Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
+    Plain(Tracked),
+    Tls(Box<TlsStream<Tracked>>),
 }
 
 impl Socket {
     /// The connection below the encryption.
     pub(crate) fn tcp(&self) -> &TcpStream {
+        self.tracked().tcp()
+    }
+
+    pub(crate) fn input(&self) -> &Arc<InputAge> {
+        self.tracked().input()
+    }
+
+    fn tracked(&self) -> &Tracked {
         match self {
             Self::Plain(stream) => stream,
             Self::Tls(stream) => stream.get_ref().0,

@@ -16,13 +16,13 @@ use rustls::{RootCertStore, ServerConfig};
 use stator_client::credential_file;
 use stator_core::time::WallTime;
 use stator_node::LogLimit;
-use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use self::leaf::Leaf;
 use crate::clock;
+use crate::freeze::Tracked;
 use crate::socket::Socket;
 
 /// The first byte of a TLS connection: a record with a handshake. No request begins with it.
@@ -224,7 +224,7 @@ impl Identity {
 #[derive(Debug)]
 pub(crate) enum NotAccepted {
     /// It is not encrypted, and this port requires that.
-    Plain(TcpStream),
+    Plain(Tracked),
     Broken(io::Error),
 }
 
@@ -256,7 +256,7 @@ impl Tls {
     /// this long.
     pub(crate) async fn accept(
         &self,
-        stream: TcpStream,
+        mut stream: Tracked,
         speaks: Speaks,
         patience: Duration,
     ) -> Result<Socket, NotAccepted> {
@@ -271,7 +271,8 @@ impl Tls {
                 Self::Off | Self::Optional(_) => Ok(Socket::Plain(stream)),
             };
         }
-        let client = stream.peer_addr().map(|address| address.to_string()).unwrap_or_default();
+        let client =
+            stream.tcp().peer_addr().map(|address| address.to_string()).unwrap_or_default();
         // Connections without encryption would keep room for this, too.
         let accepted = Box::pin(TlsAcceptor::from(identity.config(speaks)).accept(stream));
         let accepted = timeout(patience, accepted).await.unwrap_or_else(|late| Err(late.into()));

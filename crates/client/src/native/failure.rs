@@ -28,6 +28,7 @@ impl Again {
             CallError::Request(error) => match error {
                 RequestError::Overloaded
                 | RequestError::NotMember
+                | RequestError::Expired
                 | RequestError::Moving { .. }
                 | RequestError::DiskReserve => Self::Anywhere,
                 RequestError::NotEnoughReplicas { .. } | RequestError::ReadTimeout { .. } => {

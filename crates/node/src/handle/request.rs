@@ -134,7 +134,7 @@ fn submit(
 }
 
 /// The bucket to which an operation writes. A delete writes too: a tombstone.
-fn written_bucket(operation: &Operation) -> Option<&BucketName> {
+pub fn written_bucket(operation: &Operation) -> Option<&BucketName> {
     match operation {
         Operation::Put(put) => Some(put.key.bucket()),
         Operation::Delete { key, .. } => Some(key.bucket()),

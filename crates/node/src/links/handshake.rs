@@ -163,6 +163,7 @@ async fn answer_client(
         return Err(MeetError::SentAway(refusal.text));
     }
     let reply = responder.reply(&me.welcome())?;
+    let welcomed_at = std::time::Instant::now();
     stream.write_all(&reply.message).await?;
     let (mut transport, hello) = reply.outcome?;
     let mut heard = BytesMut::new();
@@ -179,7 +180,8 @@ async fn answer_client(
     // Without a common version, the handshake has failed above.
     let protocol = CLIENT_PROTOCOLS.agree(hello.protocols).unwrap_or(CLIENT_PROTOCOLS.min);
     let name = hello.name;
-    let client = ClientConnection { stream, transport, raw, heard, name, protocol, from };
+    let client =
+        ClientConnection { stream, transport, raw, heard, name, protocol, from, welcomed_at };
     if me.clients.hand_on(client) {
         return Ok(());
     }

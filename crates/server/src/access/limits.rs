@@ -10,10 +10,12 @@ use stator_core::access::{Denied, Limits, UserName};
 use stator_core::object::BucketName;
 use stator_core::protocol::request::{ClientReply, Done, NewValue, Operation, StrongReply};
 use stator_core::strong::{Change, Condition, Work};
+use stator_node::written_bucket;
 
 use super::Guarded;
 use super::guarded::{bucket, sees};
 use super::pace::Demand;
+use crate::freeze::Arrival;
 use crate::memory::Memory;
 
 /// How many requests a batch counts as in each bucket.
@@ -22,6 +24,7 @@ pub(crate) type Counts = BTreeMap<BucketName, u32>;
 /// One request of a client, and what its limits have decided.
 pub(crate) struct Admission {
     client: Arc<Guarded>,
+    arrival: Arrival,
     /// Within the user's share.
     pub(crate) memory: Memory,
     /// Whether it was counted with its batch.
@@ -35,10 +38,11 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    pub(crate) fn new(client: &Arc<Guarded>, memory: &Memory) -> Self {
+    pub(crate) fn new(client: &Arc<Guarded>, memory: &Memory, arrival: Arrival) -> Self {
         let (client, memory) = (Arc::clone(client), client.share_of(memory));
         Self {
             client,
+            arrival,
             memory,
             is_counted: false,
             rate: OnceLock::new(),
@@ -48,8 +52,8 @@ impl Admission {
     }
 
     /// The same for a request that was counted with its batch.
-    pub(crate) fn counted(client: &Arc<Guarded>, memory: &Memory) -> Self {
-        Self { is_counted: true, ..Self::new(client, memory) }
+    pub(crate) fn counted(client: &Arc<Guarded>, memory: &Memory, arrival: Arrival) -> Self {
+        Self { is_counted: true, ..Self::new(client, memory, arrival) }
     }
 
     pub(crate) fn client(&self) -> &Arc<Guarded> {
@@ -74,6 +78,9 @@ impl Admission {
             0 => None,
             cost => Box::pin(throttle.enter(cost)).await?,
         };
+        if written_bucket(&operation).is_some() {
+            self.arrival.check(timeout)?;
+        }
         let reply = self.client.execute(operation, timeout).await;
         if let Ok(done) = &reply {
             self.record(done);

@@ -12,7 +12,9 @@ mod prefixed;
 mod sent;
 mod upload;
 
+use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Instant;
 
@@ -31,6 +33,7 @@ use self::opening::{Opening, Unopened, Version};
 use self::outflow::Outflow;
 use self::prefixed::Prefixed;
 use crate::backend::Backend;
+use crate::freeze::Tracked;
 use crate::http::front::{Front, Shared};
 use crate::http::sign_in::Peer;
 use crate::http::{HttpConfig, node, router};
@@ -89,8 +92,8 @@ pub fn serve_within(
         watching.spawn(node::history::keep(Arc::downgrade(&front)));
         let serve = |stream| Arc::clone(&setup).serve(stream, closing.clone());
         let runtime = || front.backend.runtime();
-        listener::accept(&listener, limits, &mut connections, shutdown, refuse, runtime, serve)
-            .await;
+        let source = (&listener, &front.config.freezes);
+        listener::accept(source, limits, &mut connections, shutdown, refuse, runtime, serve).await;
         drop((listener, open, front));
         listener::drain(connections, limits).await;
         Ok(())
@@ -161,9 +164,9 @@ impl Setup {
         outflow
     }
 
-    async fn serve(self: Arc<Self>, stream: TcpStream, mut closing: watch::Receiver<()>) {
+    async fn serve(self: Arc<Self>, stream: Tracked, mut closing: watch::Receiver<()>) {
         // If this fails, small answers are only slower.
-        let _ = stream.set_nodelay(true);
+        let _ = stream.tcp().set_nodelay(true);
         let head = self.limits.head;
         let accepted = self.front.config.tls.accept(stream, Speaks::Http, head);
         let accepted = listener::first(accepted, head, closing.clone(), PLAIN).await;
@@ -172,6 +175,7 @@ impl Setup {
             address: stream.tcp().peer_addr().ok().map(|address| address.ip().to_canonical()),
             is_encrypted: matches!(stream, Socket::Tls(_)),
         };
+        stream.input().set_consumed(true);
         let opening = Opening::read(&mut stream, &self.front.memory);
         let opening = tokio::time::timeout(self.limits.head, opening);
         let opened = tokio::select! {
@@ -196,6 +200,9 @@ impl Setup {
         outflow: Arc<Outflow>,
     ) {
         let Opening { version, read, target, part: _part } = opening;
+        let input = Arc::clone(stream.input());
+        // The bytes of the opening are yet to be parsed.
+        input.set_consumed(false);
         let io = TokioIo::new(Prefixed::new(read, stream));
         let mut http1 = self.http1.clone();
         // After a target that was put aside, the next request can't be told apart from the body.
@@ -206,6 +213,7 @@ impl Setup {
             outflow: Arc::clone(&outflow),
             target,
             peer,
+            input: Arc::clone(&input),
         };
         let served = async {
             match version {
@@ -220,6 +228,13 @@ impl Setup {
                 }
             }
         };
+        let mut served = pin!(served);
+        let served = poll_fn(|context| {
+            let polled = served.as_mut().poll(context);
+            // Before it reads again, hyper has started all requests in its buffer.
+            input.set_consumed(true);
+            polled
+        });
         tokio::select! {
             biased;
             served = served => {
@@ -237,7 +252,7 @@ async fn until_ended<C: GracefulConnection>(
     connection: C,
     is_to_end: impl Future<Output = ()>,
 ) -> Result<(), C::Error> {
-    let mut connection = std::pin::pin!(connection);
+    let mut connection = pin!(connection);
     tokio::select! {
         biased;
         ended = &mut connection => return ended,

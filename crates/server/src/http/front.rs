@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use crate::access::{Admission, Caller, Counts, Guarded, On};
 use crate::backend::Backend;
 use crate::clock;
+use crate::freeze::Arrival;
 use crate::http::HttpConfig;
 use crate::http::console_state::ConsoleState;
 use crate::http::counted::Counted;
@@ -103,9 +104,22 @@ impl Front {
         is_next: Option<IsNext>,
         request: F,
     ) -> impl Future<Output = (T, Arc<Workspace>)> + Send + use<T, F> {
+        self.execute_since(None, is_next, request)
+    }
+
+    /// Like [`Self::execute`], for a request that may have waited in its socket since `arrival`.
+    pub(super) fn execute_since<T: Send + 'static, F: FnOnce(Shared) -> BoxFuture<'static, T>>(
+        &self,
+        arrival: Option<Arrival>,
+        is_next: Option<IsNext>,
+        request: F,
+    ) -> impl Future<Output = (T, Arc<Workspace>)> + Send + use<T, F> {
         let admission = match &self.node {
             LocalNode::Request(admission) => Arc::clone(admission),
-            LocalNode::Own(_) => Arc::new(Admission::new(&self.client, &self.config.memory)),
+            LocalNode::Own(_) => {
+                let arrival = arrival.unwrap_or_else(|| self.config.freezes.arrival_now());
+                Arc::new(Admission::new(&self.client, &self.config.memory, arrival))
+            }
         };
         let workspace = Workspace::new(admission.memory.clone(), Placement::default(), is_next);
         let request = request(Arc::new(Self {

@@ -15,6 +15,7 @@ use stator_core::access;
 use stator_db::Resources;
 
 use crate::access::{Caller, Needs};
+use crate::freeze::Arrival;
 use crate::http::front::Shared;
 use crate::http::guard::{self, RouteClass};
 use crate::http::problem::{Answer, Intent, Problem, kind};
@@ -111,8 +112,9 @@ fn inline<F>(answer: fn(Shared, Request) -> F) -> Handler
 where
     F: Future<Output = Answer> + Send + 'static,
 {
-    Arc::new(move |front, request| {
-        Box::pin(front.execute(None, move |front| Box::pin(answer(front, request))))
+    Arc::new(move |front, mut request| {
+        let arrival = request.extensions_mut().remove::<Arrival>();
+        Box::pin(front.execute_since(arrival, None, move |front| Box::pin(answer(front, request))))
     })
 }
 
@@ -148,12 +150,25 @@ fn route(rule: Rule, handler: Handler) -> MethodRouter<Shared> {
                 _ => sign_in::front_of(&everybody, peer, said).await?,
             };
             front.client.may(needs).map_err(|denied| Problem::from(&denied))?;
+            check_abandoned(&front, class, &request)?;
             let (answer, workspace) = handler(front, request).await;
             charged(answer?, workspace, Intent::of(&method)).await
         });
         let answered = answered.await;
         everybody.requests.close(tag, &method, answered)
     })
+}
+
+/// Refuses an administrative change, such as a drop, that has waited through a freeze. Writes of objects are checked one by
+/// one, against their own timeouts.
+fn check_abandoned(front: &Shared, class: RouteClass, request: &Request) -> Result<(), Problem> {
+    let is_form = !request.method().is_safe() && request.uri().path().starts_with("/console");
+    if (class == RouteClass::Admin || is_form)
+        && let Some(arrival) = request.extensions().get::<Arrival>()
+    {
+        arrival.check(front.config.request_timeout).map_err(Problem::of_write)?;
+    }
+    Ok(())
 }
 
 /// Keeps the memory of a response until the client has received it. (A response of unknown length reserves memory as it is

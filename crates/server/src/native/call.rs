@@ -20,6 +20,7 @@ use super::front::Shared;
 use super::picture;
 use crate::access::{Admission, Credentials, Guarded, Needs};
 use crate::clock;
+use crate::freeze::Arrival;
 use crate::local::LocalNode;
 use crate::memory::Workspace;
 use crate::workers::Placement;
@@ -36,20 +37,25 @@ pub(super) struct Call {
     id: u64,
     until: Instant,
     ask: Ask,
+    arrival: Arrival,
 }
 
 impl Call {
     /// Starts the time of a call that has just arrived.
-    pub(super) fn new((front, node): (Shared, Arc<Guarded>), call: ClientCall) -> Self {
+    pub(super) fn new(
+        (front, node): (Shared, Arc<Guarded>),
+        call: ClientCall,
+        arrival: Arrival,
+    ) -> Self {
         let ClientCall { id, timeout, ask } = call;
         let until = Instant::now() + timeout.min(stator_core::time::Deadline::MAX_TIMEOUT);
-        Self { front, node, id, until, ask }
+        Self { front, node, id, until, ask, arrival }
     }
 
     /// Carries out the call. Returns its number, the newest ring known by then, and the result.
     pub(super) async fn carry_out(self) -> (u64, RingVersion, Outcome) {
-        let Self { front, node, id, until, ask } = self;
-        let admission = Admission::new(&node, &front.memory);
+        let Self { front, node, id, until, ask, arrival } = self;
+        let admission = Admission::new(&node, &front.memory, arrival);
         let workspace = Workspace::new(admission.memory.clone(), Placement::default(), None);
         let (local, budget) = (LocalNode::Request(Arc::new(admission)), workspace.budget());
         let asking = Asking { front: Arc::clone(&front), local, node, budget, until };

@@ -26,6 +26,7 @@ use super::call::Call;
 use super::front::{Front, Shared};
 use crate::access::Guarded;
 use crate::backend::Backend;
+use crate::freeze::Tracked;
 use crate::listener::{self, ConnectionLimits};
 
 /// Serves native clients until `shutdown` resolves, then lets calls under way finish.
@@ -119,6 +120,7 @@ async fn converse(
     closing: watch::Receiver<()>,
 ) -> io::Result<()> {
     let (read, write) = TcpStream::from_std(client.stream)?.into_split();
+    let read = Tracked::new(read, front.config.freezes.arrival_after(client.welcomed_at));
     let (answers, receiver) = mpsc::channel(MAX_CALLS + 1);
     let bounds = (front.limits.head, &front.memory);
     let writing = Writing::new(write, client.transport.sealer, bounds);
@@ -168,7 +170,7 @@ impl Conversation {
             while calls.try_join_next().is_some() {}
             // Reads no more calls than may be under way.
             let Ok(place) = Arc::clone(&self.room).acquire_owned().await else { break Ok(()) };
-            let Heard { frame, part } = match reading.next().await {
+            let Heard { frame, arrival, part } = match reading.next().await {
                 Ok(Some(heard)) => heard,
                 Ok(None) => break Ok(()),
                 Err(error) => break Err(error),
@@ -187,7 +189,7 @@ impl Conversation {
             };
             taken = call.id.max(taken);
             let (front, answers) = (Arc::clone(&self.front), self.answers.clone());
-            let call = Call::new((front, Arc::clone(&self.node)), call);
+            let call = Call::new((front, Arc::clone(&self.node)), call, arrival);
             let knows_users = self.knows_users;
             calls.spawn(async move {
                 let (id, ring, outcome) = call.carry_out().await;

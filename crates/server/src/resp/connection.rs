@@ -100,8 +100,8 @@ pub fn serve_within(
             }
         };
         let runtime = || front.backend.runtime();
-        listener::accept(&listener, limits, &mut connections, shutdown, refuse, runtime, serve)
-            .await;
+        let source = (&listener, &front.config.freezes);
+        listener::accept(source, limits, &mut connections, shutdown, refuse, runtime, serve).await;
         drop((listener, open));
         listener::drain(connections, limits).await;
         Ok(())
@@ -149,10 +149,11 @@ impl Connection {
         let access = front.config.access.clone();
         let node = Guarded::new(Arc::clone(&front.backend), access, (Caller::Anonymous, from));
         let node = Arc::new(node);
+        let input = Arc::clone(stream.input());
         Self {
             stream: Stream::new(stream, front.limits, closing, Arc::clone(&standing)),
             standing,
-            executor: Arc::new(Executor::new(Arc::clone(&front), Arc::clone(&node))),
+            executor: Arc::new(Executor::new(Arc::clone(&front), Arc::clone(&node), input)),
             client: Client::new(front.next_client(), node),
             parser: Parser::new(front.request_limits()),
             read: BytesMut::new(),
@@ -198,6 +199,7 @@ impl Connection {
                     self.executor.placement.come_back();
                 }
                 let is_between = !self.parser.is_under_way() && self.read.is_empty();
+                self.executor.input.set_consumed(is_between);
                 let waits = if is_between { Waits::ForACommand } else { Waits::ForTheRest };
                 if is_between && self.client.subscriptions.count() > 0 {
                     if self.listen().await? == Goes::Away {
@@ -266,6 +268,7 @@ impl Connection {
 
     /// Carries out all commands that have arrived, and sends their replies.
     async fn turn(&mut self) -> io::Result<Goes> {
+        self.executor.input.set_consumed(false);
         loop {
             match self.parser.next(&mut self.read) {
                 Ok(Some(Taken::Request(request))) => self.take(request).await?,
@@ -385,6 +388,13 @@ impl Connection {
         let node = Arc::clone(&self.client.node);
         if let Err(failure) = sign_in(&node, command, arguments).await {
             return self.answer(Err(failure)).await;
+        }
+        // The message may announce a write that was refused.
+        if session == Session::Publish
+            && let Err(error) =
+                self.executor.input.arrival().check(self.front.config.request_timeout)
+        {
+            return self.answer(Err(error.into())).await;
         }
         self.spend(commands::max_steps(session, &self.front, &self.client, arguments)).await;
         let answer = commands::answer(session, &self.front, &mut self.client, arguments).await;

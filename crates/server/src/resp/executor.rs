@@ -23,6 +23,7 @@ use super::batch::{InFlight, Response};
 use super::front::Shared;
 use super::window::Window;
 use crate::access::{Admission, Guarded, On};
+use crate::freeze::InputAge;
 use crate::local::LocalNode;
 use crate::memory::Workspace;
 use crate::workers::Placement;
@@ -34,6 +35,8 @@ pub(super) struct Executor {
     front: Shared,
     client: Arc<Guarded>,
     local: LocalNode,
+    /// Changes only while no command is in flight.
+    pub(super) input: Arc<InputAge>,
     pub(super) window: Window,
     /// Of the connection with all its commands.
     pub(super) placement: Placement,
@@ -56,10 +59,10 @@ struct CommandResources {
 }
 
 impl Executor {
-    pub(super) fn new(front: Shared, client: Arc<Guarded>) -> Self {
+    pub(super) fn new(front: Shared, client: Arc<Guarded>, input: Arc<InputAge>) -> Self {
         let (placement, started, answered) = Default::default();
         let local = LocalNode::Own(Arc::<Guarded>::clone(&client));
-        Self { front, client, local, window: Window::new(), placement, started, answered }
+        Self { front, client, local, input, window: Window::new(), placement, started, answered }
     }
 
     pub(super) fn execute(
@@ -102,7 +105,7 @@ impl Executor {
     fn node(&self) -> CommandNode<'_> {
         CommandNode {
             executor: self,
-            admission: Admission::counted(&self.client, &self.front.memory),
+            admission: Admission::counted(&self.client, &self.front.memory, self.input.arrival()),
         }
     }
 

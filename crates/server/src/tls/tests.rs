@@ -2,10 +2,11 @@ use std::fs;
 
 use rcgen::{CertificateParams, KeyPair};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 
 use super::*;
+use crate::freeze::Freezes;
 
 const PATIENCE: Duration = Duration::from_mins(1);
 
@@ -39,6 +40,7 @@ async fn connect(
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let stream = TcpStream::connect(listener.local_addr()?).await?;
     let (accepted, _) = listener.accept().await?;
+    let accepted = Tracked::new(accepted, Freezes::default().arrival_now());
     let mut roots = RootCertStore::empty();
     roots.add(trusted).expect("a certificate");
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());

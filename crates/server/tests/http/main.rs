@@ -1,6 +1,7 @@
 //! The APIs over a real loopback socket, with a node behind them that only records what it is
 //! asked: HTTP here, the Redis protocol in `resp`, native clients in `native`.
 
+mod abandoned;
 mod bad_input;
 mod batch;
 mod bucket;

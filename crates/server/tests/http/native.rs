@@ -1,5 +1,6 @@
 //! The API of native clients.
 
+mod abandoned;
 mod bounds;
 mod calls;
 mod client;

@@ -1,5 +1,6 @@
 //! The Redis protocol.
 
+mod abandoned;
 mod bad_input;
 mod client;
 mod connection;

@@ -21,7 +21,12 @@ fn doubt_stays_doubt_and_is_never_asked_again() {
 
 #[test]
 fn what_was_refused_for_the_moment_may_be_asked_elsewhere() {
-    for refused in [RequestError::Overloaded, RequestError::NotMember, RequestError::DiskReserve] {
+    for refused in [
+        RequestError::Overloaded,
+        RequestError::NotMember,
+        RequestError::DiskReserve,
+        RequestError::Expired,
+    ] {
         let refused = error(refused);
         assert_eq!(problem(&refused, Effect::Write).outcome, Outcome::Refused);
         assert_eq!(Again::of(&refused, Effect::Write), Again::Anywhere);

@@ -27,6 +27,7 @@ use hyper_util::service::TowerToHyperService;
 use super::outflow::Outflow;
 use super::sent::Sent;
 use super::upload::Upload;
+use crate::freeze::InputAge;
 use crate::http::body::no_memory;
 use crate::http::front::Shared;
 use crate::http::path::LongTarget;
@@ -44,6 +45,7 @@ pub(super) struct Answering {
     /// The target of the connection's only request, if it was put aside.
     pub(super) target: Option<LongTarget>,
     pub(super) peer: Peer,
+    pub(super) input: Arc<InputAge>,
 }
 
 impl Service<http::Request<Incoming>> for Answering {
@@ -56,6 +58,7 @@ impl Service<http::Request<Incoming>> for Answering {
             request.extensions_mut().insert(target.clone());
         }
         request.extensions_mut().insert(self.peer);
+        request.extensions_mut().insert(self.input.arrival());
         let this = self.clone();
         self.outflow.is_asked();
         Box::pin(async move {

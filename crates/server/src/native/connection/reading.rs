@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::super::front::Shared;
+use crate::freeze::{Arrival, Tracked};
 use crate::memory::{Memory, Reservation, Standing};
 
 /// How much is read at a time. Quiet connections get a small buffer, so that they cost little.
@@ -24,7 +25,7 @@ const FREE_BYTES: usize = 16 * 1024;
 
 /// The read half of a client's connection.
 pub(super) struct Reading {
-    stream: OwnedReadHalf,
+    stream: Tracked<OwnedReadHalf>,
     opener: Opener,
     /// Received but not opened yet.
     raw: BytesMut,
@@ -43,6 +44,7 @@ pub(super) struct Reading {
 /// A frame, and the memory reserved for it.
 pub(super) struct Heard {
     pub(super) frame: Bytes,
+    pub(super) arrival: Arrival,
     pub(super) part: Option<Reservation>,
 }
 
@@ -50,7 +52,7 @@ impl Reading {
     /// Continues where the handshake stopped: `raw` was received but not opened, `heard` is open
     /// already.
     pub(super) fn new(
-        stream: OwnedReadHalf,
+        stream: Tracked<OwnedReadHalf>,
         opener: Opener,
         (raw, heard): (BytesMut, BytesMut),
         front: &Shared,
@@ -71,7 +73,8 @@ impl Reading {
             let frame = self.frames.next_frame().map_err(no_frame)?;
             if let Some(frame) = frame {
                 self.standing.holds(false);
-                return Ok(Some(Heard { frame, part: self.part.take() }));
+                let arrival = self.stream.input().arrival();
+                return Ok(Some(Heard { frame, arrival, part: self.part.take() }));
             }
             self.hold_memory().await?;
             if self.read().await? == 0 {
@@ -99,6 +102,7 @@ impl Reading {
         self.raw.reserve(self.read);
         let room = self.raw.capacity() - self.raw.len();
         let begun = self.raw.len() + self.frames.pending() > 0;
+        self.stream.input().set_consumed(!begun);
         let patience = if begun { self.head } else { self.idle };
         let read = tokio::select! {
             biased;

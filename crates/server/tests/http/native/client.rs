@@ -67,6 +67,7 @@ impl Api {
             name: "a test".to_owned(),
             protocol: CLIENT_PROTOCOLS.max,
             from,
+            welcomed_at: std::time::Instant::now(),
         };
         self.clients.send(connection).await.expect("the API is open");
         Client { stream, transport: ours, raw: BytesMut::new(), frames: FrameReader::new() }

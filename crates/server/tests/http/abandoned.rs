@@ -1,0 +1,94 @@
+//! Requests whose clients may have given up. A test shares its thread with the API, which is frozen until the test waits.
+
+use std::io::Write;
+use std::sync::Arc;
+use std::time::Duration;
+
+use stator_server::{ConnectionLimits, Freezes, HttpConfig};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::client::{Answer, Api, read_all};
+use crate::fake::Fake;
+
+pub(crate) const FREEZE: Duration = Duration::from_secs(6);
+
+async fn open() -> (Api, Arc<Fake>, Freezes) {
+    let (fake, config) = (Fake::new(), HttpConfig::default());
+    let freezes = config.freezes.clone();
+    (Api::with(fake.clone(), config, ConnectionLimits::default()).await, fake, freezes)
+}
+
+/// Sends a request on a connection that stays in the listener's backlog.
+fn send_unaccepted(api: &Api, line: &str, body: &str) -> TcpStream {
+    let mut stream = std::net::TcpStream::connect(api.address).expect("the kernel accepts");
+    let request = format!(
+        "{line} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    stream.write_all(request.as_bytes()).expect("the kernel has room");
+    stream.set_nonblocking(true).expect("a socket");
+    TcpStream::from_std(stream).expect("a socket")
+}
+
+async fn send_put(stream: &mut TcpStream) {
+    let request = b"PUT /v1/kv/b/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv";
+    stream.write_all(request).await.expect("the API is open");
+}
+
+async fn read_status(stream: &mut TcpStream) -> u16 {
+    let mut bytes = Vec::new();
+    while !(bytes.windows(4).any(|end| end == b"\r\n\r\n") && Answer::parse(&bytes).whole) {
+        assert_ne!(stream.read_buf(&mut bytes).await.expect("the API is open"), 0);
+    }
+    Answer::parse(&bytes).status
+}
+
+#[tokio::test]
+async fn writes_that_waited_in_the_backlog_are_refused() {
+    let (api, fake, freezes) = open().await;
+    let streams = [
+        ("PUT /v1/kv/b/k", "v"),
+        ("PUT /v1/kv/strong.b/k", "v"),
+        ("DELETE /v1/kv/b/k", ""),
+        ("DELETE /v1/buckets/b?confirm=b", ""),
+        ("POST /v1/batch", r#"[{"op":"put","key":"k","text":"v"}]"#),
+    ]
+    .map(|(line, body)| send_unaccepted(&api, line, body));
+    freezes.record(FREEZE);
+    for mut stream in streams {
+        let answer = read_all(&mut stream).await;
+        let text = answer.text();
+        assert!(text.contains("/expired") && text.contains("refused"), "{text}");
+    }
+    assert!(fake.operations().is_empty() && fake.orders().is_empty());
+    assert_eq!(api.put("/v1/kv/b/k", b"v").await.status, 204);
+}
+
+#[tokio::test]
+async fn reads_and_writes_with_a_longer_timeout_outlast_a_freeze() {
+    let (api, _, freezes) = open().await;
+    let mut get = send_unaccepted(&api, "GET /v1/kv/b/k", "");
+    let mut put = send_unaccepted(&api, "PUT /v1/kv/b/k?timeout=10s", "v");
+    freezes.record(Duration::from_secs(3));
+    assert_eq!([read_status(&mut get).await, read_status(&mut put).await], [404, 204]);
+}
+
+#[tokio::test]
+async fn a_freeze_refuses_only_the_waiting_writes_of_open_connections() {
+    let (api, _, freezes) = open().await;
+    let mut unused = api.connect().await;
+    let (mut busy, mut idle) = (api.connect().await, api.connect().await);
+    for stream in [&mut busy, &mut idle] {
+        send_put(stream).await;
+        assert_eq!(read_status(stream).await, 204);
+    }
+    send_put(&mut busy).await;
+    send_put(&mut unused).await;
+    freezes.record(FREEZE);
+    assert_eq!([read_status(&mut busy).await, read_status(&mut unused).await], [503; 2]);
+    for stream in [&mut busy, &mut idle, &mut unused] {
+        send_put(stream).await;
+        assert_eq!(read_status(stream).await, 204);
+    }
+}
