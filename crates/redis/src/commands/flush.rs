@@ -1,4 +1,5 @@
-//! Commands that delete all keys of a database. Others may write meanwhile, and such keys may stay.
+//! Commands that delete all keys of a database. Others may write meanwhile, and such keys may or may not stay.
+//! The connection drops such a command when its client leaves.
 
 use std::ops::Range;
 

@@ -21,7 +21,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use stator_core::protocol::request::RequestError;
 use stator_db::STEPS_PER_PAUSE;
-use stator_redis::{Answer, Command, Elements, Failure, Plan, Queued, Reply, Session};
+use stator_redis::{Access, Answer, Command, Elements, Failure, Plan, Queued, Reply, Session};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -58,6 +58,8 @@ const ARGUMENT_STEPS: usize = 64;
 /// The answer to a client without TLS where TLS is required.
 const PLAIN: &[u8] =
     b"-ERR this port requires TLS: connect with `redis-cli --tls` or to a rediss:// URL\r\n";
+
+const FLUSH_STOPPED: &str = "the flush stopped because the client closed its connection: send it again, and wait for the reply";
 
 /// Serves the Redis protocol until `shutdown` resolves, then lets commands under way finish.
 pub async fn serve(
@@ -364,6 +366,9 @@ impl Connection {
             return Box::pin(self.execute_session(session, command, &arguments)).await;
         }
         let database = self.front.database(self.client.database);
+        if command.access == Access::Clears {
+            return Box::pin(self.flush(database, command, arguments)).await;
+        }
         let is_alone = self.batch.is_empty() && self.read.is_empty();
         let touched = if is_alone {
             Touched::everything()
@@ -374,6 +379,36 @@ impl Connection {
             self.settle().await?;
         }
         self.batch.add(touched, Arc::clone(&self.executor).execute(database, command, arguments));
+        Ok(())
+    }
+
+    /// Executes `FLUSHDB` or `FLUSHALL` for as long as the client waits. It can take minutes, and a client that has given up may
+    /// write new keys. The commands behind it are abandoned too, so the connection ends.
+    async fn flush(
+        &mut self,
+        database: u8,
+        command: &'static Command,
+        arguments: Vec<Bytes>,
+    ) -> io::Result<()> {
+        self.settle().await?;
+        self.stream.write_at_once(&mut self.written)?;
+        let mut flush = Arc::clone(&self.executor).execute(database, command, arguments);
+        let stream = &mut self.stream;
+        // The flush starts deletes only when it is polled, so the close needs no wake-up of its own.
+        let response = poll_fn(move |context| {
+            if stream.is_closed_by_client() {
+                Poll::Ready(None)
+            } else {
+                flush.as_mut().poll(context).map(Some)
+            }
+        })
+        .await;
+        let Some(response) = response else {
+            self.leave(Failure::Indeterminate(FLUSH_STOPPED.to_owned())).await?;
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        };
+        self.send(response).await?;
+        self.executor.has_answered();
         Ok(())
     }
 

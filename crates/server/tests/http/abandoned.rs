@@ -4,11 +4,12 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
+use stator_core::protocol::request::Operation;
 use stator_server::{ConnectionLimits, Freezes, HttpConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::client::{Answer, Api, read_all};
+use crate::client::{Answer, Api, PATIENCE, read_all};
 use crate::fake::Fake;
 
 pub(crate) const FREEZE: Duration = Duration::from_secs(6);
@@ -91,4 +92,18 @@ async fn a_freeze_refuses_only_the_waiting_writes_of_open_connections() {
         send_put(stream).await;
         assert_eq!(read_status(stream).await, 204);
     }
+}
+
+#[tokio::test]
+async fn a_deletion_by_prefix_stops_when_its_client_leaves() {
+    let fake = Fake::new().gated(|operation| matches!(operation, Operation::Keys(_)));
+    let api = Api::open(fake.clone()).await;
+    let mut stream = send_unaccepted(&api, "DELETE /v1/kv/b?prefix=k", "");
+    fake.gate.asked(1).await;
+    stream.shutdown().await.expect("it is open");
+    let closed = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
+    assert!(closed.is_ok(), "the API drops the connection");
+    fake.gate.let_in(1000);
+    assert_eq!(api.put("/v1/kv/b/k", b"new").await.status, 204);
+    assert!(matches!(fake.operations()[..], [Operation::Put(_)]));
 }

@@ -11,7 +11,7 @@ use bytes::{Buf, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest, Ready};
 use tokio::sync::watch;
 use tokio::task::coop::has_budget_remaining;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
@@ -157,6 +157,12 @@ impl Stream {
 
     pub(super) fn is_closing(&self) -> bool {
         self.closing.has_changed().is_err()
+    }
+
+    /// Whether the client has closed its side, even behind commands that are still unread.
+    pub(super) fn is_closed_by_client(&self) -> bool {
+        let ready = self.stream.tcp().ready(Interest::READABLE).now_or_never();
+        ready.is_some_and(|ready| ready.map_or(true, Ready::is_read_closed))
     }
 
     /// From now on the last replies leave together with the end of the connection. A client that

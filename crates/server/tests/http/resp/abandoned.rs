@@ -1,6 +1,8 @@
 //! Commands whose clients may have given up.
 
+use stator_core::protocol::request::Operation;
 use stator_server::{ConnectionLimits, RespConfig};
+use tokio::io::AsyncWriteExt;
 
 use super::client::Api;
 use super::shelf::shelf;
@@ -27,5 +29,26 @@ async fn a_freeze_refuses_only_the_writes_that_waited() {
     assert!(busy.reply().await.is_some_and(|reply| reply.starts_with("-REFUSED ")));
     for talk in [&mut busy, &mut idle] {
         assert_eq!(talk.say("SET k new").await, "+OK");
+    }
+}
+
+#[tokio::test]
+async fn a_flush_stops_when_its_client_leaves() {
+    for flush in ["FLUSHDB\r\n", "FLUSHALL ASYNC\r\n"] {
+        let node = shelf().gated(|operation| matches!(operation, Operation::List(_)));
+        let api = Api::open(node.clone()).await;
+        let (mut flusher, mut writer) = (api.connect().await, api.connect().await);
+        flusher.send(flush.as_bytes()).await;
+        node.gate.asked(1).await;
+        flusher.send(b"SET k abandoned\r\n").await;
+        flusher.stream.shutdown().await.expect("it is open");
+        assert_eq!(writer.say("SET k new").await, "+OK");
+        node.gate.let_in(1000);
+        let replies = flusher.rest().await;
+        assert!(
+            matches!(&replies[..], [only] if only.starts_with("-INDETERMINATE ")),
+            "{replies:?}"
+        );
+        assert_eq!(writer.say("GET k").await, "new");
     }
 }
