@@ -56,6 +56,7 @@ mod surroundings;
 mod tls;
 #[cfg(feature = "otlp")]
 mod traces;
+mod transactions;
 mod types;
 mod upgrade;
 mod users;

@@ -30,4 +30,4 @@ pub use commands::script::{Script, ScriptCommands, ScriptMemory, script_body};
 pub use failure::{Answer, Failure};
 pub use reply::{Elements, Protocol, Reply};
 pub use table::{commands, find};
-pub use transaction::{AtomicStep, Plan, Queued, Transaction};
+pub use transaction::{AtomicStep, MixedPlan, Plan, Queued, Transaction};

@@ -76,8 +76,9 @@ pub async fn transact(
         let arguments = words(line);
         transaction.add(Queued { command: Command::of(&arguments)?, arguments }, usize::MAX)?;
     }
-    let queued = match transaction.execute(client.database)? {
+    let queued = match transaction.execute(client.database, |number| number)? {
         Plan::Atomic(step) => return step.run(client).await,
+        Plan::Mixed(_) => return Err(Failure::err("this transaction needs a connection")),
         Plan::InOrder(queued) => queued,
     };
     let mut replies = Vec::new();

@@ -6,6 +6,8 @@ mod budget;
 mod rescue;
 #[path = "redis/scripts.rs"]
 mod scripts;
+#[path = "redis/transactions.rs"]
+mod transactions;
 
 use std::collections::VecDeque;
 use std::future::ready;

@@ -79,9 +79,13 @@ pub(super) async fn answer(
             client.next = Some(Plan::Atomic(client.transaction.watch(database, &arguments[1..])?));
             Ok(Reply::Later)
         }
-        Session::Exec => Ok(match client.next.insert(client.transaction.execute(database)?) {
-            Plan::Atomic(_) => Reply::Later,
-            Plan::InOrder(queued) => Reply::ArrayOf(queued.len()),
-        }),
+        Session::Exec => {
+            let plan =
+                client.transaction.execute(client.database, |number| front.database(number))?;
+            Ok(match client.next.insert(plan) {
+                Plan::Atomic(_) | Plan::Mixed(_) => Reply::Later,
+                Plan::InOrder(queued) => Reply::ArrayOf(queued.len()),
+            })
+        }
     }
 }

@@ -10,6 +10,7 @@
 //! on its own socket.
 
 mod stream;
+mod transaction;
 
 use std::future::poll_fn;
 use std::io;
@@ -329,13 +330,8 @@ impl Connection {
                 let step = Arc::clone(&self.executor).run(database, step);
                 self.batch.add(Touched::everything(), step);
             }
-            Some(Plan::InOrder(queued)) => {
-                for Queued { command, arguments } in queued {
-                    self.spend(arguments.len() * ARGUMENT_STEPS).await;
-                    self.start(command, arguments).await?;
-                    self.settle().await?;
-                }
-            }
+            Some(Plan::Mixed(plan)) => Box::pin(self.execute_mixed(database, *plan)).await?,
+            Some(Plan::InOrder(queued)) => self.execute_in_order(queued).await?,
             None => {}
         }
         Ok(())

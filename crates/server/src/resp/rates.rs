@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use stator_core::access::Denied;
 use stator_core::object::BucketName;
-use stator_redis::{Access, Command, Keys, Session, Transaction, database, integer};
+use stator_redis::{Access, Command, Keys, Session, Transaction, database};
 
 use super::channels;
 use super::client::Client;
@@ -23,11 +23,7 @@ pub(super) fn count(
         let (mut counts, mut number) = (Counts::new(), client.database);
         add(&mut counts, front.database(number), command, arguments);
         for queued in client.transaction.queued().iter().filter(|_| is_exec) {
-            if queued.command.session() == Some(Session::Select) {
-                let chosen =
-                    queued.arguments.get(1).and_then(|text| u8::try_from(integer(text)?).ok());
-                number = chosen.filter(|chosen| *chosen < database::DATABASES).unwrap_or(number);
-            }
+            number = queued.selected().unwrap_or(number);
             add(&mut counts, front.database(number), queued.command, &queued.arguments);
         }
         counts

@@ -209,7 +209,8 @@ fn a_transaction_reuses_memory_and_writes_nothing_beyond_the_limit() {
             let command = Command::of(&arguments).expect("a command");
             transaction.add(Queued { command, arguments }, usize::MAX).expect("there is room");
         }
-        let Ok(stator_redis::Plan::Atomic(step)) = transaction.execute(STRONG) else {
+        let Ok(stator_redis::Plan::Atomic(step)) = transaction.execute(STRONG, |number| number)
+        else {
             panic!("one key")
         };
         measure(&node, STRONG, async |client| step.run(client).await)

@@ -1,0 +1,53 @@
+//! Keyless commands in a transaction on one strong key.
+
+use crate::harness::{Node, Redis, undisturbed};
+
+const FLAGS: &[&str] = &["--init", "--replicas", "1", "--partitions", "8"];
+
+fn transact(redis: &mut Redis, commands: &str) -> String {
+    assert_eq!(redis.say("MULTI"), "+OK");
+    for command in commands.split("; ") {
+        assert_eq!(redis.say(command), "+QUEUED");
+    }
+    redis.say("EXEC")
+}
+
+#[test]
+fn a_transaction_publishes_only_if_it_commits() {
+    undisturbed(|| {
+        let (_dir, node) = Node::alone(FLAGS);
+        let [mut redis, mut subscriber] = [(); 2].map(|()| Redis::connect(&node.resp));
+        subscriber.say("SUBSCRIBE news");
+        for line in ["SELECT 16", "WATCH k", "SET k 1"] {
+            assert_eq!(redis.say(line), "+OK");
+        }
+        assert_eq!(transact(&mut redis, "PUBLISH news discarded; INCR k"), "nil");
+        assert_eq!(redis.say("WATCH k"), "+OK");
+        assert_eq!(transact(&mut redis, "INCR k; PUBLISH news committed; GET k"), "[:2, :1, 2]");
+        assert_eq!(subscriber.reply(), "[message, news, committed]");
+    });
+}
+
+#[test]
+fn keyless_commands_keep_their_replies_and_effects() {
+    undisturbed(|| {
+        let (_dir, node) = Node::alone(FLAGS);
+        let mut redis = Redis::connect(&node.resp);
+        for (commands, expected) in [
+            ("SELECT 16; INCR k; INCR k; SELECT 17", "[+OK, :1, :2, +OK]"),
+            ("GET k; SELECT 16; GET k", "[nil, +OK, 2]"),
+            ("PUBLISH c m; INCR k", "[:0, :3]"),
+            ("DBSIZE; GET k; DEL k; DBSIZE; PING", "[:1, 3, :1, :0, +PONG]"),
+            ("INCR k; INCR k; FLUSHDB; DBSIZE", "[:1, :2, +OK, :0]"),
+            ("SET k 7", "[+OK]"),
+            ("FLUSHDB; INCR k; PUBLISH c m; INCR k", "[+OK, :1, :0, :2]"),
+        ] {
+            assert_eq!(transact(&mut redis, commands), expected, "{commands}");
+        }
+        assert!(transact(&mut redis, "INCR k; FLUSHDB; INCR k").starts_with("-EXECABORT "));
+        let digest = redis.say("SCRIPT LOAD return(5)");
+        assert_eq!(redis.say("SCRIPT FLUSH"), "+OK");
+        let commands = format!("SCRIPT LOAD return(5); EVALSHA {digest} 1 k; GET k");
+        assert_eq!(transact(&mut redis, &commands), format!("[{digest}, :5, 2]"));
+    });
+}
