@@ -176,11 +176,13 @@ class LineProxy(ThreadingHTTPServer):
     """Forwards requests without a body to a node, and cuts the next responses short.
 
     Each of `cuts` turns the lines of one response into those that are sent. `query` is added to each request.
+    With `hides_cuts`, such a response ends properly. Without `passes_end_mark`, the node looks like an older one.
     """
 
     def __init__(self, node):
         super().__init__(("127.0.0.1", 0), LineHandler)
         self.node, self.cuts, self.query, self.requests = node, [], "", 0
+        self.hides_cuts, self.passes_end_mark = False, True
         self.url = f"http://127.0.0.1:{self.server_port}"
         threading.Thread(target=self.serve_forever, args=[0.01], daemon=True).start()
 
@@ -190,12 +192,16 @@ class LineHandler(BaseHTTPRequestHandler):
         proxy = self.server
         proxy.requests += 1
         url = proxy.node.url + self.path + proxy.query
-        response = httpx.request(self.command, url, timeout=TIMEOUT, trust_env=False)
+        mark = "stator-end-mark"
+        headers = {mark: self.headers[mark]} if proxy.passes_end_mark and mark in self.headers else {}
+        response = httpx.request(self.command, url, headers=headers, timeout=TIMEOUT, trust_env=False)
         body, missing = response.content, 0
         if proxy.cuts:
-            body, missing = b"".join(proxy.cuts.pop(0)(body.splitlines(keepends=True))), 1
+            body, missing = b"".join(proxy.cuts.pop(0)(body.splitlines(keepends=True))), int(not proxy.hides_cuts)
         self.send_response(response.status_code)
         self.send_header("stator-request-id", response.headers["stator-request-id"])
+        if mark in response.headers:
+            self.send_header(mark, response.headers[mark])
         self.send_header("content-length", len(body) + missing)
         self.send_header("connection", "close")
         self.end_headers()

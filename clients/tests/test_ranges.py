@@ -76,6 +76,21 @@ def test_a_listing_continues_after_its_last_key(language, db, line_proxy, name):
     assert denied(keys, bucket) == 403
 
 
+def test_a_listing_notices_a_cut_that_a_proxy_hides(language, db, line_proxy, name):
+    for key in "abc":
+        db.bucket(name).put(key, 1)
+    bucket = language.connect(line_proxy.url, discover=False).bucket(name)
+    line_proxy.hides_cuts = True
+    line_proxy.cuts = [lambda _: [], lambda lines: lines[:1], lambda lines: lines[:-1]]
+    assert keys(bucket) == [*"abc"]
+
+
+def test_an_older_node_lists_without_an_end_mark(language, db, line_proxy, name):
+    db.bucket(name).put("a", 1)
+    line_proxy.passes_end_mark = False
+    assert keys(language.connect(line_proxy.url, discover=False).bucket(name)) == ["a"]
+
+
 @pytest.mark.parametrize("prefix", ["", "strong."])
 def test_a_prefix_is_deleted(db, name, prefix):
     bucket = db.bucket(prefix + name)

@@ -6,6 +6,9 @@ import { failure, type Query, type Route, target } from "./route.js";
 import { stream } from "./stream.js";
 import type { Entry } from "./values.js";
 
+/** Asks for a last line, since a proxy may turn a cut connection into a proper end. */
+const END_MARK = "stator-end-mark";
+
 export interface ListOptions {
   prefix?: string;
   /** The cursor of an earlier key. */
@@ -35,17 +38,27 @@ export async function* list(
 ): AsyncGenerator<ListedLine, void> {
   if (limit === 0) return;
   yield* stream(route, {
-    request: () => ({ method: "GET", target: target("kv", bucket, { prefix, after: after || undefined, limit, ...query }) }),
-    async *read(lines: AsyncIterable<ListedLine>, onProgress) {
+    request: () => ({
+      method: "GET",
+      target: target("kv", bucket, { prefix, after: after || undefined, limit, ...query }),
+      headers: { [END_MARK]: "true" },
+    }),
+    async *read(lines: AsyncIterable<ListedLine | { end: true }>, onProgress, headers) {
+      // An older node promises no end mark: its listing is complete if its response is.
+      let isComplete = !(END_MARK in headers);
       for await (const line of lines) {
+        if ("end" in line) {
+          // Reading on to the end keeps the connection for the next request.
+          isComplete = true;
+          continue;
+        }
         onProgress();
         after = line.cursor;
         if (limit !== undefined) limit--;
         yield line;
-        if (limit === 0) break;
+        if (limit === 0) return true;
       }
-      // A listing has no last line: it is complete if its response is.
-      return true;
+      return isComplete;
     },
   });
 }

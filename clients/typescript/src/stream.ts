@@ -14,7 +14,7 @@ export interface Reader<L, T> {
   /** The request that continues the stream. */
   request(): Request;
   /** Reads one response, and returns whether the stream is complete. Progress renews the time for retries. */
-  read(lines: AsyncIterable<L>, onProgress: () => void): AsyncGenerator<T, boolean>;
+  read(lines: AsyncIterable<L>, onProgress: () => void, headers: Response["headers"]): AsyncGenerator<T, boolean>;
   error?(node: string, result: Response | NoResponse): StatorError;
   maxSilenceMs?: number;
   signal?: AbortSignal;
@@ -62,7 +62,7 @@ export async function* stream<L, T>(route: Route, reader: Reader<L, T>): AsyncGe
     try {
       const response = await route.transport.open(node, reader.request(), maxSilenceMs, signal);
       if (response.status !== 200) result = await response.read();
-      else if (yield* reader.read(lines(response.chunks), () => (failures = 0))) return;
+      else if (yield* reader.read(lines(response.chunks), () => (failures = 0), response.headers)) return;
     } catch (error) {
       if (error instanceof Interruption) result = error.response;
       else if (error instanceof NoResponse) result = error;

@@ -34,6 +34,7 @@ export class NoResponse extends Error {
 
 export interface Stream {
   status: number;
+  headers: Partial<Headers>;
   chunks: AsyncIterable<Buffer>;
   read(): Promise<Response>;
 }
@@ -92,12 +93,13 @@ export class Transport {
     });
     return timed(head).then((incoming) => {
       const [status, chunks] = [incoming.statusCode ?? 0, receive(incoming)];
+      const headers = incoming.headers as Partial<Headers>;
       async function read(): Promise<Response> {
         const body = [];
         for await (const chunk of chunks) body.push(chunk);
-        return { status, headers: incoming.headers as Partial<Headers>, body: Buffer.concat(body) };
+        return { status, headers, body: Buffer.concat(body) };
       }
-      return { status, chunks, read };
+      return { status, headers, chunks, read };
     });
   }
 

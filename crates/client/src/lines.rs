@@ -1,7 +1,9 @@
 //! Answers in NDJSON, read line by line as they arrive.
+//!
+//! A proxy may turn a cut connection into a proper end, so every request asks for an end mark. Older nodes promise none.
 
 use bytes::{Bytes, BytesMut};
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use percent_encoding::percent_decode_str;
@@ -10,6 +12,9 @@ use crate::error::ClientError;
 use crate::outcome::Effect;
 use crate::problem::Problem;
 use crate::transport::{Call, Client};
+
+const END_MARK: HeaderName = HeaderName::from_static("stator-end-mark");
+const END_LINE: &[u8] = b"{\"end\":true}\n";
 
 #[derive(Debug)]
 pub(crate) struct Lines {
@@ -20,15 +25,18 @@ pub(crate) struct Lines {
     searched: usize,
     longest: usize,
     effect: Effect,
+    /// Whether the node has promised an end mark that has not come yet.
+    awaits_end_mark: bool,
 }
 
 impl Lines {
     /// Sends a request. Lines of more than `longest` bytes are invalid.
     pub(crate) async fn open(
         client: Client,
-        call: Call,
+        mut call: Call,
         longest: usize,
     ) -> Result<Self, ClientError> {
+        call.headers.insert(END_MARK, HeaderValue::from_static("true"));
         let (node, effect) = (client.current().clone(), call.effect);
         let (head, body) = client.send(call).await?.into_parts();
         let client = node;
@@ -41,6 +49,7 @@ impl Lines {
                 searched: 0,
                 longest,
                 effect,
+                awaits_end_mark: head.headers.contains_key(END_MARK),
             });
         }
         let text = body.collect().await.map_err(|error| client.broken(&error, effect))?;
@@ -51,7 +60,9 @@ impl Lines {
     pub(crate) fn take(&mut self) -> Option<BytesMut> {
         while let Some(end) = self.unread[self.searched..].iter().position(|&byte| byte == b'\n') {
             let line = self.unread.split_to(std::mem::take(&mut self.searched) + end + 1);
-            if line.len() > 1 {
+            if line == END_LINE {
+                self.awaits_end_mark = false;
+            } else if line.len() > 1 {
                 return Some(line);
             }
         }
@@ -61,16 +72,20 @@ impl Lines {
 
     /// Waits for more once all lines are taken; false at the end.
     pub(crate) async fn receive(&mut self) -> Result<bool, ClientError> {
-        let invalid = |detail| Err(self.client.not_understood(detail, self.effect));
         if self.unread.len() > self.longest {
-            return invalid("a line is longer than any can be");
+            return Err(self
+                .client
+                .not_understood("a line is longer than any can be", self.effect));
         }
         let Some(frame) = self.body.frame().await else {
-            return if self.unread.is_empty() {
-                Ok(false)
+            let cause = if !self.unread.is_empty() {
+                "the last line is incomplete"
+            } else if self.awaits_end_mark {
+                "the response was cut off before its end mark"
             } else {
-                invalid("the last line is incomplete")
+                return Ok(false);
             };
+            return Err(self.client.broken(&std::io::Error::other(cause), self.effect));
         };
         let frame = frame.map_err(|error| self.client.broken(&error, self.effect))?;
         self.unread.extend_from_slice(&frame.into_data().unwrap_or_default());

@@ -46,7 +46,7 @@ class _Driver(BaseDriver):
             request = arguments(await self.run(stream.connect()))
             with on_failure(stream.fail):
                 async with self.http.stream(**request) as response:
-                    stream.begin(response.status_code)
+                    stream.begin(response.status_code, response.headers)
                     async for chunk in response.aiter_bytes():
                         for item in stream.receive(chunk):
                             yield item

@@ -11,6 +11,9 @@ from .errors import IndeterminateError, StatorError
 
 T = TypeVar("T")
 
+END_MARK = "stator-end-mark"
+"""Asks for a last line, since a proxy may turn a cut connection into a proper end."""
+
 
 @dataclass(frozen=True)
 class ListedKey:
@@ -35,11 +38,19 @@ class Listing(Stream[Line]):
         self._bucket = bucket
         self._query = dict(query)
         self._left = limit
+        self._expects_end_mark = False
 
     def _begin_attempt(self) -> Request:
-        return Request("GET", target("kv", self._bucket, self._query | {"limit": self._left}))
+        return Request("GET", target("kv", self._bucket, self._query | {"limit": self._left}), {END_MARK: "true"})
+
+    def begin(self, status: int, headers: Mapping[str, str]) -> None:
+        self._expects_end_mark = END_MARK in headers
+        super().begin(status, headers)
 
     def _read(self, line: Line) -> Iterator[Line]:
+        if "end" in line:
+            self.has_ended = True
+            return
         self._failures, self._query["after"] = 0, line["cursor"]
         if self._left is not None:
             self._left -= 1
@@ -47,8 +58,8 @@ class Listing(Stream[Line]):
         yield line
 
     def recover(self) -> Steps[None]:
-        # A listing has no last line: it is complete if its response is.
-        self.has_ended |= self._result is ENDED and not self._partial
+        # An older node promises no end mark: its listing is complete if its response is.
+        self.has_ended |= self._result is ENDED and not self._partial and not self._expects_end_mark
         return super().recover()
 
 

@@ -57,7 +57,7 @@ class Stream(Generic[T]):
     def discover(self) -> Steps[None]:
         return self._route.discover(self._route.timeout / 4)
 
-    def begin(self, status: int) -> None:
+    def begin(self, status: int, headers: Mapping[str, str]) -> None:
         if status != 200:
             self._result = Response(status, {}, b"")
 

@@ -53,7 +53,7 @@ class _Driver(BaseDriver):
         while not stream.has_ended:
             request = arguments(self.run(stream.connect()))
             with on_failure(stream.fail), self.http.stream(**request) as response:
-                stream.begin(response.status_code)
+                stream.begin(response.status_code, response.headers)
                 for chunk in response.iter_bytes():
                     yield from stream.receive(chunk)
                     self.run(stream.discover())

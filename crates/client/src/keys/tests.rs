@@ -5,6 +5,14 @@ use super::*;
 
 /// A server that answers each request with the next of these bodies, and returns the requests.
 async fn answering(bodies: Vec<String>) -> (Client, tokio::task::JoinHandle<Vec<String>>) {
+    answering_with("Stator-Scan", bodies).await
+}
+
+/// Like [`answering`], with this header in each response.
+async fn answering_with(
+    header: &'static str,
+    bodies: Vec<String>,
+) -> (Client, tokio::task::JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has free ports");
     let address = listener.local_addr().expect("it is bound");
     let served = tokio::spawn(async move {
@@ -14,8 +22,9 @@ async fn answering(bodies: Vec<String>) -> (Client, tokio::task::JoinHandle<Vec<
             let mut request = vec![0; 4096];
             let read = socket.read(&mut request).await.expect("a request");
             let text = String::from_utf8_lossy(&request[..read]).into_owned();
+            assert!(text.starts_with("POST") || text.contains("stator-end-mark: true"), "{text}");
             asked.push(text.lines().next().unwrap_or_default().to_owned());
-            let head = "HTTP/1.1 200 OK\r\nStator-Scan: true\r\nConnection: close\r\n\r\n";
+            let head = format!("HTTP/1.1 200 OK\r\n{header}: true\r\nConnection: close\r\n\r\n");
             socket.write_all(head.as_bytes()).await.expect("the client reads");
             // Pieces that end in the middle of lines.
             for piece in body.as_bytes().chunks(7) {
@@ -125,4 +134,19 @@ async fn a_listing_goes_on_behind_the_last_key_after_an_error() {
     assert!(keys.next().await.expect("a key").is_some_and(|entry| entry.key == "b"));
     let asked = served.await.expect("the server ends");
     assert_eq!(asked[1], "GET /v1/kv/b?limit=1000&after=c1 HTTP/1.1");
+}
+
+#[tokio::test]
+async fn a_listing_without_its_promised_end_mark_fails_and_can_continue() {
+    let bodies =
+        vec![line("a", 1), String::new(), "{\"end\"".to_owned(), line("b", 2) + "{\"end\":true}\n"];
+    let (client, served) = answering_with("Stator-End-Mark", bodies).await;
+    let mut keys = client.keys(b"b", KeysQuery::default());
+    assert!(keys.next().await.expect("a key").is_some_and(|entry| entry.key == "a"));
+    for _ in 0..3 {
+        assert!(keys.next().await.expect_err("cut off").is_retryable());
+    }
+    assert_eq!(all(keys).await.expect("the rest"), ["b"]);
+    let requests = served.await.expect("the server ends");
+    assert_eq!(requests[3], "GET /v1/kv/b?limit=1000&after=c1 HTTP/1.1");
 }

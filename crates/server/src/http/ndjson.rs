@@ -2,18 +2,26 @@
 //!
 //! Nothing is read while the client is slow. If the work can't continue, the last line is a problem document and the
 //! connection is cut, so that no client takes a part for the whole.
+//!
+//! A proxy may turn a cut connection into a proper end. So a client can ask for an end mark, a last line that only a
+//! complete response has. It asks with a header, which older nodes ignore; they would refuse a query parameter.
 
 use std::io;
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use http::HeaderValue;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::http::json;
 use crate::http::problem::{Answer, Intent, Problem};
+
+const MEDIA_TYPE: &str = "application/x-ndjson";
+/// Asks for the end mark in a request, and promises it in a response.
+const END_MARK: HeaderName = HeaderName::from_static("stator-end-mark");
+const END_LINE: &[u8] = b"{\"end\":true}\n";
 
 /// Work whose results are streamed.
 pub(super) trait Source: Send + 'static {
@@ -36,7 +44,7 @@ pub(super) async fn respond<S: Source>(mut source: S) -> Answer {
     let rest = stream::unfold(State::Running(Box::new(source)), next);
     let mut response = Response::new(Body::from_stream(stream::iter(first.map(Ok)).chain(rest)));
     let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"));
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     Ok(response)
 }
@@ -57,6 +65,22 @@ async fn next<S: Source>(state: State<S>) -> Option<(io::Result<Bytes>, State<S>
         }
     }
     None
+}
+
+pub(super) fn wants_end_mark(headers: &HeaderMap) -> bool {
+    headers.get(END_MARK).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"))
+}
+
+/// Appends the end mark to a response in NDJSON. A body that fails is cut before it.
+pub(super) fn with_end_mark(mut response: Response) -> Response {
+    let is_ndjson = response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == MEDIA_TYPE);
+    // A stored value may have this type too, but its length is known.
+    if !is_ndjson || response.body().size_hint().exact().is_some() {
+        return response;
+    }
+    response.headers_mut().insert(END_MARK, HeaderValue::from_static("true"));
+    let end = stream::iter([Ok(Bytes::from_static(END_LINE))]);
+    response.map(|body| Body::from_stream(body.into_data_stream().chain(end)))
 }
 
 pub(super) fn line(document: &impl serde::Serialize) -> Vec<u8> {

@@ -21,8 +21,8 @@ use crate::http::guard::{self, RouteClass};
 use crate::http::problem::{Answer, Intent, Problem, kind};
 use crate::http::sign_in::Peer;
 use crate::http::{
-    backup, batch, body, bucket, changes, cluster, console, health, kv, locate, metrics, node,
-    openapi, replica, rescue, sign_in, staleness, stored, top, users,
+    backup, batch, body, bucket, changes, cluster, console, health, kv, locate, metrics, ndjson,
+    node, openapi, replica, rescue, sign_in, staleness, stored, top, users,
 };
 use crate::memory::{Charged, Workspace};
 use crate::workers;
@@ -151,7 +151,9 @@ fn route(rule: Rule, handler: Handler) -> MethodRouter<Shared> {
             };
             front.client.may(needs).map_err(|denied| Problem::from(&denied))?;
             check_abandoned(&front, class, &request)?;
+            let wants_end_mark = ndjson::wants_end_mark(request.headers());
             let (answer, workspace) = handler(front, request).await;
+            let answer = if wants_end_mark { answer.map(ndjson::with_end_mark) } else { answer };
             charged(answer?, workspace, Intent::of(&method)).await
         });
         let answered = answered.await;

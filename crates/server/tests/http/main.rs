@@ -9,6 +9,7 @@ mod client;
 mod cluster;
 mod connection;
 mod console;
+mod end_mark;
 mod fake;
 mod gate;
 mod guard;

@@ -8,6 +8,7 @@ mod backup;
 mod batch;
 mod buckets;
 mod cluster;
+mod end_mark;
 mod node;
 mod objects;
 mod parts;
@@ -72,7 +73,9 @@ pub(in crate::http) fn described() -> Described {
 fn document() -> String {
     let mut paths = Paths::new();
     paths.paths.extend(
-        described().into_iter().map(|(path, item)| (path.to_owned(), request_id::on(item))),
+        described()
+            .into_iter()
+            .map(|(path, item)| (path.to_owned(), request_id::on(end_mark::on(item)))),
     );
     let document: OpenApi = OpenApiBuilder::new()
         .info(
