@@ -161,16 +161,15 @@ impl Client {
 impl ObjectStream {
     /// As [`KeyStream::next`], with the key's values.
     pub async fn next(&mut self) -> Result<Option<(KeyEntry, StoredObject)>, ClientError> {
-        let Some(Listed { entry, object }) = self.0.next_listed().await? else { return Ok(None) };
+        let Some(Listed { entry, object }) = self.0.peek().await? else { return Ok(None) };
+        let (entry, object) = (entry.clone(), object.take());
+        // The key stays queued until its values are read, so that a retry doesn't skip it.
+        let name = ObjectName { bucket: &self.0.bucket, key: &entry.key };
         let object = match object {
             Some(object) => object,
-            None => {
-                self.0
-                    .client
-                    .get_stored(ObjectName { bucket: &self.0.bucket, key: &entry.key })
-                    .await?
-            }
+            None => self.0.client.get_stored(name).await?,
         };
+        self.0.advance();
         Ok(Some((entry, object)))
     }
 }
@@ -189,17 +188,24 @@ impl KeyStream {
 
     /// The next key; none at the end. After an error the next call goes on behind the last key.
     pub async fn next(&mut self) -> Result<Option<KeyEntry>, ClientError> {
-        Ok(self.next_listed().await?.map(|listed| listed.entry))
+        self.peek().await?;
+        Ok(self.advance())
     }
 
-    async fn next_listed(&mut self) -> Result<Option<Listed>, ClientError> {
+    /// Takes the key that [`Self::peek`] has found.
+    fn advance(&mut self) -> Option<KeyEntry> {
+        let Listed { entry, .. } = self.ready.pop_front()?;
+        self.query.after = Some(entry.cursor.clone());
+        if let Some(limit) = &mut self.query.limit {
+            *limit -= 1;
+        }
+        Some(entry)
+    }
+
+    async fn peek(&mut self) -> Result<Option<&mut Listed>, ClientError> {
         loop {
-            if let Some(listed) = self.ready.pop_front() {
-                self.query.after = Some(listed.entry.cursor.clone());
-                if let Some(limit) = &mut self.query.limit {
-                    *limit -= 1;
-                }
-                return Ok(Some(listed));
+            if !self.ready.is_empty() {
+                return Ok(self.ready.front_mut());
             }
             if let Some(error) = self.failed.take() {
                 return Err(error);

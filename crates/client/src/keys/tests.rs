@@ -150,3 +150,13 @@ async fn a_listing_without_its_promised_end_mark_fails_and_can_continue() {
     let requests = served.await.expect("the server ends");
     assert_eq!(requests[3], "GET /v1/kv/b?limit=1000&after=c1 HTTP/1.1");
 }
+
+#[tokio::test]
+async fn a_collection_that_could_not_be_read_is_not_skipped() {
+    let paged = line("a", 1).replace('}', r#","paged":"set"}"#);
+    let reads = [r#"{"status":503}"#, r#"{"status":200,"object":{"value":""}}"#];
+    let (client, _served) = answering(vec![paged, reads[0].into(), reads[1].into()]).await;
+    let mut objects = client.keys(b"b", KeysQuery::default()).with_values();
+    objects.next().await.expect_err("the first read fails");
+    assert!(objects.next().await.expect("a key").is_some_and(|(entry, _)| entry.key == "a"));
+}
