@@ -73,8 +73,6 @@ pub enum PutOrigin {
         /// The client's deadline. It may be earlier than that of the put here, which counts from its arrival.
         expires: Deadline,
     },
-    /// The shard itself, which deletes an expired object and needs no reply.
-    Expiry,
 }
 
 impl PutOrigin {
@@ -82,7 +80,7 @@ impl PutOrigin {
     /// writes (rule 2).
     fn has_expired(self, info: &RequestInfo, now: Instant) -> bool {
         match self {
-            Self::Client(_) | Self::Expiry => info.deadline.expired(now),
+            Self::Client(_) => info.deadline.expired(now),
             Self::Forwarded { expires, .. } => expires.expired(now),
         }
     }
@@ -112,7 +110,6 @@ impl PutOrigin {
                 let reply: ClientReply = result.map(Done::Written);
                 turn.out.push(Effect::Reply { request, reply });
             }
-            Self::Expiry => {}
             Self::Forwarded { node, request, .. } => {
                 let message = ShardMessage::PutAnswered { request, result };
                 turn.out.push(Effect::Send { to: node, message });

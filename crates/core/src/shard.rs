@@ -657,7 +657,6 @@ impl Shard {
             Step::Waiting => {
                 self.requests.insert(request, machine);
             }
-            Step::ReadForExpiry(key, found) => self.delete_expired(key, &found, env),
             Step::ReadForDelete(DeleteRequest { client, key, quorum, deadline }, found) => {
                 let (value, context) = if Head::of(&found.state).value.is_some() {
                     (NewValue::Typed(Box::new(Change::delete(found.seen()))), None)

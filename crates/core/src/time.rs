@@ -104,8 +104,20 @@ pub struct Now {
     pub wall: WallTime,
 }
 
+impl Now {
+    /// The latest time that neither this node nor a dissenting clock disputes. A request may delete only values that have
+    /// expired by then (rule 25).
+    pub fn undisputed(self, dissent: Option<ClockOrigin>) -> WallTime {
+        let limit = |clock: ClockOrigin| clock.wall_at(self.instant).after(MAX_CLOCK_SKEW);
+        dissent.map_or(self.wall, |clock| self.wall.min(limit(clock)))
+    }
+}
+
 /// Two wall clocks agree if they differ by no more than this.
 pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(1);
+
+/// How long data keeps its bytes after its expiry, since clocks are measured only roughly.
+pub const EXPIRY_GRACE: Duration = MAX_CLOCK_SKEW.saturating_mul(2);
 
 /// The wall time of a majority of the members, held on this node's monotonic clock (rule 7). So a step of the system's
 /// clock has no effect until a majority has made it too.
@@ -126,6 +138,11 @@ impl ClockOrigin {
     pub fn of(now: Now) -> Self {
         let wall = i64::try_from(now.wall.0).unwrap_or(i64::MAX);
         Self(wall.saturating_sub_unsigned(now.instant.0 / 1_000))
+    }
+
+    /// The clock's reading at this instant.
+    pub fn wall_at(self, instant: Instant) -> WallTime {
+        WallTime((instant.0 / 1_000).saturating_add_signed(self.0))
     }
 
     /// How far two clocks are apart.

@@ -21,7 +21,7 @@ mod tidy;
 
 use std::time::Duration;
 
-pub use change::{Change, Edit, Minter, Seen};
+pub use change::{Change, Edit, Minter, Seen, without_expired};
 pub use document::{Document, Kind, Tally, TypeError, Update, score};
 pub(crate) use row::base;
 pub use row::{Head, member_value};

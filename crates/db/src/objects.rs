@@ -245,8 +245,11 @@ impl Db<'_> {
             return Err(Error::NotFound);
         }
         if object.head.live(now).is_none() {
-            let is_plain = object.reply.state.count_shown(now).values > 0;
-            return Err(if is_plain { Error::NotRenewable } else { Error::NotFound });
+            return Err(if object.has_plain_value() {
+                Error::NotRenewable
+            } else {
+                Error::NotFound
+            });
         }
         typed::expire(self, key, at).await
     }

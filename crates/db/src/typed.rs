@@ -82,16 +82,17 @@ impl<'a> TypedObject<'a> {
 
     /// Refuses a request for another type. An emptied set or map has none.
     pub(crate) async fn of_kind(self, asked: Kind) -> Result<Self, Error> {
-        let now = self.db.now();
-        let found = match self.head.live(now).map(Document::kind) {
-            Some(found) if found == asked || self.is_emptied().await? => return Ok(self),
-            Some(found) => Some(found),
-            None if self.head.value.is_none() && self.reply.state.count_shown(now).values > 0 => {
-                None
-            }
-            None => return Ok(self),
+        let found = match self.head.live(self.db.now()).map(Document::kind) {
+            Some(found) if found == asked => return Ok(self),
+            Some(found) if !self.is_emptied().await? => Some(found),
+            _ if self.has_plain_value() => None,
+            _ => return Ok(self),
         };
         Err(TypeError::WrongType { found, asked }.into())
+    }
+
+    pub(crate) fn has_plain_value(&self) -> bool {
+        self.head.has_plain_value(&self.reply.state, self.db.now())
     }
 
     /// The whole value; none if the object has no typed value. Fails above `max_bytes` of members.

@@ -159,26 +159,30 @@ impl Db<'_> {
         }
     }
 
-    /// Sets when the value that was found expires. A time in the past deletes it.
+    /// Sets when the value that was found expires. A time in the past deletes it. Returns false if there is no value, for
+    /// example because it has expired since the read.
     pub async fn expire(
         &self,
         key: ObjectKey,
         found: Found,
         at: Option<WallTime>,
-    ) -> Result<(), Error> {
-        if at.is_some_and(|at| at <= self.now()) {
-            return self.remove_found(key, found).await;
+    ) -> Result<bool, Error> {
+        if found.value.is_some() && at.is_some_and(|at| at <= self.now()) {
+            return self.remove_found(key, found).await.map(|()| true);
         }
-        let Some(mut value) = found.value else { return Ok(()) };
+        let Some(mut value) = found.value else { return Ok(false) };
         match found.seen {
             Seen::Strong(revision) => {
-                self.write_unless_changed(&key, revision, Change::Expire(at)).await
+                self.write_if(&key, Condition::Unchanged(revision), Change::Expire(at)).await
             }
-            Seen::Typed(_) => Box::pin(typed::expire(self, &key, at)).await.map(drop),
+            Seen::Typed(_) => match Box::pin(typed::expire(self, &key, at)).await {
+                Err(Error::NotFound) => Ok(false),
+                result => result.map(|_| true),
+            },
             Seen::Plain(context) => {
                 value.metadata.expires_at = at;
                 let value = NewValue::Value(value);
-                self.put_row(key, context, value, Precedence::AboveSeen).await.map(drop)
+                self.put_row(key, context, value, Precedence::AboveSeen).await.map(|_| true)
             }
         }
     }

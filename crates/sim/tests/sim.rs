@@ -348,7 +348,6 @@ fn explorations_come_as_one_line_per_world_and_the_sums_last() {
 
 /// If an expiry takes all siblings, seed 1 loses the puts that follow expired maps and counters.
 #[test]
-#[ignore = "the expiry takes all siblings"]
 fn all_features_meet_in_one_life() {
     Sweep { seeds: 1..2, minutes: 1, nodes: None, life: Life::All }.run(|report| {
         assert_eq!(report.violations, []);

@@ -42,8 +42,6 @@ pub enum GetOrigin {
     Client { client: ClientRequestId, with_context: bool },
     /// A delete without a context, which first reads the versions that it is to delete.
     Delete(DeleteRequest),
-    /// The shard itself, which confirms that a typed object has expired.
-    Expiry(ObjectKey),
 }
 
 /// A delete without a context, to be continued after its read.
@@ -72,8 +70,6 @@ pub enum Step {
     Postponed(Box<Postponed>),
     /// The read of a delete has found these versions.
     ReadForDelete(DeleteRequest, Box<GetReply>),
-    /// The read of an object that has expired here has found this.
-    ReadForExpiry(ObjectKey, Box<GetReply>),
 }
 
 impl From<Progress> for Step {
@@ -154,9 +150,7 @@ pub(super) fn end_get(
     let result = match progress {
         GetProgress::Waiting | GetProgress::AskAgain => return Step::Waiting,
         GetProgress::Postponed(obstacle) => {
-            let request = PostponedRequest::by_get(get, origin);
-            return request
-                .map_or(Step::Finished, |request| postponed(*get.info(), request, obstacle));
+            return postponed(*get.info(), PostponedRequest::by_get(get, origin), obstacle);
         }
         GetProgress::Finished(result) => result,
     };
@@ -165,8 +159,6 @@ pub(super) fn end_get(
             get.add_context(&mut found, turn);
             return Step::ReadForDelete(asked.clone(), found);
         }
-        (GetOrigin::Expiry(key), Ok(found)) => return Step::ReadForExpiry(key.clone(), found),
-        (GetOrigin::Expiry(_), Err(_)) => return Step::Finished,
         (GetOrigin::Delete(asked), Err(error)) => (asked.client, Err(error)),
         (GetOrigin::Client { client, .. }, Err(error)) => (*client, Err(error)),
         (GetOrigin::Client { client, with_context }, Ok(mut found)) => {

@@ -56,10 +56,9 @@ impl PostponedRequest {
         }
     }
 
-    /// The client's request to which a read belongs, if any.
-    pub(super) fn by_get(get: &super::get::Get, origin: &GetOrigin) -> Option<Self> {
-        Some(match origin {
-            GetOrigin::Expiry(_) => return None,
+    /// The client's request to which a read belongs.
+    pub(super) fn by_get(get: &super::get::Get, origin: &GetOrigin) -> Self {
+        match origin {
             &GetOrigin::Client { client, with_context } => {
                 let (key, quorum) = get.asked();
                 Self::Read(client, Operation::Get { key, quorum, with_context })
@@ -67,7 +66,7 @@ impl PostponedRequest {
             GetOrigin::Delete(DeleteRequest { client, key, quorum, .. }) => {
                 Self::Read(*client, Operation::Delete { key: key.clone(), quorum: *quorum })
             }
-        })
+        }
     }
 }
 

@@ -372,6 +372,7 @@ fn mint(
         is_seen_outdated: request
             .value
             .was_read_before(rounds.is_known(plan.partition).then_some(round)),
+        undisputed: turn.view.dissent.map(|clock| turn.now.undisputed(Some(clock))),
         precedence: request.precedence,
         rule: properties.fixed.conflicts,
         max_siblings: properties.mutable.max_siblings,
@@ -396,6 +397,6 @@ fn refusal(error: MintError, round: CollectRound) -> RequestError {
         MintError::TooManySiblings { siblings, max } => {
             RequestError::TooManySiblings { siblings, max }
         }
-        MintError::HintsFull => RequestError::Overloaded,
+        MintError::HintsFull | MintError::ClocksDisagree => RequestError::Overloaded,
     }
 }

@@ -88,6 +88,7 @@ impl Fallback {
             rule: ConflictRule::Siblings,
             max_siblings: 3,
             is_seen_outdated: false,
+            undisputed: None,
         };
         let Self { hints, commits, disk, out, stamps, .. } = self;
         let mut writer = HintWriter { wall: WallTime::from_millis(5), commits, store: &*disk, out };

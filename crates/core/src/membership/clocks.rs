@@ -5,6 +5,7 @@
 //! is long past. Nodes vote with their system clocks, never with the corrected time.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::identity::NodeId;
@@ -12,7 +13,7 @@ use crate::time::{ClockOrigin, Instant, MAX_CLOCK_SKEW, Now};
 
 /// A sample is wrong by at most half of its round trip.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
-/// How long a sample counts. In a large cluster, each peer's turn comes every few seconds.
+/// How long a sample votes. In a large cluster, each peer's turn comes every few seconds.
 const MAX_AGE: Duration = Duration::from_mins(1);
 /// Smaller changes are noise.
 const RESOLUTION: Duration = Duration::from_millis(100);
@@ -32,6 +33,9 @@ pub struct Clocks {
     peers: BTreeMap<NodeId, PeerClock>,
     origin: Option<ClockOrigin>,
     has_had_majority: bool,
+    has_majority: bool,
+    /// The measurements for the view, this node's too. They change only by more than [`RESOLUTION`].
+    published: Arc<BTreeMap<NodeId, ClockOrigin>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +51,8 @@ impl Clocks {
     /// The sample for a heartbeat to a peer.
     pub fn sample_for(&self, peer: NodeId, system: Now) -> ClockSample {
         let echo = |peer: &PeerClock| peer.sent.after(system.instant.since(peer.arrived));
-        ClockSample { sent: system, echo: self.peers.get(&peer).map(echo) }
+        let is_recent = |peer: &&PeerClock| system.instant.since(peer.arrived) <= MAX_AGE;
+        ClockSample { sent: system, echo: self.peers.get(&peer).filter(is_recent).map(echo) }
     }
 
     /// Takes the sample of a peer's heartbeat. Returns whether it shows something new about that clock.
@@ -72,12 +77,17 @@ impl Clocks {
 
     /// Follows the majority of the members, or keeps the last time if there is none. `me` need not be a member.
     pub fn compare(&mut self, system: Now, me: NodeId, members: &[NodeId]) {
-        self.peers.retain(|_, peer| system.instant.since(peer.arrived) <= MAX_AGE);
+        // The safe time needs a member's last measurement for as long as it is down.
+        self.peers.retain(|node, peer| {
+            system.instant.since(peer.arrived) <= MAX_AGE || members.contains(node)
+        });
+        let own = ClockOrigin::of(system);
+        self.publish(me, own);
         if members.iter().all(|&member| member == me) {
             self.origin = None;
             return;
         }
-        let own = ClockOrigin::of(system);
+
         let vote = |member: &NodeId| {
             if *member == me {
                 return Some(own);
@@ -86,7 +96,8 @@ impl Clocks {
             (system.instant.since(at) <= MAX_AGE).then_some(origin)
         };
         let majority = majority_time(members.iter().filter_map(vote).collect(), members.len());
-        self.has_had_majority |= majority.is_some();
+        self.has_majority = majority.is_some();
+        self.has_had_majority |= self.has_majority;
         let next = match majority {
             Some(time) if time.distance(own) > MAX_CLOCK_SKEW => time,
             Some(_) => own,
@@ -95,6 +106,30 @@ impl Clocks {
         if self.origin.is_none_or(|origin| origin.distance(next) > RESOLUTION) {
             self.origin = Some(next);
         }
+    }
+
+    fn publish(&mut self, me: NodeId, own: ClockOrigin) {
+        let peers = self.peers.iter().filter_map(|(&node, peer)| Some((node, peer.measured?.0)));
+        let measured = peers.chain([(me, own)]);
+        let is_news = |(node, clock)| {
+            self.published.get(&node).is_none_or(|old| old.distance(clock) > RESOLUTION)
+        };
+        if measured.clone().any(is_news) {
+            self.published = Arc::new(measured.collect());
+        }
+    }
+
+    /// The last measurement of each node's system clock.
+    pub const fn measurements(&self) -> &Arc<BTreeMap<NodeId, ClockOrigin>> {
+        &self.published
+    }
+
+    /// The slowest clock of these peers, unless a majority agrees on the time.
+    pub fn dissent(&self, peers: impl Iterator<Item = NodeId>) -> Option<ClockOrigin> {
+        if self.has_majority {
+            return None;
+        }
+        peers.filter_map(|peer| self.published.get(&peer).copied()).min()
     }
 
     /// See [`ClusterClock::origin`](crate::time::ClusterClock).

@@ -51,6 +51,12 @@ impl ObjectState {
         self.entries.extract_if(.., |entry| goes(entry)).collect()
     }
 
+    /// Removes all other siblings. The vector still covers them, so they don't come back.
+    pub(crate) fn keep_siblings(&mut self, dots: &[Dot]) {
+        assert_eq!(self.rule, ConflictRule::Siblings, "last-write-wins ignores the vector");
+        self.siblings.retain(|sibling| dots.contains(&sibling.dot));
+    }
+
     /// Removes tombstones that stand beside a typed value. Where the last write wins, the tombstone stays as its floor.
     pub(crate) fn drop_tombstones(&mut self) {
         if self.rule == ConflictRule::Siblings {

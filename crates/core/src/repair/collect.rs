@@ -11,7 +11,7 @@ use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::observe::Observation;
 use crate::replica::Waiter;
 use crate::ring::Ring;
-use crate::time::Instant;
+use crate::time::{Instant, WallTime};
 use crate::token::{Partition, Token};
 use crate::turn::{Event, TaskStep, Turn};
 
@@ -24,6 +24,8 @@ pub struct Collection {
     partition: Partition,
     round: CollectRound,
     phase: Phase,
+    /// The safe time at which the round began. A value that expires later may be renewed at an owner that has already agreed.
+    safe_time: WallTime,
     /// The candidates on which all nodes that have answered agree.
     candidates: Vec<Candidate>,
     /// The tokens of all candidates with which it began.
@@ -82,19 +84,16 @@ impl Collection {
         let (owners, holders) = needed(partition, &ring, turn.view.me);
         let now = turn.now.instant;
         let round = turn.replica.rounds.of(partition).max(last).next();
-        let agreed = turn.replica.agree(
-            turn.now.wall,
-            (partition, round),
-            &candidates,
-            turn.store,
-            turn.out,
-        )?;
+        let safe_time = turn.view.safe_time(partition, turn.now);
+        let agreed =
+            turn.replica.agree(safe_time, (partition, round), &candidates, turn.store, turn.out)?;
         turn.replica.commits.wait(agreed.ticket, Waiter::Coordinator(id));
         let mut collection = Self {
             id,
             partition,
             round,
             phase: Phase::Agreeing,
+            safe_time,
             proposed: candidates.iter().map(|candidate| candidate.token).collect(),
             candidates: kept(candidates, &agreed.same),
             live: agreed.live.into_iter().collect(),
@@ -198,7 +197,13 @@ impl Collection {
             }
             Phase::Confirming => {
                 self.phase = Phase::Dropping;
-                turn.drop_collected(self.partition, self.round, &self.candidates, &self.live);
+                let safe_time = self.safe_time.min(turn.view.safe_time(self.partition, turn.now));
+                turn.drop_collected(
+                    (self.partition, self.round),
+                    safe_time,
+                    &self.candidates,
+                    &self.live,
+                );
             }
             Phase::Dropping => return self.end(),
         }
@@ -257,8 +262,8 @@ impl Turn<'_> {
     /// Drops the data that all nodes have agreed on, and reports it.
     pub(crate) fn drop_collected(
         &mut self,
-        partition: Partition,
-        round: CollectRound,
+        (partition, round): (Partition, CollectRound),
+        safe_time: WallTime,
         candidates: &[Candidate],
         live: &BTreeSet<ActorId>,
     ) {
@@ -266,7 +271,7 @@ impl Turn<'_> {
         let leads = owners.is_some_and(|owners| owners.first() == Some(&self.view.me))
             && self.replica.rounds.of(partition) == round;
         let dropped = self.replica.drop_collected(
-            self.now.wall,
+            safe_time,
             (partition, leads),
             candidates,
             live,

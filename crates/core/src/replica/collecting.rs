@@ -1,11 +1,11 @@
 //! One replica's part in collection: finds candidates, says which of them it has, and drops those that all
-//! have agreed on (rule 13, collection).
+//! have agreed on (rule 13, collection). All times here are the partition's safe time (rule 25).
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use super::expiry::{Due, extent_of};
+use super::expiry::{Due, cleared_at, extent_of};
 use super::marks::{Chore, Extent};
 use super::trees::Before;
 use super::{After, Cause, Replica, StoreKey};
@@ -19,7 +19,7 @@ use crate::protocol::store::ReadStore;
 use crate::strong::MEMORY;
 use crate::time::WallTime;
 use crate::token::{Partition, Token};
-use crate::types::{spent_at, tidied};
+use crate::types::{spent_at, tidied, without_expired};
 
 /// This replica's answer when it agrees to a round.
 #[derive(Clone, Debug)]
@@ -79,10 +79,11 @@ impl Replica {
                 } else {
                     let is_prunable =
                         state.vector().len() > LONG_VECTOR && state.has_prunable(live);
-                    (is_prunable
-                        || has_many_runs(&state)
-                        || replica.is_garbage((&key, &state), wall, store))
-                        && replica.allows_collecting((&key, &state), wall, store)
+                    must_be_cleared((&key, &state), wall)
+                        || (is_prunable
+                            || has_many_runs(&state)
+                            || replica.is_garbage((&key, &state), wall, store))
+                            && replica.allows_collecting((&key, &state), wall, store)
                 };
                 if !is_candidate {
                     replica.mark_for_later(&key, (&encoded, &state), wall, store);
@@ -172,7 +173,8 @@ impl Replica {
         let (key, encoded) = self.alone_at(candidate.token, store)?;
         let state = encoded.decode().ok()?;
         let is_same = TreeSum::of(&key, encoded.digest()) == candidate.sum;
-        (is_same && self.allows_collecting((&key, &state), wall, store))
+        let row = (&key, &state);
+        (is_same && (must_be_cleared(row, wall) || self.allows_collecting(row, wall, store)))
             .then_some((key, encoded, state))
     }
 
@@ -187,8 +189,9 @@ impl Replica {
     }
 
     /// Drops or prunes the objects that all have agreed on, if they are still in the same state. A value
-    /// that has not expired yet by this replica's own clock stays. The others get it back, for them still
-    /// expired, and a later round drops it everywhere. The node that `leads` the round also tidies typed rows.
+    /// that has not expired yet by this replica's safe time stays. The others get it back, for them still
+    /// expired, and a later round drops it everywhere. The node that `leads` the round also tidies typed rows, and
+    /// deletes their expired values.
     pub fn drop_collected(
         &mut self,
         wall: WallTime,
@@ -208,7 +211,9 @@ impl Replica {
                 // It has expired only by this node's clock.
                 continue;
             }
-            if self.is_garbage((&key, &state), wall, store) {
+            // A head must outlive its members, so it first gets the floor that deletes them.
+            let has_expired = must_be_cleared((&key, &state), wall);
+            if !has_expired && self.is_garbage((&key, &state), wall, store) {
                 self.write_state(&key, &before, None, Cause::Changed, out);
                 dropped.tombstones += 1;
                 if key.is_member() {
@@ -219,11 +224,12 @@ impl Replica {
             }
             let (state, floor) = (state.pruned(live), self.floor_of(&key, wall, store));
             let mint = || self.actors.mint(&partition);
-            let (state, cause) =
-                match leads.then(|| tidied(&state, (floor, wall), live, mint)).flatten() {
-                    Some(tidy) => (tidy, Cause::Changed),
-                    None => (state, Cause::Upkeep),
-                };
+            let tidy = match (leads, has_expired) {
+                (false, _) => None,
+                (true, false) => tidied(&state, (floor, wall), live, mint),
+                (true, true) => Some(without_expired(state.clone(), wall, mint)),
+            };
+            let (state, cause) = tidy.map_or((state, Cause::Upkeep), |tidy| (tidy, Cause::Changed));
             let pruned = EncodedState::of(&state);
             if pruned != encoded {
                 self.write_state(&key, &before, Some(After::of(&pruned, &state)), cause, out);
@@ -243,6 +249,10 @@ impl Replica {
         }
         dropped
     }
+}
+
+fn must_be_cleared((key, state): (&ObjectKey, &ObjectState), safe_time: WallTime) -> bool {
+    cleared_at(key, state).is_some_and(|expiry| expiry <= safe_time)
 }
 
 fn has_many_runs(state: &ObjectState) -> bool {

@@ -12,27 +12,25 @@ use crate::object::{ObjectKey, ObjectState, StrongState};
 use crate::protocol::collect::LONG_VECTOR;
 use crate::protocol::effect::Effects;
 use crate::protocol::store::{Keyspace, ReadStore};
-use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
+pub use crate::time::EXPIRY_GRACE;
+use crate::time::{Stamp, WallTime};
 use crate::token::Partition;
 use crate::types::{Head, spent_at, without_deleted};
-
-/// How long a value keeps its bytes after its expiry, so that it has expired on every node's clock.
-pub const EXPIRY_GRACE: Duration = MAX_CLOCK_SKEW.saturating_mul(2);
 
 /// When an expired object that can't be freed now is visited again.
 const RETRY_AFTER: Duration = Duration::from_secs(8);
 
-/// The most keys that one step hands over for confirmation.
-const MAX_UNCONFIRMED: usize = 64;
+/// The most strong keys that one step finds.
+const MAX_STRONG_KEYS: usize = 64;
 
-/// A smaller typed value, such as a counter, only waits for collection.
+/// A smaller typed value, such as a counter, keeps its bytes until its row is dropped.
 const LARGE_HEAD_BYTES: usize = 1024;
 
 /// The result of one step.
 #[derive(Clone, Debug, Default)]
 pub struct Expired {
-    /// Strong keys and typed objects that have expired here. They are deleted once other replicas confirm that.
-    pub unconfirmed: Vec<ObjectKey>,
+    /// Strong keys that have expired here. Only a majority can delete them.
+    pub strong_keys: Vec<ObjectKey>,
     /// How many bytes were read.
     pub bytes: u64,
 }
@@ -66,15 +64,24 @@ impl Due {
         if key.is_member() {
             return Self { expire: None, collect: (!state.has_values()).then(|| spent_at(state)) };
         }
-        let head = Head::of(state);
-        let expiry = if head.value.is_some() { head.expires_at } else { state.last_expiry() };
-        let is_large = head.container(WallTime::default()).is_some()
-            || encoded.as_bytes().len() > LARGE_HEAD_BYTES;
-        Self {
-            expire: expiry.filter(|_| is_large && state.has_values()),
-            collect: expiry.map(|expiry| expiry.max(spent_at(state))),
-        }
+        let dropped_at = || Head::of(state).expiry_of_row(state).map(|at| at.max(spent_at(state)));
+        Self { expire: None, collect: cleared_at(key, state).or_else(dropped_at) }
     }
+}
+
+/// From when on a collection round deletes the value in a head. None if it never expires, or simply goes with its row.
+pub(super) fn cleared_at(key: &ObjectKey, state: &ObjectState) -> Option<WallTime> {
+    if key.is_member() || state.entries().is_empty() || !state.has_values() {
+        return None;
+    }
+    let head = Head::of(state);
+    let expiry = head.expiry_of_row(state)?;
+    let (siblings, entries) = (state.siblings().iter(), state.entries().iter());
+    let keeps_row = siblings.clone().any(|sibling| sibling.live(expiry).is_some());
+    let sizes = siblings.map(|it| it.content.bytes()).chain(entries.map(|it| it.cell.bytes()));
+    let is_large =
+        head.container(WallTime::default()).is_some() || sizes.sum::<usize>() > LARGE_HEAD_BYTES;
+    (is_large || keeps_row).then_some(expiry)
 }
 
 /// A leaf would make a pass read all members of a collection for the sake of one row.
@@ -130,19 +137,20 @@ impl Replica {
     /// Takes one step of the passes for expired values. Without `may_strip`, plain values wait for collection.
     pub fn expire(
         &mut self,
-        (now, may_strip): (WallTime, bool),
+        (safe_time, may_strip): (impl Fn(&ObjectKey) -> WallTime, bool),
         partitions: &[Partition],
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Expired {
-        let (mut unconfirmed, mut last_floor) = (Vec::new(), None);
+        let (mut strong_keys, mut last_floor) = (Vec::new(), None);
         let bytes =
             self.visit_marked((Chore::Expire, partitions), store, |replica, key, encoded| {
                 let Ok(state) = encoded.decode() else { return ControlFlow::Continue(()) };
+                let now = safe_time(&key);
                 let freed = if key.is_member() {
                     without_deleted(&state, durable_floor(&key, &mut last_floor, store))
                 } else if replica.has_expired(&key, (&encoded, &state), now) {
-                    let is_plain = state.entries().is_empty() && !encoded.is_strong();
+                    let is_plain = !encoded.is_strong();
                     // The version of a legacy object depends on its values (rule 21).
                     if is_plain && may_strip && !key.bucket().is_strong() {
                         Some(state.stripped())
@@ -155,7 +163,7 @@ impl Replica {
                         if is_plain {
                             replica.add_mark(Chore::Collect, (&key, Extent::Leaf), now);
                         } else {
-                            unconfirmed.push(key.clone());
+                            strong_keys.push(key.clone());
                         }
                         None
                     }
@@ -173,13 +181,13 @@ impl Replica {
                         out,
                     );
                 }
-                if unconfirmed.len() < MAX_UNCONFIRMED {
+                if strong_keys.len() < MAX_STRONG_KEYS {
                     ControlFlow::Continue(())
                 } else {
                     ControlFlow::Break(())
                 }
             });
-        Expired { unconfirmed, bytes }
+        Expired { strong_keys, bytes }
     }
 
     /// Whether an object's bytes are due to go. One that expires later is marked again.
@@ -190,7 +198,7 @@ impl Replica {
         now: WallTime,
     ) -> bool {
         let Some(expiry) = Due::of(key, row, now).expire else { return false };
-        let has_expired = expiry.after(EXPIRY_GRACE) <= now;
+        let has_expired = expiry <= now;
         if !has_expired {
             self.add_mark(Chore::Expire, (key, extent_of(key, row.1)), expiry);
         }

@@ -43,6 +43,7 @@ pub(super) fn write<'a>(
         rule,
         max_siblings,
         is_seen_outdated: false,
+        undisputed: None,
     }
 }
 

@@ -29,6 +29,8 @@ pub struct Write<'a> {
     pub value: NewValue,
     /// Whether what a typed change has seen was read before this replica's collection round (rule 13).
     pub is_seen_outdated: bool,
+    /// While clocks disagree: the latest time that none of them disputes (rule 25).
+    pub undisputed: Option<WallTime>,
     /// Which other writes this one outranks.
     pub precedence: Precedence,
     /// How the bucket resolves conflicts.
@@ -65,6 +67,8 @@ pub enum MintError {
     Type(TypeError),
     /// A typed change has seen something that this replica lacks, and a collection round may have removed it since.
     Outdated,
+    /// The write would remove an expired value that is still alive by a peer's clock.
+    ClocksDisagree,
 }
 
 /// The newest stamp that this shard has minted. The next one is higher, unless that stamp is from the future: a wrong
@@ -135,6 +139,10 @@ impl Write<'_> {
             NewValue::Tombstone => Content::Tombstone,
             NewValue::Typed(change) => {
                 let state = with_seen(state, &change, self.is_seen_outdated)?;
+                if self.undisputed.is_some_and(|time| change.removes_disputed(&state, (wall, time)))
+                {
+                    return Err(MintError::ClocksDisagree);
+                }
                 return apply_typed(*change, self.rule, state, mint, wall, stamps);
             }
         };

@@ -10,8 +10,8 @@ use crate::identity::NodeId;
 use crate::lifecycle::Lifecycles;
 use crate::object::BucketName;
 use crate::ring::transfer::{Epoch, MoveLevel, Placement, Transition};
-use crate::ring::{Ring, RingVersion};
-use crate::time::ClusterClock;
+use crate::ring::{Member, Ring, RingVersion};
+use crate::time::{ClockOrigin, ClusterClock, EXPIRY_GRACE, MAX_CLOCK_SKEW, Now, WallTime};
 use crate::token::Partition;
 
 /// How the failure detector rates a peer that may have failed.
@@ -49,6 +49,10 @@ pub struct View {
     /// Peers whose release answers no probes, and neither sends marks nor compares clocks.
     pub outdated: Arc<BTreeSet<NodeId>>,
     pub clock: ClusterClock,
+    /// The last measurement of each node's system clock. None in a view without membership, which trusts the local clock.
+    pub system_clocks: Option<Arc<BTreeMap<NodeId, ClockOrigin>>>,
+    /// While no majority of the clocks agrees: the slowest clock of a living member.
+    pub dissent: Option<ClockOrigin>,
 }
 
 impl View {
@@ -71,6 +75,8 @@ impl View {
             uses_types: false,
             outdated: Arc::default(),
             clock: ClusterClock::SYSTEM,
+            system_clocks: None,
+            dissent: None,
         }
     }
 
@@ -164,6 +170,40 @@ impl View {
     pub fn refuses_read(&self, partition: Partition, of: Epoch) -> Option<Epoch> {
         let transition = self.transition.as_ref()?;
         transition.refuses_read(self.me, partition, of).then(|| transition.epoch(partition))
+    }
+
+    /// Background work may destroy data of a partition only if it has expired by this time (rule 25). That is the earliest
+    /// clock of its owners and fallbacks, less [`EXPIRY_GRACE`]. It is 0 until all of them have been measured.
+    pub fn safe_time(&self, partition: Partition, now: Now) -> WallTime {
+        let Some((ring, clocks)) = self.ring.as_ref().zip(self.system_clocks.as_ref()) else {
+            return now.wall.before(EXPIRY_GRACE);
+        };
+        let placement = self.placement(ring, partition, None);
+        let nodes = placement.rings().flat_map(|ring| {
+            ring.table[partition.index()].iter().chain(ring.fallbacks(partition, ring.replicas))
+        });
+        let reading = |node| clocks.get(node).map(|clock| clock.wall_at(now.instant));
+        let living = nodes.filter(|node| !self.dead.contains(node));
+        let earliest = living.map(reading).fold(Some(now.wall), Option::min);
+        earliest.unwrap_or_default().before(EXPIRY_GRACE)
+    }
+
+    /// The living members that hold [`Self::safe_time`] back in their partitions: their clocks are slow or unmeasured.
+    pub fn lagging_clocks(&self) -> impl Iterator<Item = &Member> {
+        let is_timely = |clock: &ClockOrigin| {
+            self.clock
+                .origin
+                .is_none_or(|time| *clock >= time || clock.distance(time) <= MAX_CLOCK_SKEW)
+        };
+        let lags = move |node: &NodeId| {
+            !self.dead.contains(node)
+                && self
+                    .system_clocks
+                    .as_ref()
+                    .is_some_and(|clocks| !clocks.get(node).is_some_and(is_timely))
+        };
+        let members = self.ring.iter().flat_map(|ring| &ring.members);
+        members.filter(move |(node, _)| lags(node)).map(|(_, member)| member)
     }
 
     /// Whether one of the Redis databases 0 to 15 is strong.

@@ -55,7 +55,7 @@ impl Shard {
             return;
         }
         let Candidates { found, bytes, highest } =
-            self.replica.candidates(now.wall, partition, env.store);
+            self.replica.candidates(self.view.safe_time(partition, now), partition, env.store);
         self.budget.spend(now.instant, bytes);
         let has_more = self.replica.passes(Chore::Collect).any(|other| other == partition);
         self.collections
@@ -235,7 +235,8 @@ impl Shard {
             CollectAsk::Drop { candidates, live }
                 if self.replica.rounds.has_agreed(partition, round) =>
             {
-                self.turn(env).drop_collected(partition, round, &candidates, &live);
+                let safe_time = self.view.safe_time(partition, env.now);
+                self.turn(env).drop_collected((partition, round), safe_time, &candidates, &live);
                 CollectAnswer::Dropped
             }
             CollectAsk::Round | CollectAsk::Confirm | CollectAsk::Drop { .. } => {
@@ -257,7 +258,8 @@ impl Shard {
         let agreement = self
             .may_agree(from, partition)
             .then(|| {
-                self.replica.agree(env.now.wall, (partition, round), candidates, env.store, env.out)
+                let safe_time = self.view.safe_time(partition, env.now);
+                self.replica.agree(safe_time, (partition, round), candidates, env.store, env.out)
             })
             .flatten();
         let own = self.replica.rounds.of(partition);

@@ -207,9 +207,12 @@ impl StrongKeys {
             return call.reply(Err(RequestError::Damaged(lost.0)), host);
         }
         let (id, info) = (self.proposer_of(&call.key, &mut turn), call.info);
+        let safe_time = (work == Work::Repair)
+            .then(|| turn.view.safe_time(partition_of(turn.view, &call.key), turn.now));
         self.requests.insert(info.id, Pending { call, at: Place::Here(id) });
         let request = Request { number: info.id.to_bits(), deadline: info.deadline, work };
         self.step_proposer(id, host, |proposer, draw, now, step| {
+            proposer.safe_time = safe_time.unwrap_or(proposer.safe_time);
             proposer.request(request, draw, now, step);
         });
     }
@@ -257,6 +260,7 @@ impl StrongKeys {
         let draw = self.random.bits();
         let Some(proposing) = self.proposers.get_mut(&id) else { return };
         let mut step = Step::default();
+        proposing.proposer.dissent = host.view().dissent;
         act(&mut proposing.proposer, draw, host.now(), &mut step);
         match proposing.proposer.next_timer() {
             Some(at) if proposing.timer.is_none_or(|timer| at < timer) => {

@@ -13,7 +13,7 @@ use super::{Answer, EncodedStrong, Question};
 use crate::collections::NodeSet;
 use crate::identity::NodeId;
 use crate::object::{Ballot, Content, Remembered, StrongState};
-use crate::time::{Deadline, Instant, Now};
+use crate::time::{ClockOrigin, Deadline, Instant, Now, WallTime};
 use reading::{Reading, Scope};
 
 /// The most writes in one accept. All of them must fit into the memory of a state.
@@ -39,10 +39,19 @@ pub struct Request {
 
 impl Request {
     fn timed_out(&self) -> (u64, Outcome) {
+        self.failed(Outcome::Unavailable)
+    }
+
+    /// Ends with this refusal, unless an earlier attempt may have succeeded.
+    fn failed(&self, refusal: Outcome) -> (u64, Outcome) {
         match &self.work {
             Work::Write(write) if write.may_be_done => (self.number, Outcome::Indeterminate),
-            _ => (self.number, Outcome::Unavailable),
+            _ => (self.number, refusal),
         }
+    }
+
+    fn is_of_client(&self) -> bool {
+        self.work != Work::Repair
     }
 }
 
@@ -69,6 +78,8 @@ pub enum Outcome {
     Forgotten,
     /// No majority answers, and nothing was written.
     Unavailable,
+    /// The value has expired by this node's time, which is disputed. Nothing was written.
+    ClocksDisagree,
 }
 
 /// A question to owners, which their answers name by its number.
@@ -106,6 +117,10 @@ pub struct Proposer {
     questions: u64,
     /// The round trip to the most distant owner, which extends the timeouts.
     pub round_trip: Duration,
+    /// A repair deletes only a value that has expired by this time (rule 25).
+    pub safe_time: WallTime,
+    /// See [`Now::undisputed`].
+    pub dissent: Option<ClockOrigin>,
 }
 
 #[derive(Clone, Debug)]
@@ -158,6 +173,8 @@ impl Proposer {
             writing: None,
             questions: 0,
             round_trip: Duration::ZERO,
+            safe_time: WallTime::default(),
+            dissent: None,
         }
     }
 
@@ -379,7 +396,7 @@ impl Proposer {
                 got.insert(from, (state, is_durable));
                 if self.is_majority(|owner| got.contains_key(owner)) {
                     let states = got.values().map(|(state, _)| state);
-                    let base = StrongState::newest(states.clone(), now.wall);
+                    let base = StrongState::newest(states.clone(), now.undisputed(self.dissent));
                     let is_legacy =
                         base.ballot.round == 0 && states.clone().any(StrongState::is_legacy);
                     // The first try is mostly outbid, so two of them wait.
@@ -416,6 +433,13 @@ impl Proposer {
         self.writing = Some(writing);
     }
 
+    /// Whether these requests delete the value first. Clients judge its expiry by this node's time, and repairs by the
+    /// safe time.
+    fn must_delete(&self, state: &StrongState, requests: &[Request], now: Now) -> bool {
+        state.has_expired(now.wall)
+            && (requests.iter().any(Request::is_of_client) || state.has_expired(self.safe_time))
+    }
+
     /// Carries out requests on the state that a majority has shown. If `is_sure`, a majority has it on disk, so it
     /// may be shown as it is.
     fn decide(
@@ -430,9 +454,13 @@ impl Proposer {
         // After a pause of this node, answers may be handled before the timers that are overdue.
         let late = requests.extract_if(.., |request| request.deadline.expired(now.instant));
         step.outcomes.extend(late.map(|request| request.timed_out()));
+        if base.has_expired(now.wall) && !base.has_expired(now.undisputed(self.dissent)) {
+            let refused = requests.extract_if(.., |request| request.is_of_client());
+            step.outcomes.extend(refused.map(|request| request.failed(Outcome::ClocksDisagree)));
+        }
         let mut state = base.clone();
         let mut version = ballot.round;
-        if state.has_expired(now.wall) {
+        if self.must_delete(&state, &requests, now) {
             state.replace(Content::Tombstone);
             (state.version, state.written) = (version, now.wall);
             version += 1;

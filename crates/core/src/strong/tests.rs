@@ -207,6 +207,7 @@ impl World {
             Outcome::DoneBefore(_)
             | Outcome::Unavailable
             | Outcome::Indeterminate
+            | Outcome::ClocksDisagree
             | Outcome::Forgotten => return,
         };
         let value = state.value().map(|value| value.bytes.to_vec()).unwrap_or_default();

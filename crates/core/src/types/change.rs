@@ -90,6 +90,25 @@ impl Change {
         self.edits.iter().any(|edit| matches!(edit, Edit::Write(_, Cell::Count(step)) if step.writer == Writer::Client && step.sequence > 1 && !is_seen(step.run)))
     }
 
+    fn only_renews(&self) -> bool {
+        self.edits.iter().all(|edit| matches!(edit, Edit::Write(_, Cell::Expiry(_))))
+    }
+
+    /// Whether it would remove a value that has expired by `wall`, but not by the `undisputed` time (rule 25).
+    pub fn removes_disputed(
+        &self,
+        state: &ObjectState,
+        (wall, undisputed): (WallTime, WallTime),
+    ) -> bool {
+        if wall == undisputed || self.within.is_some() {
+            return false;
+        }
+        let head = Head::of(state);
+        let is_disputed = |it: &Sibling| it.live(wall).is_none() && it.live(undisputed).is_some();
+        has_expired(&head, state, wall)
+            && (!has_expired(&head, state, undisputed) || state.siblings().iter().any(is_disputed))
+    }
+
     /// Adds the edits for an update of a slot, or of the whole row.
     pub fn push(&mut self, slot: Slot, update: &Update) {
         let cell = match update {
@@ -280,6 +299,27 @@ impl Change {
     }
 }
 
+/// Whether a head has a typed value that has expired or, without one, only plain values that have.
+fn has_expired(head: &Head, state: &ObjectState, at: WallTime) -> bool {
+    let has_value =
+        head.value.is_some() || state.siblings().iter().any(|it| it.content != Content::Tombstone);
+    has_value && head.expiry_of_row(state).is_some_and(|expiry| expiry <= at)
+}
+
+/// The head after a collection round has deleted its expired value. Its floor deletes the members.
+pub fn without_expired(
+    mut state: ObjectState,
+    wall: WallTime,
+    mut mint: impl FnMut() -> Dot,
+) -> ObjectState {
+    let (head, upto) = (Head::of(&state), state.newest_stamp());
+    assert!(has_expired(&head, &state, wall), "a round deletes only expired values");
+    let minter = Minter { dot: &mut mint, stamp: Stamp::mint(wall, [upto]).next(), wall };
+    let (change, since) = (&Change::default(), Stamp::default());
+    Editor { change, state: &mut state, minter, upto, since }.remove_expired(&head);
+    state
+}
+
 /// How many entries clients have put into a row, and the size of their values. An id that can't be repeated any more counts
 /// only by its size, since no collection round folds it while a node is down.
 fn size(state: &ObjectState, wall: WallTime) -> (usize, usize) {
@@ -314,20 +354,20 @@ impl Editor<'_, '_> {
     /// Removes what has expired or is left of an earlier value.
     fn prepare_head(&mut self) -> Result<(), TypeError> {
         let (head, wall) = (Head::of(self.state), self.minter.wall);
-        let plain = self.state.siblings();
-        let has_expired = match head.value {
-            Some(_) => head.has_expired(wall),
-            None => {
-                plain.iter().any(|it| it.content != Content::Tombstone)
-                    && plain.iter().all(|it| it.live(wall).is_none())
-            }
-        };
+        let has_expired = has_expired(&head, self.state, wall);
         if has_expired && self.change.seen.is_none() {
             // This replica may have missed a later expiry.
             return Err(TypeError::Unsure);
         }
+        if self.change.only_renews()
+            && head.live(wall).is_none()
+            && (has_expired || !self.state.has_values())
+        {
+            // The writer's read has found a value, and a timely renewal may still be on its way.
+            return Err(TypeError::Unsure);
+        }
         if has_expired {
-            self.clear(None);
+            self.remove_expired(&head);
         } else if head.value.is_none() {
             self.state.take_entries(|entry| matches!(entry.cell, Cell::Expiry(_)));
         }
@@ -335,7 +375,19 @@ impl Editor<'_, '_> {
         Ok(())
     }
 
-    fn clear(&mut self, slot: Option<&Bytes>) {
+    /// Ends the head's value. Plain values beside it stay until they expire themselves.
+    fn remove_expired(&mut self, head: &Head) {
+        if self.state.rule() == ConflictRule::LastWriteWins {
+            return self.clear(None);
+        }
+        let separate = head.separate_siblings(self.state);
+        let living: Vec<Dot> =
+            separate.filter(|it| it.live(self.minter.wall).is_some()).map(|it| it.dot).collect();
+        self.state.keep_siblings(&living);
+        self.clear_entries(None);
+    }
+
+    fn clear_entries(&mut self, slot: Option<&Bytes>) {
         let gone = self.state.take_entries(|entry| slot.is_none() || entry.slot.as_ref() == slot);
         let is_head = self.change.within.is_none();
         let needs_marker =
@@ -343,6 +395,10 @@ impl Editor<'_, '_> {
         if gone.iter().any(needs_marker) {
             self.mark(slot.cloned(), gone);
         }
+    }
+
+    fn clear(&mut self, slot: Option<&Bytes>) {
+        self.clear_entries(slot);
         if slot.is_none() && self.state.siblings().iter().any(|it| it.content != Content::Tombstone)
         {
             // Just above the plain value, so that it undoes nothing that others write meanwhile.

@@ -140,7 +140,7 @@ pub enum TypeError {
         "a counter remembers at most {MOST_ENTRIES} writers with ids, and a set or map within a map has at most as many members and 32 MiB: let each client keep its id, or move members to an object of their own"
     )]
     Full,
-    /// The minting replica can't decide by its own copy. The coordinator reads the object and sends the update again.
+    /// The minting replica can't decide by its own copy, or finds no value to renew.
     #[error("the replicas differ: try again")]
     Unsure,
     /// The request itself is wrong, for this reason.

@@ -148,18 +148,31 @@ pub fn member_value(state: &ObjectState, floor: Stamp) -> Option<Document> {
 }
 
 /// The plain value to which increments are added, and its number. Once a counter has begun that is the oldest one, so
-/// that the total does not fall when a sibling appears.
+/// that the total does not fall when a sibling appears. A number that was put after the counter's expiry is no base.
 pub(crate) fn base(state: &ObjectState) -> Option<(&Sibling, Amount)> {
     if state.entries().iter().any(|entry| matches!(entry.cell, Cell::Register(_))) {
         return None;
     }
     let is_counting = state.entries().iter().any(|entry| matches!(entry.cell, Cell::Count(_)));
     let only = || state.shown(WallTime::default()).only().map(|(sibling, _)| sibling);
-    let values = state.siblings().iter().filter(|it| it.content != Content::Tombstone);
+    let is_after_expiry = |sibling: &Sibling| matches!(newest_expiry(state), Some((set, Some(at))) if sibling.stamp > set && sibling.stamp.wall() >= at);
+    let values = state
+        .siblings()
+        .iter()
+        .filter(|it| it.content != Content::Tombstone && !is_after_expiry(it));
     let keeps_all = state.rule() == ConflictRule::Siblings;
     let sibling =
         if is_counting && keeps_all { values.min_by_key(|it| (it.stamp, it.dot)) } else { only() }?;
     Some((sibling, Amount::parse(&sibling.live(WallTime::default())?.bytes)?))
+}
+
+/// The expiry entry that counts: its stamp and its time.
+fn newest_expiry(state: &ObjectState) -> Option<(Stamp, Option<WallTime>)> {
+    let expiries = state.entries().iter().filter_map(|entry| match entry.cell {
+        Cell::Expiry(at) => Some((entry.stamp, entry.dot, at)),
+        _ => None,
+    });
+    expiries.max().map(|(stamp, _, at)| (stamp, at))
 }
 
 /// What the row under an object's own key says.
@@ -180,18 +193,36 @@ impl Head {
         }
         let (row, base) = (Row::of(state, None), base(state));
         let value = row.value(base.map(|(_, number)| number));
-        let expiries = state.entries().iter().filter_map(|entry| match entry.cell {
-            Cell::Expiry(at) => Some((entry.stamp, entry.dot, at)),
-            _ => None,
-        });
-        let expires_at = match (&value, expiries.max()) {
-            (Some(_), Some((_, _, at))) => at,
+        let expires_at = match (&value, newest_expiry(state)) {
+            (Some(_), Some((_, at))) => at,
             (Some(Document::Counter(_)), None) => {
                 base.and_then(|(it, _)| it.live(WallTime::default())?.metadata.expires_at)
             }
             _ => None,
         };
         Self { value, expires_at, floor: plain.max(row.cleared_upto(None)) }
+    }
+
+    /// When the typed value expires or, without one, the last plain value.
+    pub fn expiry_of_row(&self, state: &ObjectState) -> Option<WallTime> {
+        if self.value.is_some() { self.expires_at } else { state.last_expiry() }
+    }
+
+    /// The siblings that are independent of the typed value: it neither adds to them nor outranks them.
+    pub(super) fn separate_siblings<'a>(
+        &self,
+        state: &'a ObjectState,
+    ) -> impl Iterator<Item = &'a Sibling> {
+        let added_to = base(state).filter(|_| matches!(self.value, Some(Document::Counter(_))));
+        let is_outranked = self.value.is_some() && state.rule() == ConflictRule::LastWriteWins;
+        let is_base =
+            move |sibling: &Sibling| added_to.is_some_and(|(it, _)| it.dot == sibling.dot);
+        state.siblings().iter().filter(move |sibling| !is_outranked && !is_base(sibling))
+    }
+
+    /// Whether readers see a plain value at this time, whatever becomes of the typed one.
+    pub fn has_plain_value(&self, state: &ObjectState, at: WallTime) -> bool {
+        self.separate_siblings(state).any(|sibling| sibling.live(at).is_some())
     }
 
     pub fn has_expired(&self, at: WallTime) -> bool {
@@ -213,10 +244,7 @@ impl Head {
         else {
             return state.clone();
         };
-        let added_to = base(state).filter(|_| matches!(self.value, Some(Document::Counter(_))));
-        let is_outranked = self.value.is_some() && state.rule() == ConflictRule::LastWriteWins;
-        let mut siblings = if is_outranked { Vec::new() } else { state.siblings().to_vec() };
-        siblings.retain(|sibling| added_to.is_none_or(|(base, _)| base.dot != sibling.dot));
+        let mut siblings: Vec<Sibling> = self.separate_siblings(state).cloned().collect();
         if content != Content::Tombstone || siblings.is_empty() {
             siblings.push(Sibling { dot: newest.dot, stamp: newest.stamp, content });
         }

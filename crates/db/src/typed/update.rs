@@ -15,7 +15,7 @@ use stator_core::protocol::request::{
     GetReply, NewValue, Outcome, Precedence, PutReply, RequestError,
 };
 use stator_core::time::{Stamp, WallTime};
-use stator_core::types::{Change, Document, Edit, Head, Seen, Update, member_value};
+use stator_core::types::{Change, Document, Edit, Head, Seen, TypeError, Update, member_value};
 
 use super::{BATCH, MAX_ATTEMPTS, ROW_STEPS, TypedObject, read_rows};
 use crate::{Db, Error, MEMBER_BYTES};
@@ -53,7 +53,7 @@ pub(crate) async fn update(
     }
 }
 
-/// Sets when a typed object expires.
+/// Sets when a typed object expires. Fails with [`Error::NotFound`] if it is gone by the time the change is minted.
 pub(crate) async fn expire(
     db: &Db<'_>,
     key: &ObjectKey,
@@ -62,7 +62,10 @@ pub(crate) async fn expire(
     retry(|| async {
         let seen = Some(db.get_row(key.clone()).await?.seen());
         let edits = vec![Edit::Write(None, Cell::Expiry(at))];
-        put(db, key.clone(), Change { seen, edits, ..Change::default() }).await
+        match put(db, key.clone(), Change { seen, edits, ..Change::default() }).await {
+            Err(Error::Request(RequestError::Type(TypeError::Unsure))) => Err(Error::NotFound),
+            result => result,
+        }
     })
     .await
 }
@@ -80,6 +83,9 @@ impl<'a> Updater<'a> {
         let mut change = self.head_change(&object);
         let mut before = object.head.live(self.db.now()).cloned();
         if object.is_emptied().await? {
+            if object.has_plain_value() && !matches!(self.update, Update::Set(_)) {
+                return Err(TypeError::WrongType { found: None, asked: self.update.kind() }.into());
+            }
             change.edits.push(Edit::Clear(None));
             before = None;
         }
@@ -122,8 +128,9 @@ impl<'a> Updater<'a> {
         let mut within = (object.head.floor, Stamp::default());
         if stores {
             let mut change = self.head_change(&object);
-            if replaces || object.head.value.as_ref().is_some_and(|old| old.kind() != update.kind())
-            {
+            // The minting replica removes an expired value itself, and spares its siblings.
+            let old = object.head.live(self.db.now());
+            if replaces || old.is_some_and(|old| old.kind() != update.kind()) {
                 change.edits.push(Edit::Clear(None));
             }
             change.edits.push(Edit::Write(None, Cell::Head(container)));

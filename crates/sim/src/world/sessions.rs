@@ -94,11 +94,7 @@ impl Session {
         }
         node.sleep(self.pause).await;
         match self.fate {
-            Fate::Renewed => {
-                let found = db.find(&key).await?;
-                let exists = found.value.is_some();
-                db.expire(key, found, None).await.map(|()| exists)
-            }
+            Fate::Renewed => db.expire(key.clone(), db.find(&key).await?, None).await,
             Fate::Overwritten => db.set(key, "7".into(), Expiry::Never).await.map(|()| true),
             Fate::Abandoned => Ok(true),
         }

@@ -4,7 +4,7 @@ use super::Membership;
 use super::versions::PROBES;
 use crate::identity::NodeId;
 use crate::membership::effect::{MembershipEffect, MembershipObservation};
-use crate::time::{ClusterClock, Now};
+use crate::time::{ClockOrigin, ClusterClock, Now};
 
 impl Membership {
     /// Begins a step at this time of the system's clocks.
@@ -38,6 +38,12 @@ impl Membership {
         };
         let is_checked = self.clocks.has_had_majority() || !self.members().any(is_awaited);
         ClusterClock { origin: self.clocks.origin(), is_checked }
+    }
+
+    pub(super) fn clock_dissent(&self) -> Option<ClockOrigin> {
+        let is_living_peer =
+            |node: &NodeId| *node != self.config.me && !self.disk.facts.dead.contains(node);
+        self.clocks.dissent(self.members().filter(is_living_peer))
     }
 
     fn members(&self) -> impl Iterator<Item = NodeId> {

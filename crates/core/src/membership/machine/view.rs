@@ -37,6 +37,8 @@ impl Membership {
             uses_types: self.facts.facts().uses_types,
             outdated: Arc::clone(&self.peers.outdated),
             clock: self.cluster_clock(),
+            system_clocks: Some(Arc::clone(self.clocks.measurements())),
+            dissent: self.clock_dissent(),
         };
         let same_view = match &self.shown.view {
             Some(shown) => is_same(shown, &view),
@@ -107,7 +109,8 @@ fn is_same(one: &View, other: &View) -> bool {
     let version = |view: &View| view.ring.as_ref().map(|ring| ring.version);
     version(one) == version(other)
         && one.suspected == other.suspected
-        && one.clock == other.clock
+        && (one.clock, one.dissent) == (other.clock, other.dissent)
+        && one.system_clocks == other.system_clocks
         && Arc::ptr_eq(&one.outdated, &other.outdated)
         && Arc::ptr_eq(&one.buckets, &other.buckets)
         && Arc::ptr_eq(&one.lifecycles, &other.lifecycles)

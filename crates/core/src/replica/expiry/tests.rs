@@ -58,9 +58,10 @@ impl Node {
 
     /// Runs a pass at this time after [`EXPIRY`].
     fn expire(&mut self, after: Duration, may_strip: bool) -> Expired {
-        let (now, mut out) = (EXPIRY.after(after), Effects::new());
-        self.replica.begin_pass(Chore::Expire, WHOLE, now.before(EXPIRY_GRACE));
-        let expired = self.replica.expire((now, may_strip), &[WHOLE], &self.disk, &mut out);
+        let (now, mut out) = (EXPIRY.after(after).before(EXPIRY_GRACE), Effects::new());
+        self.replica.begin_pass(Chore::Expire, WHOLE, now);
+        let expired =
+            self.replica.expire((|_: &ObjectKey| now, may_strip), &[WHOLE], &self.disk, &mut out);
         self.sync(&mut out);
         expired
     }
@@ -154,19 +155,28 @@ fn the_members_of_a_deleted_map_lose_their_bytes() {
 }
 
 #[test]
-fn an_expired_map_keeps_its_members_until_its_head_is_deleted() {
+fn an_expired_map_keeps_its_members_until_a_round_gives_it_a_floor() {
     let (mut node, head) = (Node::new(1), object("b", b"map"));
     let field = node.put_map(&head, Some(EXPIRY));
-    assert_eq!(node.expire(EXPIRY_GRACE, true).unconfirmed, std::slice::from_ref(&head));
-    let later = 2 * EXPIRY_GRACE + RETRY_AFTER;
-    assert_eq!(node.expire(later, true).unconfirmed, std::slice::from_ref(&head), "again");
-    assert!(node.state(&field).has_values());
-
-    node.change(
-        &head,
-        Change { seen: Some(Seen::default()), ..Change::default() },
-        EXPIRY.after(later),
-    );
-    assert_eq!(node.expire(2 * later, true).unconfirmed, []);
-    assert!(!node.state(&field).has_values());
+    let (hour, mut out) = (Duration::from_hours(1), Effects::new());
+    node.replica.mark_partition(Chore::Collect, WHOLE, EXPIRY);
+    node.replica.begin_pass(Chore::Collect, WHOLE, EXPIRY);
+    let found = node.replica.candidates(EXPIRY.after(hour), WHOLE, &node.disk).found;
+    assert_eq!(found.iter().map(|it| it.token).collect::<Vec<_>>(), [head.token()]);
+    let early = EXPIRY.before(Duration::from_millis(1));
+    for (safe_time, leads, is_kept) in
+        [(early, true, true), (EXPIRY.after(hour), false, true), (EXPIRY.after(hour), true, false)]
+    {
+        node.replica.drop_collected(
+            safe_time,
+            (WHOLE, leads),
+            &found,
+            &[].into(),
+            &node.disk,
+            &mut out,
+        );
+        node.sync(&mut out);
+        node.expire(hour, true);
+        assert_eq!([&head, &field].map(|key| node.state(key).has_values()), [is_kept; 2]);
+    }
 }

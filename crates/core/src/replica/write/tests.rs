@@ -27,6 +27,7 @@ impl One {
             rule: ConflictRule::LastWriteWins,
             max_siblings: 100,
             is_seen_outdated: false,
+            undisputed: None,
         };
         self.minted += 1;
         let dot = Dot { actor: ActorId::new(self.actor), counter: self.minted };

@@ -195,7 +195,7 @@ impl Proposer {
 
     /// Answers requests with a state that a majority has on disk.
     fn tell(&mut self, requests: Vec<Request>, newest: &StrongState, now: Now, step: &mut Step) {
-        if newest.has_expired(now.wall) {
+        if self.must_delete(newest, &requests, now) {
             // Whoever finds a value past its time deletes it, and then answers.
             return self.writers.extend(requests);
         }

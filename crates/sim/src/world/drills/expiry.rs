@@ -22,7 +22,6 @@ fn is_stored(drill: &Drill, key: &ObjectKey) -> bool {
 }
 
 #[test]
-#[ignore = "the sweep trusts a quorum"]
 fn a_renewal_on_one_owner_and_in_hints_survives_a_split() {
     play(5, 8, |drill| {
         let key = key("redis.0", "session");
@@ -58,7 +57,6 @@ fn assert_kept_with_right_clocks(drill: &mut Drill, keys: &[(ObjectKey, &str)]) 
 }
 
 #[test]
-#[ignore = "the sweep trusts its own clock"]
 fn wrong_clocks_delete_nothing_while_one_is_right_or_unmeasured() {
     for (wrong, running) in [(1, 2), (2, 2), (2, 3)] {
         play(3, 1, |drill| {
@@ -79,7 +77,6 @@ fn wrong_clocks_delete_nothing_while_one_is_right_or_unmeasured() {
 }
 
 #[test]
-#[ignore = "requests trust their node's clock"]
 fn requests_delete_nothing_while_the_time_is_disputed() {
     play(3, 1, |drill| {
         let keys = power_cut(drill);
@@ -96,7 +93,6 @@ fn requests_delete_nothing_while_the_time_is_disputed() {
 }
 
 #[test]
-#[ignore = "the expiry takes all siblings"]
 fn a_plain_put_outlives_the_typed_value_beside_it() {
     play(3, 8, |drill| {
         let keys = ["before", "after a map", "after a counter"].map(|name| key("default", name));
@@ -118,7 +114,6 @@ fn a_plain_put_outlives_the_typed_value_beside_it() {
 }
 
 #[test]
-#[ignore = "a late renewal deletes its key"]
 fn a_renewal_at_the_last_moment_keeps_its_key_or_says_not_found() {
     play(3, 8, |drill| {
         drill.world.network.distance = Duration::from_millis(35);
