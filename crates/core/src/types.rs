@@ -8,6 +8,7 @@
 //! ```text
 //! document   values and updates as clients see them, and what an update means without concurrency
 //! row        the value that the entries of a row have together
+//! runs       the ids of a counter's runs, and which of them a delete remembers
 //! score      the order of a sorted set
 //! change     what the minting replica does to a row
 //! tidy       what a collection round does to a row
@@ -16,6 +17,7 @@
 mod change;
 mod document;
 mod row;
+mod runs;
 mod score;
 mod tidy;
 
@@ -25,6 +27,7 @@ pub use change::{Change, Edit, Minter, Seen, without_expired};
 pub use document::{Document, Kind, Tally, TypeError, Update, score};
 pub(crate) use row::base;
 pub use row::{Head, member_value};
+pub(crate) use runs::deleted as deleted_runs;
 pub use score::{Rank, Score, ScoreRange, parse_bound};
 pub use tidy::{is_spent, spent_at, tidied, without_deleted};
 

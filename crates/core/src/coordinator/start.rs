@@ -134,6 +134,10 @@ fn check_generation(change: &types::Change, current: Generation) -> Result<(), R
             let why = "this tally continues a total that the counter doesn't have, since its bucket was dropped: go on with a new writer";
             Err(types::TypeError::Invalid(why.to_owned()).into())
         }
+        // A blind update can't tell whether the run began before the drop.
+        None if current != Generation::FIRST && change.continues_unseen_run() => {
+            Err(types::TypeError::Unsure.into())
+        }
         _ => Ok(()),
     }
 }

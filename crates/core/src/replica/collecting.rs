@@ -19,7 +19,7 @@ use crate::protocol::store::ReadStore;
 use crate::strong::MEMORY;
 use crate::time::WallTime;
 use crate::token::{Partition, Token};
-use crate::types::{spent_at, tidied, without_expired};
+use crate::types::{deleted_runs, spent_at, tidied, without_expired};
 
 /// This replica's answer when it agrees to a round.
 #[derive(Clone, Debug)]
@@ -152,6 +152,7 @@ impl Replica {
         let partitions = self.trees.partitions?;
         let same = |candidate: &Candidate| {
             partitions.partition_of(candidate.token) == partition
+                && self.actors.pinned(&partition, candidate.token).is_none()
                 && self.holds(candidate, wall, store).is_some_and(|(key, ..)| {
                     self.buffer.get(StoreKey::of(&key).as_bytes()).is_none()
                 })
@@ -201,7 +202,7 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Dropped {
-        let mut dropped = Dropped::default();
+        let (mut dropped, mut tokens) = (Dropped::default(), Vec::new());
         for candidate in candidates {
             let Some((key, encoded, state)) = self.holds(candidate, wall, store) else { continue };
             let before = Before::State(encoded.clone());
@@ -216,6 +217,7 @@ impl Replica {
             if !has_expired && self.is_garbage((&key, &state), wall, store) {
                 self.write_state(&key, &before, None, Cause::Changed, out);
                 dropped.tombstones += 1;
+                tokens.push(candidate.token);
                 if key.is_member() {
                     // The head may have waited for this.
                     self.add_mark(Chore::Collect, (&key.head(), Extent::Row), wall);
@@ -245,7 +247,7 @@ impl Replica {
         }
         if dropped.tombstones > 0 {
             // Some of the dropped writes may have been minted here (rule 1).
-            self.actors.retire(&partition);
+            self.actors.rotate(&partition, &tokens);
         }
         dropped
     }
@@ -258,6 +260,7 @@ fn must_be_cleared((key, state): (&ObjectKey, &ObjectState), safe_time: WallTime
 fn has_many_runs(state: &ObjectState) -> bool {
     state.entries().len() > LONG_VECTOR
         && state.entries().iter().any(|entry| matches!(entry.cell, Cell::Count(_)))
+        || deleted_runs(state).count() > LONG_VECTOR
 }
 
 /// Whether a round may make a living row smaller.

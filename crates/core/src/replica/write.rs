@@ -6,6 +6,7 @@ use super::{After, Cause, Replica, Unreadable, Waiter};
 use crate::encoded::{EncodedState, Manifest};
 use crate::object::context::Context;
 use crate::object::{Amount, ConflictRule, Content, ObjectKey, ObjectState, Sibling, Versions};
+use crate::protocol::collect::LONG_VECTOR;
 use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::observe::Observation;
 use crate::protocol::request::{NewValue, Precedence};
@@ -244,7 +245,8 @@ impl Replica {
         let may_replace_lost = !self.quarantine.is_empty() && self.sole.contains(&partition);
         let floor = (may_replace_lost && !key.is_member()).then(|| Head::of(&current).floor);
         let previous_stamp = current.entries().is_empty().then(|| current.newest_stamp());
-        let mint = &mut || self.actors.mint(&partition);
+        let long_row = (current.vector().len() > LONG_VECTOR).then(|| key.token());
+        let mint = &mut || self.actors.mint_for(&partition, long_row);
         let (state, dot, context) = write.apply(current, mint, wall, &mut self.stamps)?;
         let siblings = state.siblings().len() as u32;
         out.push(Effect::Observe(Observation::Minted { key: key.clone(), dot, siblings }));

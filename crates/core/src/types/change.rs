@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::row::{Row, base};
-use super::{Document, Head, Kind, MOST_ENTRIES, REMEMBERED, TypeError, Update};
+use super::{Document, Head, Kind, MOST_ENTRIES, REMEMBERED, TypeError, Update, runs};
 use crate::object::context::Context;
 use crate::object::entry::{put_slot, take_slot};
 use crate::object::fields::{Reader, put_bytes, put_number};
@@ -21,9 +21,6 @@ const MOST_BYTES: usize = 32 << 20;
 const MAX_EDITS: usize = 8 * MOST_ENTRIES;
 /// An upper bound for the encoded entry of a client that counts with an id.
 const ID_BYTES: usize = 128;
-/// Of how many runs of nodes a marker keeps the steps, beside those that its own delete has seen. Nodes begin a new
-/// run as soon as they hear of a delete.
-const NODES_REMEMBERED: usize = 16;
 
 /// A write to one row of a typed object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -82,9 +79,10 @@ impl Change {
     pub fn continues_unseen_run(&self) -> bool {
         let Some(Seen { state, .. }) = &self.seen else { return false };
         let is_seen = |run| {
-            state.entries().iter().any(|entry| {
-                entry.cell.is_marker()
-                    || matches!(&entry.cell, Cell::Count(step) if step.run == run)
+            state.entries().iter().any(|entry| match &entry.cell {
+                Cell::Count(step) => step.run == run,
+                Cell::Cleared { steps, .. } => steps.iter().any(|(step, _)| step.run == run),
+                _ => false,
             })
         };
         self.edits.iter().any(|edit| matches!(edit, Edit::Write(_, Cell::Count(step)) if step.writer == Writer::Client && step.sequence > 1 && !is_seen(step.run)))
@@ -199,9 +197,7 @@ impl Change {
             self.within.map_or(Stamp::default(), |(_, since)| sinces.fold(since, Stamp::max));
         let mut row = Editor { change: self, state, minter, upto, since };
         match self.within {
-            Some((floor, _)) => {
-                drop(row.state.take_entries(|it| it.cell.is_value() && it.since <= floor));
-            }
+            Some((floor, _)) => row.prepare_member(floor),
             None => row.prepare_head()?,
         }
         for edit in &self.edits {
@@ -240,7 +236,7 @@ impl Change {
                 upto: context.stamp,
                 since: Stamp::default(),
             }
-            .mark(None, gone);
+            .mark(None, gone, context.stamp);
         }
     }
 
@@ -321,7 +317,7 @@ pub fn without_expired(
 }
 
 /// How many entries clients have put into a row, and the size of their values. An id that can't be repeated any more counts
-/// only by its size, since no collection round folds it while a node is down.
+/// only by its size, since no collection round folds it while a node is down. So does one that a marker remembers.
 fn size(state: &ObjectState, wall: WallTime) -> (usize, usize) {
     let is_of_nodes =
         |cell: &Cell| matches!(cell, Cell::Count(step) if step.writer != Writer::Client);
@@ -332,7 +328,10 @@ fn size(state: &ObjectState, wall: WallTime) -> (usize, usize) {
         let value = if is_id(entry) { ID_BYTES } else { entry.cell.bytes() };
         value + entry.slot.as_ref().map_or(0, Bytes::len)
     };
-    (values.clone().filter(|entry| !is_old_id(entry)).count(), values.map(bytes).sum())
+    let deleted_ids =
+        runs::deleted(state).filter(|(step, _)| step.writer == Writer::Client).count();
+    let entries = values.clone().filter(|entry| !is_old_id(entry)).count();
+    (entries, values.map(bytes).sum::<usize>() + deleted_ids * ID_BYTES)
 }
 
 /// A row while a change is applied.
@@ -349,6 +348,17 @@ struct Editor<'a, 'm> {
 impl Editor<'_, '_> {
     fn row(&self) -> Row<'_> {
         Row::of(self.state, self.change.within.map(|(floor, _)| floor))
+    }
+
+    /// Removes the entries that were deleted with the whole object. A client may continue its run, which needs a marker.
+    fn prepare_member(&mut self, floor: Stamp) {
+        let mut gone = self.state.take_entries(|it| it.cell.is_value() && it.since <= floor);
+        gone.retain(|it| matches!(it.cell, Cell::Count(step) if step.writer == Writer::Client));
+        if !gone.is_empty() {
+            gone.extend(self.state.take_entries(|it| it.cell.is_marker() && it.slot.is_none()));
+            // Entries above the floor stay.
+            self.mark(None, gone, Stamp::default());
+        }
     }
 
     /// Removes what has expired or is left of an earlier value.
@@ -393,7 +403,7 @@ impl Editor<'_, '_> {
         let needs_marker =
             |it: &Entry| is_head || matches!(it.cell, Cell::Count(_) | Cell::Cleared { .. });
         if gone.iter().any(needs_marker) {
-            self.mark(slot.cloned(), gone);
+            self.mark(slot.cloned(), gone, self.upto);
         }
     }
 
@@ -412,45 +422,19 @@ impl Editor<'_, '_> {
     }
 
     /// Adds the marker of a delete that has removed these entries. It takes over from the markers among them.
-    fn mark(&mut self, slot: Slot, gone: Vec<Entry>) {
-        let (mut upto, mut steps, mut older) = (self.upto, Vec::new(), Vec::new());
+    fn mark(&mut self, slot: Slot, gone: Vec<Entry>, mut upto: Stamp) {
+        let mut steps = Vec::new();
         for entry in gone {
             match entry.cell {
                 Cell::Count(step) => steps.push((step, self.minter.stamp)),
-                Cell::Cleared { upto: theirs, steps } => {
+                Cell::Cleared { upto: theirs, steps: older } => {
                     upto = upto.max(theirs);
-                    older.extend(steps);
+                    steps.extend(older);
                 }
                 _ => {}
             }
         }
-        older.sort_by_key(|(step, at)| std::cmp::Reverse((*at, step.run, step.sequence)));
-        let goes_on = |run: u64| {
-            self.state
-                .entries()
-                .iter()
-                .any(|it| matches!(it.cell, Cell::Count(step) if step.run == run))
-        };
-        let (mut nodes, mut clients) = (0, 0);
-        for (step, at) in older {
-            let is_known = |(known, _): &(Step, Stamp)| {
-                known.run == step.run && known.sequence >= step.sequence
-            };
-            if steps.iter().any(is_known) {
-                continue;
-            }
-            let is_recent = if step.writer == Writer::Client {
-                clients += 1;
-                clients <= MOST_ENTRIES && at.wall().after(REMEMBERED) > self.minter.wall
-            } else {
-                nodes += 1;
-                nodes <= NODES_REMEMBERED
-            };
-            if is_recent || goes_on(step.run) {
-                steps.push((step, at));
-            }
-        }
-        let dot = (self.minter.dot)();
+        let (dot, steps) = ((self.minter.dot)(), runs::continuable(steps, self.state));
         self.add(dot, Stamp::default(), slot, Cell::Cleared { upto, steps });
     }
 
@@ -493,7 +477,7 @@ impl Editor<'_, '_> {
                 let earlier = self.state.take_entries(is_continued);
                 // A run that a delete of the whole map has seen stays deleted, whoever goes on with it meanwhile.
                 since = earlier.iter().map(|entry| entry.since).min().unwrap_or(since);
-                Cell::Count(next_step(new, dot, &earlier))
+                Cell::Count(runs::next_step(new, runs::id(dot, slot.as_ref()), &earlier))
             }
             (_, Some(found)) if found.kind() != asked => {
                 return Err(TypeError::WrongType { found: Some(found.kind()), asked });
@@ -518,26 +502,6 @@ impl Editor<'_, '_> {
     fn add(&mut self, dot: Dot, since: Stamp, slot: Slot, cell: Cell) {
         self.state.add_entry(Entry { dot, stamp: self.minter.stamp, since, slot, cell });
     }
-}
-
-/// The step that follows these entries of a run. A node's new run is named after its first dot.
-fn next_step(new: Step, dot: Dot, earlier: &[Entry]) -> Step {
-    let steps = earlier.iter().filter_map(|entry| match entry.cell {
-        Cell::Count(step) => Some(step),
-        _ => None,
-    });
-    match (new.writer, steps.max_by_key(|step| (step.sequence, step.total))) {
-        (Writer::Node, Some(last)) => {
-            Step { sequence: last.sequence + 1, total: last.total + new.total, ..last }
-        }
-        (Writer::Node, None) => Step { run: run_of(dot), sequence: 1, ..new },
-        (_, Some(last)) if last.sequence >= new.sequence => last,
-        _ => new,
-    }
-}
-
-pub(super) fn run_of(dot: Dot) -> u64 {
-    xxh3_64_with_seed(&dot.counter.to_be_bytes(), dot.actor.get())
 }
 
 /// The type that a cell gives its slot; none for a note.

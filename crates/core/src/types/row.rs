@@ -24,9 +24,19 @@ impl<'a> Row<'a> {
     pub(super) fn of(state: &'a ObjectState, floor: Option<Stamp>) -> Self {
         let mut cleared = BTreeMap::new();
         for entry in state.entries() {
-            let Cell::Cleared { steps, .. } = &entry.cell else { continue };
-            for (step, _) in steps {
-                keep_last(&mut cleared, *step);
+            match &entry.cell {
+                Cell::Cleared { steps, .. } => {
+                    for (step, _) in steps {
+                        keep_last(&mut cleared, *step);
+                    }
+                }
+                // The client may have continued this run at a replica that lacked the entry.
+                Cell::Count(step)
+                    if step.writer == Writer::Client && Some(entry.since) <= floor =>
+                {
+                    keep_last(&mut cleared, *step);
+                }
+                _ => {}
             }
         }
         Self { entries: state.entries(), floor, cleared }

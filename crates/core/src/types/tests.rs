@@ -307,3 +307,24 @@ fn ids_count_against_the_limit_only_while_they_are_remembered() {
     replicas.update(0, &tally(ids, 1, 1));
     assert_eq!(replicas.settled(), Some(counter(1001)));
 }
+
+#[test]
+fn a_round_forgets_deleted_runs_unless_they_can_continue() {
+    let mut replicas = Replicas::new(30);
+    (0..30).for_each(|at| replicas.update(at, &add(100)));
+    replicas.update(0, &tally(7, 1, 100));
+    replicas.settled();
+    for _ in 0..2 {
+        replicas.write(0, None).expect("a removal");
+    }
+    replicas.update(1, &add(1));
+    assert_eq!(replicas.settled(), Some(counter(1)));
+    assert_eq!(deleted_runs(&replicas.rows[0]).count(), 31);
+    for (wall, remembered) in [(NOW, 2), (NOW.after(REMEMBERED), 1)] {
+        let mint = || Dot { actor: ActorId::new(99), counter: wall.as_millis() };
+        let tidy = tidied(&replicas.rows[0], (None, wall), &BTreeSet::new(), mint);
+        replicas.rows[0] = tidy.expect("some runs have ended");
+        assert_eq!(replicas.settled(), Some(counter(1)));
+        assert_eq!(deleted_runs(&replicas.rows[0]).count(), remembered);
+    }
+}

@@ -3,9 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::REMEMBERED;
-use super::change::run_of;
 use super::row::Row;
+use super::{REMEMBERED, runs};
 use crate::identity::ActorId;
 use crate::object::{Cell, Entry, ObjectState, Slot, Step, Writer};
 use crate::time::{Stamp, WallTime};
@@ -71,7 +70,7 @@ pub fn tidied(
     for (entry, _) in steps().filter(|(_, step)| !going_on.contains(&step.run)) {
         ended.entry(&entry.slot).or_default().push(entry);
     }
-    let mut tidy = None;
+    let mut tidy = with_shorter_markers(state, wall, &mut mint);
     for (slot, entries) in ended.into_iter().filter(|(_, entries)| entries.len() > 1) {
         let tidy = tidy.get_or_insert_with(|| state.clone());
         tidy.take_entries(|entry| entries.iter().any(|ended| ended.dot == entry.dot));
@@ -83,9 +82,37 @@ pub fn tidied(
             .fold(row.cleared_upto(slot.as_ref()).next(), Stamp::max);
         let since = counting().map(|entry| entry.since).max().unwrap_or_default();
         let dot = mint();
-        let cell =
-            Cell::Count(Step { writer: Writer::Folded, run: run_of(dot), sequence: 1, total });
+        let cell = Cell::Count(Step {
+            writer: Writer::Folded,
+            run: runs::id(dot, slot.as_ref()),
+            sequence: 1,
+            total,
+        });
         tidy.add_entry(Entry { dot, stamp, since, slot: slot.clone(), cell });
     }
     tidy
+}
+
+/// The row without the deleted runs that have ended; none if it has no such runs. All replicas know of the deletes, so no
+/// node continues a run that has no entry. A client may do so until its id is too old.
+fn with_shorter_markers(
+    state: &ObjectState,
+    wall: WallTime,
+    mut mint: impl FnMut() -> Dot,
+) -> Option<ObjectState> {
+    let present = runs::present(state);
+    let is_needed = |(step, at): &(Step, Stamp)| {
+        present.contains(&step.run) || step.writer == Writer::Client && !is_old(*at, wall)
+    };
+    if runs::deleted(state).all(is_needed) {
+        return None;
+    }
+    let mut tidy = state.clone();
+    for mut marker in tidy.take_entries(|entry| entry.cell.is_marker()) {
+        if let Cell::Cleared { steps, .. } = &mut marker.cell {
+            steps.retain(is_needed);
+        }
+        tidy.add_entry(Entry { dot: mint(), ..marker });
+    }
+    Some(tidy)
 }

@@ -10,7 +10,7 @@
 //!   a frame with a later number, it sends what its node has by then.
 //! - No state is accepted that was read before the node's own round, and none before that round is
 //!   known.
-//! - No node mints under an actor id of which it has dropped something, or which was pruned.
+//! - No node mints for a key under an actor id that it has dropped with that key, or which was pruned from it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,10 +41,8 @@ pub(super) struct Rounds {
     /// Versions that are gone, by the index of their key.
     gone: Vec<Gone>,
     places: BTreeMap<Token, usize>,
-    /// The actor id under which each owner mints, except into hints.
-    minting: BTreeMap<(usize, Partition), ActorId>,
-    /// Actor ids under which nobody may mint any more.
-    given_up: BTreeSet<ActorId>,
+    /// Actor ids under which a node may no longer mint for a key, as (node, key, actor).
+    given_up: BTreeSet<(usize, usize, ActorId)>,
     /// Nodes that lost the number of a partition's round with their store and have not learned it again.
     pub(super) lost: BTreeSet<(usize, Partition)>,
     /// The states that requests have sent, and the round at which each was read.
@@ -61,7 +59,6 @@ impl Rounds {
         Self {
             gone: vec![Gone::default(); layout.keys.len()],
             places: places.collect(),
-            minting: BTreeMap::new(),
             given_up: BTreeSet::new(),
             lost: BTreeSet::new(),
             sent: BTreeMap::new(),
@@ -75,14 +72,7 @@ impl World {
     /// Records a minted version, and checks that its actor id was not abandoned.
     pub(super) fn note_minted(&mut self, node: usize, key: usize, dot: Dot) {
         self.rounds.gone[key].minted(dot);
-        let partition = self.layout.ring.partition_of(self.layout.keys[key].token());
-        let n = self.layout.properties(key).fixed.n;
-        let primaries = self.layout.ring.primaries(partition, n);
-        // A fallback mints into hints under another id.
-        if primaries.contains(&self.layout.nodes[node]) {
-            self.rounds.minting.insert((node, partition), dot.actor);
-        }
-        if self.rounds.given_up.contains(&dot.actor) {
+        if self.rounds.given_up.contains(&(node, key, dot.actor)) {
             self.amiss(node, &format!("minted {dot:?} under an id that was collected"));
         }
     }
@@ -252,27 +242,27 @@ impl World {
             let name = self.layout.keys[place].clone();
             let Some(before) = object_on(&self.nodes[node].disk, &name) else { continue };
             let after = after.and_then(|value| decode_record(&at, value).ok()?.1.decode().ok());
-            self.give_up((node, partition), &before, after.as_ref());
+            self.give_up((node, place), &before, after.as_ref());
             for dot in self.rounds.gone[place].collected(&before, round) {
                 self.judge_all_disks(&name, dot, round);
             }
         }
     }
 
-    /// Abandons actor ids: the node's own if it drops something, and those that are pruned.
+    /// Abandons actor ids for a key: all of a dropped state at this node, and pruned ones everywhere.
     fn give_up(
         &mut self,
-        of: (usize, Partition),
+        (node, key): (usize, usize),
         before: &ObjectState,
         after: Option<&ObjectState>,
     ) {
-        match after {
-            None => self.rounds.given_up.extend(self.rounds.minting.remove(&of)),
-            Some(after) => {
-                let actors = before.vector().entries().iter().map(|(actor, _)| *actor);
-                let pruned = actors.filter(|&actor| after.vector().get(actor) == 0);
-                self.rounds.given_up.extend(pruned);
-            }
+        for &(actor, _) in before.vector().entries() {
+            let nodes = match after {
+                None => node..node + 1,
+                Some(after) if after.vector().get(actor) == 0 => 0..self.nodes.len(),
+                Some(_) => continue,
+            };
+            self.rounds.given_up.extend(nodes.map(|node| (node, key, actor)));
         }
     }
 

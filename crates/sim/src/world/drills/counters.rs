@@ -24,7 +24,6 @@ fn stored_bytes(drill: &Drill, node: usize, key: &ObjectKey) -> usize {
 }
 
 #[test]
-#[ignore = "a marker keeps 16 runs"]
 fn many_deletes_in_a_split_forget_no_run_of_the_other_side() {
     play(5, 8, |drill| {
         let key = key("default", "quota");
@@ -42,7 +41,6 @@ fn many_deletes_in_a_split_forget_no_run_of_the_other_side() {
 }
 
 #[test]
-#[ignore = "a marker keeps a client's run for twelve minutes"]
 fn deletes_in_a_long_split_forget_no_tally_of_the_other_side() {
     play(5, 1, |drill| {
         let key = key("default", "quota");
@@ -61,7 +59,6 @@ fn deletes_in_a_long_split_forget_no_tally_of_the_other_side() {
 }
 
 #[test]
-#[ignore = "any marker passes for a trace of the run"]
 fn a_tally_brings_nothing_back_from_a_dropped_bucket() {
     play(5, 1, |drill| {
         let key = key("likes", "post");
@@ -84,7 +81,6 @@ fn a_tally_brings_nothing_back_from_a_dropped_bucket() {
 }
 
 #[test]
-#[ignore = "a floor forgets the runs of clients"]
 fn a_tally_brings_nothing_back_from_a_deleted_map() {
     play(3, 8, |drill| {
         let key = key("strict", "post");
@@ -96,7 +92,6 @@ fn a_tally_brings_nothing_back_from_a_deleted_map() {
 }
 
 #[test]
-#[ignore = "each round adds three actors"]
 fn a_counter_that_is_written_without_pause_does_not_grow() {
     play(3, 1, |drill| {
         drill.world.network.distance = Duration::from_millis(50);
