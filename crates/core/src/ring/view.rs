@@ -161,15 +161,27 @@ impl View {
     /// Whether this node refuses a write from a sender at the epoch `of`. If so, returns this node's own
     /// epoch.
     pub fn refuses_write(&self, partition: Partition, of: Epoch) -> Option<Epoch> {
-        let transition = self.transition.as_ref()?;
-        transition.refuses_write(self.me, partition, of).then(|| transition.epoch(partition))
+        self.refuses(partition, of, |change| change.refuses_write(self.me, partition, of))
     }
 
     /// Whether this node refuses a read from a sender at the epoch `of`. If so, returns this node's own
     /// epoch.
     pub fn refuses_read(&self, partition: Partition, of: Epoch) -> Option<Epoch> {
-        let transition = self.transition.as_ref()?;
-        transition.refuses_read(self.me, partition, of).then(|| transition.epoch(partition))
+        self.refuses(partition, of, |change| change.refuses_read(self.me, partition, of))
+    }
+
+    /// A sender that has not finished the previous change is refused even if nothing moves now. It may count on owners that
+    /// have dropped the partition, and this node no longer knows which ones those are.
+    fn refuses(
+        &self,
+        partition: Partition,
+        of: Epoch,
+        by_move: impl FnOnce(&Transition) -> bool,
+    ) -> Option<Epoch> {
+        let previous = RingVersion(self.ring_version().0.saturating_sub(1));
+        let refuses =
+            of < Epoch::settled(previous) || self.transition.as_deref().is_some_and(by_move);
+        refuses.then(|| self.epoch(partition))
     }
 
     /// Background work may destroy data of a partition only if it has expired by this time (rule 25). That is the earliest

@@ -84,7 +84,7 @@ impl Shard {
         if !same_move {
             self.begin_move(env);
         }
-        if before != after || !same_move {
+        if before != after || !same_move || earlier.dead != self.view.dead {
             // Requests that wait for a newer ring may continue.
             self.tell_requests(&Event::ViewChanged, env);
             Host::run(self, env, StrongKeys::on_view_changed);

@@ -397,16 +397,18 @@ fn voters(view: &View, key: &ObjectKey, told: Option<Epoch>) -> (Epoch, SmallVec
     let partition = partition_of(view, key);
     let Some(ring) = &view.ring else { return (view.epoch(partition), SmallVec::new()) };
     let place = view.placement(ring, partition, told);
-    let owners = place.rings().map(|ring| voters_among(view, &ring.table[partition.index()]));
+    let owners = place.rings().flat_map(|ring| voters_among(view, &ring.table[partition.index()]));
     (place.epoch, owners.collect())
 }
 
-/// The owners that vote: all of them, or only the live ones once too few are left for a majority.
-fn voters_among(view: &View, owners: &[NodeId]) -> NodeSet {
-    let is_living = |owner: &NodeId| !view.dead.contains(owner);
-    let living = owners.iter().copied().filter(is_living).count();
-    let has_majority = living > owners.len() / 2 || living == 0;
-    owners.iter().copied().filter(|owner| has_majority || is_living(owner)).collect()
+/// The sets of which a majority each must agree: normally one, with all owners. If no majority of them lives, any survivor
+/// may be the only one with the last write. Then each is a set of its own, so that all must answer.
+fn voters_among(view: &View, owners: &[NodeId]) -> SmallVec<[NodeSet; 1]> {
+    let living = owners.iter().copied().filter(|owner| !view.dead.contains(owner));
+    if (1..=owners.len() / 2).contains(&living.clone().count()) {
+        return living.map(|survivor| NodeSet::from_iter([survivor])).collect();
+    }
+    SmallVec::from_buf([owners.iter().copied().collect()])
 }
 
 /// How many owners have to agree.

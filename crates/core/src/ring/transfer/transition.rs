@@ -294,7 +294,7 @@ impl Transition {
     /// them.
     pub fn refuses_write(&self, me: NodeId, partition: Partition, of: Epoch) -> bool {
         match self.level(partition) {
-            None => of.ring < self.from.version,
+            None => false,
             Some(_) if of.ring < self.to.version => true,
             Some(level) => self.is_done_with(me, partition, level) && of < self.epoch(partition),
         }
@@ -303,7 +303,7 @@ impl Transition {
     /// Whether `me` refuses a read from a sender at the epoch `of`. A sender that reads from old owners
     /// could miss writes that go only to new owners, and other nodes may already send such writes.
     pub fn refuses_read(&self, me: NodeId, partition: Partition, of: Epoch) -> bool {
-        let Some(level) = self.level(partition) else { return of.ring < self.from.version };
+        let Some(level) = self.level(partition) else { return false };
         let reads_new = Epoch { ring: self.to.version, level: MoveLevel::ReadNew };
         (level >= MoveLevel::ReadNew && of < reads_new)
             || (self.is_done_with(me, partition, level) && of < self.epoch(partition))

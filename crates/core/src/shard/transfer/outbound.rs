@@ -15,6 +15,7 @@ use crate::repair::exchange::{ExchangeEnded, Pair};
 use crate::replica::StoreKey;
 use crate::ring::RingVersion;
 use crate::ring::transfer::{MoveLevel, MoveReport, Transition};
+use crate::ring::view::View;
 use crate::shard::transfer::Marks;
 use crate::shard::{Phase, Shard};
 use crate::time::Instant;
@@ -22,10 +23,10 @@ use crate::token::Partition;
 use crate::turn::Env;
 
 /// How many new owners must have a partition before the old owner drops it: a majority, or all living ones if
-/// those are fewer.
+/// those are fewer. Never 0, since this may be the last copy.
 pub fn receivers_needed(new: &[NodeId], dead: &BTreeSet<NodeId>) -> usize {
     let living = new.iter().filter(|owner| !dead.contains(owner)).count();
-    (new.len() / 2 + 1).min(living)
+    (new.len() / 2 + 1).min(living).max(1)
 }
 
 /// The partitions that a node hands over in one change of the ring.
@@ -95,7 +96,8 @@ impl Outbound {
             return false;
         };
         let new = transition.new_owners(partition);
-        new.iter().filter(|owner| has_all.contains(owner)).count() >= receivers_needed(new, dead)
+        let receivers = new.iter().filter(|owner| has_all.contains(owner) && !dead.contains(owner));
+        receivers.count() >= receivers_needed(new, dead)
     }
 
     /// Begins to drop the data of a partition, which no longer belongs to this node.
@@ -103,10 +105,17 @@ impl Outbound {
         self.going.insert(partition, Going::Dropping { after: None });
     }
 
-    /// A partition with data that has yet to be dropped, and the last key that was dropped.
-    pub fn next_to_drop(&self) -> Option<(Partition, Option<StoreKey>)> {
+    /// A partition with data that has yet to be dropped, and the last key that was dropped. A drop stops if all receivers
+    /// are declared dead meanwhile.
+    pub fn next_to_drop(&self, view: &View) -> Option<(Partition, Option<StoreKey>)> {
+        let transition = view.transition.as_ref()?;
+        let has_receiver = |partition| {
+            transition.new_owners(partition).iter().any(|owner| !view.dead.contains(owner))
+        };
         self.going.iter().find_map(|(&partition, going)| match going {
-            Going::Dropping { after } => Some((partition, after.clone())),
+            Going::Dropping { after } => {
+                has_receiver(partition).then(|| (partition, after.clone()))
+            }
             Going::Pushing { .. } => None,
         })
     }
@@ -212,7 +221,7 @@ impl Shard {
     pub(in crate::shard) fn drop_handed_over(&mut self, env: &mut Env<'_>) -> bool {
         self.begin_drops();
         let mut room = DROPPED_AT_ONCE;
-        while let Some((partition, after)) = self.outbound.next_to_drop() {
+        while let Some((partition, after)) = self.outbound.next_to_drop(&self.view) {
             if room < DROPPED_AT_ONCE / 2 || !self.replica.is_synced(partition) {
                 return true;
             }

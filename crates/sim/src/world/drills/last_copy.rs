@@ -24,7 +24,6 @@ fn is_readable(world: &World, node: usize) -> bool {
 }
 
 #[test]
-#[ignore = "a majority of the survivors decides"]
 fn survivors_do_not_outvote_the_only_one_with_the_last_write() {
     play(6, 1, |drill| {
         drill.commit(0, None, StagedChange::Replicas(6));
@@ -75,7 +74,6 @@ fn owners_that_all_lost_their_stores_recover_in_any_order() {
 }
 
 #[test]
-#[ignore = "a handover needs no receiver"]
 fn an_old_owner_keeps_its_copy_if_all_receivers_are_dead() {
     play(5, 1, |drill| {
         let cart = key("default", "cart");
@@ -96,7 +94,6 @@ fn an_old_owner_keeps_its_copy_if_all_receivers_are_dead() {
 }
 
 #[test]
-#[ignore = "a second change admits old epochs"]
 fn two_quick_ring_changes_allow_no_stale_strict_read() {
     play(5, 1, |drill| {
         let cart = key("strict", "cart");
