@@ -24,6 +24,7 @@ use stator_core::protocol::mark::{Mark, Runs};
 use stator_core::protocol::store::{
     Batch, KeyRange, Keyspace, ReadStore, ScanItem, StoreError, WriteOp,
 };
+use stator_core::replica::key_index_rows;
 
 type Entries = [BTreeMap<Bytes, Bytes>; 3];
 
@@ -242,9 +243,11 @@ impl Disk {
         *self = Self::default();
     }
 
-    /// Removes all objects in a range, including damaged ones; only while the node is down.
+    /// Removes all objects in a range, including damaged ones; only while the node is down. Like a salvage, it also
+    /// removes the indexes of keys.
     pub fn drop_objects(&mut self, range: &KeyRange) {
         self.visible[place(Keyspace::Objects)].retain(|key, _| !range.contains(key));
+        self.visible[place(Keyspace::Meta)].retain(|key, _| !key_index_rows().contains(key));
         self.damaged.retain(|(space, key)| *space != Keyspace::Objects || !range.contains(key));
     }
 

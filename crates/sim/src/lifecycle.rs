@@ -96,6 +96,11 @@ impl Listing {
 pub struct Versions(BTreeMap<u64, (u64, u64)>);
 
 impl Versions {
+    /// The highest version of all generations before this one.
+    pub fn highest_before(&self, generation: u64) -> u64 {
+        self.0.range(..generation).map(|(_, (_, highest))| *highest).max().unwrap_or(0)
+    }
+
     /// Adds a version, and returns whether each generation still continues above the earlier ones.
     pub fn add(&mut self, generation: u64, version: u64) -> bool {
         let (lowest, highest) = self.0.entry(generation).or_insert((version, version));

@@ -1,6 +1,9 @@
 //! The simulator as a whole: one seed is one trace, a small sweep is clean, faults happen, and
 //! seeds that once found something stay clean.
 
+#[path = "sim/listings.rs"]
+mod listings;
+
 use std::process::Command;
 
 use stator_core::quorum::QuorumOptions;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{Phase, Shard};
+use super::{Phase, Shard, partition_of};
 use crate::lifecycle::{Conversion, Lifecycles};
-use crate::object::BucketName;
+use crate::object::{BucketName, ObjectKey};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::request::{ListEntry, ListRequest};
@@ -29,6 +29,24 @@ pub(super) struct Inspection {
 }
 
 impl Shard {
+    /// For checkers: whether listings would skip this row, because its bucket's count is zero.
+    pub fn skips(&self, key: &ObjectKey) -> bool {
+        self.replica.lacks_bucket(partition_of(&self.view, key), key.bucket())
+            && !self.view.lifecycles.is_dropped(key)
+    }
+
+    /// For checkers: this owner accepts only versions of a strong key above this one. None if it doesn't answer for the key.
+    pub fn version_floor(&self, key: &ObjectKey) -> Option<u64> {
+        let partition = partition_of(&self.view, key);
+        let answers = self.phase == Phase::Running
+            && self.witness.is_open()
+            && self.view.is_replica(partition)
+            && self.view.lifecycles.check(key).is_ok()
+            && self.readable.contains(partition)
+            && self.replica.rounds.is_known(partition);
+        answers.then(|| self.replica.rounds.of(partition).0)
+    }
+
     pub(super) fn lifecycles_changed(&mut self, earlier: &Lifecycles, env: &mut Env<'_>) {
         self.replica.follow(&self.view.lifecycles);
         // Otherwise the start does both.

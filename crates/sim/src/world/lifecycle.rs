@@ -1,7 +1,9 @@
 //! Operators who drop buckets and make Redis databases strong, beside clients who write, list and rank
 //! ([`crate::lifecycle`]). Where nodes have no membership, the world spreads the drops itself.
 
+mod auditors;
 mod clients;
+mod invariants;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +15,9 @@ use stator_core::object::{BucketName, Generation, ObjectKey};
 use stator_core::protocol::effect::Input;
 use stator_core::protocol::store::Keyspace;
 use stator_core::replica::StoreKey;
+use stator_core::ring::RingVersion;
 use stator_core::ring::view::View;
+use stator_db::Node;
 
 use self::clients::Clients;
 use super::World;
@@ -37,6 +41,8 @@ pub(super) struct Lifecycle {
     acknowledged: BTreeMap<BucketName, u64>,
     /// For each database that is strong, the generation of its old bucket that was found empty.
     converted: BTreeMap<u8, u64>,
+    /// The newest ring that any node has published.
+    ring: RingVersion,
 }
 
 fn bucket(name: &'static str) -> BucketName {
@@ -54,6 +60,7 @@ impl Lifecycle {
             drops: BTreeMap::new(),
             acknowledged: BTreeMap::new(),
             converted: BTreeMap::new(),
+            ring: RingVersion(1),
         }
     }
 
@@ -65,10 +72,42 @@ impl Lifecycle {
 
 impl World {
     pub(super) fn begin_lifecycle(&mut self) {
-        if self.lifecycle.is_some() {
+        if let Some(draw) = self.lifecycle.as_ref().map(|it| it.draw.child("auditors")) {
+            self.begin_auditors(&draw);
+            if self.limits.redraws_shards {
+                self.restart_later(draw.child("restarts"));
+            }
             self.begin_lifecycle_clients();
             self.after(Duration::from_secs(2), Event::Operate(Act::ChangeBuckets));
         }
+    }
+
+    /// Stops members cleanly now and then, since only a clean stop saves counts for a start with other shards.
+    fn restart_later(&mut self, mut draw: Draw) {
+        self.unless_healed_after(draw.wait(Duration::from_secs(20)), move |world| {
+            let members = world.living_members();
+            if let Some(&node) = members.get(draw.index(members.len())) {
+                world.after(Duration::ZERO, Event::Stop(world.nodes[node].process()));
+            }
+            world.restart_later(draw);
+        });
+    }
+
+    /// Calls `action` after a pause, unless faults have ended by then.
+    fn unless_healed_after(
+        &mut self,
+        pause: Duration,
+        action: impl FnOnce(&mut Self) + Clone + 'static,
+    ) {
+        self.spawn(
+            0,
+            |node| async move { node.sleep(pause).await },
+            |world, _| {
+                if !world.healing {
+                    action(world);
+                }
+            },
+        );
     }
 
     /// The generation of a bucket that a node knows.
@@ -104,15 +143,36 @@ impl World {
                     &[(bucket.clone(), Generation(self.latest_generation(&bucket) + 1))].into(),
                 );
             }
-            (Some(node), Some(bucket)) => {
-                let before = lifecycle.acknowledged.get(&bucket).copied().unwrap_or(0);
-                lifecycle.drops.insert(self.deeds.next_request(), (node, bucket.clone(), before));
-                self.ask(node, AdminRequest::DropBucket(bucket));
-            }
+            (Some(node), Some(bucket)) => self.request_drop(node, bucket),
             (Some(node), None) => self.ask(node, AdminRequest::MakeStrong(database)),
             (None, _) => {}
         }
         self.after(rest, Event::Operate(Act::ChangeBuckets));
+    }
+
+    fn request_drop(&mut self, node: usize, bucket: BucketName) {
+        let Some(lifecycle) = &mut self.lifecycle else { return };
+        let before = lifecycle.acknowledged.get(&bucket).copied().unwrap_or(0);
+        lifecycle.drops.insert(self.deeds.next_request(), (node, bucket.clone(), before));
+        self.ask(node, AdminRequest::DropBucket(bucket));
+    }
+
+    /// Often drops the locks just after a new ring was chosen. Moves are too short for a drop to meet one by chance.
+    fn drop_during_move(&mut self, view: &View) {
+        let Some(lifecycle) = self.lifecycle.as_mut().filter(|it| it.ring < view.ring_version())
+        else {
+            return;
+        };
+        lifecycle.ring = view.ring_version();
+        if lifecycle.draw.happens(Chance::percent(50)) {
+            let (node, pause) =
+                (self.layout.place_of(view.me), lifecycle.draw.wait(Duration::from_millis(50)));
+            self.unless_healed_after(pause, move |world| {
+                if world.nodes[node].is_up() {
+                    world.request_drop(node, bucket(LOCKS));
+                }
+            });
+        }
     }
 
     /// Lets most nodes learn what any node knows, and all of them once faults have ended.
@@ -157,7 +217,9 @@ impl World {
         }
     }
 
-    pub(super) fn note_conversion(&mut self, view: &View) {
+    /// Follows the rings and conversions in a view that a node has published.
+    pub(super) fn note_lifecycle(&mut self, view: &View) {
+        self.drop_during_move(view);
         let Some(database) = self.lifecycle.as_ref().map(Lifecycle::database) else { return };
         if view.lifecycles.strong_databases.contains(database) {
             let generation = self.latest_generation(&BucketName::of_redis_database(database));

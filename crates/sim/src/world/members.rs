@@ -40,7 +40,7 @@ impl World {
                     self.note_ring(&view);
                     self.keep_clocks_in_minority();
                     self.note_users(node, &view.access);
-                    self.note_conversion(&view);
+                    self.note_lifecycle(&view);
                     if self.nodes[node].is_up() {
                         self.tell_all_shards(node, &Input::View(view));
                     }

@@ -172,6 +172,7 @@ fn check_answer(view: &View, request: &ShardMessage, effects: &[Effect]) -> Opti
     let change = view.transition.as_ref()?;
     let ring = change.to();
     let level = |key: &ObjectKey| change.level(ring.partition_of(key.token()));
+    let moved = Epoch { ring: ring.version, level: MoveLevel::ReadNew };
     match request {
         ShardMessage::Replicate { key, epoch, .. } => {
             let refuses = sent(effects)
@@ -189,9 +190,14 @@ fn check_answer(view: &View, request: &ShardMessage, effects: &[Effect]) -> Opti
                     }
                 )
             });
-            let moved = Epoch { ring: ring.version, level: MoveLevel::ReadNew };
             (level(key) >= Some(moved.level) && *epoch < moved && !refuses)
                 .then_some("answered a read of the old owners after reads had moved")
+        }
+        ShardMessage::List { asked, epoch, .. } => {
+            let answers = sent(effects)
+                .any(|answer| matches!(answer, ShardMessage::Listed { page: Some(_), .. }));
+            (change.level(asked.partition) >= Some(moved.level) && *epoch < moved && answers)
+                .then_some("answered a listing of the old owners after reads had moved")
         }
         _ => None,
     }

@@ -19,6 +19,7 @@ use crate::lifecycle::{Generations, KeyLife, Listing, Versions};
 use crate::world::World;
 
 const CLIENTS: usize = 3;
+const LOCK_COUNT: u64 = 6;
 const PREFIXES: [&str; 4] = ["a", "ab", "b", ""];
 
 /// How many members a client's sorted set has at most, and how many of them it asks for.
@@ -32,7 +33,7 @@ pub(super) struct Clients {
     keys: BTreeMap<String, KeyLife>,
     /// The contexts of acknowledged puts that have not been used yet.
     contexts: Vec<(String, SealedContext)>,
-    versions: Versions,
+    pub(super) versions: BTreeMap<u64, Versions>,
     /// For each database, the latest generation in which a put was acknowledged.
     pub(super) occupied: BTreeMap<u8, u64>,
 }
@@ -43,7 +44,7 @@ enum Call {
     Delete(String, SealedContext),
     /// In key order if there is a prefix; in pages of this size.
     List(Option<String>, u32),
-    Lock,
+    Lock(u64),
     Set(u8),
     Score(Update),
     Rank,
@@ -65,7 +66,7 @@ impl Clients {
             think,
             keys: BTreeMap::new(),
             contexts: Vec::new(),
-            versions: Versions::default(),
+            versions: BTreeMap::new(),
             occupied: BTreeMap::new(),
         }
     }
@@ -82,7 +83,7 @@ impl Clients {
                 draw.happens(Chance::percent(75)).then(|| (*draw.pick(&PREFIXES)).to_owned()),
                 *draw.pick(&[2, 10, 100]),
             ),
-            22..=25 => Call::Lock,
+            22..=25 => Call::Lock(draw.below(LOCK_COUNT)),
             26 if draw.happens(Chance::percent(30)) => Call::Set(database),
             26..=36 => {
                 let score = Update::Set(Document::Register(draw.below(1 << 40).to_string().into()));
@@ -96,7 +97,11 @@ impl Clients {
     }
 }
 
-fn name(bucket: BucketName, key: &str) -> ObjectKey {
+pub(super) fn lock(number: u64) -> ObjectKey {
+    name(bucket(LOCKS), &format!("lock {number}"))
+}
+
+pub(super) fn name(bucket: BucketName, key: &str) -> ObjectKey {
     ObjectKey::new(
         bucket,
         Key::new(Bytes::copy_from_slice(key.as_bytes())).expect("the key is short"),
@@ -106,7 +111,7 @@ fn name(bucket: BucketName, key: &str) -> ObjectKey {
 impl Call {
     fn bucket(&self) -> BucketName {
         match self {
-            Self::Lock => bucket(LOCKS),
+            Self::Lock(_) => bucket(LOCKS),
             Self::Set(database) => BucketName::of_redis_database(*database),
             _ => bucket(SHOP),
         }
@@ -115,7 +120,7 @@ impl Call {
     async fn execute(self, db: Db<'_>, client: usize) -> Result<Response, Error> {
         let strict = crate::layout::overlapping();
         let db =
-            if matches!(self, Self::Lock | Self::Set(_)) { db } else { db.with_quorum(strict) };
+            if matches!(self, Self::Lock(_) | Self::Set(_)) { db } else { db.with_quorum(strict) };
         let (bucket, value) =
             (self.bucket(), Value { bytes: "v".into(), metadata: Metadata::default() });
         let ranking = name(bucket.clone(), &format!("ranking {client}"));
@@ -140,8 +145,8 @@ impl Call {
                 rank(&db.with_quorum(QuorumOptions { r: Some(Level::All), ..strict }), &ranking)
                     .await?,
             ),
-            Self::Lock => match db
-                .write(name(bucket, "lock"), Mutation::Put(value, Expiry::Never), Guard::default())
+            Self::Lock(number) => match db
+                .write(lock(number), Mutation::Put(value, Expiry::Never), Guard::default())
                 .await?
             {
                 Written::Strong(StrongDone { reply: StrongReply::State(state), .. }) => {
@@ -153,12 +158,13 @@ impl Call {
     }
 }
 
-async fn list(
+/// A whole listing: in key order if there is a prefix.
+pub(super) async fn entries(
     db: &Db<'_>,
     bucket: BucketName,
     prefix: Option<String>,
     limit: u32,
-) -> Result<Vec<String>, Error> {
+) -> Result<Vec<ListEntry>, Error> {
     let mut entries: Vec<ListEntry> = Vec::new();
     if let Some(prefix) = prefix {
         let mut scan = KeyScan::new(bucket, prefix.into(), None);
@@ -172,6 +178,16 @@ async fn list(
             entries.extend(scan.page(db, limit).await?.entries);
         }
     }
+    Ok(entries)
+}
+
+async fn list(
+    db: &Db<'_>,
+    bucket: BucketName,
+    prefix: Option<String>,
+    limit: u32,
+) -> Result<Vec<String>, Error> {
+    let entries = entries(db, bucket, prefix, limit).await?;
     let live = entries.iter().filter(|entry| entry.outline.outlined_versions(db.now()).values > 0);
     let keys = live.map(|entry| String::from_utf8_lossy(entry.key.key().as_bytes()).into_owned());
     Ok(keys.filter(|key| !key.starts_with("ranking")).collect())
@@ -310,10 +326,11 @@ impl World {
             (Call::List(prefix, _), Response::Listed(keys)) => {
                 Listing { generations, began, prefix: prefix.clone(), keys }.fault(&clients.keys)
             }
-            (_, Response::Version(version)) if is_one => (!clients.versions.add(first, version))
-                .then(|| {
-                    format!("gave version {version} in generation {first}: {:?}", clients.versions)
-                }),
+            (Call::Lock(number), Response::Version(version)) if is_one => {
+                let versions = clients.versions.entry(*number).or_default();
+                (!versions.add(first, version))
+                    .then(|| format!("gave version {version} in generation {first}: {versions:?}"))
+            }
             (_, Response::Ranked(fault)) if is_one => fault,
             _ => None,
         }

@@ -1,0 +1,41 @@
+//! Rules 26 and 27: seeds in which listings disagreed with gets, or fencing tokens fell.
+
+use stator_sim::sweep::Sweep;
+use stator_sim::world::Life;
+
+fn assert_clean(seed: u64, nodes: Option<usize>) {
+    Sweep { seeds: seed..seed + 1, minutes: 1, nodes, life: Life::Lifecycle }.run(|report| {
+        assert_eq!(report.violations, []);
+        assert!(report.ring_changes["listings"] > 0);
+    });
+}
+
+#[test]
+#[ignore = "fails until the fault is fixed"]
+fn counts_stay_exact_when_the_number_of_shards_changes() {
+    assert_clean(21, Some(1));
+}
+
+#[test]
+#[ignore = "fails until the fault is fixed"]
+fn an_emptied_collection_is_not_listed() {
+    assert_clean(2, None);
+}
+
+#[test]
+#[ignore = "fails until the fault is fixed"]
+fn a_strong_key_is_listed_with_its_last_renewal() {
+    assert_clean(7, None);
+}
+
+#[test]
+#[ignore = "fails until the fault is fixed"]
+fn old_owners_list_nothing_after_reads_have_moved() {
+    assert_clean(10, None);
+}
+
+#[test]
+#[ignore = "fails until the fault is fixed"]
+fn fencing_tokens_rise_across_a_drop_during_a_move() {
+    assert_clean(20, Some(1));
+}
