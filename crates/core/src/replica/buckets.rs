@@ -129,12 +129,17 @@ impl CountedBuckets {
             && self.limited.iter().all(|bucket| self.stored(bucket, counts).is_some())
     }
 
-    /// The counts of a partition, to be saved. None if some are missing, so that the next start counts again.
+    /// The counts of a partition, to be saved. None if some are missing, so that the next start counts again. A bucket
+    /// that was counted only for a limit that it no longer has is left out: other partitions may never have counted it.
     pub(super) fn named<'a>(
         &'a self,
         counts: &'a ByBucket,
     ) -> Option<impl Iterator<Item = (&'a BucketName, Stored)>> {
-        let counted = self.numbers.iter().map(|(bucket, &number)| {
+        let is_exact = |(bucket, number): &(&BucketName, &usize)| {
+            self.complete_below.is_none_or(|below| **number < below)
+                || self.limited.contains(*bucket)
+        };
+        let counted = self.numbers.iter().filter(is_exact).map(|(bucket, &number)| {
             (bucket, counts.stored.get(number).copied().unwrap_or_default())
         });
         let is_there = |(_, stored): &(&BucketName, Stored)| *stored != Stored::default();

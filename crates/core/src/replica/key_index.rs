@@ -10,12 +10,11 @@ mod rows;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use xxhash_rust::xxh3::xxh3_64_with_seed;
-
 pub(super) use self::rows::Order;
 pub use self::rows::key_index_rows;
 use self::rows::{Head, IndexId, Listed, Tenure};
 use super::rows::Row;
+use super::snapshot::ownership;
 use super::{Replica, StoreKey, Unreadable};
 use crate::encoded::EncodedState;
 use crate::identity::BootNumber;
@@ -137,9 +136,7 @@ impl KeyIndexes {
 
     /// Follows a change of the shard's partitions.
     pub(super) fn own(&mut self, before: &BTreeSet<Partition>, owned: &BTreeSet<Partition>) {
-        self.tenure.ownership = owned
-            .iter()
-            .fold(1, |hash, partition| xxh3_64_with_seed(&partition.get().to_be_bytes(), hash));
+        self.tenure.ownership = ownership(owned);
         for index in self.indexes.values_mut().flatten().filter(|_| before != owned) {
             index.is_void |= !index.stale.is_disjoint(owned);
             index.stale.extend(before.difference(owned));

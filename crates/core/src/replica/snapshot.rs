@@ -5,8 +5,8 @@
 //! value = start that wrote it (8 bytes) tombstones (8) longest vector (4) bytes of states (8),
 //!         then for each leaf that is not empty: leaf (2 bytes) sum (16 bytes)
 //!
-//! key   = "trees/buckets/3/" partition (4 bytes)
-//! value = start that wrote it (8 bytes) whether there are too many buckets to count them all (1),
+//! key   = "trees/buckets/4/" partition (4 bytes)
+//! value = start that wrote it (8 bytes) 0 if all buckets were counted, or else a hash of the shard's partitions (8),
 //!         then for each bucket with objects: objects (8 bytes) conflicts (8) deletions (8) bytes of names and states (8)
 //!         length of the name (2) name
 //!
@@ -19,7 +19,10 @@
 //! stop ends. So it is correct if the very next start reads it. Older copies are ignored, since a later run
 //! that did not stop cleanly may have changed the objects.
 
+use std::collections::BTreeSet;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::trees::Kept;
 use super::{Chore, Replica};
@@ -36,9 +39,9 @@ use crate::token::Partition;
 const PREFIX: &[u8] = b"trees/";
 /// The version of the digests from which the sums are made. Trees with other digests are not found.
 const KIND: &[u8] = b"2/";
-/// Earlier releases have saved only sizes (`buckets/1/`), or sizes without names (`buckets/2/`). These are not read, and
-/// the objects are counted again.
-const BUCKETS: &[u8] = b"buckets/3/";
+/// The counts of earlier releases (`buckets/1/` to `buckets/3/`) may be incomplete. They are not read, and the objects are
+/// counted again.
+const BUCKETS: &[u8] = b"buckets/4/";
 
 const GARBAGE: &[u8] = b"garbage/1/";
 
@@ -53,6 +56,14 @@ pub fn snapshot_rows() -> KeyRange {
 /// Deletes the saved tree of a partition whose objects change.
 pub fn delete_snapshot(batch: &mut Batch, partition: Partition) {
     batch.delete(Keyspace::Meta, row_key(partition));
+}
+
+/// A hash of a shard's partitions; never 0.
+pub(super) fn ownership(owned: &BTreeSet<Partition>) -> u64 {
+    owned
+        .iter()
+        .fold(1, |hash, partition| xxh3_64_with_seed(&partition.get().to_be_bytes(), hash))
+        .max(1)
 }
 
 fn row_key(partition: Partition) -> Bytes {
@@ -97,12 +108,12 @@ fn buckets_key(partition: Partition) -> Bytes {
 
 fn encode_buckets<'a>(
     boot: BootNumber,
-    lacks_some: bool,
+    only_for: Option<u64>,
     buckets: impl Iterator<Item = (&'a BucketName, Stored)>,
 ) -> Bytes {
     let mut row = BytesMut::new();
     row.put_u64(boot.0);
-    row.put_u8(u8::from(lacks_some));
+    row.put_u64(only_for.unwrap_or(0));
     for (bucket, stored) in buckets {
         let Stored { objects, conflicts, deletions, bytes } = stored;
         for count in [objects, conflicts, deletions, bytes] {
@@ -116,7 +127,9 @@ fn encode_buckets<'a>(
 
 /// What was saved of a partition's buckets.
 struct SavedBuckets {
-    lacks_some: bool,
+    /// If some buckets were not counted, the [`ownership`] of the shard. Each shard leaves out other ones, so beside the
+    /// counts of another shard, a bucket that was not counted would seem empty.
+    only_for: Option<u64>,
     buckets: Vec<(BucketName, Stored)>,
 }
 
@@ -125,7 +138,7 @@ fn decode_buckets(boot: BootNumber, mut row: Bytes) -> Option<SavedBuckets> {
     if row.try_get_u64().ok()? != boot.0 {
         return None;
     }
-    let lacks_some = row.try_get_u8().ok()? == 1;
+    let only_for = Some(row.try_get_u64().ok()?).filter(|&ownership| ownership != 0);
     let mut buckets = Vec::new();
     while row.has_remaining() {
         let stored = Stored {
@@ -140,7 +153,7 @@ fn decode_buckets(boot: BootNumber, mut row: Bytes) -> Option<SavedBuckets> {
         }
         buckets.push((BucketName::new(row.split_to(length)).ok()?, stored));
     }
-    Some(SavedBuckets { lacks_some, buckets })
+    Some(SavedBuckets { only_for, buckets })
 }
 
 fn garbage_key(partition: Partition) -> Bytes {
@@ -163,6 +176,7 @@ impl Replica {
     /// Saves every complete tree.
     pub fn save_trees(&mut self, boot: BootNumber, out: &mut Effects) {
         let mut batch = Batch::new();
+        let only_for = self.trees.buckets.lack_some().then(|| ownership(&self.trees.owned));
         for (partition, kept) in self.trees.kept.sorted(|kept| kept.dirty.is_empty()) {
             if self.trees.unswept.contains(&partition) {
                 continue;
@@ -179,7 +193,7 @@ impl Replica {
             let counted = &self.trees.buckets;
             if let Some(buckets) = counted.named(&kept.buckets) {
                 // It counts only beside a tree of the same start, so a write need not delete it.
-                let row = encode_buckets(boot, counted.lack_some(), buckets);
+                let row = encode_buckets(boot, only_for, buckets);
                 batch.put(Keyspace::Meta, buckets_key(partition), row);
             }
             self.trees.saved.insert(partition);
@@ -199,7 +213,7 @@ impl Replica {
     /// Reads the trees that the previous run has saved. Those that can't be read are built anew.
     pub fn load_trees(&mut self, boot: BootNumber, store: &dyn ReadStore) {
         let Some(before) = boot.0.checked_sub(1).map(BootNumber) else { return };
-        let mut lacks_some = false;
+        let (mut lacks_some, ownership) = (false, ownership(&self.trees.owned));
         for partition in self.trees.owned.clone() {
             let row = store.get(Keyspace::Meta, &row_key(partition)).ok().flatten();
             if let Some(mut kept) = row.and_then(|row| decode(before, row)) {
@@ -215,9 +229,11 @@ impl Replica {
                     None => continue,
                 };
                 let row = store.get(Keyspace::Meta, &buckets_key(partition)).ok().flatten();
-                if let Some(saved) = row.and_then(|row| decode_buckets(before, row)) {
+                if let Some(saved) = row.and_then(|row| decode_buckets(before, row))
+                    && saved.only_for.is_none_or(|saved| saved == ownership)
+                {
                     kept.buckets = self.trees.buckets.restore(&saved.buckets);
-                    lacks_some |= saved.lacks_some;
+                    lacks_some |= saved.only_for.is_some();
                 }
                 kept.garbage = garbage;
                 self.trees.kept.insert(partition, kept);

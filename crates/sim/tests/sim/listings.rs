@@ -11,7 +11,6 @@ fn assert_clean(seed: u64, nodes: Option<usize>) {
 }
 
 #[test]
-#[ignore = "fails until the fault is fixed"]
 fn counts_stay_exact_when_the_number_of_shards_changes() {
     assert_clean(21, Some(1));
 }

@@ -155,16 +155,16 @@ fn a_listing_adds_members_to_their_object_unless_the_page_ends_among_them() {
     assert_eq!(listed(Some(ListPosition(first.to_be_bytes().to_vec().into()))), alone);
 }
 
-/// Released versions have saved sizes without names under these keys.
+/// Released versions have saved incomplete counts under these keys.
 #[test]
-fn counts_without_names_are_not_read() {
+fn counts_of_older_releases_are_not_read() {
     let mut bench = Bench::new();
     bench.scrub();
     bench.put(&object("b0", b"k"), "x");
     bench.restart(1);
     let rows = bench.disk.rows(Keyspace::Meta);
     let saved: Vec<_> = rows.keys().filter(|key| key.starts_with(b"trees/buckets/")).collect();
-    assert!(!saved.is_empty() && saved.iter().all(|key| !key.starts_with(b"trees/buckets/2/")));
+    assert!(!saved.is_empty() && saved.iter().all(|key| key[..] > b"trees/buckets/4"[..]));
 }
 
 #[test]
@@ -218,4 +218,17 @@ fn of_too_many_buckets_those_are_counted_that_came_first_or_are_limited() {
     bench.restart(1);
     assert_eq!([&first, &last].map(|bucket| bench.counts(bucket)), [Some((1, 0, 0)); 2]);
     assert_eq!(bench.counts(&bucket(MAX + 1)), None);
+}
+
+#[test]
+fn a_partial_count_is_not_saved() {
+    let mut bench = Bench::new();
+    bench.replica.set_limits(ListingLimits { counted_buckets: 0, ..ListingLimits::DEFAULT });
+    bench.scrub();
+    bench.put(&object("b0", b"uncounted"), "x");
+    bench.replica.limit_buckets([bucket(0)].into());
+    bench.put(&object("b0", b"counted"), "x");
+    bench.replica.limit_buckets(BTreeSet::new());
+    bench.restart(1);
+    assert_eq!(bench.counts(&bucket(0)), None);
 }

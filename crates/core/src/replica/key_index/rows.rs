@@ -3,7 +3,7 @@
 //! ```text
 //! index          = shard (1 byte) start that created it (8) number (4)
 //! head:          "i/h/" index            last start, shards, ownership, order, bucket, generation, last use,
-//!                                        covered partitions; empty once it has ended
+//!                                        covered partitions, format; empty once it has ended
 //! in key order:  "i/r/" index key        rest of a long key, size of the state, outline
 //! by token:      "i/r/" index token hash nothing
 //! ```
@@ -23,6 +23,10 @@ use crate::token::{Partition, Token};
 const HEADS: &[u8] = b"i/h/";
 const ROWS: &[u8] = b"i/r/";
 const ID_BYTES: usize = 13;
+
+/// The last byte of a head. An older release drops it when it continues the index, which is then built anew: that release
+/// may mark a partition as covered because of a wrong count.
+const FORMAT: u8 = 1;
 
 /// A row has only so many bytes of a key, and then its hash. Keys that begin alike so far are sorted when they are read.
 const MAX_SORTED_BYTES: usize = 2000;
@@ -159,6 +163,7 @@ impl Head {
         for partition in &self.covered {
             put_number(&mut row, partition.get().into());
         }
+        row.put_u8(FORMAT);
         row.freeze()
     }
 
@@ -173,15 +178,10 @@ impl Head {
             WallTime::from_millis(row.number()?),
         );
         let covered = (0..row.number()?).map(|_| Ok(Partition::new(row.number()? as u32)));
-        Ok((
-            Self {
-                bucket,
-                generation,
-                order,
-                used_at,
-                covered: covered.collect::<Result<_, DecodeError>>()?,
-            },
-            tenure,
-        ))
+        let covered = covered.collect::<Result<_, DecodeError>>()?;
+        match row.byte()? {
+            FORMAT => Ok((Self { bucket, generation, order, used_at, covered }, tenure)),
+            other => Err(DecodeError::UnknownFormat(other)),
+        }
     }
 }

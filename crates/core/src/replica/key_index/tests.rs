@@ -169,6 +169,25 @@ fn an_index_outlives_a_restart_but_not_a_start_that_has_ignored_it() {
 }
 
 #[test]
+fn an_index_that_an_older_release_has_continued_is_rebuilt() {
+    let mut node = Node::start(Disk::default(), 1);
+    node.put("b", b"one");
+    node.keys(b"");
+    node.maintain();
+    let mut older_release = Batch::new();
+    for row in node.disk.scan(Keyspace::Meta, &key_index_rows(), 10).expect("readable") {
+        if rows::heads().contains(&row.key) {
+            let head = row.value.expect("readable");
+            older_release.put(Keyspace::Meta, row.key, head.slice(..head.len() - 1));
+        } else {
+            older_release.delete(Keyspace::Meta, row.key);
+        }
+    }
+    node.disk.write_now(older_release);
+    assert_eq!(Node::start(node.disk, 2).keys(b""), [b"one"]);
+}
+
+#[test]
 fn a_partition_that_returns_is_indexed_anew() {
     let mut node = Node::start(Disk::default(), 1);
     node.put("b", b"deleted elsewhere");
