@@ -7,24 +7,19 @@ use crate::lifecycle::{Conversion, Lifecycles};
 use crate::object::{BucketName, ObjectKey};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effect, Effects};
-use crate::protocol::request::{ListEntry, ListRequest};
-use crate::quorum::QuorumOptions;
-use crate::time::WallTime;
+use crate::protocol::store::KeyRange;
+use crate::replica::StoreKey;
 use crate::token::Partition;
 use crate::turn::Env;
-use crate::types::Head;
-
-/// How many keys an inspection lists at a time, and how many such pages one step reads.
-const PAGE: u32 = 1024;
-const PAGES_PER_STEP: usize = 4;
 
 pub(super) type Inspections = BTreeMap<Conversion, Inspection>;
 
 /// The search for a key of a closed database.
 #[derive(Clone, Debug)]
 pub(super) struct Inspection {
-    /// The pages that are still to be read, the next one last.
-    pages: Vec<ListRequest>,
+    bucket: BucketName,
+    /// The rows that are still to be read, the next ones last.
+    unread: Vec<(Partition, KeyRange)>,
     has_key: bool,
 }
 
@@ -74,7 +69,7 @@ impl Shard {
             let mut inspection =
                 known.remove(&conversion).unwrap_or_else(|| self.begin_inspection(conversion));
             has_more |= self.continue_inspection(&mut inspection, env);
-            if inspection.has_key || inspection.pages.is_empty() {
+            if inspection.has_key || inspection.unread.is_empty() {
                 env.out.push(Effect::Inspected {
                     conversion: conversion.id,
                     is_empty: !inspection.has_key,
@@ -87,47 +82,47 @@ impl Shard {
 
     fn begin_inspection(&self, conversion: Conversion) -> Inspection {
         let bucket = BucketName::of_redis_database(conversion.database);
-        let quorum = QuorumOptions::default();
-        let first_page = |partition| ListRequest {
-            bucket: bucket.clone(),
-            partition,
-            after: None,
-            limit: PAGE,
-            quorum,
-            members: None,
+        let rows = |partition| {
+            Some((
+                partition,
+                StoreKey::range_after(self.view.ring.as_ref()?.partitions, partition, None),
+            ))
         };
-        Inspection { pages: self.partitions_here().map(first_page).collect(), has_key: false }
+        Inspection {
+            bucket,
+            unread: self.partitions_here().filter_map(rows).collect(),
+            has_key: false,
+        }
     }
 
     fn continue_inspection(&mut self, inspection: &mut Inspection, env: &mut Env<'_>) -> bool {
         let Some(ring) = self.view.ring.clone() else { return false };
-        let mut pages_read = 0;
-        while let Some(request) = inspection.pages.last_mut().filter(|_| !inspection.has_key) {
-            let partition = request.partition;
+        let mut cost = 0;
+        while let Some((partition, range)) =
+            inspection.unread.last().filter(|_| !inspection.has_key).cloned()
+        {
             // Hints of other buckets are delivered soon. One of this database is refused, so the conversion times out.
             let can_tell = !self.hints.may_hold(ring.partitions, partition)
                 && !self.view.is_moving(partition)
                 && self.readable.contains(partition)
                 && self.replica.quarantined_count(partition) == 0;
-            if !can_tell || pages_read == PAGES_PER_STEP {
+            if !can_tell || cost >= self.replica.limits().inspected_rows {
                 return true;
             }
-            if self.view.keeps(&ring, partition) {
-                let Ok(page) = self.replica.list(ring.partitions, request, env.store, env.out)
-                else {
-                    return false;
-                };
-                inspection.has_key = page.entries.iter().any(|entry| is_live(entry, env.now.wall));
-                pages_read += usize::from(page.next.is_some() || !page.entries.is_empty());
-                request.after = page.next;
+            if !self.view.keeps(&ring, partition) {
+                inspection.unread.pop();
+                continue;
             }
-            inspection.pages.pop_if(|request| request.after.is_none());
+            let Ok(step) =
+                self.replica.inspect(&inspection.bucket, &range, env.now.wall, env.store, env.out)
+            else {
+                return false;
+            };
+            cost += step.cost;
+            inspection.has_key = step.has_data;
+            inspection.unread.pop();
+            inspection.unread.extend(step.unread.map(|range| (partition, range)));
         }
         false
     }
-}
-
-fn is_live(entry: &ListEntry, now: WallTime) -> bool {
-    let head = Head::of(&entry.outline);
-    entry.outline.count_shown(now).values > 0 || head.live(now).is_some() && !entry.is_emptied
 }

@@ -6,6 +6,7 @@ use crate::object::{Cell, Container};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::Effects;
 use crate::protocol::request::{ListRequest, MembersOf, NewValue};
+use crate::protocol::store::{Batch, Keyspace};
 use crate::quorum::QuorumOptions;
 use crate::token::Partition;
 use crate::types::{Change, Edit, Seen};
@@ -51,6 +52,19 @@ impl Set {
     fn state(&self, key: &ObjectKey) -> ObjectState {
         let (_, state) = self.replica.alone_at(key.token(), &self.disk).expect("the row is there");
         state.decode().expect("a state")
+    }
+
+    fn has_data(&mut self) -> bool {
+        let (bucket, all) =
+            (self.head.bucket(), StoreKey::range_after(ONE, Partition::new(0), None));
+        let step = self.replica.inspect(
+            bucket,
+            &all,
+            WallTime::default(),
+            &self.disk,
+            &mut Effects::new(),
+        );
+        step.expect("readable").has_data
     }
 
     fn can_list(&mut self) -> bool {
@@ -115,4 +129,19 @@ fn a_lost_member_goes_when_its_set_is_deleted() {
         set.replica.mint(WallTime::default(), delete, WAITER, &set.disk, &mut out).expect("minted");
         assert_eq!(set.replica.is_lost(&set.member), is_lost);
     }
+}
+
+#[test]
+fn an_inspection_finds_a_member_unless_its_head_deletes_it() {
+    let mut set = Set::new();
+    assert!(set.has_data());
+    let head = set.head.clone();
+    set.mint(&head, Change::delete(Seen::default()), false).expect("a delete");
+    assert!(!set.has_data());
+
+    let mut without_head = Batch::new();
+    without_head.delete(Keyspace::Objects, head.store_key().as_bytes().clone());
+    set.disk.write_now(without_head);
+    set.replica = replica(2);
+    assert!(set.has_data(), "other replicas may have the head");
 }
