@@ -3,12 +3,14 @@
 //! Each page asks all shards of all nodes at once for their share of the next keys. It is complete when every partition has
 //! a read quorum of answers, and ends where the shortest answer does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use stator_core::coordinator::list::{MergedEntry, PageMerge, ReadPlan};
+use stator_core::coordinator::tally::{Role, Tally, Verdict};
 use stator_core::identity::NodeId;
 use stator_core::object::{BucketName, Key};
 use stator_core::protocol::keys::{KeysPage, KeysRequest};
@@ -17,7 +19,8 @@ use stator_core::ring::transfer::MoveLevel;
 use stator_core::time::Instant;
 use stator_core::types::TypeError;
 
-use crate::{Db, Error, outline};
+use crate::scan::resolve;
+use crate::{Db, Error};
 
 /// The pause before a shard that builds its index is asked again, which leaves time for other requests.
 const BUILD_PAUSE: Duration = Duration::from_millis(2);
@@ -61,20 +64,18 @@ impl KeyScan {
             }
         };
         let reached = pages.iter().filter_map(|page| page.reached.clone()).min();
-        let mut merged: BTreeMap<Key, ListEntry> = BTreeMap::new();
-        for entry in pages.into_iter().flat_map(|page| page.entries) {
-            if let Some(known) = merged.get_mut(entry.key.key()) {
-                known.merge(entry);
-            } else if reached.as_ref().is_none_or(|reached| entry.key.key() <= reached) {
-                merged.insert(entry.key.key().clone(), entry);
-            }
+        let mut merge = PageMerge::new(db.partitions()?, |entry| entry.key.key().clone());
+        for page in pages {
+            merge.add(&page.partitions, page.entries, page.evidence.as_ref());
         }
+        let (mut entries, mut disputed) = (Vec::new(), BTreeSet::new());
+        for MergedEntry { entry, is_disputed } in merge.finish(reached.clone()) {
+            disputed.extend(is_disputed.then(|| entry.key.key().clone()));
+            entries.push(entry);
+        }
+        resolve(db, &mut entries, &disputed).await?;
         (self.is_done, self.after) = (reached.is_none(), reached);
-        let shown = |entry: ListEntry| ListEntry {
-            outline: outline(entry.outline, entry.is_emptied),
-            ..entry
-        };
-        Ok(merged.into_values().map(shown).collect())
+        Ok(entries)
     }
 
     /// Pages that cover each partition as often as the read quorum requires.
@@ -85,7 +86,7 @@ impl KeyScan {
         until: Instant,
     ) -> Result<Vec<KeysPage>, Error> {
         let generation = db.node.view().lifecycles.generation(&self.bucket);
-        let (requests, quorums) = self.plan(db, limit)?;
+        let (requests, mut tallies) = self.plan(db, limit)?;
         let ask = |node: NodeId, shard: u8, pause: Option<Duration>| {
             let request = KeysRequest { shard, ..requests[&node].clone() };
             async move {
@@ -101,7 +102,7 @@ impl KeyScan {
                 (0..*self.shards.entry(node).or_insert(1)).map(|shard| ask(node, shard, None)),
             );
         }
-        let (mut pages, mut missing) = (Vec::new(), quorums.clone());
+        let mut pages = Vec::new();
         while let Some((node, shard, answer)) = in_flight.next().await {
             let page = match answer {
                 Ok(Done::Keys(page)) if page.generation != generation => continue,
@@ -126,12 +127,12 @@ impl KeyScan {
                 continue;
             }
             for partition in &page.partitions {
-                if let Some(missing) = missing.get_mut(partition.index()) {
-                    *missing = missing.saturating_sub(1);
+                if let Some(tally) = tallies.get_mut(partition.index()) {
+                    tally.received(node);
                 }
             }
             pages.push(page);
-            if missing.iter().all(|&missing| missing == 0) {
+            if tallies.iter().all(|tally| tally.verdict() == Verdict::Enough) {
                 return Ok(pages);
             }
         }
@@ -139,30 +140,27 @@ impl KeyScan {
             let why = "some members run a version that can't list by prefix or in key order: upgrade all nodes first";
             return Err(TypeError::Unsupported(why.to_owned()).into());
         }
-        let (missing, needed) = missing.into_iter().zip(quorums).max().unwrap_or_default();
-        Err(RequestError::NotEnoughReplicas { needed, reachable: needed - missing }.into())
+        let unmet = tallies.iter().filter(|tally| tally.verdict() != Verdict::Enough);
+        let (reachable, needed) =
+            unmet.map(|tally| (tally.answers(), tally.needs().total)).min().unwrap_or_default();
+        Err(RequestError::NotEnoughReplicas { needed, reachable }.into())
     }
 
-    /// The request for each node, and how many answers each partition needs.
+    /// The request for each node, and a tally for each partition.
     fn plan(
         &self,
         db: &Db<'_>,
         limit: u32,
-    ) -> Result<(BTreeMap<NodeId, KeysRequest>, Vec<u8>), Error> {
+    ) -> Result<(BTreeMap<NodeId, KeysRequest>, Vec<Tally>), Error> {
         let view = db.node.view();
         let ring = view.ring_as_coordinator().ok_or(RequestError::NotMember)?;
-        let (properties, mut requests, mut quorums) =
-            (view.bucket(&self.bucket), BTreeMap::new(), Vec::new());
+        let (mut requests, mut tallies) = (BTreeMap::new(), Vec::new());
         for partition in ring.partitions.all() {
-            let place = view.placement(ring, partition, None);
-            let primaries = place.reads.primaries(partition, properties.fixed.n);
-            quorums.push(
-                properties
-                    .read_quorum(primaries.len() as u8, &db.quorum)
-                    .map_err(RequestError::from)?
-                    .r(),
-            );
-            for &node in primaries.iter().filter(|node| !view.outdated.contains(node)) {
+            let plan = ReadPlan::for_listing(&view, ring, &self.bucket, partition, &db.quorum)?;
+            let mut tally = Tally::new(plan.needs);
+            let nodes = plan.primaries.iter().chain(plan.fallbacks);
+            for &node in nodes.filter(|node| !view.outdated.contains(node)) {
+                tally.expect(node, Role::among(plan.primaries, node));
                 let request = requests.entry(node).or_insert_with(|| KeysRequest {
                     node,
                     shard: 0,
@@ -177,9 +175,10 @@ impl KeyScan {
                 request.partitions.push(partition);
                 request
                     .unmoved
-                    .extend((place.epoch.level < MoveLevel::ReadNew).then_some(partition));
+                    .extend((plan.epoch.level < MoveLevel::ReadNew).then_some(partition));
             }
+            tallies.push(tally);
         }
-        Ok((requests, quorums))
+        Ok((requests, tallies))
     }
 }

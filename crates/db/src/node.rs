@@ -19,6 +19,12 @@ pub trait Node: Sync {
     /// Sends an operation to the shard of its key, which answers within `timeout`.
     fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientReply>;
 
+    /// The same node without the client's permissions and limits; none if it applies none. A listing reads its disputed keys
+    /// there, since a client may list keys that it may not read.
+    fn unrestricted(&self) -> Option<Box<dyn Node + Send>> {
+        None
+    }
+
     /// Refuses a value that is too large for this client or this bucket, so that a call can fail before its first write.
     fn check_value(&self, _bucket: &BucketName, _bytes: usize) -> Result<(), Denied> {
         Ok(())

@@ -1,16 +1,20 @@
 //! A scan of a bucket's keys: all partitions in token order, one page at a time. Where partitions have few keys, a page
 //! asks several of them at once, so that a small bucket takes a few round trips.
 
+mod resolve;
+
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use stator_core::object::BucketName;
+use stator_core::object::{BucketName, Key};
 use stator_core::protocol::request::{ListPage, ListPosition, ListRequest};
 use stator_core::ring::Ring;
 use stator_core::token::{Partition, PartitionCount, Token};
 
-use crate::{Db, Error, outline};
+pub(crate) use self::resolve::resolve;
+use crate::{Db, Error};
 
 /// The most partitions that one page asks, and by how much that grows from one page to the next.
 const MAX_WIDTH: u32 = 32;
@@ -67,11 +71,24 @@ impl Scan {
         Some(self.after.clone().unwrap_or_else(first))
     }
 
-    /// Requests the next page, of at most `limit` keys, and moves past it.
+    /// Requests the next page, of at most `limit` keys, and moves past it unless it fails.
     pub async fn page(&mut self, db: &Db<'_>, limit: u32) -> Result<ListPage, Error> {
         // The caller drops each page before it asks for the next.
         let scope = db.budget.scope();
-        let (db, first) = (db.with_budget(&scope), self.partition);
+        let (db, mut advanced) = (db.with_budget(&scope), self.clone());
+        let (mut page, disputed) = advanced.merged_page(&db, limit).await?;
+        resolve(&db, &mut page.entries, &disputed).await?;
+        *self = advanced;
+        Ok(page)
+    }
+
+    /// The next page, and its disputed keys.
+    async fn merged_page(
+        &mut self,
+        db: &Db<'_>,
+        limit: u32,
+    ) -> Result<(ListPage, BTreeSet<Key>), Error> {
+        let first = self.partition;
         let ask = |partition| {
             db.list(ListRequest {
                 bucket: self.bucket.clone(),
@@ -83,9 +100,9 @@ impl Scan {
             })
         };
         let end = (first + self.width).min(self.partitions.get()).max(first + 1);
-        let mut page = ListPage::default();
+        let (mut page, mut disputed) = (ListPage::default(), BTreeSet::new());
         for part in join_all((first..end).map(ask)).await {
-            let part = match part {
+            let mut part = match part {
                 Err(error) if self.partition == first => return Err(error),
                 Ok(part)
                     if self.partition == first
@@ -96,6 +113,7 @@ impl Scan {
                 // The next page asks this partition again.
                 _ => break,
             };
+            disputed.extend(part.take_disputed());
             page.entries.extend(part.entries);
             page.next = part.next;
             self.after.clone_from(&page.next);
@@ -107,10 +125,7 @@ impl Scan {
         let fitting = (self.partition - first).saturating_mul(limit)
             / (page.entries.len() as u32 * 4 / 3).max(1);
         self.width = fitting.clamp(1, (GROWTH * self.width).min(MAX_WIDTH));
-        for entry in &mut page.entries {
-            entry.outline = outline(std::mem::take(&mut entry.outline), entry.is_emptied);
-        }
-        Ok(page)
+        Ok((page, disputed))
     }
 }
 

@@ -20,14 +20,14 @@ use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{ReadAnswer, ReadKind, ShardMessage};
 use crate::protocol::observe::Observation;
 use crate::protocol::request::{GetReply, RequestError};
-use crate::quorum::{QuorumMode, QuorumOptions};
+use crate::quorum::QuorumOptions;
 use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
 use crate::time::Instant;
 
 use super::RequestInfo;
-use super::readers::ReadTargets;
-use super::tally::{Needs, Role, Tally, Verdict};
+use super::readers::{ReadPlan, ReadTargets};
+use super::tally::{Role, Tally, Verdict};
 use crate::peers::{RequestKind, TieBreak};
 use crate::turn::{CantTell, Event, Turn};
 use answer::Outcome;
@@ -97,21 +97,12 @@ impl Get {
         turn: &mut Turn<'_>,
     ) -> Result<(Box<Self>, GetProgress), RequestError> {
         let partition = newest.partition_of(key.token());
-        let properties = turn.view.bucket(key.bucket());
         let place = turn.view.placement(newest, partition, required);
-        let (epoch, ring) = (place.epoch, place.reads);
-        let asked_ring = turn.view.old_ring(ring.version).or_else(|| turn.view.ring.clone());
-        let primaries = ring.primaries(partition, properties.fixed.n);
-        let existing = primaries.len() as u8;
-        let quorum = properties.read_quorum(existing, asked)?;
-        let needs = Needs::from(quorum);
-        let fallbacks = match quorum.mode() {
-            QuorumMode::Sloppy => ring.fallbacks(partition, properties.fixed.n),
-            QuorumMode::Strict => &[],
-        };
-        let candidates = (primaries, TieBreak::from(&key));
+        let asked_ring = turn.view.old_ring(place.reads.version).or_else(|| turn.view.ring.clone());
+        let plan = ReadPlan::new(turn.view, &place, key.bucket(), partition, asked)?;
+        let ReadPlan { epoch, wanted, primaries, needs, .. } = plan;
         let ReadTargets { first, spare } =
-            ReadTargets::choose(RequestKind::Read, candidates, fallbacks, needs, turn)?;
+            ReadTargets::choose(RequestKind::Read, &plan, TieBreak::from(&key), turn)?;
         let Some(asked_ring) = asked_ring else { return Err(RequestError::NotMember) };
         let mut get = Box::new(Self {
             info,
@@ -119,8 +110,8 @@ impl Get {
             tally: Tally::new(needs),
             replies: Replies::default(),
             spare,
-            wanted: properties.fixed.n,
-            existing,
+            wanted,
+            existing: primaries.len() as u8,
             round: None,
             at_least,
             quorum: *asked,

@@ -2,7 +2,10 @@
 //!
 //! The merged page ends where the shortest of them ends, so that no key is skipped that only one replica has.
 
-use std::collections::BTreeMap;
+mod merge;
+
+pub use self::merge::{MergedEntry, PageMerge};
+pub use super::readers::ReadPlan;
 
 use crate::collections::Nodes;
 use crate::identity::NodeId;
@@ -10,14 +13,15 @@ use crate::object::Generation;
 use crate::protocol::effect::Timer;
 use crate::protocol::members::IndexAnswer;
 use crate::protocol::message::ShardMessage;
-use crate::protocol::request::{ListEntry, ListPage, ListPosition, ListRequest, RequestError};
+use crate::protocol::request::{ListPage, ListRequest, RequestError};
 use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
 use crate::time::Instant;
+use crate::token::{Partition, PartitionCount};
 
 use super::RequestInfo;
 use super::readers::ReadTargets;
-use super::tally::{Needs, Role, Tally, Verdict};
+use super::tally::{Role, Tally, Verdict};
 use crate::peers::{RequestKind, TieBreak};
 use crate::turn::{Event, Turn};
 
@@ -29,6 +33,7 @@ pub struct List {
     generation: Generation,
     tally: Tally,
     pages: Vec<ListPage>,
+    primaries: Nodes,
     spare: Nodes,
     /// The replicas that were asked, and when.
     asked: Vec<(NodeId, Instant)>,
@@ -51,18 +56,29 @@ impl List {
         ring: &Ring,
         turn: &mut Turn<'_>,
     ) -> Result<(Self, ListProgress), RequestError> {
-        let properties = turn.view.bucket(&request.bucket);
-        let place = turn.view.placement(ring, request.partition, None);
-        let primaries = place.reads.primaries(request.partition, properties.fixed.n);
-        let quorum = properties.read_quorum(primaries.len() as u8, &request.quorum)?;
-        let needs = Needs::from(quorum);
-        let candidates = (primaries, TieBreak::from(request.partition));
+        let plan = ReadPlan::for_listing(
+            turn.view,
+            ring,
+            &request.bucket,
+            request.partition,
+            &request.quorum,
+        )?;
         let ReadTargets { first, spare } =
-            ReadTargets::choose(RequestKind::List, candidates, &[], needs, turn)?;
+            ReadTargets::choose(RequestKind::List, &plan, TieBreak::from(request.partition), turn)?;
+        let primaries = Nodes::from_slice(plan.primaries);
         let generation = turn.view.lifecycles.generation(&request.bucket);
-        let (tally, pages, asked) = (Tally::new(needs), Vec::new(), Vec::new());
-        let mut list =
-            Self { info, request, epoch: place.epoch, generation, tally, pages, spare, asked };
+        let (tally, pages, asked) = (Tally::new(plan.needs), Vec::new(), Vec::new());
+        let mut list = Self {
+            info,
+            request,
+            epoch: plan.epoch,
+            generation,
+            tally,
+            pages,
+            primaries,
+            spare,
+            asked,
+        };
         for node in first {
             list.ask(node, ring, turn);
         }
@@ -78,7 +94,7 @@ impl List {
     }
 
     fn ask(&mut self, node: NodeId, ring: &Ring, turn: &mut Turn<'_>) {
-        self.tally.expect(node, Role::Primary);
+        self.tally.expect(node, Role::among(&self.primaries, node));
         if node != turn.view.me {
             let (request, asked) = (self.info.id, self.request.clone());
             self.asked.push((node, turn.now.instant));
@@ -88,15 +104,9 @@ impl List {
             );
             return;
         }
-        if let Some(members) = &self.request.members {
-            turn.replica.advance_round(self.request.partition, members.round, turn.out);
-        }
-        if !turn.readable.contains(self.request.partition) {
-            return self.tally.failed(node);
-        }
-        match turn.replica.list(ring.partitions, &self.request, turn.store, turn.out) {
-            Ok(page) => self.take(node, page),
-            Err(_) => self.tally.failed(node),
+        match turn.list(ring, self.epoch, &self.request) {
+            Some(page) => self.take(node, page),
+            None => self.tally.failed(node),
         }
     }
 
@@ -187,7 +197,9 @@ impl List {
                     if pages.iter().any(|page| page.round < latest) {
                         return ListProgress::Finished(Err(RequestError::LaterRound(latest)));
                     }
-                    return ListProgress::Finished(Ok(merge_pages(pages, self.request.limit)));
+                    let ListRequest { partition, limit, .. } = self.request;
+                    let page = merge_pages(pages, ring.partitions, partition, limit);
+                    return ListProgress::Finished(Ok(page));
                 }
                 Verdict::Waiting => return ListProgress::Waiting,
                 Verdict::Impossible if self.spare.is_empty() => {
@@ -214,6 +226,32 @@ impl List {
     }
 }
 
+impl Turn<'_> {
+    /// Whether this replica counts in a listing at this epoch, as it would in a strict get (rules 17 and 19).
+    pub(crate) fn may_list(&self, ring: &Ring, partition: Partition, epoch: Epoch) -> bool {
+        partition.get() < ring.partitions.get()
+            && self.view.is_replica(partition)
+            && self.readable.contains(partition)
+            && self.view.refuses_read(partition, epoch).is_none()
+    }
+
+    /// This replica's page; none if it doesn't count.
+    pub(crate) fn list(
+        &mut self,
+        ring: &Ring,
+        epoch: Epoch,
+        request: &ListRequest,
+    ) -> Option<ListPage> {
+        if !self.may_list(ring, request.partition, epoch) {
+            return None;
+        }
+        if let Some(members) = &request.members {
+            self.replica.advance_round(request.partition, members.round, self.out);
+        }
+        self.replica.list(ring.partitions, request, self.store, self.out).ok()
+    }
+}
+
 /// Learns how fast replicas are. One that has not answered takes at least as long as it had.
 fn learn(asked: impl Iterator<Item = (NodeId, Instant)>, turn: &mut Turn<'_>) {
     let now = turn.now.instant;
@@ -223,36 +261,38 @@ fn learn(asked: impl Iterator<Item = (NodeId, Instant)>, turn: &mut Turn<'_>) {
 }
 
 /// Merges pages that begin at the same position, up to the position that all of them have reached.
-fn merge_pages(mut pages: Vec<ListPage>, limit: u32) -> ListPage {
+fn merge_pages(
+    mut pages: Vec<ListPage>,
+    partitions: PartitionCount,
+    partition: Partition,
+    limit: u32,
+) -> ListPage {
     let mut answers = Vec::new();
     if pages.iter().any(|page| !page.answers.is_empty()) {
         answers.extend(
             pages.iter_mut().map(|page| page.answers.pop().unwrap_or(IndexAnswer::Unavailable)),
         );
     }
-    let horizon: Option<ListPosition> = pages.iter().filter_map(|page| page.next.clone()).min();
+    let next = pages.iter().filter_map(|page| page.next.clone()).min();
     let (round, generation) =
         pages.first().map(|page| (page.round, page.generation)).unwrap_or_default();
-    let mut entries: BTreeMap<ListPosition, ListEntry> = BTreeMap::new();
-    for entry in pages.into_iter().flat_map(|page| page.entries) {
-        if horizon.as_ref().is_some_and(|horizon| entry.position > *horizon) {
-            continue;
-        }
-        match entries.get_mut(&entry.position) {
-            None => {
-                entries.insert(entry.position.clone(), entry);
-            }
-            Some(known) => known.merge(entry),
-        }
+    let mut merge = PageMerge::new(partitions, |entry| entry.position.clone());
+    for page in pages {
+        merge.add(&[partition], page.entries, page.evidence.as_deref());
     }
-    let mut entries: Vec<ListEntry> = entries.into_values().collect();
-    let mut next = horizon;
-    let limit = (limit as usize).max(1);
-    if entries.len() > limit {
-        entries.truncate(limit);
-        next = entries.last().map(|entry| entry.position.clone());
+    let mut page =
+        ListPage { next: next.clone(), round, generation, answers, ..ListPage::default() };
+    for MergedEntry { entry, is_disputed } in merge.finish(next) {
+        if page.entries.len() == (limit as usize).max(1) {
+            page.next = page.entries.last().map(|last| last.position.clone());
+            break;
+        }
+        if is_disputed {
+            page.evidence.get_or_insert_default().disputed.insert(entry.key.key().clone());
+        }
+        page.entries.push(entry);
     }
-    ListPage { entries, next, round, generation, answers }
+    page
 }
 
 #[cfg(test)]

@@ -231,6 +231,10 @@ impl Tally {
         }
     }
 
+    pub fn answers(&self) -> u8 {
+        self.count(AckState::Received, AckState::Durable).total as u8
+    }
+
     /// How many replicas have answered, for a bucket that should have `wanted` replicas and has `existing`.
     pub fn answered(&self, wanted: u8, existing: u8) -> Answered {
         let Copies { total, primaries, durable } =

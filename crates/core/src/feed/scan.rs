@@ -96,9 +96,10 @@ impl Scan {
     /// The keys of a page that the client is to get.
     pub(super) fn answered(
         &mut self,
-        page: ListPage,
+        mut page: ListPage,
         watched: &Watched,
     ) -> Vec<(ObjectKey, Claim)> {
+        let disputed = page.take_disputed();
         self.page_end = page.next;
         self.page = page.entries.iter().map(|entry| entry.position.clone()).collect();
         let is_watched = |key: &ObjectKey| key.key().as_bytes().starts_with(&watched.prefix);
@@ -108,9 +109,11 @@ impl Scan {
             let has_members = outline.entries().iter().any(|it| matches!(it.cell, Cell::Head(_)));
             let fingerprint =
                 if has_members { Fingerprint::MEMBER } else { Fingerprint::of(&outline) };
-            let is_wanted = is_watched(&key)
-                && outline.newest_stamp().wall() >= self.at.written_since
-                && !(self.at.skips_deleted && fingerprint.is_deleted());
+            let is_skipped = outline.newest_stamp().wall() < self.at.written_since
+                || self.at.skips_deleted && fingerprint.is_deleted();
+            // The merged outline may be that of the lower ballot.
+            let is_unknown = watched.bucket.is_strong() && disputed.contains(key.key());
+            let is_wanted = is_watched(&key) && (is_unknown || !is_skipped);
             // An outline lacks the version of a strong key.
             let fingerprint = (!watched.bucket.is_strong()).then_some(fingerprint);
             let offset = Offset { boot: 0, micros };

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::identity::NodeId;
 use crate::object::{BucketName, Generation, Key};
-use crate::protocol::request::ListEntry;
+use crate::protocol::request::{Evidence, ListEntry};
 use crate::ring::RingVersion;
 use crate::token::Partition;
 
@@ -47,4 +47,5 @@ pub struct KeysPage {
     pub entries: Vec<ListEntry>,
     /// The page has every key up to this one; none if it has all.
     pub reached: Option<Key>,
+    pub evidence: Option<Evidence>,
 }

@@ -4,6 +4,8 @@
 //! `put(key, context, object)` sends that context back. A put has three outcomes (rule 9): acknowledged,
 //! refused (no replica has it) and indeterminate (it may appear later).
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 
 use crate::access::Denied;
@@ -328,6 +330,26 @@ pub struct ListPage {
     pub generation: Generation,
     /// After an [`IndexQuery`], the answer of each replica.
     pub answers: Vec<IndexAnswer>,
+    /// Only for keys.
+    pub evidence: Option<Box<Evidence>>,
+}
+
+impl ListPage {
+    pub fn take_disputed(&mut self) -> BTreeSet<Key> {
+        self.evidence.take().map(|evidence| evidence.disputed).unwrap_or_default()
+    }
+}
+
+/// Lets a coordinator tell whether replicas' outlines decide a key as a get would. Older releases send none, which only
+/// leaves more keys to gets.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Evidence {
+    /// The collection round of each listed partition.
+    pub rounds: BTreeMap<Partition, CollectRound>,
+    /// For each listed collection in which the replica has found a member, a hash of the first member's row.
+    pub first_members: BTreeMap<Key, u64>,
+    /// The result, in a merged page: the keys of which only a get can tell whether they exist.
+    pub disputed: BTreeSet<Key>,
 }
 
 /// One key of a listing.
@@ -342,15 +364,6 @@ pub struct ListEntry {
     pub bytes: u64,
     /// Whether this is a set or a map that has no members.
     pub is_emptied: bool,
-}
-
-impl ListEntry {
-    /// Adds what another replica has of the same key.
-    pub fn merge(&mut self, other: Self) {
-        self.outline = std::mem::take(&mut self.outline).merge(other.outline);
-        self.bytes = self.bytes.max(other.bytes);
-        self.is_emptied &= other.is_emptied;
-    }
 }
 
 /// Why a request was not carried out. For a write, [`Self::outcome`] says whether it may still appear.

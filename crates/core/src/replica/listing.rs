@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use super::lost::may_be_key_of;
-use super::rows::Row;
+use super::rows::{Row, Rows};
 use super::{Replica, StoreKey, Unreadable};
-use crate::object::Generation;
+use crate::object::{BucketName, Generation};
 use crate::protocol::effect::Effects;
-use crate::protocol::request::{ListEntry, ListPage, ListPosition, ListRequest, MembersOf};
-use crate::protocol::store::ReadStore;
-use crate::token::{PartitionCount, Token};
+use crate::protocol::request::{
+    Evidence, ListEntry, ListPage, ListPosition, ListRequest, MembersOf,
+};
+use crate::protocol::store::{KeyRange, ReadStore};
+use crate::token::{Partition, PartitionCount, Token};
 
 impl Replica {
     /// The keys of a bucket in one partition on this replica, or the members of an object, after the position that the
@@ -45,6 +47,7 @@ impl Replica {
                 ..page
             });
         }
+        page.evidence = of.is_none().then(|| Box::new(self.evidence(&[request.partition])));
         let sparse = match of {
             Some(_) => None,
             None if self.lacks_bucket(request.partition, &request.bucket) => return Ok(page),
@@ -57,25 +60,13 @@ impl Replica {
             )?,
         };
         let found = sparse.map_or_else(|| self.page(&range, rows, store), Ok)?;
-        // Members are a value, and a replica that lacks a part of one doesn't count in a read (rule 19).
-        if of.is_some()
-            && (self.quarantine.holds_any_in(&range)
-                || found.rows.iter().any(|row| row.object.is_err()))
-        {
-            return Err(Unreadable("a member is damaged".to_owned()));
-        }
+        self.check_undamaged(request, &range, &found, out)?;
         page.next = found.more_after.map(|at| ListPosition(at.as_bytes().clone()));
         let (mut last, mut member_bytes) = (None, BTreeMap::<_, u64>::new());
         let is_dropped =
             |row: &Row| row.object.as_ref().is_ok_and(|(key, _)| self.lifecycles.is_dropped(key));
         for row in found.rows.into_iter().filter(|row| !is_dropped(row)) {
             let position = ListPosition(row.at.as_bytes().clone());
-            if row.object.is_err()
-                && self.sole.contains(&request.partition)
-                && may_be_key_of(&row.at, &request.bucket)
-            {
-                return Err(Unreadable("an object is damaged".to_owned()));
-            }
             if let Ok((key, encoded)) = &row.object
                 && key.is_member()
                 && of.is_none()
@@ -83,7 +74,6 @@ impl Replica {
                 let bytes = key.counted_bytes() + encoded.as_bytes().len() as u64;
                 *member_bytes.entry(key.token().members()).or_default() += bytes;
             }
-            // Otherwise a damaged object must not end the listing. The other replicas that are asked have it.
             if let Ok((key, encoded)) = row.object
                 && key.bucket() == &request.bucket
                 && key.is_member().then(|| key.key()) == of
@@ -92,18 +82,18 @@ impl Replica {
                     page.next = last;
                     break;
                 }
-                if let Ok(state) = encoded.decode() {
-                    let is_emptied = of.is_none() && self.is_emptied(&key, &state, store);
-                    let outline = if of.is_some() { state } else { state.outline() };
-                    let bytes = encoded.as_bytes().len() as u64;
-                    page.entries.push(ListEntry {
-                        position: position.clone(),
-                        key: key.in_generation(Generation::FIRST),
-                        outline,
-                        bytes,
-                        is_emptied,
-                    });
-                }
+                let state = encoded.decode().map_err(Unreadable::because)?;
+                let is_emptied = page
+                    .evidence
+                    .as_mut()
+                    .is_some_and(|evidence| self.examine_members(&key, &state, evidence, store));
+                page.entries.push(ListEntry {
+                    position: position.clone(),
+                    key: key.in_generation(Generation::FIRST),
+                    outline: if of.is_some() { state } else { state.outline() },
+                    bytes: encoded.as_bytes().len() as u64,
+                    is_emptied,
+                });
             }
             last = Some(position);
         }
@@ -115,5 +105,39 @@ impl Replica {
             }
         }
         Ok(page)
+    }
+
+    /// The evidence of a page that has no keys yet.
+    pub(super) fn evidence(&self, partitions: &[Partition]) -> Evidence {
+        let rounds = partitions.iter().map(|&partition| (partition, self.rounds.of(partition)));
+        Evidence { rounds: rounds.collect(), ..Evidence::default() }
+    }
+
+    pub(super) fn has_damaged_key(&self, partition: Partition, bucket: &BucketName) -> bool {
+        self.set_aside_in(partition).any(|at| may_be_key_of(at, bucket))
+    }
+
+    /// A replica that may lack a listed row doesn't count, as in a get (rule 19): the others of the quorum may have
+    /// missed that write. Damage is set aside at once, so that it is healed.
+    fn check_undamaged(
+        &mut self,
+        request: &ListRequest,
+        range: &KeyRange,
+        found: &Rows,
+        out: &mut Effects,
+    ) -> Result<(), Unreadable> {
+        for row in &found.rows {
+            if let Err(damaged) = &row.object
+                && !self.quarantine.holds(&row.at)
+            {
+                self.set_aside_unnamed(&row.at, request.partition, damaged, out);
+            }
+        }
+        let is_damaged = self
+            .quarantine
+            .within(range)
+            .take_while(|at| found.more_after.as_ref().is_none_or(|last| *at <= last))
+            .any(|at| request.members.is_some() || may_be_key_of(at, &request.bucket));
+        if is_damaged { Err(Unreadable("a row is damaged".to_owned())) } else { Ok(()) }
     }
 }

@@ -1,10 +1,13 @@
 //! What a replica knows of a typed object from several rows: whether it has members, and which rows a collection round
 //! may drop (rules 13 and 24).
 
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
 use super::collecting::is_dead;
 use super::{Replica, StoreKey};
 use crate::object::{ObjectKey, ObjectState};
 use crate::protocol::collect::LONG_VECTOR;
+use crate::protocol::request::Evidence;
 use crate::protocol::store::ReadStore;
 use crate::time::{Stamp, WallTime};
 use crate::types::{Head, REMEMBERED, is_spent, member_value};
@@ -25,43 +28,58 @@ pub(super) enum Members {
 
 impl Replica {
     pub(super) fn members(&self, key: &ObjectKey, head: &Head, store: &dyn ReadStore) -> Members {
+        self.first_member(key, head, store).err().unwrap_or(Members::Some)
+    }
+
+    /// A hash of the first member's row, or else why there is none.
+    fn first_member(
+        &self,
+        key: &ObjectKey,
+        head: &Head,
+        store: &dyn ReadStore,
+    ) -> Result<u64, Members> {
         let container = head.value.as_ref().and_then(|value| value.kind().container());
         let (first, last) = key.token().members();
         let range = StoreKey::range(first, last);
         if self.quarantine.holds_any_in(&range) {
-            return Members::Unknown;
+            return Err(Members::Unknown);
         }
         for limit in [FIRST_ROWS.min(self.limits.member_rows), self.limits.member_rows] {
             let Ok(page) = self.page(&range, limit, store) else { break };
             let mut found = Members::None;
             for row in page.rows {
-                let Ok((name, encoded)) = row.object else { return Members::Unknown };
+                let Ok((name, encoded)) = row.object else { return Err(Members::Unknown) };
                 let Some((of, _)) = name.member().filter(|_| name.is_member_of(key)) else {
                     continue;
                 };
                 let is_member = |state| member_value(&state, head.floor).is_some();
                 if Some(of) == container && encoded.decode().is_ok_and(is_member) {
-                    return Members::Some;
+                    return Ok(xxh3_64_with_seed(encoded.as_bytes(), xxh3_64(row.at.as_bytes())));
                 }
                 found = Members::Deleted;
             }
             if page.more_after.is_none() {
-                return found;
+                return Err(found);
             }
         }
-        Members::Unknown
+        Err(Members::Unknown)
     }
 
-    /// Whether this is the head of a set or a map that has no members here.
-    pub(super) fn is_emptied(
+    /// Returns whether this is the head of a collection that has no members here. If it has one, adds that to `evidence`.
+    pub(super) fn examine_members(
         &self,
         key: &ObjectKey,
         state: &ObjectState,
+        evidence: &mut Evidence,
         store: &dyn ReadStore,
     ) -> bool {
         let head = Head::of(state);
-        head.container(WallTime::default()).is_some()
-            && matches!(self.members(key, &head, store), Members::None | Members::Deleted)
+        let members =
+            head.container(WallTime::default()).map(|_| self.first_member(key, &head, store));
+        if let Some(Ok(first)) = members {
+            evidence.first_members.insert(key.key().clone(), first);
+        }
+        matches!(members, Some(Err(Members::None | Members::Deleted)))
     }
 
     /// The floor below a member's row here: the highest stamp if its object is gone. None for a head.

@@ -212,24 +212,8 @@ impl Shard {
         request: &ListRequest,
         env: &mut Env<'_>,
     ) -> Option<ListPage> {
-        let ring = self.view.ring.as_ref()?;
-        if request.partition.get() >= ring.partitions.get() {
-            return None;
-        }
-        if self.sent_by_an_older_ring(theirs.ring, ring.partitions.range_of(request.partition).0) {
-            return None;
-        }
-        if !self.readable.contains(request.partition) {
-            return None;
-        }
-        if let Some(members) = &request.members {
-            // Members are the value of an object, so the rules of a get apply.
-            if self.view.refuses_read(request.partition, theirs).is_some() {
-                return None;
-            }
-            self.replica.advance_round(request.partition, members.round, env.out);
-        }
-        self.replica.list(ring.partitions, request, env.store, env.out).ok()
+        let ring = self.view.ring.clone()?;
+        self.turn(env).list(&ring, theirs, request)
     }
 
     /// Lists keys in key order, of those requested partitions that a get could read here.
@@ -244,15 +228,13 @@ impl Shard {
             .clone()
             .filter(|ring| request.ring <= ring.version && self.phase == Phase::Running)?;
         let unmoved: BTreeSet<Partition> = request.unmoved.iter().copied().collect();
-        let may_read = |partition: &Partition| {
+        let mut partitions: BTreeSet<Partition> =
+            request.partitions.iter().copied().filter(|&it| self.config.is_mine(it)).collect();
+        let turn = self.turn(env);
+        partitions.retain(|partition| {
             let level = if unmoved.contains(partition) { MoveLevel::Both } else { MoveLevel::New };
-            partition.get() < ring.partitions.get()
-                && self.config.is_mine(*partition)
-                && self.view.is_replica(*partition)
-                && self.readable.contains(*partition)
-                && self.view.refuses_read(*partition, Epoch { ring: request.ring, level }).is_none()
-        };
-        let partitions = request.partitions.iter().copied().filter(may_read).collect();
+            turn.may_list(&ring, *partition, Epoch { ring: request.ring, level })
+        });
         let page = self.replica.list_keys(request, partitions, env.store, env.out).ok()?;
         Some(Box::new(KeysPage {
             shards: self.config.shards,

@@ -16,19 +16,16 @@ fn counts_stay_exact_when_the_number_of_shards_changes() {
 }
 
 #[test]
-#[ignore = "fails until the fault is fixed"]
 fn an_emptied_collection_is_not_listed() {
     assert_clean(2, None);
 }
 
 #[test]
-#[ignore = "fails until the fault is fixed"]
 fn a_strong_key_is_listed_with_its_last_renewal() {
     assert_clean(7, None);
 }
 
 #[test]
-#[ignore = "fails until the fault is fixed"]
 fn old_owners_list_nothing_after_reads_have_moved() {
     assert_clean(10, None);
 }

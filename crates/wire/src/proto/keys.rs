@@ -64,6 +64,7 @@ impl KeysAnswered {
             partitions: numbers(&page.partitions),
             entries: page.entries.iter().map(Into::into).collect(),
             reached: page.reached.as_ref().map(|reached| reached.as_bytes().clone()),
+            evidence: page.evidence.as_ref().map(Into::into),
         });
         Self { request: request.to_bits(), page }
     }
@@ -80,6 +81,7 @@ impl TryFrom<KeysPageMessage> for KeysPage {
             partitions: partitions("keys_page.partitions", &page.partitions)?,
             entries: page.entries.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
             reached: page.reached.map(|reached| key("keys_page.reached", reached)).transpose()?,
+            evidence: page.evidence.map(TryInto::try_into).transpose()?,
         })
     }
 }

@@ -4,13 +4,16 @@ use stator_core::object::context::SealedContext;
 use stator_core::object::{Generation, ObjectState, Versions};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::request::{
-    Answered, ListEntry, ListPage, ListPosition, ListRequest, MembersOf, Precedence, PutReply,
-    PutRequest,
+    Answered, Evidence, ListEntry, ListPage, ListPosition, ListRequest, MembersOf, Precedence,
+    PutReply, PutRequest,
 };
 
 use super::field::{bucket, byte, from_object_key, key, object_key, partition, required, within};
 use super::generated::common::{AnsweredMessage, PutReplyMessage, PutRequestMessage};
-use super::generated::peer::{ListEntryMessage, ListPageMessage, ListRequestMessage};
+use super::generated::peer::{
+    EvidenceMessage, FirstMember, ListEntryMessage, ListPageMessage, ListRequestMessage,
+    PartitionRound,
+};
 use crate::error::WireError;
 
 impl From<&PutRequest> for PutRequestMessage {
@@ -142,6 +145,7 @@ impl From<&ListPage> for ListPageMessage {
             round: page.round.0,
             generation: page.generation.0,
             answers: page.answers.iter().map(Into::into).collect(),
+            evidence: page.evidence.as_deref().map(Into::into),
         }
     }
 }
@@ -158,7 +162,39 @@ impl TryFrom<ListPageMessage> for ListPage {
             round: CollectRound(page.round),
             generation: Generation(page.generation),
             answers: page.answers.into_iter().map(Into::into).collect(),
+            evidence: page.evidence.map(Evidence::try_from).transpose()?.map(Box::new),
         })
+    }
+}
+
+impl From<&Evidence> for EvidenceMessage {
+    fn from(evidence: &Evidence) -> Self {
+        let rounds = evidence.rounds.iter().map(|(partition, round)| PartitionRound {
+            partition: partition.get(),
+            round: round.0,
+        });
+        let members = evidence
+            .first_members
+            .iter()
+            .map(|(key, &row_hash)| FirstMember { key: key.as_bytes().clone(), row_hash });
+        Self { rounds: rounds.collect(), first_members: members.collect() }
+    }
+}
+
+impl TryFrom<EvidenceMessage> for Evidence {
+    type Error = WireError;
+
+    fn try_from(message: EvidenceMessage) -> Result<Self, WireError> {
+        let mut evidence = Self::default();
+        for item in message.rounds {
+            evidence
+                .rounds
+                .insert(partition("evidence.partition", item.partition)?, CollectRound(item.round));
+        }
+        for item in message.first_members {
+            evidence.first_members.insert(key("evidence.key", item.key)?, item.row_hash);
+        }
+        Ok(evidence)
     }
 }
 
@@ -183,5 +219,24 @@ impl TryFrom<ListEntryMessage> for ListEntry {
             bytes: entry.bytes,
             is_emptied: entry.is_emptied,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use stator_core::object::Key;
+    use stator_core::token::Partition;
+
+    use super::*;
+
+    #[test]
+    fn a_page_keeps_its_evidence() {
+        let evidence = Evidence {
+            rounds: [(Partition::new(3), CollectRound(7))].into(),
+            first_members: [(Key::new("cart".into()).expect("a key"), 9)].into(),
+            ..Evidence::default()
+        };
+        let page = ListPage { evidence: Some(Box::new(evidence)), ..ListPage::default() };
+        assert_eq!(ListPage::try_from(ListPageMessage::from(&page)).ok(), Some(page));
     }
 }

@@ -10,7 +10,6 @@ use crate::protocol::effect::Effects;
 use crate::protocol::keys::{KeysPage, KeysRequest};
 use crate::protocol::request::{ListEntry, ListPosition};
 use crate::protocol::store::{KeyRange, Keyspace, PAGE_BYTES, ReadStore, scan_page};
-use crate::replica::lost::may_be_key_of;
 use crate::replica::rows::{Row, Rows};
 use crate::replica::{Replica, StoreKey, Unreadable};
 use crate::token::{Partition, PartitionCount, Token};
@@ -33,21 +32,20 @@ impl Replica {
         let (bucket, Some(count)) = (&request.bucket, self.trees.partitions) else {
             return Ok(KeysPage::default());
         };
-        let has_lost_key = |partition: &Partition| {
-            !self.quarantine.is_empty()
-                && self.sole.contains(partition)
-                && self.set_aside_in(*partition).any(|at| may_be_key_of(at, bucket))
-        };
-        partitions
-            .retain(|partition| self.trees.owned.contains(partition) && !has_lost_key(partition));
+        partitions.retain(|partition| self.trees.owned.contains(partition));
+        let mut index = None;
+        if !partitions.iter().all(|&partition| self.lacks_bucket(partition, bucket)) {
+            index = self.key_index((bucket, Order::Key), &partitions, store, out)?;
+            if index.is_none() {
+                return Ok(KeysPage { is_building: true, ..KeysPage::default() });
+            }
+        }
+        // After the build, which may have found damage.
+        partitions.retain(|&partition| !self.has_damaged_key(partition, bucket));
         let mut page =
             KeysPage { partitions: partitions.iter().copied().collect(), ..KeysPage::default() };
-        if partitions.iter().all(|&partition| self.lacks_bucket(partition, bucket)) {
-            return Ok(page);
-        }
-        let Some(index) = self.key_index((bucket, Order::Key), &partitions, store, out)? else {
-            return Ok(KeysPage { is_building: true, ..KeysPage::default() });
-        };
+        let evidence = page.evidence.insert(self.evidence(&page.partitions));
+        let Some(index) = index else { return Ok(page) };
         let share = u64::from(request.limit) * partitions.len() as u64 / u64::from(count.get());
         let limit = ((share + share / 8 + SPARE_KEYS) as usize).min(self.limits.page_keys);
         let Some((keys, reached)) = self.read_keys(index, request, limit, store)? else {
@@ -60,7 +58,7 @@ impl Replica {
                 continue;
             };
             if partitions.contains(&count.partition_of(key.token())) {
-                let is_emptied = self.is_emptied(&key, &outline, store);
+                let is_emptied = self.examine_members(&key, &outline, evidence, store);
                 let key = key.in_generation(Generation::FIRST);
                 page.entries.push(ListEntry {
                     position: ListPosition(Bytes::new()),

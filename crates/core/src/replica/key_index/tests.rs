@@ -43,8 +43,8 @@ impl Node {
             .expect("minted");
     }
 
-    fn keys(&mut self, prefix: &[u8]) -> Vec<Vec<u8>> {
-        let mut request = KeysRequest {
+    fn request(prefix: &[u8]) -> KeysRequest {
+        KeysRequest {
             node: NodeId::new(1),
             shard: 0,
             bucket: object("b", b"k").bucket().clone(),
@@ -54,7 +54,11 @@ impl Node {
             ring: RingVersion(1),
             partitions: vec![WHOLE],
             unmoved: Vec::new(),
-        };
+        }
+    }
+
+    fn keys(&mut self, prefix: &[u8]) -> Vec<Vec<u8>> {
+        let mut request = Self::request(prefix);
         let mut keys = Vec::new();
         loop {
             let page = self
@@ -222,4 +226,19 @@ fn a_listing_in_token_order_reads_no_rows_of_a_larger_bucket() {
         assert!(node.by_token(limit).iter().eq(expected.iter().map(ObjectKey::key)));
         assert!(node.disk.objects_read.get() < 100);
     }
+}
+
+#[test]
+fn a_replica_with_a_damaged_key_counts_in_neither_order() {
+    let (mut node, key) = (Node::start(Disk::default(), 1), object("b", b"one"));
+    node.put("b", b"one");
+    node.keys(b"");
+    node.disk.damaged.push(key.store_key().as_bytes().clone());
+    let Node { replica, disk, out } = &mut node;
+    let (bucket, quorum) = (key.bucket().clone(), QuorumOptions::default());
+    let request =
+        ListRequest { bucket, partition: WHOLE, after: None, limit: 9, quorum, members: None };
+    assert!(replica.list(ONE, &request, disk, out).is_err());
+    let page = replica.list_keys(&Node::request(b""), [WHOLE].into(), disk, out).expect("readable");
+    assert_eq!((page.is_building, page.partitions), (false, Vec::new()));
 }

@@ -308,6 +308,8 @@ pub(crate) struct KeysPageMessage {
     pub(crate) reached: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(uint64, tag = "6")]
     pub(crate) generation: u64,
+    #[prost(message, optional, tag = "7")]
+    pub(crate) evidence: ::core::option::Option<EvidenceMessage>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct ListRequestMessage {
@@ -382,6 +384,29 @@ pub(crate) struct ListPageMessage {
     pub(crate) answers: ::prost::alloc::vec::Vec<IndexAnswerMessage>,
     #[prost(uint64, tag = "5")]
     pub(crate) generation: u64,
+    #[prost(message, optional, tag = "6")]
+    pub(crate) evidence: ::core::option::Option<EvidenceMessage>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub(crate) struct EvidenceMessage {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) rounds: ::prost::alloc::vec::Vec<PartitionRound>,
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) first_members: ::prost::alloc::vec::Vec<FirstMember>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub(crate) struct PartitionRound {
+    #[prost(uint32, tag = "1")]
+    pub(crate) partition: u32,
+    #[prost(uint64, tag = "2")]
+    pub(crate) round: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub(crate) struct FirstMember {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(crate) key: ::prost::bytes::Bytes,
+    #[prost(fixed64, tag = "2")]
+    pub(crate) row_hash: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct ListEntryMessage {

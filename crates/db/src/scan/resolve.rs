@@ -1,0 +1,71 @@
+//! Turns a merged page into the one that clients see. Keys that the replicas' outlines don't decide are read with a strict
+//! get (rule 26).
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
+use stator_core::object::{Key, ObjectState};
+use stator_core::protocol::request::{ListEntry, RequestError};
+use stator_core::quorum::{QuorumMode, QuorumOptions};
+
+use crate::typed::TypedObject;
+use crate::{Db, Error, outline};
+
+const MAX_IN_FLIGHT: usize = 32;
+
+/// About how many bytes of states are read at once.
+const MAX_BYTES_IN_FLIGHT: u64 = 4 << 20;
+
+pub(crate) async fn resolve(
+    db: &Db<'_>,
+    entries: &mut [ListEntry],
+    disputed: &BTreeSet<Key>,
+) -> Result<(), Error> {
+    if !disputed.is_empty() {
+        let entries =
+            entries.iter_mut().filter(|entry| disputed.contains(entry.key.key())).collect();
+        Box::pin(read_all(db, entries)).await?;
+    }
+    for entry in entries {
+        entry.outline = outline(std::mem::take(&mut entry.outline), entry.is_emptied);
+    }
+    Ok(())
+}
+
+async fn read_all(db: &Db<'_>, mut entries: Vec<&mut ListEntry>) -> Result<(), Error> {
+    let unrestricted = db.node.unrestricted();
+    let mut db = db.clone();
+    if let Some(node) = &unrestricted {
+        db.node = &**node;
+    }
+    let largest = entries.iter().map(|entry| entry.bytes).max().unwrap_or(0);
+    let width = ((MAX_BYTES_IN_FLIGHT / largest.max(1)) as usize).clamp(1, MAX_IN_FLIGHT);
+    for batch in entries.chunks_mut(width) {
+        let reads: Vec<_> = batch.iter_mut().map(|entry| read(&db, entry)).collect();
+        let results = join_all(reads).await;
+        for (entry, result) in batch.iter_mut().zip(results) {
+            match result {
+                // The rest of the batch may have taken all places at this node.
+                Err(Error::Request(RequestError::Overloaded)) => read(&db, entry).await?,
+                result => result?,
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn read(db: &Db<'_>, entry: &mut ListEntry) -> Result<(), Error> {
+    let quorum = if entry.key.bucket().is_strong() {
+        QuorumOptions::default()
+    } else {
+        QuorumOptions { mode: Some(QuorumMode::Strict), ..db.quorum }
+    };
+    let scope = db.budget.scope();
+    let db = db.with_budget(&scope).with_quorum(quorum);
+    let object = TypedObject::read(&db, &entry.key).await?;
+    entry.is_emptied = object.is_emptied().await?;
+    // A copy, since the outline's metadata would keep the whole value in memory.
+    let copy = ObjectState::decode(&object.reply.state.outline().encode());
+    entry.outline = copy.map_err(|error| RequestError::Damaged(error.to_string()))?;
+    Ok(())
+}
