@@ -250,6 +250,13 @@ impl Exchange {
         }
         self.until = turn.now.instant.after(PATIENCE);
         let Some(ring) = turn.view.ring.clone() else { return Course::Broken };
+        // After a drop, the round is all that is left of the versions of strong keys, so it moves with the data (rule 27).
+        if turn.view.is_moving(self.partition) || !turn.readable.contains(self.partition) {
+            turn.replica.advance_round(self.partition, round, turn.out);
+            for (key, state) in answer.states() {
+                turn.replica.retire_dropped_version(key, state, self.partition, turn.out);
+            }
+        }
         self.counts &= has == Completeness::Whole;
         self.lost = has == Completeness::Lost;
         match (ask, answer) {

@@ -6,7 +6,7 @@ use super::trees::Before;
 use super::{Cause, Replica};
 use crate::encoded::EncodedState;
 use crate::lifecycle::Lifecycles;
-use crate::object::{BucketName, Key, ObjectKey};
+use crate::object::{BucketName, Key, ObjectKey, StrongState};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::Effects;
 use crate::token::Partition;
@@ -40,19 +40,35 @@ impl Replica {
         ObjectKey::new(bucket.clone(), key).in_generation(self.lifecycles.generation(bucket))
     }
 
+    /// If this is a strong key of a dropped bucket, makes later versions continue above its own. This node's ballots don't
+    /// cover the version of a legacy object, or of a row from a peer that has yet to learn of the drop.
+    pub fn retire_dropped_version(
+        &mut self,
+        key: &ObjectKey,
+        state: &EncodedState,
+        partition: Partition,
+        out: &mut Effects,
+    ) {
+        if !self.lifecycles.is_dropped(key) || !key.bucket().is_strong() {
+            return;
+        }
+        let version = if state.is_strong() {
+            StrongState::ballot_and_version(state.as_bytes()).map(|(_, version)| version)
+        } else {
+            state.decode().map(|legacy| legacy.legacy_version())
+        };
+        if let Ok(version) = version {
+            self.advance_round(partition, CollectRound(version), out);
+        }
+    }
+
     pub(super) fn delete_dropped(
         &mut self,
         (key, state): (&ObjectKey, EncodedState),
         partition: Partition,
         out: &mut Effects,
     ) {
-        if key.bucket().is_strong()
-            && !state.is_strong()
-            && let Ok(legacy) = state.decode()
-        {
-            // Its version is below no ballot.
-            self.advance_round(partition, CollectRound(legacy.legacy_version()), out);
-        }
+        self.retire_dropped_version(key, &state, partition, out);
         self.write_state(key, &Before::State(state), None, Cause::Upkeep, out);
         if self.quarantine.holds(key.store_key()) {
             self.release(key.store_key(), out);

@@ -31,7 +31,6 @@ fn old_owners_list_nothing_after_reads_have_moved() {
 }
 
 #[test]
-#[ignore = "fails until the fault is fixed"]
 fn fencing_tokens_rise_across_a_drop_during_a_move() {
     assert_clean(20, Some(1));
 }
