@@ -202,3 +202,21 @@ fn every_command_is_asked(world: &World, all: &[Asked]) {
         assert!(asked.contains(&*command), "{command} is not in this table");
     }
 }
+
+/// A replica doesn't examine so many deleted members, so the listing reads the set.
+#[test]
+fn a_listing_decides_disputed_keys_without_the_right_to_read() {
+    let world = World::new();
+    let members: Vec<String> = (0..300).map(|member| member.to_string()).collect();
+    let mut client = crate::harness::Redis::connect(&world.node.resp);
+    client.ask(&["AUTH", world.token("no-admin")]);
+    for command in ["SADD", "SREM"] {
+        assert!(client.say(&format!("{command} emptied {}", members.join(" "))).ends_with("300"));
+    }
+    client.ask(&["AUTH", world.token("list")]);
+    assert_eq!(client.say("KEYS *"), "[k-there]");
+    let listing = Request::new("GET", "/v1/kv/redis.0?prefix=e")
+        .header("Authorization", &format!("Bearer {}", world.token("list")));
+    let response = world.node.send(&listing);
+    assert!(response.status == 200 && !response.body.contains(&b'{'), "{response:?}");
+}

@@ -47,6 +47,11 @@ impl Node for LocalNode {
         }
     }
 
+    fn unrestricted(&self) -> Option<Box<dyn Node + Send>> {
+        let Self::Request(admission) = self else { return None };
+        Some(Box::new(Self::Own(admission.client().unguarded())))
+    }
+
     fn check_value(&self, bucket: &BucketName, bytes: usize) -> Result<(), Denied> {
         let Self::Request(admission) = self else { return Ok(()) };
         admission.client().check_value(bucket, bytes as u64)

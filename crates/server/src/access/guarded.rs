@@ -239,6 +239,11 @@ impl Guarded {
         }))
     }
 
+    /// The node itself, which checks no permissions.
+    pub(crate) fn unguarded(&self) -> Arc<dyn Backend> {
+        Arc::clone(&self.node)
+    }
+
     pub(crate) fn audit_backup(&self, step: BackupStep) {
         if let Some(audit) = self.control.audit() {
             audit.backup(&self.caller.load(), self.from, step);

@@ -198,6 +198,10 @@ impl Node for CommandNode<'_> {
         })
     }
 
+    fn unrestricted(&self) -> Option<Box<dyn Node + Send>> {
+        Some(Box::new(LocalNode::Own(self.executor.client.unguarded())))
+    }
+
     fn check_value(&self, bucket: &BucketName, bytes: usize) -> Result<(), Denied> {
         self.executor.client.check_value(bucket, bytes as u64)
     }
