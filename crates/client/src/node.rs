@@ -116,6 +116,9 @@ pub struct NodeReport {
     /// Whether its disk has not answered for several seconds.
     #[serde(default)]
     pub disk_stalled: bool,
+    /// The members whose clocks it has found slow, or has not measured. It frees no expired data in their partitions meanwhile.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lagging_clocks: Vec<String>,
 }
 
 /// A node's condition, and the space on its disk.

@@ -46,7 +46,7 @@ pub use changes::{ChangeLogs, LogSettings, change_log_rows};
 pub use collecting::{Agreement, Candidates};
 pub use commits::{CommitQueue, Waiter};
 pub use copying::{CopiedPage, read_ahead};
-pub use expiry::{EXPIRY_GRACE, Expired};
+pub use expiry::Expired;
 pub use forgetting::Forgotten;
 pub use inspection::Inspected;
 pub use key_index::key_index_rows;

@@ -1,5 +1,6 @@
-//! Finds the machines that need an operator: a wrong clock, or a disk that hangs.
+//! Finds the machines that need an operator: a wrong or unmeasured clock, or a disk that hangs.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -12,6 +13,7 @@ use stator_tool::survey::{Survey, ask_for_reports};
 pub(super) enum MachineFault {
     WrongClock { node: String, offset_ms: i64 },
     DiskStalled { node: String },
+    LaggingClock { node: String },
 }
 
 impl MachineFault {
@@ -32,6 +34,9 @@ impl MachineFault {
                     "The clock of {node} is {amount} {side} the cluster's time, which {node} uses instead: check NTP"
                 )
             }
+            Self::LaggingClock { node } => format!(
+                "Expired data is freed late, since the clock of {node} is slow or not yet measured: start or upgrade {node}, or check NTP"
+            ),
             Self::DiskStalled { node } => {
                 format!(
                     "The disk of {node} does not answer, so {node} is not ready: check the disk"
@@ -41,10 +46,16 @@ impl MachineFault {
     }
 }
 
+fn faults_in(reports: &[&NodeReport]) -> Vec<MachineFault> {
+    let lagging: BTreeSet<&String> = reports.iter().flat_map(|it| &it.lagging_clocks).collect();
+    let lagging = lagging.into_iter().map(|node| MachineFault::LaggingClock { node: node.clone() });
+    reports.iter().copied().flat_map(MachineFault::of).chain(lagging).collect()
+}
+
 /// Asks all nodes for their condition.
 pub(super) async fn survey(first: &Client) -> Result<(Survey, Vec<MachineFault>), ClientError> {
     let reports = ask_for_reports(first, Detail::Sums).await?;
-    let faults = reports.answers().flat_map(MachineFault::of).collect();
+    let faults = faults_in(&reports.answers().collect::<Vec<_>>());
     Ok((reports.into(), faults))
 }
 
@@ -53,6 +64,16 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_lagging_clock_is_named_once_however_many_nodes_report_it() {
+        let report = json!({ "name": "n1", "id": "1", "lagging_clocks": ["n3"] });
+        let report: NodeReport = serde_json::from_value(report).expect("a report");
+        assert_eq!(
+            faults_in(&[&report, &report]),
+            [MachineFault::LaggingClock { node: "n3".to_owned() }]
+        );
+    }
 
     #[test]
     fn a_clock_is_named_if_it_is_more_than_a_second_off() {

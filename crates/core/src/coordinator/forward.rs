@@ -203,6 +203,7 @@ impl Forward {
                 | RequestError::DiskReserve
                 | RequestError::Moving { .. }
                 | RequestError::NotMember
+                | RequestError::ClocksDisagree
                 | RequestError::Overloaded),
             ) => {
                 self.note(its_own);

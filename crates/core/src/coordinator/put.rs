@@ -397,6 +397,7 @@ fn refusal(error: MintError, round: CollectRound) -> RequestError {
         MintError::TooManySiblings { siblings, max } => {
             RequestError::TooManySiblings { siblings, max }
         }
-        MintError::HintsFull | MintError::ClocksDisagree => RequestError::Overloaded,
+        MintError::ClocksDisagree => RequestError::ClocksDisagree,
+        MintError::HintsFull => RequestError::Overloaded,
     }
 }

@@ -472,6 +472,11 @@ pub enum RequestError {
         "this Redis database is strong now: use the bucket with strong. before its name, or repeat the Redis command"
     )]
     Converted,
+    /// The request would delete a value whose expiry is disputed (rule 25). Nothing was written.
+    #[error(
+        "the key has expired by one node's clock but not by another's, and no majority agrees on the time: check NTP, and start the nodes that are down"
+    )]
+    ClocksDisagree,
     /// The node's own copy can't be read. It is reported, and never served.
     #[error("the object can't be read here: {0}")]
     Damaged(String),

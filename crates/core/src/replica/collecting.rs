@@ -224,7 +224,7 @@ impl Replica {
                 }
                 continue;
             }
-            let (state, floor) = (state.pruned(live), self.floor_of(&key, wall, store));
+            let (state, floor) = (state.pruned(live), self.floor_of(&key, store));
             let mint = || self.actors.mint(&partition);
             let tidy = match (leads, has_expired) {
                 (false, _) => None,

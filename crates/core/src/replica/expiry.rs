@@ -12,7 +12,6 @@ use crate::object::{ObjectKey, ObjectState, StrongState};
 use crate::protocol::collect::LONG_VECTOR;
 use crate::protocol::effect::Effects;
 use crate::protocol::store::{Keyspace, ReadStore};
-pub use crate::time::EXPIRY_GRACE;
 use crate::time::{Stamp, WallTime};
 use crate::token::Partition;
 use crate::types::{Head, spent_at, without_deleted};

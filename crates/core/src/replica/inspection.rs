@@ -75,8 +75,9 @@ impl Replica {
         };
         let state = read(key)?;
         if key.is_member() {
+            // A head that has expired here may have been renewed on a replica without this member.
             let head = Head::of(&read(&key.head())?);
-            return Ok(!head.has_expired(now) && member_value(&state, head.floor).is_some());
+            return Ok(member_value(&state, head.floor).is_some());
         }
         let head = Head::of(&state);
         Ok(state.count_shown(now).values > 0

@@ -10,7 +10,7 @@ use crate::protocol::collect::LONG_VECTOR;
 use crate::protocol::request::Evidence;
 use crate::protocol::store::ReadStore;
 use crate::time::{Stamp, WallTime};
-use crate::types::{Head, REMEMBERED, is_spent, member_value};
+use crate::types::{Head, is_spent, member_value};
 
 /// So many rows usually show that a collection has a member.
 const FIRST_ROWS: usize = 4;
@@ -82,22 +82,15 @@ impl Replica {
         matches!(members, Some(Err(Members::None | Members::Deleted)))
     }
 
-    /// The floor below a member's row here: the highest stamp if its object is gone. None for a head.
-    pub(super) fn floor_of(
-        &self,
-        key: &ObjectKey,
-        wall: WallTime,
-        store: &dyn ReadStore,
-    ) -> Option<Stamp> {
+    /// The floor below a member's row here; none for a head.
+    pub(super) fn floor_of(&self, key: &ObjectKey, store: &dyn ReadStore) -> Option<Stamp> {
         if !key.is_member() {
             return None;
         }
         // A head that is missing or unreadable here may be elsewhere.
         let found =
             self.alone_at(key.head().token(), store).and_then(|(_, state)| state.decode().ok());
-        let head = found.as_ref().map(Head::of).unwrap_or_default();
-        let is_gone = head.expires_at.is_some_and(|at| at.after(REMEMBERED) <= wall);
-        Some(if is_gone { Stamp::from_bits(u64::MAX) } else { head.floor })
+        Some(found.as_ref().map(Head::of).unwrap_or_default().floor)
     }
 
     /// Whether a row has nothing that a reader could see, or that a late update needs.
@@ -119,7 +112,7 @@ impl Replica {
         wall: WallTime,
         store: &dyn ReadStore,
     ) -> bool {
-        if let Some(floor) = self.floor_of(key, wall, store) {
+        if let Some(floor) = self.floor_of(key, store) {
             return member_value(state, floor).is_none();
         }
         let head = Head::of(state);

@@ -114,20 +114,14 @@ async fn expire(call: Call<'_>, form: Form) -> Answer {
         return Err(Failure::err(format!("{} {option} {CONDITIONAL}", call.command.name)));
     }
     let is_set = found.value.is_some() && conditions.allow(found.expires_at(), at);
-    if is_set {
-        call.db.expire(call.key()?, found, Some(at)).await?;
-    }
-    Ok(Reply::flag(is_set))
+    Ok(Reply::flag(is_set && call.db.expire(call.key()?, found, Some(at)).await?))
 }
 
 /// `PERSIST key`.
 async fn persist(call: Call<'_>) -> Answer {
     let found = call.find(call.arg(1)).await?;
     let had_expiry = found.expires_at().is_some();
-    if had_expiry {
-        call.db.expire(call.key()?, found, None).await?;
-    }
-    Ok(Reply::flag(had_expiry))
+    Ok(Reply::flag(had_expiry && call.db.expire(call.key()?, found, None).await?))
 }
 
 /// `TTL key`, and the same with other forms of the time: -2 if there is no such key, -1 if it does not expire.

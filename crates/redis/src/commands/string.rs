@@ -271,8 +271,10 @@ async fn getex(call: Call<'_>) -> Answer {
     let reply = reply_of(&found);
     if let Some(at) =
         expiry.filter(|at| found.value.is_some() && at.or(found.expires_at()).is_some())
+        && !call.db.expire(call.key()?, found, at).await?
     {
-        call.db.expire(call.key()?, found, at).await?;
+        // It has expired since the read.
+        return Ok(reply_of(&Found::MISSING));
     }
     Ok(reply)
 }

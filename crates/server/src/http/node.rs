@@ -49,10 +49,19 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
     let replicas = std::mem::take(&mut node.partitions).into_iter().zip(found).map(Replica::of);
     let partitions = (listed == Listed::Yes).then(|| replicas.collect());
     let stats = front.backend.stats();
+    let lagging_clocks =
+        front.backend.view().lagging_clocks().map(|member| member.name.clone()).collect();
     let (clock_offset_ms, disk_stalled) = (stats.clock_offset_millis, stats.is_disk_stalled);
     Ok(json::response(
         StatusCode::OK,
-        &Document { node, clock_offset_ms, disk_stalled, disk: disk(&front), partitions },
+        &Document {
+            node,
+            clock_offset_ms,
+            lagging_clocks,
+            disk_stalled,
+            disk: disk(&front),
+            partitions,
+        },
     ))
 }
 
@@ -89,6 +98,9 @@ pub(super) struct Document {
     /// How far its system clock is ahead of the cluster's time; negative if it is behind. Beyond a second, the node uses
     /// the cluster's time.
     clock_offset_ms: i64,
+    /// The members whose clocks it has found slow, or has not measured. They delay the freeing of expired data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    lagging_clocks: Vec<String>,
     /// Whether its disk has not answered for several seconds.
     disk_stalled: bool,
     /// The file system of its store; missing if the store is in memory.

@@ -71,7 +71,7 @@ impl From<&RequestError> for RequestErrorMessage {
             RequestError::TooManySiblings { siblings, max } => {
                 ErrorKind::TooManySiblings(Siblings { siblings, max })
             }
-            RequestError::Overloaded => ErrorKind::Overloaded(()),
+            RequestError::Overloaded | RequestError::ClocksDisagree => ErrorKind::Overloaded(()),
             RequestError::Moving { partition } => ErrorKind::Moving(partition.get()),
             RequestError::NotMember => ErrorKind::NotMember(()),
             RequestError::Expired => ErrorKind::Expired(()),
@@ -94,9 +94,9 @@ impl From<&RequestError> for RequestErrorMessage {
             RequestError::Partly(_) => ErrorKind::Indeterminate(Shortfall::new(1, 0)),
             // An error without an encoding is sent without a kind. The receiver ignores the message, and
             // the put ends as indeterminate.
-            _ => return Self { kind: None },
+            _ => return Self::default(),
         };
-        Self { kind: Some(kind) }
+        Self { kind: Some(kind), clocks_disagree: *error == RequestError::ClocksDisagree }
     }
 }
 
@@ -116,6 +116,7 @@ impl TryFrom<RequestErrorMessage> for RequestError {
             ErrorKind::TooManySiblings(Siblings { siblings, max }) => {
                 Self::TooManySiblings { siblings, max }
             }
+            ErrorKind::Overloaded(()) if error.clocks_disagree => Self::ClocksDisagree,
             ErrorKind::Overloaded(()) => Self::Overloaded,
             ErrorKind::Moving(number) => {
                 Self::Moving { partition: partition("request_error.moving", number)? }

@@ -6,6 +6,7 @@ use super::*;
 use crate::object::context::Context;
 use crate::object::{Amount, Cell, ConflictRule, Container, Metadata, Sibling, Value};
 use crate::protocol::request::NewValue;
+use crate::time::EXPIRY_GRACE;
 use crate::types::{Change, Document, Edit, Seen, Update};
 
 const WHOLE: Partition = Partition::new(0);

@@ -9,7 +9,7 @@ use crate::protocol::request::{ListRequest, MembersOf, NewValue};
 use crate::protocol::store::{Batch, Keyspace};
 use crate::quorum::QuorumOptions;
 use crate::token::Partition;
-use crate::types::{Change, Edit, Seen};
+use crate::types::{Change, Edit, REMEMBERED, Seen};
 
 /// A replica with a set of one member.
 struct Set {

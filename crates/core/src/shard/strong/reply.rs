@@ -42,7 +42,7 @@ pub(super) fn result_of(outcome: Outcome, needed: u8) -> Result<StrongReply, Req
         }
         Outcome::Refused(why, state) => Ok(StrongReply::Refused(why, state)),
         Outcome::Indeterminate => Err(RequestError::Indeterminate { needed, acked: 0 }),
-        Outcome::ClocksDisagree => Err(RequestError::Overloaded),
+        Outcome::ClocksDisagree => Err(RequestError::ClocksDisagree),
         Outcome::Forgotten => Err(RequestError::Forgotten),
         Outcome::Unavailable => Err(RequestError::ReadTimeout { needed, answered: 0 }),
     }

@@ -202,6 +202,7 @@ impl StrongKeys {
             Err(
                 RequestError::NotMember
                 | RequestError::Overloaded
+                | RequestError::ClocksDisagree
                 | RequestError::DiskReserve
                 | RequestError::NotEnoughReplicas { .. },
             ) => self.reroute(id, from, host),

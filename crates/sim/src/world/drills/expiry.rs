@@ -3,11 +3,15 @@
 use std::time::Duration;
 
 use stator_core::object::{Container, ObjectKey};
+use stator_core::quorum::{Level, QuorumOptions};
+use stator_core::token::Partition;
 use stator_core::types::{Document, Update};
-use stator_db::{Error, Expiry, Mutation};
+use stator_db::{Error, Expiry, Guard, Mutation};
 
 use super::{Drill, add, in_field, key, play};
 use crate::witness::durable_object;
+use crate::world::World;
+use crate::world::rounds::latest_entry;
 
 const MAP: &str = r#"{"field":"ann"}"#;
 const TWO_HOURS_MS: i64 = 2 * 3_600_000;
@@ -32,6 +36,43 @@ fn a_renewal_on_one_owner_and_in_hints_survives_a_split() {
         drill.write(nodes[2], &key, Mutation::Renew(None)).expect("renewed");
         drill.wait(180);
         assert_eq!(drill.get(nodes[0], &key).as_deref(), Ok(MAP));
+    });
+}
+
+/// The round proposes the head for pruning, and is so slow that the old expiry passes before it ends.
+#[test]
+fn a_renewal_at_an_owner_that_has_agreed_to_a_round_survives_it() {
+    play(3, 1, |drill| {
+        let key = key("redis.0", "session");
+        let [leader, minter, slow] = drill.nodes_for(&key)[..] else { unreachable!() };
+        for _ in 0..2 {
+            drill.kill(&[0, 1, 2]);
+            drill.start(&[0, 1, 2]);
+            drill.wait(5);
+            (0..3).for_each(|node| drill.update(node, &key, session(), Expiry::Never));
+        }
+        drill.write(leader, &key, Mutation::Renew(Some(drill.in_seconds(33)))).expect("renewed");
+        let round = |world: &World, node: usize| {
+            latest_entry(&world.nodes[node].disk, Partition::new(0)).agreed.0
+        };
+        drill.wait_until(|world| round(world, leader) > 0);
+        drill.world.nodes[slow].slowness = Duration::from_secs(4);
+        drill.advance(Duration::from_millis(100));
+        assert_eq!(round(&drill.world, minter), round(&drill.world, leader));
+        drill.world.nodes[minter].slowness = Duration::from_secs(20);
+        let (one, name) = (Some(Level::One), key.clone());
+        let quorum = QuorumOptions { r: one, w: one, ..QuorumOptions::default() };
+        let renewal = drill.call(minter, async move |db| {
+            db.with_quorum(quorum).write(name, Mutation::Renew(None), Guard::default()).await
+        });
+        renewal.expect("renewed in time");
+        drill.wait(3);
+        drill.world.recover(minter);
+        drill.wait(6);
+        assert!(drill.world.history.collections.rounds > 0);
+        drill.world.recover(slow);
+        drill.wait(90);
+        assert_eq!(drill.get(leader, &key).as_deref(), Ok(MAP));
     });
 }
 

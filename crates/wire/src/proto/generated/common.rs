@@ -146,6 +146,8 @@ pub(crate) struct AnsweredMessage {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct RequestErrorMessage {
+    #[prost(bool, tag = "21")]
+    pub(crate) clocks_disagree: bool,
     #[prost(oneof = "request_error_message::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20")]
     pub(crate) kind: ::core::option::Option<request_error_message::Kind>,
 }

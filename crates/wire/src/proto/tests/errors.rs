@@ -16,6 +16,7 @@ fn errors() -> Vec<RequestError> {
         RequestError::NotEnoughReplicas { needed: 3, reachable: 1 },
         RequestError::TooManySiblings { siblings: 101, max: 100 },
         RequestError::Overloaded,
+        RequestError::ClocksDisagree,
         RequestError::Moving { partition: Partition::new(9) },
         RequestError::NotMember,
         RequestError::Expired,
