@@ -31,7 +31,7 @@
 //! A node that advances because it was refused can't agree to that round any more: it may have sent states
 //! under the new number that were not compared. The round then ends without a result.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::identity::ActorId;
@@ -99,6 +99,8 @@ pub enum CollectAnswer {
         same: Vec<bool>,
         /// The actor id under which this replica mints, if it has minted anything.
         live: Option<ActorId>,
+        /// The earlier ids under which it still mints some of the same candidates, by their index.
+        pinned: BTreeMap<u32, ActorId>,
     },
     /// Yes, it was I.
     Confirmed,

@@ -96,7 +96,7 @@ impl Collection {
             safe_time,
             proposed: candidates.iter().map(|candidate| candidate.token).collect(),
             candidates: kept(candidates, &agreed.same),
-            live: agreed.live.into_iter().collect(),
+            live: agreed.pinned.into_values().chain(agreed.live).collect(),
             owners,
             holders,
             waits_for: BTreeMap::new(),
@@ -144,14 +144,14 @@ impl Collection {
         }
         self.waits_for.remove(&request);
         match (self.phase, answer) {
-            (Phase::Agreeing, CollectAnswer::Agreed { same, live }) => {
+            (Phase::Agreeing, CollectAnswer::Agreed { same, live, pinned }) => {
                 if self.owners.contains(&from) {
                     if same.len() != self.candidates.len() {
                         return self.end();
                     }
                     self.agreements(&same);
                 }
-                self.live.extend(live);
+                self.live.extend(pinned.into_values().chain(live));
             }
             (Phase::Confirming, CollectAnswer::Confirmed)
             | (Phase::Dropping, CollectAnswer::Dropped) => {}

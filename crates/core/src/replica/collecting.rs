@@ -1,7 +1,7 @@
 //! One replica's part in collection: finds candidates, says which of them it has, and drops those that all
 //! have agreed on (rule 13, collection). All times here are the partition's safe time (rule 25).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -28,6 +28,8 @@ pub struct Agreement {
     pub same: Vec<bool>,
     /// The actor id under which this replica mints.
     pub live: Option<ActorId>,
+    /// The earlier ids under which it still mints some of the same candidates, by their index.
+    pub pinned: BTreeMap<u32, ActorId>,
     /// The batch that writes the agreement.
     pub ticket: Ticket,
 }
@@ -42,6 +44,9 @@ pub struct Candidates {
     /// growing.
     pub highest: u64,
 }
+
+/// The most pinned ids in one agreement, since a round's message has room for 256 live ids. Further rows wait for the next round.
+const MAX_PINNED_IDS: usize = 8;
 
 /// How long a strong key's deletion is kept: longer than a write may be repeated, also by clocks that differ.
 pub(super) const STRONG_DELETION_KEPT: Duration = MEMORY.saturating_add(Duration::from_mins(2));
@@ -152,15 +157,22 @@ impl Replica {
         let partitions = self.trees.partitions?;
         let same = |candidate: &Candidate| {
             partitions.partition_of(candidate.token) == partition
-                && self.actors.pinned(&partition, candidate.token).is_none()
                 && self.holds(candidate, wall, store).is_some_and(|(key, ..)| {
                     self.buffer.get(StoreKey::of(&key).as_bytes()).is_none()
                 })
         };
-        let same = candidates.iter().map(same).collect();
+        let mut same: Vec<bool> = candidates.iter().map(same).collect();
+        let mut pinned = BTreeMap::new();
+        for ((index, candidate), is_same) in (0..).zip(candidates).zip(&mut same) {
+            if let Some(actor) = self.actors.pinned(&partition, candidate.token) {
+                *is_same &=
+                    pinned.values().any(|known| *known == actor) || pinned.len() < MAX_PINNED_IDS;
+                pinned.extend(is_same.then_some((index, actor)));
+            }
+        }
         let live = self.actors.of(&partition);
         let ticket = self.agree_to_round(partition, round, out);
-        Some(Agreement { same, live, ticket })
+        Some(Agreement { same, live, pinned, ticket })
     }
 
     /// The object of a candidate, if it is here in the same state, no other object has its token, and the rows beside

@@ -10,7 +10,7 @@ use crate::protocol::collect::{Candidate, CollectAnswer, CollectAsk, CollectRoun
 use crate::protocol::effect::{Effect, Effects, Scan, Ticket};
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::repair::collect::{Collection, CollectionEnded};
-use crate::replica::{Candidates, Chore, PROMISED_AT_MOST};
+use crate::replica::{Agreement, Candidates, Chore, PROMISED_AT_MOST};
 use crate::shard::tasks::Task;
 use crate::time::{Instant, Now, WallTime};
 use crate::token::Partition;
@@ -266,9 +266,9 @@ impl Shard {
         let said = |answer| ShardMessage::Collected { request, partition, round: own, answer };
         match agreement {
             None => env.out.push(Effect::Send { to: from, message: said(CollectAnswer::Declined) }),
-            Some(agreed) => {
-                let answer = CollectAnswer::Agreed { same: agreed.same, live: agreed.live };
-                self.collections.agreed.push((agreed.ticket, from, said(answer)));
+            Some(Agreement { same, live, pinned, ticket }) => {
+                let answer = CollectAnswer::Agreed { same, live, pinned };
+                self.collections.agreed.push((ticket, from, said(answer)));
             }
         }
     }

@@ -13,7 +13,9 @@ use stator_core::ring::RingVersion;
 use stator_core::token::{Partition, Token};
 
 use super::field::{bounded, known};
-use super::generated::peer::{Agreed, Collect, Collected, Drop, collect::Ask, collected::Answer};
+use super::generated::peer::{
+    Agreed, Collect, Collected, Drop, PinnedCandidate, collect::Ask, collected::Answer,
+};
 use crate::error::WireError;
 
 /// The length of a sum or a token in bytes.
@@ -83,9 +85,17 @@ impl Collected {
         let answer = match answer {
             CollectAnswer::Declined => Answer::Declined(()),
             CollectAnswer::Round => Answer::AtRound(()),
-            CollectAnswer::Agreed { same, live } => {
-                Answer::Agreed(Agreed { same: same.clone(), live: live.map(ActorId::get) })
-            }
+            CollectAnswer::Agreed { same, live, pinned } => Answer::Agreed(Agreed {
+                same: (0..)
+                    .zip(same)
+                    .map(|(index, &same)| same && !pinned.contains_key(&index))
+                    .collect(),
+                live: live.map(ActorId::get),
+                pinned: pinned
+                    .iter()
+                    .map(|(&index, actor)| PinnedCandidate { index, actor: actor.get() })
+                    .collect(),
+            }),
             CollectAnswer::Confirmed => Answer::Confirmed(()),
             CollectAnswer::Dropped => Answer::Dropped(()),
         };
@@ -101,9 +111,13 @@ impl TryFrom<Collected> for ShardMessage {
         let answer = match known("collected.answer", message.answer)? {
             Answer::Declined(()) => CollectAnswer::Declined,
             Answer::AtRound(()) => CollectAnswer::Round,
-            Answer::Agreed(Agreed { same, live }) => {
+            Answer::Agreed(Agreed { mut same, live, pinned }) => {
                 bounded("collected.same", same.len(), MAX_CANDIDATES)?;
-                CollectAnswer::Agreed { same, live: live.map(ActorId::new) }
+                for candidate in &pinned {
+                    *known("collected.pinned", same.get_mut(candidate.index as usize))? = true;
+                }
+                let pinned = pinned.iter().map(|it| (it.index, ActorId::new(it.actor))).collect();
+                CollectAnswer::Agreed { same, live: live.map(ActorId::new), pinned }
             }
             Answer::Confirmed(()) => CollectAnswer::Confirmed,
             Answer::Dropped(()) => CollectAnswer::Dropped,
@@ -142,4 +156,21 @@ fn candidates_of(bytes: &Bytes) -> Result<Vec<Candidate>, WireError> {
         sum: TreeSum::from_bits(number(sum)),
     };
     Ok(pairs.iter().map(candidate).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An older leader would fold the run of the pinned id, which would then count twice.
+    #[test]
+    fn a_pinned_candidate_differs_for_a_node_that_knows_no_pins() {
+        let pinned = [(1, ActorId::new(7))].into();
+        let answer = CollectAnswer::Agreed { same: vec![true, true], live: None, pinned };
+        let message =
+            Collected::of(RequestId::from_bits(1), (Partition::new(0), CollectRound(1)), &answer);
+        assert!(
+            matches!(message.answer, Some(Answer::Agreed(agreed)) if agreed.same == [true, false])
+        );
+    }
 }

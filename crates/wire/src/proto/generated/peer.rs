@@ -819,7 +819,7 @@ pub(crate) struct Drop {
     #[prost(fixed64, repeated, tag = "2")]
     pub(crate) live: ::prost::alloc::vec::Vec<u64>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct Collected {
     #[prost(fixed64, tag = "1")]
     pub(crate) request: u64,
@@ -832,7 +832,7 @@ pub(crate) struct Collected {
 }
 /// Nested message and enum types in `Collected`.
 pub(crate) mod collected {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub(crate) enum Answer {
         #[prost(message, tag = "4")]
         Declined(()),
@@ -846,12 +846,21 @@ pub(crate) mod collected {
         Dropped(()),
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub(crate) struct Agreed {
     #[prost(bool, repeated, tag = "1")]
     pub(crate) same: ::prost::alloc::vec::Vec<bool>,
     #[prost(fixed64, optional, tag = "2")]
     pub(crate) live: ::core::option::Option<u64>,
+    #[prost(message, repeated, tag = "3")]
+    pub(crate) pinned: ::prost::alloc::vec::Vec<PinnedCandidate>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub(crate) struct PinnedCandidate {
+    #[prost(uint32, tag = "1")]
+    pub(crate) index: u32,
+    #[prost(fixed64, tag = "2")]
+    pub(crate) actor: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub(crate) struct Changes {

@@ -306,7 +306,9 @@ fn collect_answer() -> BoxedStrategy<CollectAnswer> {
         Just(CollectAnswer::Declined),
         Just(CollectAnswer::Round),
         agreed.prop_map(|(same, live)| {
-            CollectAnswer::Agreed { same, live: live.map(ActorId::new) }
+            let index = same.iter().rposition(|same| *same).map(|index| index as u32);
+            let pinned = index.zip(live.map(|live| ActorId::new(!live))).into_iter().collect();
+            CollectAnswer::Agreed { same, live: live.map(ActorId::new), pinned }
         }),
         Just(CollectAnswer::Confirmed),
         Just(CollectAnswer::Dropped),
