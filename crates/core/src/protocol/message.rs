@@ -131,6 +131,14 @@ pub enum Completeness {
     Damaged,
     /// It has lost its store, and is not readable until it is in sync again.
     Lost,
+    /// It is whole, but began anew after all owners had lost their data, the asking one too.
+    Reset,
+}
+
+impl Completeness {
+    pub const fn is_whole(self) -> bool {
+        matches!(self, Self::Whole | Self::Reset)
+    }
 }
 
 /// Why a state is sent.

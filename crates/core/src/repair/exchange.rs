@@ -93,8 +93,8 @@ pub struct Exchange {
     until: Instant,
     /// Whether every answer so far came from a readable copy without damage.
     counts: bool,
-    /// Whether the last answer came from a peer that has lost its data.
-    lost: bool,
+    /// The peer's completeness at its last answer.
+    completeness: Completeness,
     /// Leaves that differ and have not been compared in detail.
     leaves: VecDeque<LeafIndex>,
     leaves_at_once: usize,
@@ -111,8 +111,8 @@ pub struct ExchangeEnded {
     pub began: Instant,
     /// Whether the peer's copy was readable and without damage all the time (rule 19, lost data).
     pub counts: bool,
-    /// Whether the peer has lost its data.
-    pub lost: bool,
+    /// The peer's completeness at its last answer.
+    pub completeness: Completeness,
     /// Whether everything that only the peer had, or had in another version, is on disk here.
     pub pulled: bool,
     /// How many objects were moved in either direction, all of them durably. `None` if the exchange was
@@ -171,7 +171,7 @@ impl Exchange {
             asked: Vec::new(),
             until: began,
             counts: true,
-            lost: false,
+            completeness: Completeness::Whole,
             leaves: VecDeque::new(),
             leaves_at_once: FIRST_LEAVES,
             streams: Streams::default(),
@@ -257,8 +257,8 @@ impl Exchange {
                 turn.replica.retire_dropped_version(key, state, self.partition, turn.out);
             }
         }
-        self.counts &= has == Completeness::Whole;
-        self.lost = has == Completeness::Lost;
+        self.counts &= has.is_whole();
+        self.completeness = has;
         match (ask, answer) {
             (ExchangeAsk::Root(_), ExchangeAnswer::Same) => Course::Done,
             (ExchangeAsk::Root(_), ExchangeAnswer::Branches(_))
@@ -480,8 +480,9 @@ impl Exchange {
         }
         let (peer, partition) = (self.peer, self.partition);
         turn.out.push(Effect::Observe(Observation::Exchanged { peer, partition, transferred }));
-        let Self { began, counts, lost, .. } = *self;
-        let ended = ExchangeEnded { peer, partition, began, counts, lost, pulled, transferred };
+        let Self { began, counts, completeness, .. } = *self;
+        let ended =
+            ExchangeEnded { peer, partition, began, counts, completeness, pulled, transferred };
         TaskStep::Ended(ended)
     }
 }

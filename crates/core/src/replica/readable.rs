@@ -5,6 +5,10 @@
 //! and then lost. They wait at most for the longest deadline, so only exchanges that begin after it are
 //! taken into account. The list of unreadable partitions is on disk, so a restart does not forget it. If
 //! anything was lost, the wait then starts again.
+//!
+//! If all owners have lost their data, the first to notice becomes readable. To the others it then looks like an owner that
+//! has kept its store, and they would wait for each other for ever. So it remembers them on disk, and reports the common
+//! loss to each until that one is readable too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +25,7 @@ use crate::time::{Deadline, Instant};
 use crate::token::Partition;
 
 const PREFIX: &[u8] = b"unsettled/";
+const COMPANION_PREFIX: &[u8] = b"lost-with/";
 /// The node's data of the partition was lost.
 const LOST: &[u8] = &[1];
 /// The partition has come to this node with a change of the ring. Nothing was lost.
@@ -31,6 +36,8 @@ const CAME: &[u8] = &[2];
 pub struct Readable {
     /// Partitions that are not readable yet, with what is known of their other owners.
     unreadable: BTreeMap<Partition, Others>,
+    /// The other owners of partitions that all owners had lost, and whether each has been found readable since.
+    companions: BTreeMap<(Partition, NodeId), bool>,
     /// Only exchanges that begin at this time or later are taken into account.
     pub counts_from: Instant,
 }
@@ -44,6 +51,8 @@ struct Others {
     agreed: BTreeSet<NodeId>,
     /// Owners that have lost their data too.
     lost: BTreeMap<NodeId, LostToo>,
+    /// Whether a readable owner has reported that all owners had lost their data.
+    is_total_loss: bool,
 }
 
 /// Everything that an owner without its data has was pulled.
@@ -59,7 +68,10 @@ impl Others {
     /// Whether this node has everything that is left of the partition. Either it is in sync with all the others, or
     /// all of them have lost their data too, and were read after that was known of each.
     fn are_asked<'a>(&self, mut others: impl Iterator<Item = &'a NodeId> + Clone) -> bool {
-        if others.clone().all(|owner| self.agreed.contains(owner)) {
+        let is_read = |owner| {
+            self.agreed.contains(owner) || self.is_total_loss && self.lost.contains_key(owner)
+        };
+        if others.clone().all(is_read) {
             return true;
         }
         let known = self.lost.values().map(|lost| lost.known).max();
@@ -85,6 +97,10 @@ impl Readable {
                     self.counts_from = now.after(Deadline::MAX_TIMEOUT);
                 }
             }
+        }
+        for row in store.scan(Keyspace::Meta, &KeyRange::of_prefix(COMPANION_PREFIX), usize::MAX)? {
+            let companion = companion_of(&row.key).filter(|(partition, _)| is_here(*partition));
+            self.companions.extend(companion.map(|companion| (companion, false)));
         }
         Ok(())
     }
@@ -156,11 +172,25 @@ impl Readable {
     /// Whether a partition must still be compared with this owner.
     pub fn wants(&self, partition: Partition, owner: NodeId) -> bool {
         self.unreadable.get(&partition).is_some_and(|others| !others.agreed.contains(&owner))
+            || self.was_lost_with(partition, owner)
+    }
+
+    /// Whether all owners had lost a partition, and this one has not been found readable since.
+    pub fn was_lost_with(&self, partition: Partition, owner: NodeId) -> bool {
+        self.companions.get(&(partition, owner)) == Some(&false)
+    }
+
+    /// Records an owner's report that all owners had lost a partition.
+    pub fn all_have_lost(&mut self, partition: Partition) {
+        if let Some(others) = self.unreadable.get_mut(&partition) {
+            others.is_total_loss = true;
+        }
     }
 
     /// Records that everything that another owner has of a partition is on disk here. The exchange must
     /// have begun at [`Self::counts_from`] or later, and the owner must have been readable all the time.
     pub fn compared(&mut self, partition: Partition, owner: NodeId, began: Instant) {
+        self.companions.entry((partition, owner)).and_modify(|is_readable| *is_readable = true);
         if let Some(others) = self.unreadable.get_mut(&partition) {
             others.agreed.insert(owner);
             // This owner had lost its data too, and is readable again although this node is not. So all owners
@@ -203,8 +233,23 @@ impl Readable {
             .map(|(partition, _)| *partition)
             .collect();
         let mut batch = Batch::new();
+        let is_over = |&(partition, owner): &(Partition, NodeId), is_readable: &mut bool| {
+            *is_readable || !view.placement(ring, partition, None).owns(owner, partition)
+        };
+        for (companion, _) in self.companions.extract_if(.., is_over) {
+            batch.delete(Keyspace::Meta, companion_row(companion));
+        }
         for partition in settled {
-            self.unreadable.remove(&partition);
+            let Others { lost, agreed, .. } =
+                self.unreadable.remove(&partition).expect("it was just found");
+            for owner in lost.into_keys().filter(|owner| !agreed.contains(owner)) {
+                self.companions.insert((partition, owner), false);
+                batch.put(
+                    Keyspace::Meta,
+                    companion_row((partition, owner)),
+                    Bytes::from_static(LOST),
+                );
+            }
             batch.delete(Keyspace::Meta, row(partition));
             out.push(Effect::Observe(Observation::Refilled(partition)));
         }
@@ -280,6 +325,15 @@ fn row(partition: Partition) -> Bytes {
 
 fn partition_of(row: &Bytes) -> Option<Partition> {
     row.strip_prefix(PREFIX)?.try_get_u32().ok().map(Partition::new)
+}
+
+fn companion_row((partition, owner): (Partition, NodeId)) -> Bytes {
+    [COMPANION_PREFIX, &partition.get().to_be_bytes(), &owner.get().to_be_bytes()].concat().into()
+}
+
+fn companion_of(row: &Bytes) -> Option<(Partition, NodeId)> {
+    let mut rest = row.strip_prefix(COMPANION_PREFIX)?;
+    Some((Partition::new(rest.try_get_u32().ok()?), NodeId::new(rest.try_get_u64().ok()?)))
 }
 
 #[cfg(test)]

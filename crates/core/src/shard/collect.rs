@@ -10,6 +10,7 @@ use crate::protocol::collect::{Candidate, CollectAnswer, CollectAsk, CollectRoun
 use crate::protocol::effect::{Effect, Effects, Scan, Ticket};
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::repair::collect::{Collection, CollectionEnded};
+use crate::replica::readable::{is_sole_owner, living_others};
 use crate::replica::{Agreement, Candidates, Chore, PROMISED_AT_MOST};
 use crate::shard::tasks::Task;
 use crate::time::{Instant, Now, WallTime};
@@ -159,7 +160,7 @@ impl Shard {
         let Some(ring) = self.view.ring.clone() else { return };
         let reads = self.view.placement(&ring, partition, None).reads;
         let Some(owners) = reads.table.get(partition.index()) else { return };
-        if owners[..] == [self.config.me] {
+        if is_sole_owner(&self.view, partition) {
             self.replica.learn_round(partition, CollectRound::default(), out);
         }
         let reached = |owner: &&NodeId| asked(**owner) && self.peers.connected(**owner);
@@ -209,8 +210,7 @@ impl Shard {
         let Some(ring) = &self.view.ring else { return };
         let reads = self.view.placement(ring, partition, None).reads;
         let Some(owners) = reads.table.get(partition.index()) else { return };
-        let mut others = owners.iter().filter(|&&owner| owner != self.config.me);
-        if others.all(|owner| at_a_loss.contains(owner)) {
+        if living_others(&self.view, owners).all(|owner| at_a_loss.contains(owner)) {
             let round = self.replica.rounds.of(partition);
             self.replica.learn_round(partition, round, out);
         }

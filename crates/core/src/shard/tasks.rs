@@ -276,9 +276,15 @@ impl Shard {
     pub(super) fn task_ended(&mut self, ended: TaskEnded, env: &mut Env<'_>) {
         match ended {
             TaskEnded::Exchange(ended) => {
+                if ended.completeness == Completeness::Reset {
+                    self.readable.all_have_lost(ended.partition);
+                }
                 if ended.covers_all_before(self.readable.counts_from) {
                     self.readable.compared(ended.partition, ended.peer, ended.began);
-                } else if ended.pulled && ended.lost && ended.began >= self.readable.counts_from {
+                } else if ended.pulled
+                    && ended.completeness == Completeness::Lost
+                    && ended.began >= self.readable.counts_from
+                {
                     let times = (ended.began, env.now.instant);
                     self.readable.has_lost_too(ended.partition, ended.peer, times);
                 }
@@ -359,7 +365,12 @@ impl Shard {
             self.budget.spend(now, bytes);
         }
         let has = if self.readable.contains(partition) {
-            exchange::completeness(&self.replica, partition, ask)
+            match exchange::completeness(&self.replica, partition, ask) {
+                Completeness::Whole if self.readable.was_lost_with(partition, from) => {
+                    Completeness::Reset
+                }
+                other => other,
+            }
         } else {
             Completeness::Lost
         };

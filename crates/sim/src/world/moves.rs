@@ -169,6 +169,18 @@ fn check_answer(view: &View, request: &ShardMessage, effects: &[Effect]) -> Opti
     if named_ring(request)? > view.ring_version() && !asks_for_ring {
         return Some("did not ask for the newer ring that a request named");
     }
+    let is_served = |answer: &ShardMessage| {
+        matches!(
+            answer,
+            ShardMessage::ReadAnswered { answer: ReadAnswer::State(_) | ReadAnswer::Digest(_), .. }
+        )
+    };
+    if let ShardMessage::Read { epoch, .. } = request
+        && (epoch.ring.next(), epoch.level) < (view.ring_version(), MoveLevel::New)
+        && sent(effects).any(is_served)
+    {
+        return Some("answered a read of a node that has not finished the previous change");
+    }
     let change = view.transition.as_ref()?;
     let ring = change.to();
     let level = |key: &ObjectKey| change.level(ring.partition_of(key.token()));

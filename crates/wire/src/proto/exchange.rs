@@ -113,6 +113,7 @@ impl ExchangeAnswered {
             counts: has != Completeness::Lost,
             answer: Some(answer),
             leaves_out_damaged: has == Completeness::Damaged,
+            was_reset: has == Completeness::Reset,
         }
     }
 }
@@ -146,6 +147,7 @@ impl TryFrom<ExchangeAnswered> for ShardMessage {
             has: match (message.counts, message.leaves_out_damaged) {
                 (false, _) => Completeness::Lost,
                 (true, true) => Completeness::Damaged,
+                (true, false) if message.was_reset => Completeness::Reset,
                 (true, false) => Completeness::Whole,
             },
             answer,

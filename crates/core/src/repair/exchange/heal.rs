@@ -13,9 +13,7 @@ use crate::object::ObjectKey;
 use crate::peers::{RequestKind, TieBreak};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::Timer;
-use crate::protocol::message::{
-    Completeness, ExchangeAnswer, ExchangeAsk, RequestId, ShardMessage,
-};
+use crate::protocol::message::{ExchangeAnswer, ExchangeAsk, RequestId, ShardMessage};
 use crate::replica::Waiter;
 use crate::replica::readable::living_others;
 use crate::time::Instant;
@@ -186,7 +184,7 @@ impl Heal {
         if !self.tokens.is_empty() {
             return self.ask(from, turn);
         }
-        self.heard += usize::from(has == Completeness::Whole);
+        self.heard += usize::from(has.is_whole());
         self.ask_next_owner(turn)
     }
 

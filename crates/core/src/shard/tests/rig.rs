@@ -624,6 +624,7 @@ fn brief(message: &ShardMessage) -> String {
                 Completeness::Whole => "",
                 Completeness::Damaged => ", damaged ones left out",
                 Completeness::Lost => ", uncounted",
+                Completeness::Reset => ", reset",
             };
             format!("{}{readable}", brief_answer(answer))
         }

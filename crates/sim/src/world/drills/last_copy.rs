@@ -47,7 +47,6 @@ fn survivors_do_not_outvote_the_only_one_with_the_last_write() {
 }
 
 #[test]
-#[ignore = "the first readable owner blocks the others"]
 fn owners_that_all_lost_their_stores_recover_in_any_order() {
     for restart in [Drill::kill, wipe] {
         play(3, 1, |drill| {

@@ -746,6 +746,8 @@ pub(crate) struct ExchangeAnswered {
     pub(crate) counts: bool,
     #[prost(bool, tag = "10")]
     pub(crate) leaves_out_damaged: bool,
+    #[prost(bool, tag = "12")]
+    pub(crate) was_reset: bool,
     #[prost(oneof = "exchange_answered::Answer", tags = "4, 5, 6, 7, 8, 9, 11")]
     pub(crate) answer: ::core::option::Option<exchange_answered::Answer>,
 }

@@ -327,7 +327,12 @@ fn exchange_ask() -> impl Strategy<Value = ExchangeAsk> {
 }
 
 fn completeness() -> impl Strategy<Value = Completeness> {
-    prop_oneof![Just(Completeness::Whole), Just(Completeness::Damaged), Just(Completeness::Lost)]
+    prop_oneof![
+        Just(Completeness::Whole),
+        Just(Completeness::Damaged),
+        Just(Completeness::Lost),
+        Just(Completeness::Reset)
+    ]
 }
 
 fn exchange_answer() -> impl Strategy<Value = ExchangeAnswer> {

@@ -46,7 +46,7 @@ fn only_complete_late_exchanges_with_those_who_count_settle() {
         partition,
         began: since,
         counts: true,
-        lost: false,
+        completeness: crate::protocol::message::Completeness::Whole,
         pulled: true,
         transferred: Some(1),
     };
