@@ -50,7 +50,7 @@ pub use expiry::Expired;
 pub use forgetting::Forgotten;
 pub use inspection::Inspected;
 pub use key_index::key_index_rows;
-pub use limits::ListingLimits;
+pub use limits::ReplicaLimits;
 pub use marks::Chore;
 pub use merge::{Durability, MergeError};
 pub use quarantine::{drop_set_aside, mark_set_aside, quarantine_row};
@@ -95,7 +95,7 @@ pub struct Replica {
     pub stamps: Stamps,
     /// The shard's batches. All other writes of the shard go through the same order.
     pub commits: CommitQueue,
-    limits: ListingLimits,
+    limits: ReplicaLimits,
     trees: Trees,
     scrub: Scrub,
     lifecycles: Arc<Lifecycles>,
@@ -156,7 +156,7 @@ impl Replica {
             cache: ObjectCache::within(cache_bytes),
             stamps: Stamps::default(),
             commits: CommitQueue::default(),
-            limits: ListingLimits::DEFAULT,
+            limits: ReplicaLimits::DEFAULT,
             trees: Trees::default(),
             scrub: Scrub::default(),
             lifecycles: Arc::default(),

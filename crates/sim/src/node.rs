@@ -11,7 +11,7 @@ use stator_core::membership::effect::MembershipEffect;
 use stator_core::protocol::effect::{Input, Timer};
 use stator_core::protocol::message::{Route, ShardMessage};
 use stator_core::protocol::store::Batch;
-use stator_core::replica::ListingLimits;
+use stator_core::replica::ReplicaLimits;
 use stator_core::replica::readable::mark_lost;
 use stator_core::ring::view::{Suspicion, View};
 use stator_core::shard::{Shard, ShardConfig, StoreStanding};
@@ -48,17 +48,17 @@ pub struct Limits {
     pub requests: usize,
     /// Hints stored by one shard.
     pub hints: HintLimits,
-    pub listings: ListingLimits,
+    pub replica: ReplicaLimits,
     /// Whether each start draws a new number of shards.
     pub redraws_shards: bool,
 }
 
 impl Limits {
-    /// Also draws the limits of listings and counts, and whether the number of shards changes.
+    /// Also draws the limits of replicas, and whether the number of shards changes.
     #[must_use]
     pub fn varied(self, draw: &mut Draw) -> Self {
-        let default = ListingLimits::DEFAULT;
-        let listings = ListingLimits {
+        let default = ReplicaLimits::DEFAULT;
+        let replica = ReplicaLimits {
             counted_buckets: *draw.pick(&[1, 3, 3, default.counted_buckets]),
             page_rows: *draw.pick(&[2, 16, default.page_rows]),
             page_keys: *draw.pick(&[2, default.page_keys]),
@@ -66,8 +66,10 @@ impl Limits {
             index_rows: *draw.pick(&[8, default.index_rows]),
             inspected_rows: *draw.pick(&[8, default.inspected_rows]),
             sparse_bytes: *draw.pick(&[0, default.sparse_bytes]),
+            marked_rows: *draw.child("marked rows").pick(&[2, default.marked_rows]),
+            candidates: *draw.child("candidates").pick(&[3, default.candidates]),
         };
-        Self { listings, redraws_shards: draw.happens(Chance::percent(75)), ..self }
+        Self { replica, redraws_shards: draw.happens(Chance::percent(75)), ..self }
     }
 }
 
@@ -200,7 +202,7 @@ impl Node {
                 max_requests: limits.requests,
             };
             Shard::new(config, self.draw.child(&name).into_random(), Arc::clone(&view))
-                .with_listing_limits(limits.listings)
+                .with_replica_limits(limits.replica)
         };
         self.shards = (0..count).map(shard).collect();
         effects.unwrap_or_default()

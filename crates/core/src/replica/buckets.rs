@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ListingLimits, Replica};
+use super::{Replica, ReplicaLimits};
 use crate::object::BucketName;
 use crate::protocol::stored::{BucketPart, Stored, StoredPart};
 use crate::token::Partition;
@@ -14,7 +14,7 @@ use crate::token::Partition;
 /// The buckets that a shard counts.
 #[derive(Clone, Debug)]
 pub(super) struct CountedBuckets {
-    /// See [`ListingLimits::counted_buckets`].
+    /// See [`ReplicaLimits::counted_buckets`].
     pub(super) max: usize,
     numbers: BTreeMap<BucketName, usize>,
     /// How many buckets had a number when the first one was left out. Those have been counted since their first object.
@@ -25,7 +25,7 @@ pub(super) struct CountedBuckets {
 
 impl Default for CountedBuckets {
     fn default() -> Self {
-        let max = ListingLimits::DEFAULT.counted_buckets;
+        let max = ReplicaLimits::DEFAULT.counted_buckets;
         Self { max, numbers: BTreeMap::new(), complete_below: None, limited: BTreeSet::new() }
     }
 }

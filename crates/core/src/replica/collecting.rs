@@ -13,7 +13,7 @@ use crate::encoded::EncodedState;
 use crate::identity::ActorId;
 use crate::merkle::TreeSum;
 use crate::object::{Cell, Content, ObjectKey, ObjectState, StrongState};
-use crate::protocol::collect::{Candidate, CollectRound, Dropped, LONG_VECTOR, MAX_CANDIDATES};
+use crate::protocol::collect::{Candidate, CollectRound, Dropped, LONG_VECTOR};
 use crate::protocol::effect::{Effects, Ticket};
 use crate::protocol::store::ReadStore;
 use crate::strong::MEMORY;
@@ -101,7 +101,7 @@ impl Replica {
                     token: key.token(),
                     sum: TreeSum::of(&key, encoded.digest()),
                 });
-                if found.found.len() < MAX_CANDIDATES {
+                if found.found.len() < replica.limits.candidates {
                     ControlFlow::Continue(())
                 } else {
                     ControlFlow::Break(())

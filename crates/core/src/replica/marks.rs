@@ -19,9 +19,8 @@ use crate::token::{Partition, PartitionCount, Token};
 /// The most exact marks of a partition. Further ones mark their whole leaf.
 const MAX_SPANS: usize = 4096;
 
-/// The most ranges and rows that one step reads.
+/// The most ranges that one step reads.
 const RANGES_PER_STEP: usize = 512;
-const ROWS_PER_STEP: usize = 2048;
 
 /// The first and the last token of a range.
 type Span = (Token, Token);
@@ -159,7 +158,11 @@ impl Replica {
     pub fn next_to_visit(&self, chore: Chore, partitions: &[Partition]) -> Option<NextPage> {
         let marks = partitions.iter().filter_map(|&partition| self.marks.get(&(chore, partition)));
         let mut ranges = marks.flat_map(|marks| &marks.pass).take(RANGES_PER_STEP).cloned();
-        Some(NextPage { range: ranges.next()?, following: ranges.collect(), limit: ROWS_PER_STEP })
+        Some(NextPage {
+            range: ranges.next()?,
+            following: ranges.collect(),
+            limit: self.limits.marked_rows,
+        })
     }
 
     /// Takes one step of these passes, which ends early if `visit` breaks. Returns how many bytes it has read.
@@ -172,14 +175,14 @@ impl Replica {
         let (mut ranges, mut rows, mut bytes) = (0, 0, 0);
         for &partition in partitions {
             while ranges < RANGES_PER_STEP
-                && rows < ROWS_PER_STEP
+                && rows < self.limits.marked_rows
                 && bytes < PAGE_BYTES
                 && let Some(range) =
                     self.marks.get_mut(&(chore, partition)).and_then(|it| it.pass.pop_front())
             {
                 ranges += 1;
                 // If the range can't be read, the next scrub marks it again.
-                let room = (ROWS_PER_STEP - rows, PAGE_BYTES - bytes);
+                let room = (self.limits.marked_rows - rows, PAGE_BYTES - bytes);
                 let Ok(page) = self.page_within(&range, room, store) else { continue };
                 rows += page.rows.len();
                 bytes += page.rows.iter().map(Row::bytes).sum::<u64>() as usize;

@@ -200,7 +200,7 @@ impl View {
         earliest.unwrap_or_default().before(EXPIRY_GRACE)
     }
 
-    /// The living members that hold [`Self::safe_time`] back in their partitions: their clocks are slow or unmeasured.
+    /// The living peers that hold [`Self::safe_time`] back in their partitions: their clocks are slow or unmeasured.
     pub fn lagging_clocks(&self) -> impl Iterator<Item = &Member> {
         let is_timely = |clock: &ClockOrigin| {
             self.clock
@@ -208,7 +208,8 @@ impl View {
                 .is_none_or(|time| *clock >= time || clock.distance(time) <= MAX_CLOCK_SKEW)
         };
         let lags = move |node: &NodeId| {
-            !self.dead.contains(node)
+            *node != self.me
+                && !self.dead.contains(node)
                 && self
                     .system_clocks
                     .as_ref()

@@ -15,7 +15,7 @@ use crate::protocol::message::{
     AckMode, AckStage, Purpose, ReadAnswer, ReadKind, ReplicateRefusal, RequestId,
 };
 use crate::protocol::request::{ListPage, ListRequest};
-use crate::replica::{Durability, ListingLimits, MergeError, Waiter};
+use crate::replica::{Durability, MergeError, ReplicaLimits, Waiter};
 use crate::ring::RingVersion;
 use crate::ring::transfer::{Epoch, MoveLevel};
 use crate::shard::{Phase, Shard, partition_of};
@@ -38,7 +38,7 @@ type Stage = Result<AckStage, ReplicateRefusal>;
 impl Shard {
     /// Replaces the default limits, before the first step.
     #[must_use]
-    pub const fn with_listing_limits(mut self, limits: ListingLimits) -> Self {
+    pub const fn with_replica_limits(mut self, limits: ReplicaLimits) -> Self {
         self.replica.set_limits(limits);
         self
     }

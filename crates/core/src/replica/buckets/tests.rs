@@ -13,7 +13,7 @@ use crate::quorum::QuorumOptions;
 use crate::random::Random;
 use crate::time::{Now, WallTime};
 
-const MAX: usize = ListingLimits::DEFAULT.counted_buckets;
+const MAX: usize = ReplicaLimits::DEFAULT.counted_buckets;
 const WHOLE: Partition = Partition::new(0);
 const WALL: WallTime = WallTime::from_millis(0);
 
@@ -223,7 +223,7 @@ fn of_too_many_buckets_those_are_counted_that_came_first_or_are_limited() {
 #[test]
 fn a_partial_count_is_not_saved() {
     let mut bench = Bench::new();
-    bench.replica.set_limits(ListingLimits { counted_buckets: 0, ..ListingLimits::DEFAULT });
+    bench.replica.set_limits(ReplicaLimits { counted_buckets: 0, ..ReplicaLimits::DEFAULT });
     bench.scrub();
     bench.put(&object("b0", b"uncounted"), "x");
     bench.replica.limit_buckets([bucket(0)].into());

@@ -7,6 +7,7 @@ use super::super::tests::{Disk, WAITER, mint, object, replica_with_cache};
 use super::*;
 use crate::object::context::Context;
 use crate::object::{Ballot, ConflictRule, Content, Metadata, Sibling, Value};
+use crate::protocol::collect::MAX_CANDIDATES;
 use crate::time::{Instant, Now, Stamp};
 use crate::version::Dot;
 

@@ -6,7 +6,7 @@ use super::*;
 use crate::object::context::Context;
 use crate::protocol::effect::Effects;
 use crate::protocol::request::NewValue;
-use crate::replica::ListingLimits;
+use crate::replica::ReplicaLimits;
 use crate::time::WallTime;
 use crate::types::{Change, Document, Edit, Update};
 
@@ -82,7 +82,7 @@ impl Board {
 #[test]
 fn an_index_follows_writes_while_it_is_built_and_then_reads_no_rows() {
     let (mut board, top) =
-        (Board::with(ListingLimits::DEFAULT.index_rows as u16 + 500), ScoreRange::all(true));
+        (Board::with(ReplicaLimits::DEFAULT.index_rows as u16 + 500), ScoreRange::all(true));
     assert_eq!(board.ask(&top, Stamp::default()), IndexAnswer::Building);
     (0..300).for_each(|member| board.set(member, (member % 2 == 0).then_some(127)));
     let page = board.ready(&top);
