@@ -1,6 +1,9 @@
-//! One test for each error: there are too many to rely on chance.
+//! One test for each error and rare answer: there are too many to rely on chance.
 
+use stator_core::identity::ActorId;
 use stator_core::object::context::ContextError;
+use stator_core::protocol::collect::{CollectAnswer, CollectRound};
+use stator_core::protocol::message::{Completeness, ExchangeAnswer};
 use stator_core::protocol::request::RequestError;
 use stator_core::quorum::ImpossibleQuorum;
 use stator_core::token::Partition;
@@ -40,6 +43,25 @@ fn errors() -> Vec<RequestError> {
 fn every_error_of_a_forwarded_put_comes_back() {
     for error in errors() {
         let sent = ShardMessage::PutAnswered { request: RequestId::new(1, 2), result: Err(error) };
+        assert_eq!(decode_shard(encoded(&sent, encode_shard)), Ok(sent));
+    }
+}
+
+/// The generators leave these out, since they pin the bytes of released messages.
+#[test]
+fn pins_and_a_common_loss_come_back() {
+    let (request, round) = (RequestId::new(1, 2), CollectRound(3));
+    let pinned = [(1, ActorId::new(7))].into();
+    let answer = CollectAnswer::Agreed { same: vec![false, true], live: None, pinned };
+    for sent in [
+        ShardMessage::Collected { request, partition: Partition::new(9), round, answer },
+        ShardMessage::ExchangeAnswered {
+            request,
+            round,
+            has: Completeness::Reset,
+            answer: ExchangeAnswer::Same,
+        },
+    ] {
         assert_eq!(decode_shard(encoded(&sent, encode_shard)), Ok(sent));
     }
 }

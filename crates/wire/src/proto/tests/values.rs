@@ -306,9 +306,7 @@ fn collect_answer() -> BoxedStrategy<CollectAnswer> {
         Just(CollectAnswer::Declined),
         Just(CollectAnswer::Round),
         agreed.prop_map(|(same, live)| {
-            let index = same.iter().rposition(|same| *same).map(|index| index as u32);
-            let pinned = index.zip(live.map(|live| ActorId::new(!live))).into_iter().collect();
-            CollectAnswer::Agreed { same, live: live.map(ActorId::new), pinned }
+            CollectAnswer::Agreed { same, live: live.map(ActorId::new), pinned: [].into() }
         }),
         Just(CollectAnswer::Confirmed),
         Just(CollectAnswer::Dropped),
@@ -327,12 +325,7 @@ fn exchange_ask() -> impl Strategy<Value = ExchangeAsk> {
 }
 
 fn completeness() -> impl Strategy<Value = Completeness> {
-    prop_oneof![
-        Just(Completeness::Whole),
-        Just(Completeness::Damaged),
-        Just(Completeness::Lost),
-        Just(Completeness::Reset)
-    ]
+    prop_oneof![Just(Completeness::Whole), Just(Completeness::Damaged), Just(Completeness::Lost)]
 }
 
 fn exchange_answer() -> impl Strategy<Value = ExchangeAnswer> {

@@ -367,18 +367,22 @@ impl World {
                 }
                 MembershipEffect::Publish { view, addresses } => {
                     let shown = self.node(node);
+                    let is_news = shown.addresses != addresses
+                        || !shown.view.as_ref().is_some_and(|old| only_clocks_differ(old, &view));
                     shown.addresses = addresses;
                     shown.view = Some(Arc::clone(&view));
-                    published.push(view);
+                    published.push((view, is_news));
                 }
                 MembershipEffect::SetTimer(at) => self.node(node).timer = Some(at),
                 MembershipEffect::Stop(why) => self.node(node).stop = Some(why),
                 MembershipEffect::Observe(seen) => self.node(node).observed.push(seen),
             }
         }
-        for view in published {
+        for (view, is_news) in published {
             self.check_view(node, &view);
-            self.shards_see(node);
+            if is_news {
+                self.shards_see(node);
+            }
         }
     }
 
@@ -413,4 +417,11 @@ impl Node {
             Save::Votes(votes) => self.directory.votes = votes,
         }
     }
+}
+
+/// Whether a view brings only new measurements of clocks, on which shards report no progress.
+fn only_clocks_differ(old: &View, new: &View) -> bool {
+    let rest =
+        |view: &View| format!("{:?}", View { system_clocks: None, dissent: None, ..view.clone() });
+    (&old.system_clocks, old.dissent) != (&new.system_clocks, new.dissent) && rest(old) == rest(new)
 }
