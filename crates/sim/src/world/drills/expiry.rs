@@ -179,7 +179,9 @@ fn a_healthy_cluster_frees_values_in_seconds_and_collections_in_70() {
         let (map, values) = (key("redis.0", "map"), [key("redis.0", "k"), key("strong.a", "k")]);
         let (field, expiry) = (map.of_member(Container::Map, b"field"), drill.in_seconds(1));
         drill.update(0, &map, session(), Expiry::At(expiry));
-        values.iter().for_each(|key| drill.set(0, key, "a", Expiry::At(expiry)));
+        for key in &values {
+            drill.set(0, key, "a", Expiry::At(expiry));
+        }
         assert!(values.iter().chain([&field]).all(|key| is_stored(drill, key)));
         drill.wait(6);
         assert!(!values.iter().any(|key| is_stored(drill, key)));
