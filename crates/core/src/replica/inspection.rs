@@ -20,7 +20,7 @@ pub struct Inspected {
 /// The most names that are read at once.
 const PAGE_ROWS: usize = 1024;
 
-/// A lookup in the store costs about as much as reading so many names.
+/// A lookup in the store costs about as much as reading this many names.
 const LOOKUP_COST: usize = 8;
 
 impl Replica {

@@ -19,7 +19,7 @@ pub struct ReplicaLimits {
     pub index_rows: usize,
     /// How many row names one step of the search before `make-strong` reads.
     pub inspected_rows: usize,
-    /// A listing in token order uses an index only if that skips more than so many bytes.
+    /// A listing in token order uses an index only if that skips more than this many bytes.
     pub sparse_bytes: u64,
     /// The most marked rows that one step of a pass reads.
     pub marked_rows: usize,

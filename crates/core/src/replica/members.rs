@@ -12,7 +12,7 @@ use crate::protocol::store::ReadStore;
 use crate::time::{Stamp, WallTime};
 use crate::types::{Head, is_spent, member_value};
 
-/// So many rows usually show that a collection has a member.
+/// This many rows usually show that a collection has a member.
 const FIRST_ROWS: usize = 4;
 
 /// The rows of an object's members on one replica.

@@ -17,7 +17,7 @@ use crate::token::{Partition, PartitionCount, Token};
 /// A shard returns so many keys beyond its share, since keys are spread only about evenly.
 const SPARE_KEYS: u64 = 8;
 
-/// A listing in token order uses an index if its partition is so many times as large as its bucket's part.
+/// A listing in token order uses an index if its partition is this many times as large as its bucket's part.
 const SPARSE_RATIO: u64 = 8;
 
 impl Replica {
