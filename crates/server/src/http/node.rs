@@ -99,7 +99,6 @@ pub(super) struct Document {
     /// the cluster's time.
     clock_offset_ms: i64,
     /// The members whose clocks it has found slow, or has not measured. They delay the freeing of expired data.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     lagging_clocks: Vec<String>,
     /// Whether its disk has not answered for several seconds.
     disk_stalled: bool,

@@ -74,6 +74,7 @@ async fn a_node_tells_what_it_holds_and_how_far_its_replicas_are() {
     assert_eq!(fields.remove("misplaced_hints"), Some(json!(false)));
     assert_eq!(fields.remove("disk_stalled"), Some(json!(false)));
     assert_eq!(fields.remove("clock_offset_ms"), Some(json!(0)));
+    assert_eq!(fields.remove("lagging_clocks"), Some(json!([])));
     assert_eq!((&done["exchanges"], &done["read_repairs"]), (&json!(7), &json!(2)));
     let expected = json!({
         "name": "n1", "id": "00000000000000a1", "removed": false, "ring_version": 1, "ring_partitions": 4,
