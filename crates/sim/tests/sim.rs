@@ -361,7 +361,6 @@ fn all_features_meet_in_one_life() {
 }
 
 #[test]
-#[ignore = "some abandoned sessions keep their bytes"]
 fn abandoned_sessions_are_freed_after_all_faults() {
     let sweep = Sweep { seeds: 2..3, minutes: 1, nodes: None, life: Life::All };
     sweep.run(|report| assert_eq!(report.violations, []));

@@ -44,7 +44,9 @@ impl Replica {
         if self.quarantine.holds_any_in(&range) {
             return Err(Members::Unknown);
         }
-        for limit in [FIRST_ROWS.min(self.limits.member_rows), self.limits.member_rows] {
+        // The head lies among its members.
+        let max_rows = self.limits.member_rows + 1;
+        for limit in [FIRST_ROWS.min(max_rows), max_rows] {
             let Ok(page) = self.page(&range, limit, store) else { break };
             let mut found = Members::None;
             for row in page.rows {
