@@ -577,6 +577,7 @@ impl World {
         self.faults.calm_down();
         self.network.heal();
         self.troubled.clear();
+        self.synchronize_clocks();
         let dies = self.draw.happens(crate::draw::Chance::percent(50));
         for node in 0..self.nodes.len() {
             self.recover(node);

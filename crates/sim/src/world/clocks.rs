@@ -10,6 +10,7 @@ use stator_core::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 use super::World;
 use crate::clock::true_time;
 use crate::event::{Event, Process};
+use crate::faults::FaultKind;
 use crate::payload::CallId;
 
 /// More than all other faults of clocks add up to, and far less than `wrong_clock`.
@@ -35,6 +36,17 @@ impl World {
     pub(super) fn keep_clocks_in_minority(&mut self) {
         if !self.outvotes_one() {
             self.nodes.iter_mut().for_each(|node| node.is_clock_wrong = false);
+        }
+    }
+
+    /// Advances jumped clocks to the fastest one. Without membership nobody compares them, so replicas would disagree on
+    /// expired sessions for hours.
+    pub(super) fn synchronize_clocks(&mut self) {
+        if self.sessions.is_some() && !self.is_elastic() && self.faults.is_on(FaultKind::ClockJump)
+        {
+            let fastest =
+                self.nodes.iter().map(|node| node.wall_ahead).max().expect("there are nodes");
+            self.nodes.iter_mut().for_each(|node| node.wall_ahead = fastest);
         }
     }
 

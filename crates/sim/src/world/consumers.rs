@@ -84,8 +84,10 @@ impl World {
     }
 
     pub(super) fn consume(&mut self, number: usize) {
+        // Polls would be most of the events while a run waits for typed rows to be tidied.
+        let mean_millis = if self.healing && self.has_typed_objects() { 3_000 } else { 150 };
         let Some(consumer) = self.consumers.all.get_mut(number) else { return };
-        let mut pause = consumer.draw.wait(Duration::from_millis(150));
+        let mut pause = consumer.draw.wait(Duration::from_millis(mean_millis));
         match consumer.connection.as_ref().map(|it| (it.to, it.killed_at)) {
             Some((_, killed_at)) if killed_at <= self.now && !self.healing => {
                 consumer.connection = None;
