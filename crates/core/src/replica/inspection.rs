@@ -1,5 +1,5 @@
 //! Searches a partition for live data of a bucket, before that bucket is dropped for being empty (rule 28). The search
-//! trusts no count and no index.
+//! uses no index.
 
 use super::{Replica, StoreKey, Unreadable};
 use crate::object::{BucketName, ObjectKey, ObjectState};

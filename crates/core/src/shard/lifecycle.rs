@@ -14,6 +14,10 @@ use crate::turn::Env;
 
 pub(super) type Inspections = BTreeMap<Conversion, Inspection>;
 
+/// After the work of this many steps, the search skips the partitions in which the scrub has found no row of the database.
+/// It could not read a large store within a request's timeout.
+const EXHAUSTIVE_STEPS: usize = 16;
+
 /// The search for a key of a closed database.
 #[derive(Clone, Debug)]
 pub(super) struct Inspection {
@@ -21,6 +25,8 @@ pub(super) struct Inspection {
     /// The rows that are still to be read, the next ones last.
     unread: Vec<(Partition, KeyRange)>,
     has_key: bool,
+    /// The work so far, in names of rows.
+    cost: usize,
 }
 
 impl Shard {
@@ -92,12 +98,13 @@ impl Shard {
             bucket,
             unread: self.partitions_here().filter_map(rows).collect(),
             has_key: false,
+            cost: 0,
         }
     }
 
     fn continue_inspection(&mut self, inspection: &mut Inspection, env: &mut Env<'_>) -> bool {
         let Some(ring) = self.view.ring.clone() else { return false };
-        let mut cost = 0;
+        let (earlier_cost, step_cost) = (inspection.cost, self.replica.limits().inspected_rows);
         while let Some((partition, range)) =
             inspection.unread.last().filter(|_| !inspection.has_key).cloned()
         {
@@ -106,10 +113,14 @@ impl Shard {
                 && !self.view.is_moving(partition)
                 && self.readable.contains(partition)
                 && self.replica.quarantined_count(partition) == 0;
-            if !can_tell || cost >= self.replica.limits().inspected_rows {
+            if !can_tell || inspection.cost - earlier_cost >= step_cost {
                 return true;
             }
-            if !self.view.keeps(&ring, partition) {
+            // Only a count that this process has made from the rows will do, not a saved one.
+            let may_skip = inspection.cost >= EXHAUSTIVE_STEPS * step_cost
+                && self.replica.scrubbed_at(partition).is_some()
+                && self.replica.lacks_bucket(partition, &inspection.bucket);
+            if may_skip || !self.view.keeps(&ring, partition) {
                 inspection.unread.pop();
                 continue;
             }
@@ -118,7 +129,7 @@ impl Shard {
             else {
                 return false;
             };
-            cost += step.cost;
+            inspection.cost += step.cost;
             inspection.has_key = step.has_data;
             inspection.unread.pop();
             inspection.unread.extend(step.unread.map(|range| (partition, range)));
