@@ -178,10 +178,13 @@ enum Changed {
 
 impl Draft {
     fn new(db: &Db<'_>, key: Option<ObjectKey>, content: Content) -> Self {
+        // The proposer has found the value alive. If this node's clock is ahead, keeping its expiry must not delete it.
+        let expiry = content.clone().into_value().and_then(|value| value.metadata.expires_at);
+        let wall = expiry.map_or(db.now(), |at| db.now().min(at.before(Duration::from_millis(1))));
         Self(Arc::new(Shared {
             key,
             view: db.node.view(),
-            wall: db.now(),
+            wall,
             max_value_bytes: db.max_value_bytes,
             budget: db.budget.scope(),
             edited: Mutex::new(Edited { content, changed: Changed::Nothing }),

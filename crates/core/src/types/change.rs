@@ -89,7 +89,21 @@ impl Change {
     }
 
     fn only_renews(&self) -> bool {
-        self.edits.iter().all(|edit| matches!(edit, Edit::Write(_, Cell::Expiry(_))))
+        matches!(self.edits[..], [Edit::Write(_, Cell::Expiry(_))])
+    }
+
+    /// Whether it gives a collection another type, and would remove a value that its read has not seen. For example, two
+    /// clients find a set empty and increment its key: the second must read again, or it would undo the first.
+    fn retypes_unseen_value(&self, state: &ObjectState, wall: WallTime) -> bool {
+        let (Some(seen), [Edit::Clear(None), .., Edit::Write(None, cell)]) =
+            (&self.seen, &self.edits[..])
+        else {
+            return false;
+        };
+        let values = state.entries().iter().filter(|it| it.cell.is_value()).map(|it| it.dot);
+        let plain = state.siblings().iter().filter(|it| it.live(wall).is_some()).map(|it| it.dot);
+        Head::of(&seen.state).container(wall).is_some_and(|old| *cell != Cell::Head(old))
+            && values.chain(plain).any(|dot| !seen.state.vector().covers(dot))
     }
 
     /// Whether it would remove a value that has expired by `wall`, but not by the `undisputed` time (rule 25).
@@ -374,6 +388,9 @@ impl Editor<'_, '_> {
             && (has_expired || !self.state.has_values())
         {
             // The writer's read has found a value, and a timely renewal may still be on its way.
+            return Err(TypeError::Unsure);
+        }
+        if self.change.retypes_unseen_value(self.state, wall) {
             return Err(TypeError::Unsure);
         }
         if has_expired {

@@ -270,14 +270,16 @@ pub(crate) fn put(
     db.put_row(key, None, NewValue::Typed(Box::new(change)), Precedence::Newest)
 }
 
-/// Repeats a request that has written nothing because a collection round has passed since its read.
+/// Repeats a request that has written nothing because its read is outdated, for example by a collection round.
 pub(crate) async fn retry<T, F: Future<Output = Result<T, Error>>>(
     request: impl Fn() -> F,
 ) -> Result<T, Error> {
     let mut retries = 1..MAX_ATTEMPTS;
     loop {
         match request().await {
-            Err(Error::Request(RequestError::LaterRound(_))) if retries.next().is_some() => {}
+            Err(Error::Request(
+                RequestError::LaterRound(_) | RequestError::Type(TypeError::Unsure),
+            )) if retries.next().is_some() => {}
             outcome => return outcome,
         }
     }

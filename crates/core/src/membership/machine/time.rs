@@ -43,7 +43,14 @@ impl Membership {
     pub(super) fn clock_dissent(&self) -> Option<ClockOrigin> {
         let is_living_peer =
             |node: &NodeId| *node != self.config.me && !self.disk.facts.dead.contains(node);
-        self.clocks.dissent(self.members().filter(is_living_peer))
+        let peers = || self.members().filter(is_living_peer);
+        let is_unknown =
+            |peer| !self.clocks.has_measured(peer) && self.peers.suspected.contains_key(&peer);
+        if peers().next().is_some() && peers().all(is_unknown) {
+            // This node has been alone since its start, so nothing confirms its clock.
+            return Some(ClockOrigin(0));
+        }
+        self.clocks.dissent(peers())
     }
 
     fn members(&self) -> impl Iterator<Item = NodeId> {

@@ -92,6 +92,29 @@ fn a_tally_brings_nothing_back_from_a_deleted_map() {
 }
 
 #[test]
+fn concurrent_increments_of_an_emptied_set_all_count() {
+    play(3, 8, |drill| {
+        let key = key("strict", "reused");
+        for is_inserted in [true, false] {
+            drill.update(
+                0,
+                &key,
+                Update::Members([("a".into(), is_inserted)].into()),
+                Expiry::Never,
+            );
+        }
+        for key in [key.clone(), key.clone(), key.clone()] {
+            let task = async move |node: SimulatedNode| {
+                node.db().update(&key, &add(1), Expiry::Never).await
+            };
+            drill.world.spawn(0, task, |_, result| assert!(matches!(result, Some(Ok(_)))));
+        }
+        drill.wait(2);
+        assert_eq!(drill.get(1, &key).as_deref(), Ok("3"));
+    });
+}
+
+#[test]
 fn a_counter_that_is_written_without_pause_does_not_grow() {
     play(3, 1, |drill| {
         drill.world.network.distance = Duration::from_millis(50);

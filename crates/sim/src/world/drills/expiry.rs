@@ -5,8 +5,8 @@ use std::time::Duration;
 use stator_core::object::{Container, ObjectKey};
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::token::Partition;
-use stator_core::types::{Document, Update};
-use stator_db::{Error, Expiry, Guard, Mutation};
+use stator_core::types::{Document, Seen, Update};
+use stator_db::{Draft, Error, Expiry, Guard, IfDoubtful, Mutation, Rescued};
 
 use super::{Drill, add, in_field, key, play};
 use crate::witness::durable_object;
@@ -130,6 +130,57 @@ fn requests_delete_nothing_while_the_time_is_disputed() {
         assert!(drill.write(nodes[0], &keys[0].0, update).is_err());
         let _ = drill.get(nodes[0], &keys[1].0);
         assert_kept_with_right_clocks(drill, &keys);
+    });
+}
+
+#[test]
+fn a_node_that_starts_alone_deletes_nothing_by_its_own_clock() {
+    play(3, 1, |drill| {
+        let keys = power_cut(drill);
+        drill.world.nodes[0].wall_ahead = TWO_HOURS_MS;
+        drill.start(&[0]);
+        drill.wait(20);
+        let (one, map) = (Some(Level::One), keys[0].0.clone());
+        let quorum = QuorumOptions { r: one, w: one, ..QuorumOptions::default() };
+        let update = Update::Fields([("other".into(), Some(add(1)))].into());
+        let result = drill.call(0, async move |db| {
+            db.with_quorum(quorum).update(&map, &update, Expiry::Never).await
+        });
+        assert!(result.is_err());
+        assert_kept_with_right_clocks(drill, &keys);
+    });
+}
+
+#[test]
+fn a_fast_node_keeps_the_expiry_of_a_strong_key_that_it_edits() {
+    play(3, 1, |drill| {
+        let keys = power_cut(drill);
+        let (key, nodes) = (keys[1].0.clone(), drill.nodes_for(&keys[1].0));
+        drill.world.nodes[nodes[1]].wall_ahead = TWO_HOURS_MS;
+        drill.start(&nodes[..2]);
+        drill.wait(10);
+        let edited = drill.call(nodes[1], async move |db| {
+            let keep_ttl = async |draft: Draft| {
+                let expiry = draft.db().find(&key).await?.expires_at();
+                draft.db().set(key.clone(), "a".into(), expiry.into()).await
+            };
+            db.modify(&key, keep_ttl).await
+        });
+        assert_eq!(edited, Ok(()));
+        assert_kept_with_right_clocks(drill, &keys);
+    });
+}
+
+#[test]
+fn an_expired_counter_can_be_rescued() {
+    play(3, 1, |drill| {
+        let [old, new] = ["old", "new"].map(|name| key("default", name));
+        drill.update(0, &old, add(1), Expiry::At(drill.in_seconds(1)));
+        drill.wait(2);
+        let state = durable_object(&drill.world.nodes[0].disk, &old).expect("it is stored");
+        let row = Seen { state, ..Seen::default() };
+        let rescued = drill.call(0, async move |db| db.rescue(&new, &row, IfDoubtful::Merge).await);
+        assert_eq!(rescued, Ok(Rescued::Merged));
     });
 }
 
