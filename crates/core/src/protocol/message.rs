@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::collections::Spread;
 use crate::encoded::EncodedState;
-use crate::identity::NodeId;
+use crate::identity::{BootNumber, NodeId};
 use crate::merkle::{BranchSet, LeafIndex, TreeSum};
 use crate::object::{ObjectDigest, ObjectKey};
 use crate::protocol::changes::{ChangesPage, ChangesRequest};
@@ -129,15 +129,16 @@ pub enum Completeness {
     Whole,
     /// It has set objects aside as damaged, and its answers leave them out.
     Damaged,
-    /// It has lost its store, and is not readable until it is in sync again.
-    Lost,
-    /// It is whole, but began anew after all owners had lost their data, the asking one too.
-    Reset,
+    /// It has lost its store, and is not readable until it is in sync again. The start that found the loss tells it from
+    /// later ones; older releases send 0.
+    Lost(BootNumber),
+    /// It is whole, but began anew after all owners had lost their data, the asking one at this start.
+    Reset(BootNumber),
 }
 
 impl Completeness {
     pub const fn is_whole(self) -> bool {
-        matches!(self, Self::Whole | Self::Reset)
+        matches!(self, Self::Whole | Self::Reset(_))
     }
 }
 

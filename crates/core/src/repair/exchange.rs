@@ -262,7 +262,8 @@ impl Exchange {
         match (ask, answer) {
             (ExchangeAsk::Root(_), ExchangeAnswer::Same) => Course::Done,
             (ExchangeAsk::Root(_), ExchangeAnswer::Branches(_))
-                if has == Completeness::Lost && turn.readable.contains(self.partition) =>
+                if matches!(has, Completeness::Lost(_))
+                    && turn.readable.contains(self.partition) =>
             {
                 Course::LeftToPeer
             }

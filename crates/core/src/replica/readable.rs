@@ -8,13 +8,14 @@
 //!
 //! If all owners have lost their data, the first to notice becomes readable. To the others it then looks like an owner that
 //! has kept its store, and they would wait for each other for ever. So it remembers them on disk, and reports the common
-//! loss to each until that one is readable too.
+//! loss to each until that one is readable too. The report names the start at which that owner found its loss, so it can't
+//! excuse a later one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf, Bytes};
 
-use crate::identity::NodeId;
+use crate::identity::{BootNumber, NodeId};
 use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::observe::Observation;
 use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError};
@@ -26,7 +27,7 @@ use crate::token::Partition;
 
 const PREFIX: &[u8] = b"unsettled/";
 const COMPANION_PREFIX: &[u8] = b"lost-with/";
-/// The node's data of the partition was lost.
+/// The node's data of the partition was lost. The shard appends the start at which it found that.
 const LOST: &[u8] = &[1];
 /// The partition has come to this node with a change of the ring. Nothing was lost.
 const CAME: &[u8] = &[2];
@@ -36,10 +37,17 @@ const CAME: &[u8] = &[2];
 pub struct Readable {
     /// Partitions that are not readable yet, with what is known of their other owners.
     unreadable: BTreeMap<Partition, Others>,
-    /// The other owners of partitions that all owners had lost, and whether each has been found readable since.
-    companions: BTreeMap<(Partition, NodeId), bool>,
+    /// The other owners of partitions that all owners had lost.
+    companions: BTreeMap<(Partition, NodeId), Companion>,
     /// Only exchanges that begin at this time or later are taken into account.
     pub counts_from: Instant,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Companion {
+    lost_at: BootNumber,
+    /// Whether it has been found readable since.
+    is_readable: bool,
 }
 
 /// The other owners of a partition, as far as this node has compared its data with theirs.
@@ -47,6 +55,8 @@ pub struct Readable {
 struct Others {
     /// Whether the partition has come with a change of the ring, and nothing was lost.
     came: bool,
+    /// The start at which this node found its own loss.
+    lost_at: Option<BootNumber>,
     /// Readable owners that this node is in sync with.
     agreed: BTreeSet<NodeId>,
     /// Owners that have lost their data too.
@@ -58,6 +68,7 @@ struct Others {
 /// Everything that an owner without its data has was pulled.
 #[derive(Clone, Copy, Debug)]
 struct LostToo {
+    lost_at: BootNumber,
     /// When this node learned of the loss.
     known: Instant,
     /// When the last exchange with that owner began.
@@ -91,8 +102,9 @@ impl Readable {
         for row in store.scan(Keyspace::Meta, &KeyRange::of_prefix(PREFIX), usize::MAX)? {
             if let Some(partition) = partition_of(&row.key).filter(|partition| is_here(*partition))
             {
-                let came = row.value.is_ok_and(|value| value == CAME);
-                self.unreadable.entry(partition).or_default().came = came;
+                let value = row.value.unwrap_or_default();
+                let (came, lost_at) = (value == CAME, boot_of(&value));
+                self.unreadable.insert(partition, Others { came, lost_at, ..Others::default() });
                 if !came {
                     self.counts_from = now.after(Deadline::MAX_TIMEOUT);
                 }
@@ -100,7 +112,10 @@ impl Readable {
         }
         for row in store.scan(Keyspace::Meta, &KeyRange::of_prefix(COMPANION_PREFIX), usize::MAX)? {
             let companion = companion_of(&row.key).filter(|(partition, _)| is_here(*partition));
-            self.companions.extend(companion.map(|companion| (companion, false)));
+            let lost_at = row.value.ok().and_then(|value| boot_of(&value));
+            self.companions.extend(
+                companion.zip(lost_at.map(|lost_at| Companion { lost_at, is_readable: false })),
+            );
         }
         Ok(())
     }
@@ -110,6 +125,7 @@ impl Readable {
     pub fn lost(
         &mut self,
         now: Instant,
+        boot: BootNumber,
         partitions: impl IntoIterator<Item = Partition>,
         commits: &mut CommitQueue,
         out: &mut Effects,
@@ -117,8 +133,8 @@ impl Readable {
         self.counts_from = now.after(Deadline::MAX_TIMEOUT);
         let mut batch = Batch::new();
         for partition in partitions {
-            self.unreadable.entry(partition).or_default().came = false;
-            mark_unreadable(&mut batch, [partition], LOST);
+            self.unreadable.insert(partition, Others { lost_at: Some(boot), ..Others::default() });
+            batch.put(Keyspace::Meta, row(partition), lost_value(boot));
         }
         if !batch.is_empty() {
             commits.write(batch, out);
@@ -159,6 +175,16 @@ impl Readable {
         self.unreadable.get(&partition).is_some_and(|others| !others.came)
     }
 
+    /// The start at which this node found that it had lost a partition.
+    pub fn lost_at(&self, partition: Partition) -> Option<BootNumber> {
+        self.unreadable.get(&partition)?.lost_at
+    }
+
+    /// The partitions that the shell has marked as lost before this start.
+    pub fn new_losses(&self) -> Vec<Partition> {
+        self.unreadable().filter(|&it| self.is_lost(it) && self.lost_at(it).is_none()).collect()
+    }
+
     /// Whether all partitions are readable.
     pub fn is_settled(&self) -> bool {
         self.unreadable.is_empty()
@@ -172,25 +198,25 @@ impl Readable {
     /// Whether a partition must still be compared with this owner.
     pub fn wants(&self, partition: Partition, owner: NodeId) -> bool {
         self.unreadable.get(&partition).is_some_and(|others| !others.agreed.contains(&owner))
-            || self.was_lost_with(partition, owner)
+            || self.common_loss(partition, owner).is_some()
     }
 
-    /// Whether all owners had lost a partition, and this one has not been found readable since.
-    pub fn was_lost_with(&self, partition: Partition, owner: NodeId) -> bool {
-        self.companions.get(&(partition, owner)) == Some(&false)
+    /// The start at which an owner lost a partition with all others, unless it has been found readable since.
+    pub fn common_loss(&self, partition: Partition, owner: NodeId) -> Option<BootNumber> {
+        self.companions.get(&(partition, owner)).filter(|it| !it.is_readable).map(|it| it.lost_at)
     }
 
-    /// Records an owner's report that all owners had lost a partition.
-    pub fn all_have_lost(&mut self, partition: Partition) {
+    /// Records an owner's report that all owners had lost a partition, this node at the start `lost_at`.
+    pub fn all_have_lost(&mut self, partition: Partition, lost_at: BootNumber) {
         if let Some(others) = self.unreadable.get_mut(&partition) {
-            others.is_total_loss = true;
+            others.is_total_loss |= others.lost_at == Some(lost_at);
         }
     }
 
     /// Records that everything that another owner has of a partition is on disk here. The exchange must
     /// have begun at [`Self::counts_from`] or later, and the owner must have been readable all the time.
     pub fn compared(&mut self, partition: Partition, owner: NodeId, began: Instant) {
-        self.companions.entry((partition, owner)).and_modify(|is_readable| *is_readable = true);
+        self.companions.entry((partition, owner)).and_modify(|it| it.is_readable = true);
         if let Some(others) = self.unreadable.get_mut(&partition) {
             others.agreed.insert(owner);
             // This owner had lost its data too, and is readable again although this node is not. So all owners
@@ -207,11 +233,13 @@ impl Readable {
         &mut self,
         partition: Partition,
         owner: NodeId,
+        lost_at: BootNumber,
         (began, now): (Instant, Instant),
     ) {
         if let Some(others) = self.unreadable.get_mut(&partition) {
-            let lost = others.lost.entry(owner).or_insert(LostToo { known: now, pulled: began });
-            lost.pulled = began;
+            let lost =
+                others.lost.entry(owner).or_insert(LostToo { lost_at, known: now, pulled: began });
+            (lost.lost_at, lost.pulled) = (lost_at, began);
         }
     }
 
@@ -233,8 +261,8 @@ impl Readable {
             .map(|(partition, _)| *partition)
             .collect();
         let mut batch = Batch::new();
-        let is_over = |&(partition, owner): &(Partition, NodeId), is_readable: &mut bool| {
-            *is_readable || !view.placement(ring, partition, None).owns(owner, partition)
+        let is_over = |&(partition, owner): &(Partition, NodeId), companion: &mut Companion| {
+            companion.is_readable || !view.placement(ring, partition, None).owns(owner, partition)
         };
         for (companion, _) in self.companions.extract_if(.., is_over) {
             batch.delete(Keyspace::Meta, companion_row(companion));
@@ -242,13 +270,12 @@ impl Readable {
         for partition in settled {
             let Others { lost, agreed, .. } =
                 self.unreadable.remove(&partition).expect("it was just found");
-            for owner in lost.into_keys().filter(|owner| !agreed.contains(owner)) {
-                self.companions.insert((partition, owner), false);
-                batch.put(
-                    Keyspace::Meta,
-                    companion_row((partition, owner)),
-                    Bytes::from_static(LOST),
-                );
+            for (owner, LostToo { lost_at, .. }) in
+                lost.into_iter().filter(|(owner, _)| !agreed.contains(owner))
+            {
+                self.companions
+                    .insert((partition, owner), Companion { lost_at, is_readable: false });
+                batch.put(Keyspace::Meta, companion_row((partition, owner)), lost_value(lost_at));
             }
             batch.delete(Keyspace::Meta, row(partition));
             out.push(Effect::Observe(Observation::Refilled(partition)));
@@ -325,6 +352,14 @@ fn row(partition: Partition) -> Bytes {
 
 fn partition_of(row: &Bytes) -> Option<Partition> {
     row.strip_prefix(PREFIX)?.try_get_u32().ok().map(Partition::new)
+}
+
+fn lost_value(boot: BootNumber) -> Bytes {
+    [LOST, &boot.0.to_be_bytes()].concat().into()
+}
+
+fn boot_of(value: &Bytes) -> Option<BootNumber> {
+    value.strip_prefix(LOST)?.try_get_u64().ok().map(BootNumber)
 }
 
 fn companion_row((partition, owner): (Partition, NodeId)) -> Bytes {

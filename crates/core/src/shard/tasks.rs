@@ -119,12 +119,22 @@ impl Shard {
             self.replica.lose_rounds(all, env.out);
             let owned: Vec<Partition> = self.partitions_with_data().collect();
             let commits = &mut self.replica.commits;
-            self.readable.lost(env.now.instant, owned, commits, env.out);
+            self.readable.lost(env.now.instant, self.config.boot, owned, commits, env.out);
             // Nobody is asked yet, but an only owner has nobody to ask.
             let unknown: Vec<Partition> = self.replica.rounds.unknown().collect();
             for partition in unknown {
                 self.ask_for_round(partition, |_| false, env.out);
             }
+        }
+        let salvaged = self.readable.new_losses();
+        if !salvaged.is_empty() {
+            self.readable.lost(
+                env.now.instant,
+                self.config.boot,
+                salvaged,
+                &mut self.replica.commits,
+                env.out,
+            );
         }
         self.make_readable(env.out);
         self.find_sole_partitions();
@@ -276,17 +286,17 @@ impl Shard {
     pub(super) fn task_ended(&mut self, ended: TaskEnded, env: &mut Env<'_>) {
         match ended {
             TaskEnded::Exchange(ended) => {
-                if ended.completeness == Completeness::Reset {
-                    self.readable.all_have_lost(ended.partition);
+                if let Completeness::Reset(lost_at) = ended.completeness {
+                    self.readable.all_have_lost(ended.partition, lost_at);
                 }
                 if ended.covers_all_before(self.readable.counts_from) {
                     self.readable.compared(ended.partition, ended.peer, ended.began);
                 } else if ended.pulled
-                    && ended.completeness == Completeness::Lost
+                    && let Completeness::Lost(lost_at) = ended.completeness
                     && ended.began >= self.readable.counts_from
                 {
                     let times = (ended.began, env.now.instant);
-                    self.readable.has_lost_too(ended.partition, ended.peer, times);
+                    self.readable.has_lost_too(ended.partition, ended.peer, lost_at, times);
                 }
                 self.pulled_from(&ended, env.out);
                 self.pushed_to(&ended);
@@ -366,13 +376,14 @@ impl Shard {
         }
         let has = if self.readable.contains(partition) {
             match exchange::completeness(&self.replica, partition, ask) {
-                Completeness::Whole if self.readable.was_lost_with(partition, from) => {
-                    Completeness::Reset
-                }
+                Completeness::Whole => self
+                    .readable
+                    .common_loss(partition, from)
+                    .map_or(Completeness::Whole, Completeness::Reset),
                 other => other,
             }
         } else {
-            Completeness::Lost
+            Completeness::Lost(self.readable.lost_at(partition).unwrap_or_default())
         };
         let round = self.replica.rounds.of(partition);
         let message = ShardMessage::ExchangeAnswered { request, round, has, answer };

@@ -5,6 +5,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use stator_core::encoded::EncodedState;
+use stator_core::identity::BootNumber;
 use stator_core::merkle::{BranchSet, FAN_OUT, LEAVES, LeafIndex, TreeSum};
 use stator_core::object::ObjectKey;
 use stator_core::protocol::collect::CollectRound;
@@ -110,10 +111,14 @@ impl ExchangeAnswered {
         Self {
             request,
             round: round.0,
-            counts: has != Completeness::Lost,
+            counts: !matches!(has, Completeness::Lost(_)),
             answer: Some(answer),
             leaves_out_damaged: has == Completeness::Damaged,
-            was_reset: has == Completeness::Reset,
+            was_reset: matches!(has, Completeness::Reset(_)),
+            lost_at_boot: match has {
+                Completeness::Lost(boot) | Completeness::Reset(boot) => boot.0,
+                Completeness::Whole | Completeness::Damaged => 0,
+            },
         }
     }
 }
@@ -145,9 +150,11 @@ impl TryFrom<ExchangeAnswered> for ShardMessage {
             request: RequestId::from_bits(message.request),
             round: CollectRound(message.round),
             has: match (message.counts, message.leaves_out_damaged) {
-                (false, _) => Completeness::Lost,
+                (false, _) => Completeness::Lost(BootNumber(message.lost_at_boot)),
                 (true, true) => Completeness::Damaged,
-                (true, false) if message.was_reset => Completeness::Reset,
+                (true, false) if message.was_reset => {
+                    Completeness::Reset(BootNumber(message.lost_at_boot))
+                }
                 (true, false) => Completeness::Whole,
             },
             answer,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::encoded::EncodedState;
-use crate::identity::{ClusterId, NodeId};
+use crate::identity::{BootNumber, ClusterId, NodeId};
 use crate::merkle::TreeSum;
 use crate::object::ObjectKey;
 use crate::object::context::{ContextKey, Sealer};
@@ -127,7 +127,7 @@ fn what_two_owners_have_is_merged_and_the_object_is_whole_again() {
 /// An owner that has set the same object aside doesn't count either.
 #[test]
 fn an_owner_that_does_not_count_heals_nothing() {
-    for has in [Completeness::Lost, Completeness::Damaged] {
+    for has in [Completeness::Lost(BootNumber(2)), Completeness::Damaged] {
         let mut bench = Bench::new();
         let mut heal = begin(&mut bench);
         let state = EncodedState::of(&written(1, "one".into()));

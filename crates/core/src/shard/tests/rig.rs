@@ -623,8 +623,8 @@ fn brief(message: &ShardMessage) -> String {
             let readable = match has {
                 Completeness::Whole => "",
                 Completeness::Damaged => ", damaged ones left out",
-                Completeness::Lost => ", uncounted",
-                Completeness::Reset => ", reset",
+                Completeness::Lost(_) => ", uncounted",
+                Completeness::Reset(_) => ", reset",
             };
             format!("{}{readable}", brief_answer(answer))
         }

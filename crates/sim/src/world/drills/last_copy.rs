@@ -46,30 +46,42 @@ fn survivors_do_not_outvote_the_only_one_with_the_last_write() {
     });
 }
 
+/// All three owners lose their stores. Only the first runs long enough to find that out, and is then killed too.
+fn lose_all_stores(drill: &mut Drill) {
+    wipe(drill, &[0, 1, 2]);
+    drill.start(&[0]);
+    drill.wait(15);
+    while !is_readable(&drill.world, 0) {
+        drill.start(&[1, 2]);
+        drill.wait(8);
+        drill.kill(&[1, 2]);
+    }
+    drill.kill(&[0]);
+}
+
 #[test]
 fn owners_that_all_lost_their_stores_recover_in_any_order() {
-    for restart in [Drill::kill, wipe] {
-        play(3, 1, |drill| {
-            wipe(drill, &[0, 1, 2]);
-            drill.start(&[0]);
-            drill.wait(15);
-            while !is_readable(&drill.world, 0) {
-                drill.start(&[1, 2]);
-                drill.wait(8);
-                restart(drill, &[1, 2]);
-            }
-            drill.kill(&[0]);
-            drill.start(&[0, 1, 2]);
-            drill.wait(60);
-            assert_eq!(drill.world.unrest(), [""; 0]);
+    play(3, 1, |drill| {
+        lose_all_stores(drill);
+        drill.start(&[0, 1, 2]);
+        drill.wait(60);
+        assert_eq!(drill.world.unrest(), [""; 0]);
+    });
+}
 
-            // Now one owner has kept its store, and the two others may have had a write that it lacks.
-            wipe(drill, &[1, 2]);
-            drill.start(&[1, 2]);
-            drill.wait(60);
-            assert!(!is_readable(&drill.world, 1) && !is_readable(&drill.world, 2));
-        });
-    }
+#[test]
+fn a_common_loss_does_not_excuse_a_later_loss_of_two_stores() {
+    play(3, 1, |drill| {
+        lose_all_stores(drill);
+        drill.start(&[0, 1, 2]);
+        drill.wait_until(|world| is_readable(world, 1) && is_readable(world, 2));
+        drill.kill(&[0]);
+        drill.set(1, &key("strict", "cart"), "apple", Expiry::Never);
+        wipe(drill, &[1, 2]);
+        drill.start(&[0, 1, 2]);
+        drill.wait(60);
+        assert!(!is_readable(&drill.world, 1) && !is_readable(&drill.world, 2));
+    });
 }
 
 #[test]

@@ -748,6 +748,8 @@ pub(crate) struct ExchangeAnswered {
     pub(crate) leaves_out_damaged: bool,
     #[prost(bool, tag = "12")]
     pub(crate) was_reset: bool,
+    #[prost(uint64, tag = "13")]
+    pub(crate) lost_at_boot: u64,
     #[prost(oneof = "exchange_answered::Answer", tags = "4, 5, 6, 7, 8, 9, 11")]
     pub(crate) answer: ::core::option::Option<exchange_answered::Answer>,
 }

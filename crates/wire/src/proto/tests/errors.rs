@@ -1,6 +1,6 @@
 //! One test for each error and rare answer: there are too many to rely on chance.
 
-use stator_core::identity::ActorId;
+use stator_core::identity::{ActorId, BootNumber};
 use stator_core::object::context::ContextError;
 use stator_core::protocol::collect::{CollectAnswer, CollectRound};
 use stator_core::protocol::message::{Completeness, ExchangeAnswer};
@@ -58,7 +58,13 @@ fn pins_and_a_common_loss_come_back() {
         ShardMessage::ExchangeAnswered {
             request,
             round,
-            has: Completeness::Reset,
+            has: Completeness::Reset(BootNumber(4)),
+            answer: ExchangeAnswer::Same,
+        },
+        ShardMessage::ExchangeAnswered {
+            request,
+            round,
+            has: Completeness::Lost(BootNumber(5)),
             answer: ExchangeAnswer::Same,
         },
     ] {

@@ -325,7 +325,11 @@ fn exchange_ask() -> impl Strategy<Value = ExchangeAsk> {
 }
 
 fn completeness() -> impl Strategy<Value = Completeness> {
-    prop_oneof![Just(Completeness::Whole), Just(Completeness::Damaged), Just(Completeness::Lost)]
+    prop_oneof![
+        Just(Completeness::Whole),
+        Just(Completeness::Damaged),
+        Just(Completeness::Lost(BootNumber(0)))
+    ]
 }
 
 fn exchange_answer() -> impl Strategy<Value = ExchangeAnswer> {

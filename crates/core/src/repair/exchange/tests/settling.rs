@@ -3,6 +3,7 @@
 
 use super::world::{Weather, World, node, object, size};
 use super::*;
+use crate::identity::BootNumber;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::message::{AckStage, ReadAnswer};
 use crate::protocol::observe::Observation;
@@ -121,7 +122,7 @@ fn goes_on_with(has: Completeness) -> bool {
 fn a_replica_that_is_being_refilled_is_left_to_pull() {
     assert!(goes_on_with(Completeness::Whole));
     assert!(goes_on_with(Completeness::Damaged), "of the rest it may have more");
-    assert!(!goes_on_with(Completeness::Lost));
+    assert!(!goes_on_with(Completeness::Lost(BootNumber(2))));
 }
 
 #[test]
