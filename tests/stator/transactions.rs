@@ -44,10 +44,12 @@ fn keyless_commands_keep_their_replies_and_effects() {
         ] {
             assert_eq!(transact(&mut redis, commands), expected, "{commands}");
         }
-        assert!(transact(&mut redis, "INCR k; FLUSHDB; INCR k").starts_with("-EXECABORT "));
+        assert_eq!(transact(&mut redis, "INCR k; FLUSHDB; INCRBY k 2"), "[:3, +OK, :2]");
         let digest = redis.say("SCRIPT LOAD return(5)");
         assert_eq!(redis.say("SCRIPT FLUSH"), "+OK");
         let commands = format!("SCRIPT LOAD return(5); EVALSHA {digest} 1 k; GET k");
         assert_eq!(transact(&mut redis, &commands), format!("[{digest}, :5, 2]"));
+        let commands = format!("SCRIPT FLUSH; EVALSHA {digest} 1 k; GET k");
+        assert!(transact(&mut redis, &commands).starts_with("[+OK, -NOSCRIPT "));
     });
 }

@@ -25,8 +25,6 @@ const NOT_WATCHED: &str = "Transaction discarded because WATCH was refused: othe
      have changed the keys. To accept that, send UNWATCH before MULTI";
 const OTHER_KEYS: &str =
     "Transaction discarded: after WATCH, all its commands must be about the watched key";
-const FLUSH_WITHIN: &str = "Transaction discarded: FLUSHDB and FLUSHALL can't be part of an atomic step on one key. \
-     Send them before MULTI, or as the last command";
 
 /// A command that waits for `EXEC`.
 #[derive(Clone, Debug)]
@@ -70,7 +68,7 @@ pub enum Plan {
 /// unless the step commits.
 #[derive(Debug)]
 pub struct MixedPlan {
-    /// Up to the last flush that precedes the step.
+    /// Up to the last flush, `AUTH`, `HELLO` or `SCRIPT` that precedes the step.
     pub before: Vec<Queued>,
     /// If it commits, it replies with an array.
     pub step: AtomicStep,
@@ -248,6 +246,14 @@ impl Queued {
         self.command.session() == Some(Session::Publish)
     }
 
+    fn affects_later_commands(&self) -> bool {
+        self.command.access == Access::Clears
+            || matches!(
+                self.command.session(),
+                Some(Session::Auth | Session::Hello | Session::Script)
+            )
+    }
+
     /// Whether it must wait for the commit, since a step may run several times or fail.
     fn is_deferred(&self) -> bool {
         self.command.session().is_some_and(|session| session != Session::Unwatch)
@@ -309,12 +315,20 @@ fn plan_step(
     let last_use = queued.iter().rposition(|(_, queued)| queued.uses_key()).unwrap_or(0);
     let end = (last_use..len)
         .find(|&index| matches!(queued[index].1.command.access, Access::Scans | Access::Clears));
-    let after = without_databases(queued.split_off(end.unwrap_or(len)));
-    let last_flush = queued.iter().rposition(|(_, queued)| queued.command.access == Access::Clears);
-    let before = without_databases(queued.drain(..last_flush.map_or(0, |index| index + 1)));
-    if before.iter().any(|queued| watch.is_some() || queued.uses_key() || queued.is_publish()) {
-        return Err(aborted(FLUSH_WITHIN));
+    let end = end.unwrap_or(len);
+    let begins_step =
+        |(_, queued): &(u8, Queued)| watch.is_some() || queued.uses_key() || queued.is_publish();
+    let start = queued[..end].iter().position(begins_step).unwrap_or(end);
+    if queued[start..end].iter().any(|(_, queued)| queued.command.access == Access::Clears) {
+        // A flush within the step makes it a transaction on all keys.
+        return match watch {
+            Some(_) => Err(aborted(OTHER_KEYS)),
+            None => Ok(Plan::InOrder(without_databases(queued))),
+        };
     }
+    let after = without_databases(queued.split_off(end));
+    let last = queued[..start].iter().rposition(|(_, queued)| queued.affects_later_commands());
+    let before = without_databases(queued.drain(..last.map_or(0, |index| index + 1)));
     let deferred =
         without_databases(queued.iter().filter(|(_, queued)| queued.is_deferred()).cloned());
     let step = AtomicStep { database, name, work: Work::Execute { queued, watch } };

@@ -39,7 +39,11 @@ fn a_token_is_redeemed_once_whatever_keyless_commands_are_queued() {
             let after_read = node.state().operations + 1;
             node.state().interruption = Some((after_read, STRONG, "DEL token"));
             let Reply::Array(replies) = run_step(&node, &lines) else { panic!("{lines:?}") };
-            assert_eq!(replies[usize::from(position == 0)], Reply::Null, "{lines:?}");
+            assert_eq!(
+                replies[replies.len() - if position == 0 { 2 } else { 3 }],
+                Reply::Null,
+                "{lines:?}"
+            );
         }
     }
 }
