@@ -1,5 +1,6 @@
 //! `stator delete`.
 
+use stator_client::Outcome;
 use stator_client::human::counted;
 use stator_client::{Change, ObjectName};
 
@@ -53,7 +54,15 @@ async fn by_prefix(bucket: &[u8], prefix: &[u8], connection: &Connection) -> End
         .delete_prefix(bucket, prefix, |deleted| bar.set_position(deleted))
         .await;
     bar.finish_and_clear();
-    let deleted = deleted?;
+    let deleted = deleted.map_err(|error| {
+        let is_partial = error.outcome() == Outcome::Indeterminate;
+        let failure = Failure::from(error);
+        if is_partial {
+            failure.try_next("run the command again to delete the remaining keys")
+        } else {
+            failure
+        }
+    })?;
     if connection.json {
         output::json(&serde_json::json!({ "deleted": deleted }))?;
     } else {

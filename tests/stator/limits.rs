@@ -101,3 +101,17 @@ fn the_command_that_lists_keys_waits_for_a_limit() {
     succeeds(&listed);
     assert_eq!(String::from_utf8_lossy(&listed.stdout).lines().count(), 3500);
 }
+
+#[test]
+fn a_limited_deletion_by_prefix_reports_progress_while_it_waits() {
+    let (_dir, node) = Node::alone(&[]);
+    assert_eq!(Redis::connect(&node.resp).say(&format!("MSET {}", pairs(6, "v"))), "+OK");
+    succeeds(&node.cli(&["bucket", "set", "redis.0", "requests_per_second=1"]));
+    let send = |method, path: &str| node.send(&Request::new(method, path));
+    until("the limit applies", || (send("GET", "/v1/kv/redis.0/k0").status == 429).then_some(()));
+    let deletion = until("the deletion is admitted", || {
+        Some(send("DELETE", "/v1/kv/redis.0?prefix=k")).filter(|answer| answer.status != 429)
+    });
+    let progress = String::from_utf8_lossy(&deletion.body);
+    assert!(progress.lines().count() > 1 && progress.contains(r#""deleted":6"#), "{progress}");
+}

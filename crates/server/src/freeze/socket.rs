@@ -19,6 +19,10 @@ pub(crate) struct InputAge {
     freezes: Freezes,
     next_freeze: AtomicU64,
     is_consumed: AtomicBool,
+    /// Whether the protocol has parsed all complete requests, and waits for a read.
+    is_waiting: AtomicBool,
+    /// `next_freeze` of the last read that it has waited for.
+    last_read: AtomicU64,
 }
 
 impl InputAge {
@@ -30,6 +34,19 @@ impl InputAge {
     /// Says whether all input so far was parsed. Only then does the next read renew the age.
     pub(crate) fn set_consumed(&self, is_consumed: bool) {
         self.is_consumed.store(is_consumed, Ordering::Relaxed);
+        self.is_waiting.store(is_consumed, Ordering::Relaxed);
+    }
+
+    /// Says that all complete requests were parsed. `has_partial` if the next one has begun.
+    pub(crate) fn set_waiting(&self, has_partial: bool) {
+        self.is_consumed.store(!has_partial, Ordering::Relaxed);
+        self.is_waiting.store(true, Ordering::Relaxed);
+    }
+
+    /// Says that a request was completed since the last wait, so only newer bytes are left. A client that streams may never
+    /// pause between two requests.
+    pub(crate) fn renew(&self) {
+        self.next_freeze.store(self.last_read.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 }
 
@@ -48,6 +65,8 @@ impl<S: AsRef<TcpStream>> Tracked<S> {
             freezes: arrival.freezes.clone(),
             next_freeze: arrival.next_freeze.into(),
             is_consumed: false.into(),
+            is_waiting: false.into(),
+            last_read: arrival.next_freeze.into(),
         });
         Self { stream, backlog: Backlog::new(arrival), input }
     }
@@ -90,8 +109,11 @@ impl<S: AsRef<TcpStream> + AsyncRead + Unpin> AsyncRead for Tracked<S> {
         self.backlog.watch(context);
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        if buffer.filled().len() > before && self.input.is_consumed.swap(false, Ordering::Relaxed) {
-            self.input.next_freeze.store(self.backlog.arrival.next_freeze, Ordering::Relaxed);
+        if buffer.filled().len() > before && self.input.is_waiting.swap(false, Ordering::Relaxed) {
+            self.input.last_read.store(self.backlog.arrival.next_freeze, Ordering::Relaxed);
+            if self.input.is_consumed.load(Ordering::Relaxed) {
+                self.input.renew();
+            }
         }
         self.refresh();
         read

@@ -9,6 +9,7 @@
 //! stored, within limits, and only while others don't need the memory. Beyond that the client waits
 //! on its own socket.
 
+mod long_writes;
 mod stream;
 mod transaction;
 
@@ -22,7 +23,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use stator_core::protocol::request::RequestError;
 use stator_db::STEPS_PER_PAUSE;
-use stator_redis::{Access, Answer, Command, Elements, Failure, Plan, Queued, Reply, Session};
+use stator_redis::{Answer, Command, Elements, Failure, Plan, Queued, Reply, Session};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -59,8 +60,6 @@ const ARGUMENT_STEPS: usize = 64;
 /// The answer to a client without TLS where TLS is required.
 const PLAIN: &[u8] =
     b"-ERR this port requires TLS: connect with `redis-cli --tls` or to a rediss:// URL\r\n";
-
-const FLUSH_STOPPED: &str = "the flush stopped because the client closed its connection: send it again, and wait for the reply";
 
 /// Serves the Redis protocol until `shutdown` resolves, then lets commands under way finish.
 pub async fn serve(
@@ -202,7 +201,10 @@ impl Connection {
                     self.executor.placement.come_back();
                 }
                 let is_between = !self.parser.is_under_way() && self.read.is_empty();
-                self.executor.input.set_consumed(is_between);
+                if self.has_answered {
+                    self.executor.input.renew();
+                }
+                self.executor.input.set_waiting(!is_between);
                 let waits = if is_between { Waits::ForACommand } else { Waits::ForTheRest };
                 if is_between && self.client.subscriptions.count() > 0 {
                     if self.listen().await? == Goes::Away {
@@ -362,8 +364,8 @@ impl Connection {
             return Box::pin(self.execute_session(session, command, &arguments)).await;
         }
         let database = self.front.database(self.client.database);
-        if command.access == Access::Clears {
-            return Box::pin(self.flush(database, command, arguments)).await;
+        if long_writes::is_long(command, &arguments) {
+            return Box::pin(self.execute_long(database, command, arguments)).await;
         }
         let is_alone = self.batch.is_empty() && self.read.is_empty();
         let touched = if is_alone {
@@ -375,36 +377,6 @@ impl Connection {
             self.settle().await?;
         }
         self.batch.add(touched, Arc::clone(&self.executor).execute(database, command, arguments));
-        Ok(())
-    }
-
-    /// Executes `FLUSHDB` or `FLUSHALL` for as long as the client waits. It can take minutes, and a client that has given up may
-    /// write new keys. The commands behind it are abandoned too, so the connection ends.
-    async fn flush(
-        &mut self,
-        database: u8,
-        command: &'static Command,
-        arguments: Vec<Bytes>,
-    ) -> io::Result<()> {
-        self.settle().await?;
-        self.stream.write_at_once(&mut self.written)?;
-        let mut flush = Arc::clone(&self.executor).execute(database, command, arguments);
-        let stream = &mut self.stream;
-        // The flush starts deletes only when it is polled, so the close needs no wake-up of its own.
-        let response = poll_fn(move |context| {
-            if stream.is_closed_by_client() {
-                Poll::Ready(None)
-            } else {
-                flush.as_mut().poll(context).map(Some)
-            }
-        })
-        .await;
-        let Some(response) = response else {
-            self.leave(Failure::Indeterminate(FLUSH_STOPPED.to_owned())).await?;
-            return Err(io::ErrorKind::ConnectionAborted.into());
-        };
-        self.send(response).await?;
-        self.executor.has_answered();
         Ok(())
     }
 

@@ -76,7 +76,7 @@ impl PrefixDelete {
             entries.retain(|entry| entry.outline.outlined_versions(clock::now()).values > 0);
             self.keys = entries.into_iter().rev().map(|entry| entry.key).collect();
         }
-        let batch = self.keys.split_off(self.keys.len().saturating_sub(BATCH));
+        let batch = self.next_batch().await;
         let results = join_all(batch.into_iter().map(|key| self.delete(key))).await;
         self.progress.deleted += results.iter().flatten().count() as u64;
         // An error that leaves the outcome open comes first.
@@ -91,13 +91,23 @@ impl PrefixDelete {
         Ok(())
     }
 
-    /// Each key counts as a request. At the limit, the deletion slows down.
-    async fn delete(&self, key: ObjectKey) -> Result<(), Error> {
-        while let Err(Denied::TooFast { .. }) =
-            self.front.client.count(|| [(key.bucket().clone(), 1)].into())
-        {
-            tokio::time::sleep(LIMITED_PAUSE).await;
+    /// Each key counts as a request. At the limit, batches shrink instead of taking longer: if bytes follow the request, only
+    /// the next line of progress reveals that the client has left.
+    async fn next_batch(&mut self) -> Vec<ObjectKey> {
+        let mut batch = Vec::new();
+        while let Some(key) = self.keys.last().filter(|_| batch.len() < BATCH) {
+            match self.front.client.count(|| [(key.bucket().clone(), 1)].into()) {
+                Err(Denied::TooFast { .. }) if batch.is_empty() => {
+                    tokio::time::sleep(LIMITED_PAUSE).await
+                }
+                Err(Denied::TooFast { .. }) => break,
+                _ => batch.extend(self.keys.pop()),
+            }
         }
+        batch
+    }
+
+    async fn delete(&self, key: ObjectKey) -> Result<(), Error> {
         let scope = self.front.budget().scope();
         let db = self.front.db(self.options).with_budget(&scope);
         db.write(key, Mutation::Delete, Guard::default()).await.map(drop)

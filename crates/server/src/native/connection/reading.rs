@@ -74,6 +74,7 @@ impl Reading {
             if let Some(frame) = frame {
                 self.standing.holds(false);
                 let arrival = self.stream.input().arrival();
+                self.stream.input().renew();
                 return Ok(Some(Heard { frame, arrival, part: self.part.take() }));
             }
             self.hold_memory().await?;
@@ -102,7 +103,7 @@ impl Reading {
         self.raw.reserve(self.read);
         let room = self.raw.capacity() - self.raw.len();
         let begun = self.raw.len() + self.frames.pending() > 0;
-        self.stream.input().set_consumed(!begun);
+        self.stream.input().set_waiting(begun);
         let patience = if begun { self.head } else { self.idle };
         let read = tokio::select! {
             biased;

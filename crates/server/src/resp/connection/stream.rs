@@ -165,6 +165,29 @@ impl Stream {
         ready.is_some_and(|ready| ready.map_or(true, Ready::is_read_closed))
     }
 
+    /// Sends an urgent byte, which readers don't see. A client that has left answers with a reset. One that has closed only
+    /// its sending side, as `nc -N` does, ignores it.
+    pub(super) fn probe(&self) {
+        // This fails if the connection was reset already, or replies fill it and have the same effect.
+        let _ = SockRef::from(self.stream.tcp()).send_out_of_band(b"\n");
+    }
+
+    pub(super) fn is_reset(&self) -> bool {
+        self.stream.tcp().peer_addr().is_err()
+    }
+
+    /// Reads without a limit on silence.
+    pub(super) fn poll_read(
+        &mut self,
+        context: &mut Context<'_>,
+        buffer: &mut BytesMut,
+    ) -> Poll<io::Result<usize>> {
+        buffer.reserve(PIECE);
+        let read = ready!(pin!(self.stream.read_buf(buffer)).poll(context))?;
+        self.has_moved(read, Instant::now());
+        Poll::Ready(Ok(read))
+    }
+
     /// From now on the last replies leave together with the end of the connection. A client that
     /// checks its connection before it sends the next request then sees that it is closed.
     pub(super) fn hold_back(&self) {

@@ -1,5 +1,7 @@
 //! Commands whose clients may have given up.
 
+use std::time::Duration;
+
 use stator_core::protocol::request::Operation;
 use stator_server::{ConnectionLimits, RespConfig};
 use tokio::io::AsyncWriteExt;
@@ -33,22 +35,65 @@ async fn a_freeze_refuses_only_the_writes_that_waited() {
 }
 
 #[tokio::test]
+async fn a_client_that_never_pauses_between_commands_recovers_from_a_freeze() {
+    let config = RespConfig::default();
+    let api = Api::with(shelf(), config.clone(), ConnectionLimits::default()).await;
+    let mut talk = api.connect().await;
+    talk.send(b"PING\r\nSET k").await;
+    config.freezes.record(FREEZE);
+    for expected in ["+PONG", "-REFUSED ", "+OK"] {
+        let reply = talk.reply().await.expect("the API answers");
+        assert!(reply.starts_with(expected), "{reply}");
+        talk.send(b" v\r\nSET k").await;
+    }
+}
+
+fn with_timeout(request_timeout: Duration) -> RespConfig {
+    RespConfig { request_timeout, ..RespConfig::default() }
+}
+
+#[tokio::test]
 async fn a_flush_stops_when_its_client_leaves() {
-    for flush in ["FLUSHDB\r\n", "FLUSHALL ASYNC\r\n"] {
-        let node = shelf().gated(|operation| matches!(operation, Operation::List(_)));
-        let api = Api::open(node.clone()).await;
-        let (mut flusher, mut writer) = (api.connect().await, api.connect().await);
-        flusher.send(flush.as_bytes()).await;
+    let node = shelf().gated(|operation| matches!(operation, Operation::List(_)));
+    let config = with_timeout(Duration::from_hours(1));
+    let api = Api::with(node.clone(), config, ConnectionLimits::default()).await;
+    let (mut flusher, mut writer) = (api.connect().await, api.connect().await);
+    flusher.send(b"FLUSHDB\r\n").await;
+    node.gate.asked(1).await;
+    drop(flusher);
+    assert_eq!(writer.say("SET k new").await, "+OK");
+    node.gate.let_in(1000);
+    assert_eq!(writer.say("DBSIZE").await, ":1");
+    assert_eq!(writer.say("GET k").await, "new");
+}
+
+#[tokio::test]
+async fn a_client_that_closes_only_its_sending_side_gets_its_flush() {
+    let config = with_timeout(Duration::from_hours(1));
+    let api = Api::with(shelf(), config, ConnectionLimits::default()).await;
+    let mut talk = api.connect().await;
+    talk.send(b"SET k v\r\nFLUSHALL\r\nEXISTS k\r\n").await;
+    talk.stream.shutdown().await.expect("it is open");
+    assert_eq!(talk.rest().await, ["+OK", "+OK", ":0"]);
+}
+
+#[tokio::test]
+async fn a_long_write_stops_after_its_timeout_once_the_input_has_ended() {
+    let delete = format!("DEL{}\r\n", " k".repeat(1001));
+    for command in ["FLUSHDB\r\n", "FLUSHALL ASYNC\r\n", &delete] {
+        let node = shelf().gated(|it| matches!(it, Operation::List(_) | Operation::Get { .. }));
+        let config = with_timeout(Duration::from_nanos(1));
+        let api = Api::with(node.clone(), config, ConnectionLimits::default()).await;
+        let mut talk = api.connect().await;
+        talk.send(command.as_bytes()).await;
         node.gate.asked(1).await;
-        flusher.send(b"SET k abandoned\r\n").await;
-        flusher.stream.shutdown().await.expect("it is open");
-        assert_eq!(writer.say("SET k new").await, "+OK");
-        node.gate.let_in(1000);
-        let replies = flusher.rest().await;
+        // More than the socket holds.
+        talk.send("SET k abandoned\r\n".repeat(100_000).as_bytes()).await;
+        talk.stream.shutdown().await.expect("it is open");
+        let replies = talk.rest().await;
         assert!(
             matches!(&replies[..], [only] if only.starts_with("-INDETERMINATE ")),
             "{replies:?}"
         );
-        assert_eq!(writer.say("GET k").await, "new");
     }
 }
