@@ -74,7 +74,7 @@ pub(super) fn cleared_at(key: &ObjectKey, state: &ObjectState) -> Option<WallTim
         return None;
     }
     let head = Head::of(state);
-    let expiry = head.expiry_of_row(state)?;
+    let expiry = head.expiry_of_row(state).filter(|_| head.has_any_value(state))?;
     let (siblings, entries) = (state.siblings().iter(), state.entries().iter());
     let keeps_row = siblings.clone().any(|sibling| sibling.live(expiry).is_some());
     let sizes = siblings.map(|it| it.content.bytes()).chain(entries.map(|it| it.cell.bytes()));

@@ -311,9 +311,7 @@ impl Change {
 
 /// Whether a head has a typed value that has expired or, without one, only plain values that have.
 fn has_expired(head: &Head, state: &ObjectState, at: WallTime) -> bool {
-    let has_value =
-        head.value.is_some() || state.siblings().iter().any(|it| it.content != Content::Tombstone);
-    has_value && head.expiry_of_row(state).is_some_and(|expiry| expiry <= at)
+    head.has_any_value(state) && head.expiry_of_row(state).is_some_and(|expiry| expiry <= at)
 }
 
 /// The head after a collection round has deleted its expired value. Its floor deletes the members.

@@ -213,6 +213,11 @@ impl Head {
         Self { value, expires_at, floor: plain.max(row.cleared_upto(None)) }
     }
 
+    /// Whether the row has a typed or a plain value, even an expired one. Increments that a marker cancels are none.
+    pub fn has_any_value(&self, state: &ObjectState) -> bool {
+        self.value.is_some() || state.siblings().iter().any(|it| it.content != Content::Tombstone)
+    }
+
     /// When the typed value expires or, without one, the last plain value.
     pub fn expiry_of_row(&self, state: &ObjectState) -> Option<WallTime> {
         if self.value.is_some() { self.expires_at } else { state.last_expiry() }

@@ -44,10 +44,13 @@ impl Membership {
         let is_living_peer =
             |node: &NodeId| *node != self.config.me && !self.disk.facts.dead.contains(node);
         let peers = || self.members().filter(is_living_peer);
-        let is_unknown =
-            |peer| !self.clocks.has_measured(peer) && self.peers.suspected.contains_key(&peer);
-        if peers().next().is_some() && peers().all(is_unknown) {
-            // This node has been alone since its start, so nothing confirms its clock.
+        let is_unknown = |peer: &NodeId| {
+            !self.clocks.has_measured(*peer) && self.peers.suspected.contains_key(peer)
+        };
+        if !self.clocks.has_had_majority()
+            && 2 * peers().filter(is_unknown).count() > peers().count()
+        {
+            // This node has reached only a minority since its start, all of whose clocks may be ahead.
             return Some(ClockOrigin(0));
         }
         self.clocks.dissent(peers())

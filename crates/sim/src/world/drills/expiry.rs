@@ -134,19 +134,22 @@ fn requests_delete_nothing_while_the_time_is_disputed() {
 }
 
 #[test]
-fn a_node_that_starts_alone_deletes_nothing_by_its_own_clock() {
-    play(3, 1, |drill| {
+fn a_minority_that_starts_first_deletes_nothing_by_its_own_clocks() {
+    play(5, 1, |drill| {
         let keys = power_cut(drill);
-        drill.world.nodes[0].wall_ahead = TWO_HOURS_MS;
-        drill.start(&[0]);
+        let nodes = drill.nodes_for(&keys[0].0);
+        drill.kill(&[3, 4]);
+        for &node in &nodes[..2] {
+            drill.world.nodes[node].wall_ahead = TWO_HOURS_MS;
+        }
+        drill.start(&nodes[..2]);
         drill.wait(20);
-        let (one, map) = (Some(Level::One), keys[0].0.clone());
-        let quorum = QuorumOptions { r: one, w: one, ..QuorumOptions::default() };
         let update = Update::Fields([("other".into(), Some(add(1)))].into());
-        let result = drill.call(0, async move |db| {
-            db.with_quorum(quorum).update(&map, &update, Expiry::Never).await
-        });
-        assert!(result.is_err());
+        assert!(
+            drill.write(nodes[0], &keys[0].0, Mutation::Update(update, Expiry::Never)).is_err()
+        );
+        assert!(drill.get(nodes[0], &keys[1].0).is_err());
+        drill.start(&[3, 4]);
         assert_kept_with_right_clocks(drill, &keys);
     });
 }
