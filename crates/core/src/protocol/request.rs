@@ -457,7 +457,7 @@ pub enum RequestError {
     #[error("the replicas were collecting deleted data at this moment: try again")]
     LaterRound(CollectRound),
     /// Some members of an update were written, and another was refused for this reason.
-    #[error("only some of the members were written: {0}")]
+    #[error("only some of the members or keys were written: {0}")]
     Partly(Box<RequestError>),
     /// Nothing was written.
     #[error(

@@ -100,8 +100,7 @@ impl Rounds {
     ) {
         for partition in partitions {
             let entry = self.entry(partition);
-            let (known, time) =
-                (entry.round.0.max(highest_version), now.as_millis().saturating_mul(1_000));
+            let (known, time) = (entry.round.0.max(highest_version), round_at(now).0);
             let round = CollectRound(if known < time {
                 time
             } else {
@@ -178,6 +177,14 @@ impl Replica {
         }
     }
 
+    /// Ends the search for a round that no living owner knows. Versions of strong keys continue at the time, as after a
+    /// restore, if this node `has_lost` the partition.
+    pub fn restart_rounds(&mut self, partition: Partition, has_lost: bool, out: &mut Effects) {
+        let round =
+            if has_lost { round_at(self.changes.now.wall) } else { CollectRound::default() };
+        self.learn_round(partition, round, out);
+    }
+
     /// Records that the store was lost, and with it the rounds of these partitions.
     pub fn lose_rounds(
         &mut self,
@@ -217,6 +224,10 @@ impl Replica {
         }
         self.commits.write(batch, out)
     }
+}
+
+fn round_at(time: WallTime) -> CollectRound {
+    CollectRound(time.as_millis().saturating_mul(1_000))
 }
 
 /// The key of a partition's record in [`Keyspace::Meta`].

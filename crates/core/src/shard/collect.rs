@@ -161,7 +161,7 @@ impl Shard {
         let reads = self.view.placement(&ring, partition, None).reads;
         let Some(owners) = reads.table.get(partition.index()) else { return };
         if is_sole_owner(&self.view, partition) {
-            self.replica.learn_round(partition, CollectRound::default(), out);
+            self.replica.restart_rounds(partition, self.readable.is_lost(partition), out);
         }
         let reached = |owner: &&NodeId| asked(**owner) && self.peers.connected(**owner);
         for &owner in owners.iter().filter(reached) {
@@ -194,7 +194,7 @@ impl Shard {
     }
 
     /// An owner doesn't know the round of a partition. If no other owner knows it either, nothing is left of
-    /// the data that was collected, and the latest round that was seen is used.
+    /// the data that was collected.
     pub(super) fn round_unknown_to(
         &mut self,
         from: NodeId,
@@ -211,8 +211,7 @@ impl Shard {
         let reads = self.view.placement(ring, partition, None).reads;
         let Some(owners) = reads.table.get(partition.index()) else { return };
         if living_others(&self.view, owners).all(|owner| at_a_loss.contains(owner)) {
-            let round = self.replica.rounds.of(partition);
-            self.replica.learn_round(partition, round, out);
+            self.replica.restart_rounds(partition, self.readable.is_lost(partition), out);
         }
     }
 

@@ -70,6 +70,22 @@ fn owners_that_all_lost_their_stores_recover_in_any_order() {
 }
 
 #[test]
+fn versions_rise_after_the_loss_of_the_only_store() {
+    play(1, 1, |drill| {
+        let lock = key("strong.locks", "lock");
+        let versions = [(); 3].map(|()| {
+            drill.set(0, &lock, "mine", Expiry::Never);
+            let floor = drill.world.nodes[0].shards[0].version_floor(&lock).expect("it votes");
+            wipe(drill, &[0]);
+            drill.start(&[0]);
+            drill.wait(20);
+            floor
+        });
+        assert!(versions.is_sorted_by(|old, new| old < new), "{versions:?}");
+    });
+}
+
+#[test]
 fn a_common_loss_does_not_excuse_a_later_loss_of_two_stores() {
     play(3, 1, |drill| {
         lose_all_stores(drill);
