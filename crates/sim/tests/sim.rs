@@ -362,6 +362,9 @@ fn all_features_meet_in_one_life() {
 
 #[test]
 fn abandoned_sessions_are_freed_after_all_faults() {
-    let sweep = Sweep { seeds: 2..3, minutes: 1, nodes: None, life: Life::All };
-    sweep.run(|report| assert_eq!(report.violations, []));
+    // In seed 229, a node loses its store just after it has handed partitions over.
+    for seed in [2, 229] {
+        let sweep = Sweep { seeds: seed..seed + 1, minutes: 1, nodes: None, life: Life::All };
+        sweep.run(|report| assert_eq!(report.violations, []));
+    }
 }

@@ -280,8 +280,8 @@ impl Shard {
             && !self.view.is_moving(partition)
             && self.view.hints_in_place
             && self.phase != Phase::Stopping
-            && self.readable.contains(partition)
-            && !self.hints.may_hold(ring.partitions, partition)
+            // A fallback may still have the mark of a store that it lost while the partition moved away.
+&& (self.readable.contains(partition) || !ring.owns(self.config.me, partition)) && !self.hints.may_hold(ring.partitions, partition)
     }
 
     /// Sends the agreements that are on disk now.

@@ -111,7 +111,7 @@ impl Shard {
             // Hints of other buckets are delivered soon. One of this database is refused, so the conversion times out.
             let can_tell = !self.hints.may_hold(ring.partitions, partition)
                 && !self.view.is_moving(partition)
-                && self.readable.contains(partition)
+                && (self.readable.contains(partition) || !self.view.keeps(&ring, partition))
                 && self.replica.quarantined_count(partition) == 0;
             if !can_tell || inspection.cost - earlier_cost >= step_cost {
                 return true;
