@@ -4,7 +4,7 @@ use bytes::Bytes;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Content, Metadata, ObjectKey, ObjectState, Value};
 use stator_core::protocol::request::{
-    Done, GetReply, NewValue, Operation, Precedence, StrongReply,
+    Done, GetReply, NewValue, Operation, Precedence, RequestError, StrongReply,
 };
 use stator_core::strong::{Change, Condition, Refusal, Revision, Write};
 use stator_core::time::WallTime;
@@ -80,6 +80,16 @@ impl Db<'_> {
             },
             _ => Err(Error::Mismatched),
         }
+    }
+
+    /// Whether a listed key has a typed value that merges. Like the listing, this needs no permission to read.
+    pub async fn has_typed_value(&self, key: &ObjectKey) -> Result<bool, Error> {
+        let (unrestricted, scope) = (self.node.unrestricted(), self.budget.scope());
+        let mut db = self.with_budget(&scope);
+        if let Some(node) = &unrestricted {
+            db.node = &**node;
+        }
+        Ok(is_typed(&db.get_row(key.clone()).await?.state))
     }
 
     fn read_operation(&self, key: &ObjectKey, with_context: bool) -> Operation {
@@ -167,7 +177,10 @@ impl Db<'_> {
         found: Found,
         at: Option<WallTime>,
     ) -> Result<bool, Error> {
-        if found.value.is_some() && at.is_some_and(|at| at <= self.now()) {
+        if found.value.is_some()
+            && let Some(at) = at
+            && self.has_passed(at)?
+        {
             return self.remove_found(key, found).await.map(|()| true);
         }
         let Some(mut value) = found.value else { return Ok(false) };
@@ -263,11 +276,20 @@ impl Db<'_> {
         self.write_if(key, Condition::Unchanged(revision), change).await.map(drop)
     }
 
+    /// Whether an expiry turns its write into a delete. One fast clock must not decide that.
+    fn has_passed(&self, expiry: WallTime) -> Result<bool, Error> {
+        let now = self.now();
+        if expiry <= now && self.node.view().disputes(expiry, now) {
+            return Err(RequestError::ClocksDisagree.into());
+        }
+        Ok(expiry <= now)
+    }
+
     /// A new value, or a tombstone if its time has passed.
     fn content(&self, key: &ObjectKey, bytes: Bytes, expiry: Expiry) -> Result<Content, Error> {
         self.check_size(bytes.len())?;
         Ok(match self.expires_at(key.bucket(), expiry) {
-            Some(at) if at <= self.now() => Content::Tombstone,
+            Some(at) if self.has_passed(at)? => Content::Tombstone,
             expires_at => Content::Value(Value {
                 bytes,
                 metadata: Metadata { expires_at, ..Metadata::default() },

@@ -71,6 +71,10 @@ impl Clocks {
             .is_some_and(|(new, _)| before.is_none_or(|(old, _)| old.distance(new) > RESOLUTION))
     }
 
+    pub fn has_heard(&self, peer: NodeId) -> bool {
+        self.peers.contains_key(&peer)
+    }
+
     pub fn has_measured(&self, peer: NodeId) -> bool {
         self.peers.get(&peer).is_some_and(|peer| peer.measured.is_some())
     }

@@ -200,6 +200,17 @@ impl View {
         earliest.unwrap_or_default().before(EXPIRY_GRACE)
     }
 
+    /// Whether a time has passed by this node's clock, which shows `now`, but not by a dissenting one (rule 25).
+    pub fn disputes(&self, time: WallTime, now: WallTime) -> bool {
+        let lag = self
+            .clock
+            .origin
+            .zip(self.dissent)
+            .filter(|(own, slowest)| slowest < own)
+            .map(|(own, slowest)| own.distance(slowest));
+        time <= now && lag.is_some_and(|lag| now.before(lag).after(MAX_CLOCK_SKEW) < time)
+    }
+
     /// The living peers that hold [`Self::safe_time`] back in their partitions: their clocks are slow or unmeasured.
     pub fn lagging_clocks(&self) -> impl Iterator<Item = &Member> {
         let is_timely = |clock: &ClockOrigin| {

@@ -3,6 +3,7 @@
 
 mod counters;
 mod expiry;
+mod large_store;
 mod last_copy;
 
 use std::cell::Cell;

@@ -44,9 +44,10 @@ impl Membership {
         let is_living_peer =
             |node: &NodeId| *node != self.config.me && !self.disk.facts.dead.contains(node);
         let peers = || self.members().filter(is_living_peer);
-        let is_unknown = |peer: &NodeId| {
-            !self.clocks.has_measured(*peer) && self.peers.suspected.contains_key(peer)
-        };
+        // Older releases send no clock.
+        let is_old_and_up =
+            |peer| self.lacks(peer, PROBES) && !self.peers.suspected.contains_key(&peer);
+        let is_unknown = |peer: &NodeId| !self.clocks.has_heard(*peer) && !is_old_and_up(*peer);
         if !self.clocks.has_had_majority()
             && 2 * peers().filter(is_unknown).count() > peers().count()
         {

@@ -51,11 +51,17 @@ fn a_renewal_at_an_owner_that_has_agreed_to_a_round_survives_it() {
             drill.wait(5);
             (0..3).for_each(|node| drill.update(node, &key, session(), Expiry::Never));
         }
-        drill.write(leader, &key, Mutation::Renew(Some(drill.in_seconds(33)))).expect("renewed");
+        let expiry = drill.in_seconds(29);
+        drill.write(leader, &key, Mutation::Renew(Some(expiry))).expect("renewed");
         let round = |world: &World, node: usize| {
             latest_entry(&world.nodes[node].disk, Partition::new(0)).agreed.0
         };
         drill.wait_until(|world| round(world, leader) > 0);
+        assert!(
+            (drill.in_seconds(1)..drill.in_seconds(5)).contains(&expiry),
+            "{expiry:?} at {:?}",
+            drill.in_seconds(0)
+        );
         drill.world.nodes[slow].slowness = Duration::from_secs(4);
         drill.advance(Duration::from_millis(100));
         assert_eq!(round(&drill.world, minter), round(&drill.world, leader));
@@ -129,6 +135,10 @@ fn requests_delete_nothing_while_the_time_is_disputed() {
         let update = Mutation::Update(other_field, Expiry::Never);
         assert!(drill.write(nodes[0], &keys[0].0, update).is_err());
         let _ = drill.get(nodes[0], &keys[1].0);
+        let (string, expiry) = (keys[2].0.clone(), Expiry::At(drill.in_seconds(5_000)));
+        assert!(
+            drill.call(nodes[0], async move |db| db.set(string, "a".into(), expiry).await).is_err()
+        );
         assert_kept_with_right_clocks(drill, &keys);
     });
 }
@@ -143,6 +153,8 @@ fn a_minority_that_starts_first_deletes_nothing_by_its_own_clocks() {
             drill.world.nodes[node].wall_ahead = TWO_HOURS_MS;
         }
         drill.start(&nodes[..2]);
+        // Even before the silent peers are suspected.
+        assert!(drill.world.view_of(nodes[0]).is_some_and(|view| view.dissent.is_some()));
         drill.wait(20);
         let update = Update::Fields([("other".into(), Some(add(1)))].into());
         assert!(
