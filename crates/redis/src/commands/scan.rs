@@ -287,7 +287,7 @@ async fn dbsize(call: Call<'_>) -> Answer {
     Ok(Reply::Integer(all.round() as i64))
 }
 
-/// The number of keys in a partition, estimated from its first page.
+/// The number of keys in a partition, estimated from its first `limit` keys.
 async fn keys_in(
     call: Call<'_>,
     ring: &Ring,
@@ -295,17 +295,24 @@ async fn keys_in(
     limit: u32,
 ) -> Result<f64, Failure> {
     let (first, end) = ring.partitions.range_of(partition);
-    let mut scan =
-        Scan::new(ring, database::bucket(call.client.database), Some(beginning(upper(first))));
-    let page = scan.page(call.db, limit).await?;
-    let at = call.now();
-    let live = page.entries.iter().filter(|entry| is_live(entry, at)).count() as f64;
-    let Some(last) = page.next.and(page.entries.last()) else { return Ok(live) };
+    let (mut from, mut listed, mut live, at) = (beginning(upper(first)), 0, 0.0, call.now());
+    // A page may end early, even without a key, among the rows of other buckets.
+    let last = loop {
+        let mut scan = Scan::new(ring, database::bucket(call.client.database), Some(from));
+        let mut page = scan.page(call.db, limit - listed).await?;
+        listed += page.entries.len() as u32;
+        live += page.entries.iter().filter(|entry| is_live(entry, at)).count() as f64;
+        let Some(next) = page.next else { return Ok(live) };
+        match page.entries.pop() {
+            Some(last) if listed >= limit => break last,
+            _ => from = (first, next),
+        }
+    };
     let (begin, reached, end) = (upper(first), upper(last.key.token()), upper(end));
     let looked_at = reached.saturating_sub(begin).saturating_add(1) as f64;
     let whole = end.saturating_sub(begin).saturating_add(1) as f64;
     // The last key only marks the end of the sample. Counting it would overestimate.
-    let before_last = live - f64::from(is_live(last, at));
+    let before_last = live - f64::from(is_live(&last, at));
     Ok((before_last * whole / looked_at).max(live))
 }
 
