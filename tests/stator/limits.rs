@@ -113,5 +113,6 @@ fn a_limited_deletion_by_prefix_reports_progress_while_it_waits() {
         Some(send("DELETE", "/v1/kv/redis.0?prefix=k")).filter(|answer| answer.status != 429)
     });
     let progress = String::from_utf8_lossy(&deletion.body);
-    assert!(progress.lines().count() > 1 && progress.contains(r#""deleted":6"#), "{progress}");
+    let reports = |count| progress.contains(&format!(r#""deleted":{count}"#));
+    assert!((1..6).any(reports) && reports(6), "{progress}");
 }

@@ -54,6 +54,8 @@ struct State {
     fails: fn(&Operation) -> bool,
     /// After so many operations, another client sends this command to this database.
     interruption: Option<(usize, u8, &'static str)>,
+    /// The time that passes before that command.
+    interruption_millis: u64,
 }
 
 impl State {
@@ -102,6 +104,7 @@ impl Single {
             operations: 0,
             fails: |_| false,
             interruption: None,
+            interruption_millis: 1,
         };
         state.step(Input::Started);
         Self { view, state: Mutex::new(state) }
@@ -134,7 +137,8 @@ impl Node for Single {
         let operations = self.state().operations;
         let interruption = self.state().interruption.take_if(|(after, ..)| *after == operations);
         if let Some((_, database, line)) = interruption {
-            self.state().millis += 1;
+            let pause = self.state().interruption_millis;
+            self.state().millis += pause;
             self.ask(database, line);
         }
         let mut state = self.state();
@@ -489,5 +493,29 @@ fn sintercard_counts_common_members_up_to_a_limit() {
             let reply = node.ask(database, &format!("SINTERCARD {arguments}"));
             assert_eq!(reply, expected, "{arguments} in database {database}");
         }
+    }
+}
+
+#[test]
+fn dbsize_counts_a_small_database_beside_a_large_one() {
+    let node = Single::new();
+    for (database, keys) in [(1, 10_000), (0, 30)] {
+        for key in 0..keys {
+            node.ask(database, &format!("SET {key} v"));
+        }
+    }
+    assert_eq!(node.ask(0, "DBSIZE"), Reply::Integer(30));
+}
+
+#[test]
+fn a_slow_flush_spares_later_strings_but_no_older_data() {
+    for (line, remaining) in [("SET k new", 1), ("INCR k", 0), ("EXPIRE k 100", 0)] {
+        let node = Single::new();
+        node.ask(0, "SET k 7");
+        let operations = node.state().operations;
+        node.state().interruption = Some((operations, 0, line));
+        node.state().interruption_millis = 2_000;
+        assert_eq!(node.ask(0, "FLUSHDB"), Reply::OK);
+        assert_eq!(node.ask(0, "EXISTS k"), Reply::Integer(remaining), "{line}");
     }
 }

@@ -5,6 +5,8 @@ use std::ops::Range;
 
 use futures_util::{FutureExt, StreamExt, stream};
 use stator_core::access::Right;
+use stator_core::protocol::request::ListEntry;
+use stator_core::time::{MAX_CLOCK_SKEW, WallTime};
 use stator_db::Scan;
 
 use super::scan::is_live;
@@ -40,7 +42,8 @@ async fn flush(call: Call<'_>, databases: Range<u8>) -> Answer {
     if words.len() > 1 || !words.iter().all(|word| is(word, "ASYNC") || is(word, "SYNC")) {
         return Err(Failure::Syntax);
     }
-    let empty = |database| empty(call, database);
+    let began = call.now();
+    let empty = |database| empty(call, database, began);
     let mut emptied = stream::iter(databases).map(empty).buffered(CONCURRENT_DATABASES);
     let (mut deleted, mut failed) = (0, None);
     while let Some((count, outcome)) = emptied.next().await {
@@ -57,7 +60,7 @@ async fn flush(call: Call<'_>, databases: Range<u8>) -> Answer {
 }
 
 /// Deletes the keys of a database, and returns how many were deleted before an error.
-async fn empty(call: Call<'_>, database: u8) -> (usize, Result<(), Failure>) {
+async fn empty(call: Call<'_>, database: u8, began: WallTime) -> (usize, Result<(), Failure>) {
     let mut deleted = 0;
     let outcome = async {
         let view = call.db.node().view();
@@ -65,16 +68,34 @@ async fn empty(call: Call<'_>, database: u8) -> (usize, Result<(), Failure>) {
         let mut scan = Scan::new(ring, database::bucket(database), None);
         while !scan.is_done() {
             let (page, at) = (scan.page(call.db, PAGE).await?, call.now());
-            let live = page.entries.into_iter().filter(|entry| is_live(entry, at));
-            let keys: Vec<_> = live.map(|entry| entry.key).collect();
-            let delete = |key| async move { Ok(call.db.delete(key, None).await.map(|_| true)?) };
+            let live: Vec<_> =
+                page.entries.into_iter().filter(|entry| is_live(entry, at)).collect();
+            let delete = |entry| delete_unless_newer(call, entry, began);
             let outcomes: Vec<_> =
-                stream::iter(keys).map(delete).buffered(CONCURRENT_KEYS).collect().await;
-            deleted += outcomes.iter().filter(|outcome| outcome.is_ok()).count();
+                stream::iter(live).map(delete).buffered(CONCURRENT_KEYS).collect().await;
+            deleted += outcomes.iter().filter(|outcome| matches!(outcome, Ok(true))).count();
             count_changed(outcomes)?;
         }
         Ok(())
     };
     let outcome = outcome.await;
     (deleted, outcome)
+}
+
+/// Spares a string that was set after the flush began, since the node can't always see that a client has left. Other values
+/// may still contain older data, such as a counter's total.
+async fn delete_unless_newer(
+    call: Call<'_>,
+    entry: ListEntry,
+    began: WallTime,
+) -> Result<bool, Failure> {
+    let meanwhile = began.after(MAX_CLOCK_SKEW)..call.now().after(MAX_CLOCK_SKEW);
+    if meanwhile.contains(&entry.outline.newest_stamp().wall())
+        && !entry.key.bucket().is_strong()
+        && !call.db.has_typed_value(&entry.key).await?
+    {
+        return Ok(false);
+    }
+    call.db.delete(entry.key, None).await?;
+    Ok(true)
 }

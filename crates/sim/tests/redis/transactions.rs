@@ -40,7 +40,7 @@ fn a_token_is_redeemed_once_whatever_keyless_commands_are_queued() {
             node.state().interruption = Some((after_read, STRONG, "DEL token"));
             let Reply::Array(replies) = run_step(&node, &lines) else { panic!("{lines:?}") };
             assert_eq!(
-                replies[replies.len() - if position == 0 { 2 } else { 3 }],
+                replies[if position == 0 { replies.len() - 2 } else { 0 }],
                 Reply::Null,
                 "{lines:?}"
             );

@@ -98,7 +98,7 @@ impl PrefixDelete {
         while let Some(key) = self.keys.last().filter(|_| batch.len() < BATCH) {
             match self.front.client.count(|| [(key.bucket().clone(), 1)].into()) {
                 Err(Denied::TooFast { .. }) if batch.is_empty() => {
-                    tokio::time::sleep(LIMITED_PAUSE).await
+                    tokio::time::sleep(LIMITED_PAUSE).await;
                 }
                 Err(Denied::TooFast { .. }) => break,
                 _ => batch.extend(self.keys.pop()),

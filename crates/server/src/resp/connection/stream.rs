@@ -165,17 +165,6 @@ impl Stream {
         ready.is_some_and(|ready| ready.map_or(true, Ready::is_read_closed))
     }
 
-    /// Sends an urgent byte, which readers don't see. A client that has left answers with a reset. One that has closed only
-    /// its sending side, as `nc -N` does, ignores it.
-    pub(super) fn probe(&self) {
-        // This fails if the connection was reset already, or replies fill it and have the same effect.
-        let _ = SockRef::from(self.stream.tcp()).send_out_of_band(b"\n");
-    }
-
-    pub(super) fn is_reset(&self) -> bool {
-        self.stream.tcp().peer_addr().is_err()
-    }
-
     /// Reads without a limit on silence.
     pub(super) fn poll_read(
         &mut self,

@@ -60,36 +60,46 @@ async fn a_flush_stops_when_its_client_leaves() {
     let (mut flusher, mut writer) = (api.connect().await, api.connect().await);
     flusher.send(b"FLUSHDB\r\n").await;
     node.gate.asked(1).await;
-    drop(flusher);
+    flusher.stream.shutdown().await.expect("it is open");
     assert_eq!(writer.say("SET k new").await, "+OK");
     node.gate.let_in(1000);
-    assert_eq!(writer.say("DBSIZE").await, ":1");
+    assert!(flusher.reply().await.is_some_and(|reply| reply.starts_with("-INDETERMINATE ")));
     assert_eq!(writer.say("GET k").await, "new");
 }
 
 #[tokio::test]
 async fn a_client_that_closes_only_its_sending_side_gets_its_flush() {
     let config = with_timeout(Duration::from_hours(1));
-    let api = Api::with(shelf(), config, ConnectionLimits::default()).await;
+    let node = shelf().gated(|operation| matches!(operation, Operation::List(_)));
+    let api = Api::with(node.clone(), config, ConnectionLimits::default()).await;
     let mut talk = api.connect().await;
-    talk.send(b"SET k v\r\nFLUSHALL\r\nEXISTS k\r\n").await;
+    talk.send(b"SET k v\r\nFLUSHALL\r\nFLUSHDB\r\nEXISTS k\r\n").await;
     talk.stream.shutdown().await.expect("it is open");
-    assert_eq!(talk.rest().await, ["+OK", "+OK", ":0"]);
+    node.gate.asked(1).await;
+    assert_eq!(api.connect().await.say("PING").await, "+PONG");
+    node.gate.let_in(100_000);
+    assert_eq!(talk.rest().await, ["+OK", "+OK", "+OK", ":0"]);
 }
 
 #[tokio::test]
 async fn a_long_write_stops_after_its_timeout_once_the_input_has_ended() {
     let delete = format!("DEL{}\r\n", " k".repeat(1001));
-    for command in ["FLUSHDB\r\n", "FLUSHALL ASYNC\r\n", &delete] {
+    // The first pipeline is more than the socket holds.
+    for (command, pipelined) in [("FLUSHDB\r\n", 100_000), ("FLUSHALL ASYNC\r\n", 1), (&delete, 1)]
+    {
         let node = shelf().gated(|it| matches!(it, Operation::List(_) | Operation::Get { .. }));
         let config = with_timeout(Duration::from_nanos(1));
         let api = Api::with(node.clone(), config, ConnectionLimits::default()).await;
         let mut talk = api.connect().await;
         talk.send(command.as_bytes()).await;
         node.gate.asked(1).await;
-        // More than the socket holds.
-        talk.send("SET k abandoned\r\n".repeat(100_000).as_bytes()).await;
+        talk.send("SET k abandoned\r\n".repeat(pipelined).as_bytes()).await;
         talk.stream.shutdown().await.expect("it is open");
+        if command == delete {
+            // It checks for the close between its writes.
+            assert_eq!(api.connect().await.say("PING").await, "+PONG");
+            node.gate.let_in(1);
+        }
         let replies = talk.rest().await;
         assert!(
             matches!(&replies[..], [only] if only.starts_with("-INDETERMINATE ")),
