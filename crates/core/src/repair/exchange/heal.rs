@@ -180,11 +180,15 @@ impl Heal {
         if answered == 0 || answered > self.tokens.len() || !self.take(states, round, turn) {
             return self.ask_next_owner(turn);
         }
+        // Each page reports damage only among the tokens that it was asked for.
+        if !has.is_whole() {
+            return self.ask_next_owner(turn);
+        }
         self.tokens.drain(..answered);
         if !self.tokens.is_empty() {
             return self.ask(from, turn);
         }
-        self.heard += usize::from(has.is_whole());
+        self.heard += 1;
         self.ask_next_owner(turn)
     }
 

@@ -189,3 +189,19 @@ fn an_owner_that_stays_silent_is_not_waited_for_any_longer() {
     let (second, _) = bench.asked().expect("the next one is asked");
     assert_ne!(first, second);
 }
+
+#[test]
+fn owner_with_damage_on_an_earlier_page_does_not_count() {
+    let mut bench = Bench::new();
+    bench.shard.replica.pretend_damaged(&object("second"), &mut bench.out);
+    let mut heal = begin(&mut bench);
+    let mut completeness = Completeness::Damaged;
+    let healed = loop {
+        let page = ExchangeAnswer::States { answered: 1, states: Vec::new() };
+        if let TaskStep::Ended(healed) = bench.says(&mut heal, page, completeness) {
+            break healed;
+        }
+        completeness = Completeness::Whole;
+    };
+    assert_eq!((healed, bench.set_aside()), (0, 2));
+}
