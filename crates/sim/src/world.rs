@@ -58,7 +58,7 @@ use rounds::Rounds;
 use sessions::Sessions;
 use stator_core::hints::HintLimits;
 use stator_core::ring::{Ring, RingVersion};
-use stator_core::time::{Instant, Stamp};
+use stator_core::time::{Instant, Stamp, WallTime};
 use stator_core::token::Partition;
 use stator_core::types::REMEMBERED;
 use strong::StrongClients;
@@ -220,6 +220,8 @@ pub struct World {
     stamps: BTreeMap<(Process, u8), Stamp>,
     /// The highest stamp that was minted for each key.
     key_stamps: BTreeMap<usize, Stamp>,
+    /// The latest wall time at which each shard has minted, for keys of any workload.
+    mint_times: BTreeMap<(Process, u8), WallTime>,
     /// The snapshots of nodes that are about to be put back, or have been.
     snapshots: BTreeMap<usize, Snapshot>,
     /// When a shard first sent a request to a node whose disk hangs, for each time that it hangs.
@@ -444,6 +446,7 @@ impl World {
             deadlines: BTreeMap::new(),
             stamps: BTreeMap::new(),
             key_stamps: BTreeMap::new(),
+            mint_times: BTreeMap::new(),
             snapshots: BTreeMap::new(),
             asked_in_vain: BTreeMap::new(),
             struck_at: Instant::default(),

@@ -368,3 +368,9 @@ fn abandoned_sessions_are_freed_after_all_faults() {
         sweep.run(|report| assert_eq!(report.violations, []));
     }
 }
+
+#[test]
+fn stamps_restart_after_a_clock_is_corrected_between_typed_writes() {
+    let sweep = Sweep { seeds: 198..199, minutes: 1, nodes: None, life: Life::All };
+    sweep.run(|report| assert_eq!(report.violations, []));
+}

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use stator_core::protocol::effect::Effect;
 use stator_core::protocol::message::ShardMessage;
+use stator_core::protocol::observe::Observation;
 use stator_core::strong::Question;
 use stator_core::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 
@@ -56,10 +57,20 @@ impl World {
 
     /// Forgets the last stamp of a shard that writes while its clock is behind that stamp. The shard does so at any mint,
     /// also one that is never answered, and does not recall the stamp when the clock has caught up.
-    pub(super) fn forget_future_stamp(&mut self, at: Process, shard: u8) {
-        let limit = self.nodes[at.node].wall(self.now).after(MAX_CLOCK_SKEW);
-        if self.stamps.get(&(at, shard)).is_some_and(|stamp| stamp.wall() > limit) {
+    pub(super) fn forget_future_stamp(&mut self, at: Process, shard: u8, effects: &[Effect]) {
+        let wall = self.nodes[at.node].wall(self.now);
+        // A typed write may have raised the shard's stamp above the last one that was checked.
+        let mint_time = self.mint_times.entry((at, shard)).or_insert(wall);
+        let stamp_time = self.stamps.get(&(at, shard)).map_or(wall, |stamp| stamp.wall());
+        if stamp_time.max(*mint_time) > wall.after(MAX_CLOCK_SKEW) {
             self.stamps.remove(&(at, shard));
+            *mint_time = wall;
+        }
+        if effects
+            .iter()
+            .any(|effect| matches!(effect, Effect::Observe(Observation::Minted { .. })))
+        {
+            *mint_time = wall.max(*mint_time);
         }
     }
 

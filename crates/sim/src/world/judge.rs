@@ -37,7 +37,7 @@ impl World {
     pub(super) fn judge_turn(&mut self, at: Process, watched: &Watched, effects: &[Effect]) {
         self.judge_told(at.node, &watched.may_tell, effects);
         if effects.iter().any(|effect| matches!(effect, Effect::Write { .. })) {
-            self.forget_future_stamp(at, watched.shard);
+            self.forget_future_stamp(at, watched.shard, effects);
         }
         let mut amiss = Vec::new();
         if watched.must_refuse && effects.iter().any(|e| matches!(e, Effect::Write { .. })) {
