@@ -32,7 +32,7 @@ fn write(state: &mut ObjectState, actor: u64) {
         stamp: Stamp::at(WallTime::from_millis(1_790_000_000_000)),
         content,
     };
-    state.write(ConflictRule::Siblings, &Context::of(state), sibling);
+    state.write(ConflictRule::Siblings, &Context::from_state(state), sibling);
 }
 
 fn sealer() -> Sealer {
@@ -42,18 +42,18 @@ fn sealer() -> Sealer {
 #[divan::bench]
 fn encode(bencher: Bencher<'_, '_>) {
     let state = state();
-    bencher.bench(|| EncodedState::of(black_box(&state)));
+    bencher.bench(|| EncodedState::from_state(black_box(&state)));
 }
 
 #[divan::bench]
 fn decode(bencher: Bencher<'_, '_>) {
-    let encoded = EncodedState::of(&state());
+    let encoded = EncodedState::from_state(&state());
     bencher.bench(|| -> Result<ObjectState, DecodeError> { black_box(&encoded).decode() });
 }
 
 #[divan::bench]
 fn digest(bencher: Bencher<'_, '_>) {
-    let encoded = EncodedState::of(&state());
+    let encoded = EncodedState::from_state(&state());
     bencher.bench(|| -> ObjectDigest { black_box(&encoded).digest() });
 }
 
@@ -81,14 +81,14 @@ fn merge_siblings(bencher: Bencher<'_, '_>) {
 
 #[divan::bench]
 fn seal_context(bencher: Bencher<'_, '_>) {
-    let (sealer, key, context) = (sealer(), key(1), Context::of(&state()));
+    let (sealer, key, context) = (sealer(), key(1), Context::from_state(&state()));
     bencher.bench(|| sealer.seal(black_box(&key), black_box(context.clone())).to_bytes());
 }
 
 #[divan::bench]
 fn open_context(bencher: Bencher<'_, '_>) {
     let (sealer, key) = (sealer(), key(1));
-    let sealed = SealedContext::new(sealer.seal(&key, Context::of(&state())).to_bytes());
+    let sealed = SealedContext::new(sealer.seal(&key, Context::from_state(&state())).to_bytes());
     bencher.bench(|| sealer.open(black_box(&key), black_box(&sealed)).expect("sealed here"));
 }
 

@@ -24,7 +24,7 @@ fn ring() -> Ring {
         weight: Weight::DEFAULT,
     };
     let partitions = PartitionCount::new(256).expect("a power of two");
-    let mut ring = Ring::found(ClusterId::new(1), partitions, 3, ids[0], member(ids[0]));
+    let mut ring = Ring::bootstrap(ClusterId::new(1), partitions, 3, ids[0], member(ids[0]));
     ring.members = ids.iter().map(|&id| (id, member(id))).collect::<BTreeMap<_, _>>();
     let owners = |first: usize| ids.iter().copied().cycle().skip(first % ids.len()).take(3);
     ring.table = (0..256).map(|first| owners(first).collect()).collect();
@@ -36,7 +36,7 @@ fn ring() -> Ring {
 fn token(bencher: Bencher<'_, '_>) {
     let key = key(1);
     let (bucket, key) = (key.bucket().as_bytes(), key.key().as_bytes());
-    bencher.bench(|| Token::of(black_box(bucket), black_box(key)));
+    bencher.bench(|| Token::for_key(black_box(bucket), black_box(key)));
 }
 
 /// The primaries of a key whose token is known.

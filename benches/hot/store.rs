@@ -26,7 +26,7 @@ impl Opened {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let store = LogStore::open(dir.path()).expect("it opens");
-        Self { store, record: EncodedState::of(&state()), next: 0, _dir: dir }
+        Self { store, record: EncodedState::from_state(&state()), next: 0, _dir: dir }
     }
 
     fn filled() -> Self {
@@ -47,7 +47,7 @@ impl Opened {
     fn batch(&mut self) -> Batch {
         self.next = (self.next + 1) % OBJECTS;
         let key = key(self.next);
-        let at = StoreKey::of(&key);
+        let at = StoreKey::for_object(&key);
         let record = encode_record(&at, &key, &self.record);
         let mut batch = Batch::new();
         batch.put(Keyspace::Objects, at.as_bytes().clone(), record);
@@ -55,7 +55,7 @@ impl Opened {
     }
 
     fn get(&mut self, key: usize) -> Option<Bytes> {
-        let at = StoreKey::of(&crate::placement::key(key));
+        let at = StoreKey::for_object(&crate::placement::key(key));
         self.store.get(Keyspace::Objects, at.as_bytes()).expect("readable")
     }
 }

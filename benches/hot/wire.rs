@@ -32,7 +32,7 @@ fn message() -> ShardMessage {
         round: CollectRound::default(),
         purpose: Purpose::Write,
         key: key(1),
-        state: EncodedState::of(&state()),
+        state: EncodedState::from_state(&state()),
         acks: AckMode::Durable,
     }
 }

@@ -101,7 +101,7 @@ impl Cluster {
             nodes.insert(member, Reached { client, document });
         }
         let mut survey = Survey::clone(&last.survey);
-        survey.look(&reports);
+        survey.record(&reports);
         let (survey, nodes, names) = (Arc::new(survey), Arc::new(nodes), Arc::new(names));
         *last = Look { at: Some(Instant::now()), first, others, survey, nodes, names };
         Ok(last.clone())
@@ -113,7 +113,7 @@ impl Cluster {
         let until = Instant::now() + within;
         loop {
             let look = self.look().await?;
-            let is_settled = look.nodes.keys().all(|node| look.survey.has_all(*node));
+            let is_settled = look.nodes.keys().all(|node| look.survey.has_all_hints(*node));
             if is_settled || Instant::now() >= until {
                 return Ok(look);
             }
@@ -136,7 +136,7 @@ fn report(document: &NodeDocument) -> HintsReport {
         ring: RingVersion(document.ring_version),
         owners: document.hints.iter().filter_map(|hints| id(&hints.id)).collect(),
         is_misplaced: document.misplaced_hints || document.counting_hints,
-        lacks_data: document.not_counting > 0,
+        is_missing_data: document.not_counting > 0,
     }
 }
 
@@ -175,8 +175,8 @@ impl Look {
     pub(crate) fn all_have(&self, partition: u32, root: &str) -> bool {
         let replicas = self.nodes.values().flat_map(|node| &node.document.partitions);
         let mut replicas = replicas.filter(|replica| replica.partition == partition).peekable();
-        let all_reached = self.names.keys().all(|node| self.survey.reaches(*node));
-        let all_settled = || self.nodes.keys().all(|node| self.survey.has_all(*node));
+        let all_reached = self.names.keys().all(|node| self.survey.is_reachable(*node));
+        let all_settled = || self.nodes.keys().all(|node| self.survey.has_all_hints(*node));
         let is_same = |replica: &stator_client::PartitionDocument| {
             replica.counts && replica.set_aside == 0 && replica.root.as_deref() == Some(root)
         };

@@ -321,15 +321,16 @@ impl Backup {
 
 /// Where an object is.
 pub(crate) fn place_of(partitions: PartitionCount, stored: &Stored) -> (Partition, LeafIndex) {
-    let token =
-        stored.name().map_or_else(|_| Token::of(&stored.bucket, &stored.key), |name| name.token());
-    (partitions.partition_of(token), LeafIndex::of(partitions, token))
+    let token = stored
+        .name()
+        .map_or_else(|_| Token::for_key(&stored.bucket, &stored.key), |name| name.token());
+    (partitions.partition_of(token), LeafIndex::for_token(partitions, token))
 }
 
 impl Stored {
     /// The name of the object, or of the row of a member.
     pub(crate) fn name(&self) -> Result<ObjectKey, NameError> {
-        ObjectKey::spelled(self.bucket.clone(), self.key.clone())
+        ObjectKey::from_encoded_parts(self.bucket.clone(), self.key.clone())
     }
 }
 

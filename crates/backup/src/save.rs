@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use stator_client::{Client, ClientError};
-use stator_core::backup::{CopiedLeaf, Next, PartitionCopy};
+use stator_core::backup::{CopiedLeaf, CopyAction, PartitionCopy};
 use stator_core::identity::NodeId;
 use stator_core::merkle::TreeSum;
 use stator_core::object::{ObjectState, StrongState};
@@ -261,23 +261,23 @@ impl Saving {
             let mut has_kept = false;
             let missing = loop {
                 match copy.step() {
-                    Next::Ask(node, asked) => {
+                    CopyAction::Send(node, asked) => {
                         let answer = look.ask(node, &asked).await?;
                         let is_busy =
                             answer.as_ref().is_some_and(|reply| reply.answer == CopyAnswer::Busy);
-                        copy.answered(node, answer);
+                        copy.on_response(node, answer);
                         if is_busy {
                             sleep(BUSY).await;
                         }
                     }
-                    Next::Keep(leaves) => {
+                    CopyAction::Store(leaves) => {
                         if leaves.iter().any(|leaf| !leaf.objects.is_empty()) {
                             self.outage.lock().await.renew(reader);
                         }
                         has_kept = true;
                         self.keep(partition, copy.round().0, leaves).await?;
                     }
-                    Next::Done => {
+                    CopyAction::Done => {
                         if !copy.missing().is_empty() {
                             // The next partitions need not wait for a node that is gone, nor lack one that is back.
                             self.look(reader).await?;
@@ -285,7 +285,7 @@ impl Saving {
                         self.outage.lock().await.renew(reader);
                         return Ok(Ok(copy.missing().clone()));
                     }
-                    Next::Missing(missing) => break missing,
+                    CopyAction::Missing(missing) => break missing,
                 }
             };
             if has_kept {
@@ -392,7 +392,7 @@ impl State {
             }
             let versions = ObjectState::decode(state.as_bytes()).unwrap_or_default();
             entry.objects += u32::from(versions.has_values() && !key.is_member());
-            let (bucket, key) = key.spelling();
+            let (bucket, key) = key.encoded_parts();
             self.open.objects.push(Stored {
                 bucket: bucket.clone(),
                 key: key.clone(),

@@ -51,7 +51,8 @@ impl<'a> PackIndex<'a> {
             let (partition, leaf) = place_of(self.partitions, stored);
             let Some(sum) = left.get_mut(&(partition.get(), leaf.get())) else { return false };
             if let Ok(key) = stored.name() {
-                *sum = sum.minus(TreeSum::of(&key, ObjectDigest::of_encoded(&stored.state)));
+                *sum =
+                    sum.minus(TreeSum::for_object(&key, ObjectDigest::from_encoded(&stored.state)));
             }
             true
         });
@@ -142,8 +143,8 @@ mod tests {
         let mut contents = Contents::default();
         for stored in &objects {
             let (partition, leaf) = place_of(partitions, stored);
-            let digest = ObjectDigest::of_encoded(&stored.state);
-            let sum = TreeSum::of(&stored.name().expect("valid"), digest);
+            let digest = ObjectDigest::from_encoded(&stored.state);
+            let sum = TreeSum::for_object(&stored.name().expect("valid"), digest);
             let leaves = &mut contents.partitions.entry(partition.get()).or_default().leaves;
             leaves.insert(leaf.get(), Leaf { sum, pack: 0, objects: 1, bytes: 5 });
         }

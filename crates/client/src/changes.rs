@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::Stream;
 use serde::Deserialize;
-use stator_core::feed::HEARTBEAT;
+use stator_core::feed::HEARTBEAT_INTERVAL;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::ClientError;
@@ -22,7 +22,7 @@ use crate::types::{Document, Kind, json};
 use crate::whole::{Current, StoredObject};
 
 /// A node that sends nothing for this long is considered down.
-const SILENCE: Duration = HEARTBEAT.saturating_add(Duration::from_secs(5));
+const SILENCE: Duration = HEARTBEAT_INTERVAL.saturating_add(Duration::from_secs(5));
 /// How long nodes are tried in turn before the caller gets the error.
 const PATIENCE: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(200);

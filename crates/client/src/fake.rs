@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use stator_core::identity::{ClusterId, NodeId};
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Content, Metadata, ObjectDigest, Value};
-use stator_core::protocol::request::{Answered, PutReply};
+use stator_core::protocol::request::{PutResponse, ReplicaCounts};
 use stator_core::ring::{Member, Ring, RingVersion, Walks, Weight};
 use stator_core::token::PartitionCount;
 use stator_core::version::Dot;
@@ -126,7 +126,7 @@ pub(crate) fn ring(version: u64, members: &[NodeId], owners: Vec<NodeId>) -> Rin
         weight: Weight::DEFAULT,
     };
     let partitions = PartitionCount::new(1).expect("a power of two");
-    let founded = Ring::found(ClusterId::new(7), partitions, 3, owners[0], member(owners[0]));
+    let founded = Ring::bootstrap(ClusterId::new(7), partitions, 3, owners[0], member(owners[0]));
     Ring {
         walks: Walks::default(),
         version: RingVersion(version),
@@ -162,7 +162,7 @@ pub(crate) fn found() -> Got {
         siblings: vec![sibling],
         context: Some(SealedContext::new(Bytes::from_static(b"read"))),
         digest: ObjectDigest::new([0; 16]),
-        answered: Answered::default(),
+        answered: ReplicaCounts::default(),
         deletions: 0,
     }
 }
@@ -170,9 +170,15 @@ pub(crate) fn found() -> Got {
 pub(crate) fn obliging(ask: &Ask) -> Answer {
     match ask {
         Ask::Get { .. } => Answer::Got(found()),
-        _ => Answer::Written(PutReply {
+        _ => Answer::Written(PutResponse {
             context: SealedContext::new(Bytes::from_static(b"written")),
-            answered: Answered { primaries: 2, durable: 2, wanted: 3, existing: 3, fallbacks: 0 },
+            replicas: ReplicaCounts {
+                primaries: 2,
+                durable: 2,
+                configured: 3,
+                existing: 3,
+                fallbacks: 0,
+            },
             versions: None,
             row: None,
         }),

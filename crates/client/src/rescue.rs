@@ -47,7 +47,7 @@ impl RescueRequest {
     /// The request for a row, which is skipped if it is doubtful.
     pub fn new(key: &ObjectKey, row: &Seen) -> Self {
         Self {
-            name: <[_; 2]>::from(key.spelling()).map(|part| STANDARD.encode(part)),
+            name: <[_; 2]>::from(key.encoded_parts()).map(|part| STANDARD.encode(part)),
             state: STANDARD.encode(row.state.encode()),
             round: row.round,
             with_doubtful: false,

@@ -28,7 +28,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Response, StatusCode};
 pub use stator_core::object::{Amount, Sketch};
 use stator_core::time::WallTime;
-use stator_core::types::REPEATABLE;
+use stator_core::types::RETRY_WINDOW;
 pub use stator_core::types::{Document, Kind, Tally, TypeError, Update};
 use uuid::Uuid;
 
@@ -253,7 +253,7 @@ impl CounterWriter {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now = WallTime::default().after(now);
         // After an error the total is in doubt, so a new id begins.
-        let tally = match self.last.take().filter(|last| last.since.after(REPEATABLE / 2) > now) {
+        let tally = match self.last.take().filter(|last| last.since.after(RETRY_WINDOW / 2) > now) {
             Some(last) => {
                 Tally { sequence: last.sequence + 1, total: last.total + number.into(), ..last }
             }

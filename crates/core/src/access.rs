@@ -1,12 +1,11 @@
-//! Users: how they prove who they are, what they may do, and how nodes merge what they know of them.
+//! Users, their credentials and permissions, and how nodes merge them.
 //!
-//! Nodes learn of users by gossip. The invariant: what was taken from a user stays taken, even if another node changes
-//! the user at the same time without knowing of it. So a removal ends everything that was created before it, a revoked
-//! password or token never returns, and for each right on some keys the latest decision counts, whatever else has
-//! changed since.
+//! Users spread by gossip. Invariant: a revocation is never undone by a concurrent change on another node. So
+//! a removal overrides everything created before it, a revoked password or token never returns, and for each
+//! permission and scope the latest grant or revocation wins, regardless of other changes.
 //!
-//! As long as there are no users, everybody may do everything. With the first one, access is *enforced*, and it stays
-//! so when users are removed, until an operator lets everybody in again.
+//! Without users, all requests are allowed. Once the first user is created, access is *enforced*. It stays
+//! enforced even if all users are removed, until an operator resets access control.
 
 mod change;
 mod denied;
@@ -18,9 +17,9 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-pub use change::{ChangeError, Revoked, UserChange};
+pub use change::{ChangeError, Revocation, UserChange};
 pub use denied::Denied;
-pub use grant::{Grant, InvalidGrant, Right, Scope};
+pub use grant::{Grant, InvalidGrant, Permission, Scope};
 pub use sign_outs::{SessionId, SignOuts};
 
 use crate::bucket::Moment;
@@ -39,7 +38,7 @@ pub struct UserName(Arc<str>);
 pub struct InvalidName;
 
 impl UserName {
-    /// Clients that have the client key. This user exists until somebody removes it.
+    /// The user for clients that have the client key. It exists until it is explicitly removed.
     pub fn native() -> Self {
         Self("native".into())
     }
@@ -62,12 +61,12 @@ impl UserName {
         &*self.0 == "native"
     }
 
-    /// Whether clients become this user in other ways than by a password or a token.
+    /// Whether this is a built-in user, which does not sign in with a password or token.
     pub fn is_reserved(&self) -> bool {
         self.is_native() || self.is_operator() || &*self.0 == "anonymous"
     }
 
-    /// Whether this is the name of those who have the cluster's secret. No user has it.
+    /// Whether this is the name reserved for holders of the cluster secret. No user can have it.
     pub fn is_operator(&self) -> bool {
         &*self.0 == "operator"
     }
@@ -77,9 +76,9 @@ impl FromStr for UserName {
     type Err = InvalidName;
 
     fn from_str(text: &str) -> Result<Self, InvalidName> {
-        let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_@".contains(&byte);
-        let fits = (1..=64).contains(&text.len()) && text.bytes().all(plain);
-        if fits && !text.starts_with('-') { Ok(Self(text.into())) } else { Err(InvalidName) }
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_@".contains(&byte);
+        let is_valid = (1..=64).contains(&text.len()) && text.bytes().all(is_allowed);
+        if is_valid && !text.starts_with('-') { Ok(Self(text.into())) } else { Err(InvalidName) }
     }
 }
 
@@ -89,8 +88,8 @@ impl fmt::Display for UserName {
     }
 }
 
-/// Names a password or a token, so that it can be revoked: the second of its creation, and a random number. So the
-/// oldest come first.
+/// Identifies a password or token so that it can be revoked. Consists of the creation time in seconds and a
+/// random number, so ids sort oldest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SecretId(pub u64);
 
@@ -99,7 +98,7 @@ impl SecretId {
         Self((at.as_millis() / 1000) << 32 | u64::from(random))
     }
 
-    pub const fn created(self) -> WallTime {
+    pub const fn created_at(self) -> WallTime {
         WallTime::from_millis((self.0 >> 32) * 1000)
     }
 }
@@ -118,7 +117,7 @@ impl FromStr for SecretId {
     }
 }
 
-/// What is stored of a password or a token. Neither can be derived from it.
+/// The stored hash of a password or token. The original can't be derived from it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Secret {
     Password(PasswordHash),
@@ -126,7 +125,7 @@ pub enum Secret {
     Token([u8; 32]),
 }
 
-/// The Argon2id hash of a password, with what is needed to repeat it.
+/// The Argon2id hash of a password, with its salt and parameters.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PasswordHash {
     pub salt: [u8; 16],
@@ -144,14 +143,14 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// What one user, or all users of one bucket together, may use. None: no limit.
+/// Usage limits for one user, or for all users of one bucket. `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// Requests a second at each node.
+    /// Requests per second, per node.
     pub requests: Option<u32>,
-    /// The size of a value.
+    /// The maximum size of a value.
     pub object_bytes: Option<u64>,
-    /// What the objects of a bucket may take together, each counted once.
+    /// The maximum total size of a bucket's objects, not counting replicas.
     pub stored_bytes: Option<u64>,
 }
 
@@ -159,33 +158,33 @@ pub struct Limits {
 #[derive(Clone, Debug, PartialEq)]
 pub struct User {
     /// When and by which node the user was created.
-    pub made: Moment,
-    /// Passwords and tokens, any of which is enough. None: revoked.
+    pub created_at: Moment,
+    /// Passwords and tokens, any of which authenticates the user. `None` means revoked.
     pub secrets: BTreeMap<SecretId, Option<Secret>>,
-    /// Whether the user has each right, and since when.
+    /// Whether each permission is granted or revoked, and since when.
     pub grants: BTreeMap<Grant, (bool, Moment)>,
     pub limits: (Limits, Moment),
     pub sign_outs: SignOuts,
 }
 
 impl User {
-    /// Each right that the user has.
-    pub fn granted(&self) -> impl Iterator<Item = &Grant> {
+    /// The user's current grants.
+    pub fn active_grants(&self) -> impl Iterator<Item = &Grant> {
         self.grants.iter().filter(|(_, (is_granted, _))| *is_granted).map(|(grant, _)| grant)
     }
 
     fn merge(&mut self, other: &Self) {
         for (id, theirs) in &other.secrets {
             match self.secrets.get_mut(id) {
-                Some(mine) if mine.is_some() => mine.clone_from(theirs),
+                Some(ours) if ours.is_some() => ours.clone_from(theirs),
                 Some(_) => {}
                 None => drop(self.secrets.insert(*id, theirs.clone())),
             }
         }
         for (grant, theirs) in &other.grants {
-            let mine = self.grants.entry(grant.clone()).or_insert(*theirs);
-            if theirs.1 > mine.1 {
-                *mine = *theirs;
+            let ours = self.grants.entry(grant.clone()).or_insert(*theirs);
+            if theirs.1 > ours.1 {
+                *ours = *theirs;
             }
         }
         if other.limits.1 > self.limits.1 {
@@ -195,101 +194,111 @@ impl User {
     }
 }
 
-/// What is known of the users that had one name, one after another.
+/// The record for one user name, which may be removed and recreated.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Known {
-    /// The latest removal. It ends every user that was created before it.
-    pub removed: Option<Moment>,
+pub struct UserEntry {
+    /// The latest removal. It overrides any user created before it.
+    pub removed_at: Option<Moment>,
     pub user: Option<User>,
 }
 
-impl Known {
+impl UserEntry {
     fn merge(&mut self, other: &Self) {
-        self.removed = self.removed.max(other.removed);
+        self.removed_at = self.removed_at.max(other.removed_at);
         match (&mut self.user, &other.user) {
-            (Some(mine), Some(theirs)) if mine.made == theirs.made => mine.merge(theirs),
-            (mine, theirs)
-                if theirs.as_ref().map(|user| user.made) > mine.as_ref().map(|user| user.made) =>
+            (Some(ours), Some(theirs)) if ours.created_at == theirs.created_at => {
+                ours.merge(theirs)
+            }
+            (ours, theirs)
+                if theirs.as_ref().map(|user| user.created_at)
+                    > ours.as_ref().map(|user| user.created_at) =>
             {
-                mine.clone_from(theirs);
+                ours.clone_from(theirs);
             }
             _ => {}
         }
     }
 
-    /// Drops what no longer counts. `reset` is when everybody was let in again.
-    fn settle(&mut self, reset: Option<Moment>) {
-        let ended = self.removed.max(reset);
-        self.user = self.user.take().filter(|user| Some(user.made) > ended);
-        self.removed = self.removed.filter(|removed| Some(*removed) > reset);
+    /// Drops a superseded user or removal. `reset` is when access control was last reset.
+    fn prune(&mut self, reset: Option<Moment>) {
+        let cutoff = self.removed_at.max(reset);
+        self.user = self.user.take().filter(|user| Some(user.created_at) > cutoff);
+        self.removed_at = self.removed_at.filter(|removed| Some(*removed) > reset);
     }
 
-    const fn is_nothing(&self) -> bool {
-        self.removed.is_none() && self.user.is_none()
+    const fn is_empty(&self) -> bool {
+        self.removed_at.is_none() && self.user.is_none()
     }
 }
 
 /// All users, and the limits of buckets. Spread by gossip and merged with [`Self::merge`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Access {
-    pub names: BTreeMap<UserName, Known>,
+    pub names: BTreeMap<UserName, UserEntry>,
     pub limits: BTreeMap<BucketName, (Limits, Moment)>,
-    /// When everybody was let in again. Users from before don't count.
-    pub reset: Option<Moment>,
+    /// When access control was last reset. Users created earlier are ignored.
+    pub reset_at: Option<Moment>,
     pub operator_sign_outs: SignOuts,
 }
 
 impl Access {
-    /// The rights of `native` on all keys, until somebody changes them: what the client key allows without users.
-    pub const USUAL_RIGHTS_OF_NATIVE: [Right; 5] =
-        [Right::Read, Right::Write, Right::Delete, Right::List, Right::Monitor];
+    /// The default permissions of `native` on all keys. They match what the client key allows when there are
+    /// no users.
+    pub const DEFAULT_NATIVE_PERMISSIONS: [Permission; 5] = [
+        Permission::Read,
+        Permission::Write,
+        Permission::Delete,
+        Permission::List,
+        Permission::Monitor,
+    ];
 
-    /// Merges what another node knows. Commutative, associative and idempotent. Returns whether anything was new.
+    /// Merges another node's state. Commutative, associative and idempotent. Returns whether anything
+    /// changed.
     pub fn merge(&mut self, other: &Self) -> bool {
         if *other == Self::default() {
             return false;
         }
         let before = self.clone();
-        self.reset = self.reset.max(other.reset);
+        self.reset_at = self.reset_at.max(other.reset_at);
         self.operator_sign_outs.merge(&other.operator_sign_outs);
-        for (name, known) in &other.names {
-            self.names.entry(name.clone()).or_default().merge(known);
+        for (name, entry) in &other.names {
+            self.names.entry(name.clone()).or_default().merge(entry);
         }
-        let reset = self.reset;
-        self.names.retain(|_, known| {
-            known.settle(reset);
-            !known.is_nothing()
+        let reset = self.reset_at;
+        self.names.retain(|_, entry| {
+            entry.prune(reset);
+            !entry.is_empty()
         });
         for (bucket, theirs) in &other.limits {
-            let mine = self.limits.entry(bucket.clone()).or_insert(*theirs);
-            if theirs.1 > mine.1 {
-                *mine = *theirs;
+            let ours = self.limits.entry(bucket.clone()).or_insert(*theirs);
+            if theirs.1 > ours.1 {
+                *ours = *theirs;
             }
         }
         *self != before
     }
 
-    /// Whether rights count. Otherwise everybody may do everything.
+    /// Whether permissions are checked. If not, all requests are allowed.
     pub fn is_enforced(&self) -> bool {
         !self.names.is_empty()
     }
 
-    /// Whether rights or limits apply to any request.
+    /// Whether permissions or limits apply to any request.
     pub fn is_restricted(&self) -> bool {
         self.is_enforced() || !self.limits.is_empty()
     }
 
-    /// A user, as far as it was created or changed.
+    /// Returns a user that was explicitly created or changed.
     pub fn user(&self, name: &UserName) -> Option<&User> {
         self.names.get(name)?.user.as_ref()
     }
 
     /// All users that exist, `native` included.
     pub fn users(&self) -> impl Iterator<Item = (&UserName, &User)> {
-        self.names.iter().filter_map(|(name, known)| Some((name, known.user.as_ref()?)))
+        self.names.iter().filter_map(|(name, entry)| Some((name, entry.user.as_ref()?)))
     }
 
-    /// The sessions that a user or the operator has ended; none if there is no such user.
+    /// The signed-out sessions of a user or the operator, or `None` if there is no such user.
     pub fn sign_outs(&self, name: &UserName) -> Option<&SignOuts> {
         if name.is_operator() {
             return Some(&self.operator_sign_outs);
@@ -297,120 +306,129 @@ impl Access {
         self.user(name).map(|user| &user.sign_outs)
     }
 
-    /// Whether nobody has changed or removed `native`.
-    pub fn has_usual_native(&self) -> bool {
+    /// Whether `native` has been neither changed nor removed.
+    pub fn has_default_native(&self) -> bool {
         !self.names.contains_key(&UserName::native())
     }
 
     /// Whether a user exists.
-    pub fn knows(&self, name: &UserName) -> bool {
-        self.user(name).is_some() || name.is_native() && self.has_usual_native()
+    pub fn has_user(&self, name: &UserName) -> bool {
+        self.user(name).is_some() || name.is_native() && self.has_default_native()
     }
 
-    /// Whether one of a user's rights fulfils a condition.
-    fn has(&self, name: &UserName, right: Right, on: impl Fn(&Scope) -> bool) -> bool {
-        if name.is_native() && self.has_usual_native() {
-            return Self::USUAL_RIGHTS_OF_NATIVE.contains(&right);
+    /// Whether the user has `permission` on a scope that satisfies `matches_scope`.
+    fn has_permission(
+        &self,
+        name: &UserName,
+        permission: Permission,
+        matches_scope: impl Fn(&Scope) -> bool,
+    ) -> bool {
+        if name.is_native() && self.has_default_native() {
+            return Self::DEFAULT_NATIVE_PERMISSIONS.contains(&permission);
         }
-        let suffices = |grant: &Grant| grant.right.includes(right) && on(&grant.scope);
-        self.user(name).is_some_and(|user| user.granted().any(suffices))
+        let suffices =
+            |grant: &Grant| grant.permission.includes(permission) && matches_scope(&grant.scope);
+        self.user(name).is_some_and(|user| user.active_grants().any(suffices))
     }
 
-    /// Whether a user has a right on an object.
-    pub fn allows(&self, name: &UserName, right: Right, key: &ObjectKey) -> bool {
-        self.has(name, right, |scope| scope.covers(key))
+    /// Whether the user has `permission` on `key`.
+    pub fn allows(&self, name: &UserName, permission: Permission, key: &ObjectKey) -> bool {
+        self.has_permission(name, permission, |scope| scope.covers(key))
     }
 
-    /// Whether a user has a right on some keys of a bucket, whichever they are.
-    pub fn allows_some(&self, name: &UserName, right: Right, bucket: &BucketName) -> bool {
-        self.has(name, right, |scope| scope.touches(bucket))
+    /// Whether the user has `permission` on at least one key of `bucket`.
+    pub fn allows_any(&self, name: &UserName, permission: Permission, bucket: &BucketName) -> bool {
+        self.has_permission(name, permission, |scope| scope.touches(bucket))
     }
 
-    /// Whether a user has a right on all keys of a bucket.
-    pub fn allows_all(&self, name: &UserName, right: Right, bucket: &BucketName) -> bool {
-        self.has(name, right, |scope| scope.includes(&Scope::bucket(bucket.clone())))
+    /// Whether the user has `permission` on all keys of `bucket`.
+    pub fn allows_all(&self, name: &UserName, permission: Permission, bucket: &BucketName) -> bool {
+        self.has_permission(name, permission, |scope| {
+            scope.includes(&Scope::bucket(bucket.clone()))
+        })
     }
 
-    /// Whether a user has a right that is about no bucket.
-    pub fn allows_of_cluster(&self, name: &UserName, right: Right) -> bool {
-        self.has(name, right, |_| true)
+    /// Whether the user has a cluster-wide permission.
+    pub fn allows_on_cluster(&self, name: &UserName, permission: Permission) -> bool {
+        self.has_permission(name, permission, |_| true)
     }
 
-    /// The user with a token of this digest.
-    pub fn of_token(&self, digest: &[u8; 32]) -> Option<(&UserName, SecretId)> {
+    /// Finds the user that owns the token with this digest.
+    pub fn find_by_token(&self, digest: &[u8; 32]) -> Option<(&UserName, SecretId)> {
         self.users().find_map(|(name, user)| {
-            let is_it = |secret: &Option<Secret>| {
+            let is_match = |secret: &Option<Secret>| {
                 matches!(secret, Some(Secret::Token(token)) if token == digest)
             };
-            let (id, _) = user.secrets.iter().find(|(_, secret)| is_it(secret))?;
+            let (id, _) = user.secrets.iter().find(|(_, secret)| is_match(secret))?;
             Some((name, *id))
         })
     }
 
     /// The buckets whose size is limited.
-    pub fn limited_in_size(&self) -> impl Iterator<Item = &BucketName> {
+    pub fn size_limited_buckets(&self) -> impl Iterator<Item = &BucketName> {
         let limited = self.limits.iter().filter(|(_, (limits, _))| limits.stored_bytes.is_some());
         limited.map(|(bucket, _)| bucket)
     }
 
-    /// All stamps that were seen. A new stamp must be above them.
+    /// All stamps in this state. A new stamp must exceed them.
     pub fn stamps(&self) -> impl Iterator<Item = Stamp> {
         self.moments().into_iter().map(|(stamp, _)| stamp)
     }
 
     fn moments(&self) -> BTreeSet<Moment> {
-        let mut moments: BTreeSet<Moment> = self.reset.into_iter().collect();
+        let mut moments: BTreeSet<Moment> = self.reset_at.into_iter().collect();
         moments.extend(self.limits.values().map(|(_, at)| *at));
-        for known in self.names.values() {
-            moments.extend(known.removed);
-            let Some(user) = &known.user else { continue };
-            moments.extend([user.made, user.limits.1]);
+        for entry in self.names.values() {
+            moments.extend(entry.removed_at);
+            let Some(user) = &entry.user else { continue };
+            moments.extend([user.created_at, user.limits.1]);
             moments.extend(user.grants.values().map(|(_, at)| *at));
         }
         moments
     }
 
-    /// A hash of all of it; 0 if there is nothing, which is also what nodes of versions without users send.
+    /// A hash of the whole state. It is 0 for the empty state, which matches what versions without user
+    /// support send.
     pub fn digest(&self) -> u64 {
         if *self == Self::default() {
             return 0;
         }
-        let mut hash = blake3::Hasher::new();
-        let mut text = |part: &[u8]| {
-            hash.update(&(part.len() as u64).to_be_bytes());
-            hash.update(part);
+        let mut hasher = blake3::Hasher::new();
+        let mut update = |part: &[u8]| {
+            hasher.update(&(part.len() as u64).to_be_bytes());
+            hasher.update(part);
         };
-        let moment = |(stamp, node): Moment| {
+        let encode_moment = |(stamp, node): Moment| {
             [stamp.to_bits().to_be_bytes(), node.get().to_be_bytes()].concat()
         };
         let earliest = (Stamp::default(), NodeId::new(0));
-        text(&moment(self.reset.unwrap_or(earliest)));
-        self.operator_sign_outs.sessions().for_each(|session| text(&session.0.to_be_bytes()));
+        update(&encode_moment(self.reset_at.unwrap_or(earliest)));
+        self.operator_sign_outs.sessions().for_each(|session| update(&session.0.to_be_bytes()));
         for (bucket, (_, at)) in &self.limits {
-            text(bucket.as_bytes());
-            text(&moment(*at));
+            update(bucket.as_bytes());
+            update(&encode_moment(*at));
         }
-        for (name, known) in &self.names {
-            text(name.as_str().as_bytes());
-            text(&moment(known.removed.unwrap_or(earliest)));
-            let Some(user) = &known.user else { continue };
-            text(&moment(user.made));
-            text(&moment(user.limits.1));
-            user.sign_outs.sessions().for_each(|session| text(&session.0.to_be_bytes()));
+        for (name, entry) in &self.names {
+            update(name.as_str().as_bytes());
+            update(&encode_moment(entry.removed_at.unwrap_or(earliest)));
+            let Some(user) = &entry.user else { continue };
+            update(&encode_moment(user.created_at));
+            update(&encode_moment(user.limits.1));
+            user.sign_outs.sessions().for_each(|session| update(&session.0.to_be_bytes()));
             for (id, secret) in &user.secrets {
-                text(&[&id.0.to_be_bytes()[..], &[u8::from(secret.is_some())]].concat());
+                update(&[&id.0.to_be_bytes()[..], &[u8::from(secret.is_some())]].concat());
             }
             for (grant, (_, at)) in &user.grants {
-                match grant.right {
+                match grant.permission {
                     // Older versions know it by this name, and must compute the same digest.
-                    Right::Backup => text(Right::Monitor.name().as_bytes()),
-                    _ => text(grant.to_string().as_bytes()),
+                    Permission::Backup => update(Permission::Monitor.name().as_bytes()),
+                    _ => update(grant.to_string().as_bytes()),
                 }
-                text(&moment(*at));
+                update(&encode_moment(*at));
             }
         }
         let mut bits = [0; 8];
-        hash.finalize_xof().fill(&mut bits);
+        hasher.finalize_xof().fill(&mut bits);
         u64::from_be_bytes(bits).max(1)
     }
 }

@@ -1,14 +1,14 @@
-//! Reads a partition for a backup, so that no write is missing that was acknowledged before the backup began.
+//! Reads a partition for a backup, including every write that was acknowledged before the backup started.
 //!
-//! An acknowledged write is on `dw` disks (by default W), each time for another owner: as the owner's own copy, or as a
-//! hint that a fallback keeps for it. So all but `dw` - 1 of the owners are enough, if every hint for them was delivered
-//! before they are read. A node that can't be asked counts as missing, and so does an owner for which somebody may still
-//! have a hint ([`Survey`]).
+//! An acknowledged write is on `dw` disks (by default W), each on behalf of a different owner: either as the
+//! owner's own copy, or as a hint on a fallback. Reading all but `dw` - 1 of the owners is therefore enough,
+//! provided that all their hints were delivered first. An unreachable node counts as missing, and so does an
+//! owner that may still have undelivered hints ([`Survey`]).
 //!
-//! The backup has a Merkle tree of its own, as another replica would (the paper, 4.7). A leaf that all owners have alike is
-//! read from one of them, and its objects must add up to its sum. A leaf in which they differ is read from all of them
-//! and merged. All these answers must come from one collection round, or one owner's old version could outlive the
-//! deletion that another has already dropped (rule 13, collection).
+//! The backup has its own Merkle tree, like another replica (the paper, 4.7). A leaf that is equal on all
+//! owners is read from one of them, and its objects are verified against its sum. A divergent leaf is read
+//! from all owners and merged. The merged responses must come from the same collection round; otherwise one
+//! owner's old version could outlive a tombstone that another has already dropped (rule 13, collection).
 
 mod survey;
 
@@ -30,56 +30,57 @@ use crate::protocol::copy::{
 use crate::ring::transfer::Epoch;
 use crate::token::{Partition, PartitionCount};
 
-/// How many bytes of objects a batch of leaves should have. They are in memory until all of its owners were read, and are
-/// then hashed in one go, while a node on the same machine may wait for the processor.
+/// The target size of the objects in a batch. A batch stays in memory until all its sources are read, and is
+/// then hashed in one go, which may take the CPU from a node on the same machine.
 const BATCH_BYTES: usize = 1 << 20;
-/// How many leaves the first batch has, whose size is not known yet.
-const FIRST_LEAVES: usize = 8;
-/// The most leaves in a batch. This leaves room in a request for the empty ones between them.
-const MOST_LEAVES: usize = MAX_LEAVES_COPIED / 2;
+/// The number of leaves in the first batch, when leaf sizes are still unknown.
+const INITIAL_BATCH_LEAVES: usize = 8;
+/// The maximum number of leaves in a batch. The rest of a request is reserved for the empty leaves between
+/// them.
+const MAX_BATCH_LEAVES: usize = MAX_LEAVES_COPIED / 2;
 
-/// Copies what has changed in one partition. Its caller asks the nodes.
+/// Copies the changed leaves of one partition. The caller sends the requests.
 #[derive(Debug)]
 pub struct PartitionCopy {
-    place: (PartitionCount, Partition),
+    partition: (PartitionCount, Partition),
     survey: Arc<Survey>,
     /// How many copies of a write may be missing: W - 1.
-    spare: usize,
-    /// The sums of the backup's own leaves; none if it has nothing of the partition.
-    own: Vec<TreeSum>,
-    /// Nodes whose leaves are yet to be asked for.
-    unasked: Vec<NodeId>,
-    asked: BTreeSet<NodeId>,
+    max_missing: usize,
+    /// The leaf sums of the existing backup. Empty if it has no data for this partition.
+    backup_sums: Vec<TreeSum>,
+    /// Nodes whose leaf sums have not been requested yet.
+    unqueried: Vec<NodeId>,
+    queried: BTreeSet<NodeId>,
     leaves: BTreeMap<NodeId, (Epoch, CopiedLeaves)>,
     round: CollectRound,
-    /// The owners that are read; none until they were compared.
+    /// The owners to read from. `None` until their leaves have been compared.
     sources: Option<Vec<NodeId>>,
-    /// Chooses the source of the leaves that all have alike. It begins at the partition's number, so that all owners
-    /// share the work.
+    /// Selects the source for leaves that are equal on all owners. Starts at the partition number to spread
+    /// the load across owners.
     source_index: usize,
     /// The nodes that may have the only copies of some writes.
     missing: BTreeSet<NodeId>,
-    /// Leaves that all sources have alike, and those in which they differ.
-    alike: BTreeMap<LeafIndex, TreeSum>,
-    differing: BTreeSet<LeafIndex>,
-    /// Leaves in which no source had anything.
-    empty: BTreeSet<LeafIndex>,
+    /// Changed leaves that are equal on all sources.
+    equal_leaves: BTreeMap<LeafIndex, TreeSum>,
+    divergent_leaves: BTreeSet<LeafIndex>,
+    /// Leaves that were empty on all sources.
+    empty_leaves: BTreeSet<LeafIndex>,
     batch: Option<Batch>,
-    leaves_at_once: usize,
-    copied: Vec<CopiedLeaf>,
+    leaves_per_batch: usize,
+    copied_leaves: Vec<CopiedLeaf>,
 }
 
 /// Leaves that are being read.
 #[derive(Debug)]
 struct Batch {
     leaves: BTreeSet<LeafIndex>,
-    /// The same, and empty leaves between them.
-    requested: BTreeSet<LeafIndex>,
+    /// `leaves`, plus the empty leaves between them.
+    requested_leaves: BTreeSet<LeafIndex>,
     /// Whether all sources are read and merged. Otherwise one is enough.
     is_merged: bool,
-    /// The sources that are left to read, the present one last.
-    readers: Vec<NodeId>,
-    from: Option<Bytes>,
+    /// The sources still to be read. The current one is last.
+    remaining_sources: Vec<NodeId>,
+    cursor: Option<Bytes>,
     objects: BTreeMap<ObjectKey, EncodedState>,
     bytes: usize,
 }
@@ -93,96 +94,98 @@ pub struct CopiedLeaf {
     pub objects: Vec<(ObjectKey, EncodedState)>,
 }
 
-/// What the caller does next.
+/// The caller's next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Next {
-    /// Ask this node, and pass on its answer.
-    Ask(NodeId, CopyRequest),
+pub enum CopyAction {
+    /// Send this request to the node, and pass the response to [`PartitionCopy::on_response`].
+    Send(NodeId, CopyRequest),
     /// Store these leaves in place of those that the backup has. Some may have become empty.
-    Keep(Vec<CopiedLeaf>),
+    Store(Vec<CopiedLeaf>),
     /// Everything that has changed was copied.
     Done,
-    /// Too many copies are missing, on these nodes. The copy can be begun again later.
+    /// Too many copies are unavailable, because of these nodes. The copy can be restarted later.
     Missing(BTreeSet<NodeId>),
 }
 
 impl PartitionCopy {
-    /// Begins with the nodes that are known to have the partition. `own` are the sums of the leaves that the backup has.
+    /// Starts with the nodes that are known to have the partition. `backup_sums` are the leaf sums of the
+    /// existing backup.
     pub fn new(
-        place: (PartitionCount, Partition),
+        partition: (PartitionCount, Partition),
         nodes: impl IntoIterator<Item = NodeId>,
         survey: Arc<Survey>,
-        spare: usize,
-        own: Vec<TreeSum>,
+        max_missing: usize,
+        backup_sums: Vec<TreeSum>,
     ) -> Self {
         Self {
-            place,
+            partition,
             survey,
-            spare,
-            own,
-            unasked: nodes.into_iter().collect(),
-            asked: BTreeSet::new(),
+            max_missing,
+            backup_sums,
+            unqueried: nodes.into_iter().collect(),
+            queried: BTreeSet::new(),
             leaves: BTreeMap::new(),
             round: CollectRound::default(),
             sources: None,
-            source_index: place.1.index(),
+            source_index: partition.1.index(),
             missing: BTreeSet::new(),
-            alike: BTreeMap::new(),
-            differing: BTreeSet::new(),
-            empty: BTreeSet::new(),
+            equal_leaves: BTreeMap::new(),
+            divergent_leaves: BTreeSet::new(),
+            empty_leaves: BTreeSet::new(),
             batch: None,
-            leaves_at_once: FIRST_LEAVES,
-            copied: Vec::new(),
+            leaves_per_batch: INITIAL_BATCH_LEAVES,
+            copied_leaves: Vec::new(),
         }
     }
 
-    pub fn step(&mut self) -> Next {
-        if self.sources.is_none() && self.unasked.is_empty() {
+    pub fn step(&mut self) -> CopyAction {
+        if self.sources.is_none() && self.unqueried.is_empty() {
             self.compare();
         }
-        let (partition, round) = (self.place.1, self.round);
-        if let Some(&node) = self.unasked.last() {
-            return Next::Ask(node, CopyRequest::new(partition, round, CopyAsk::Leaves));
+        let (partition, round) = (self.partition.1, self.round);
+        if let Some(&node) = self.unqueried.last() {
+            return CopyAction::Send(node, CopyRequest::new(partition, round, CopyAsk::Leaves));
         }
-        let lacks_sources = self.sources.as_ref().is_none_or(Vec::is_empty);
-        if lacks_sources || self.missing.len() > self.spare {
-            return Next::Missing(self.missing.clone());
+        let has_no_sources = self.sources.as_ref().is_none_or(Vec::is_empty);
+        if has_no_sources || self.missing.len() > self.max_missing {
+            return CopyAction::Missing(self.missing.clone());
         }
-        if !self.copied.is_empty() {
-            return Next::Keep(std::mem::take(&mut self.copied));
+        if !self.copied_leaves.is_empty() {
+            return CopyAction::Store(std::mem::take(&mut self.copied_leaves));
         }
         if self.batch.is_none() {
             self.batch = self.next_batch();
         }
-        let Some(batch) = &self.batch else { return Next::Done };
-        let Some(&node) = batch.readers.last() else { return Next::Done };
-        let ask = CopyAsk::Objects { leaves: batch.requested.clone(), from: batch.from.clone() };
-        Next::Ask(node, CopyRequest::new(partition, round, ask))
+        let Some(batch) = &self.batch else { return CopyAction::Done };
+        let Some(&node) = batch.remaining_sources.last() else { return CopyAction::Done };
+        let kind =
+            CopyAsk::Objects { leaves: batch.requested_leaves.clone(), from: batch.cursor.clone() };
+        CopyAction::Send(node, CopyRequest::new(partition, round, kind))
     }
 
-    /// Takes the answer of the node that was to be asked; none if it did not answer.
-    pub fn answered(&mut self, from: NodeId, answer: Option<Copied>) {
-        if self.unasked.last() == Some(&from) {
-            self.unasked.pop();
-            self.asked.insert(from);
-            if let Some(Copied { epoch, round, answer: CopyAnswer::Leaves(leaves) }) = answer {
+    /// Handles the response to the last request. `None` means that the node did not respond.
+    pub fn on_response(&mut self, from: NodeId, response: Option<Copied>) {
+        if self.unqueried.last() == Some(&from) {
+            self.unqueried.pop();
+            self.queried.insert(from);
+            if let Some(Copied { epoch, round, answer: CopyAnswer::Leaves(leaves) }) = response {
                 self.round = self.round.max(round);
                 self.leaves.insert(from, (epoch, leaves));
             }
             return;
         }
-        match answer {
+        match response {
             Some(Copied { answer: CopyAnswer::Busy, .. }) => self.switch_source(),
             Some(Copied { round, answer: CopyAnswer::Objects { objects, next }, .. }) => {
-                if self.take_objects(round, objects, next).is_err() {
-                    self.lose(from);
+                if self.on_objects(round, objects, next).is_err() {
+                    self.drop_source(from);
                 }
             }
-            _ => self.lose(from),
+            _ => self.drop_source(from),
         }
     }
 
-    /// The latest collection round at which an owner has answered.
+    /// The highest collection round in any owner's response.
     pub fn round(&self) -> CollectRound {
         self.round
     }
@@ -196,39 +199,41 @@ impl PartitionCopy {
     fn compare(&mut self) {
         let newest = self.leaves.values().max_by_key(|(epoch, _)| *epoch);
         let Some((epoch, CopiedLeaves { owners, fallbacks, .. })) = newest.cloned() else {
-            self.missing.clone_from(&self.asked);
+            self.missing.clone_from(&self.queried);
             self.sources = Some(Vec::new());
             return;
         };
-        let unasked = owners.iter().filter(|owner| !self.asked.contains(owner));
-        self.unasked = unasked.copied().collect();
-        if !self.unasked.is_empty() {
+        let unqueried = owners.iter().filter(|owner| !self.queried.contains(owner));
+        self.unqueried = unqueried.copied().collect();
+        if !self.unqueried.is_empty() {
             return;
         }
-        // An owner that knows only an older ring may still acknowledge writes by it (rule 17, moving partitions).
+        // An owner that is still on an older ring may acknowledge writes under that ring (rule 17, moving
+        // partitions).
         let is_source = |owner: &&NodeId| {
-            self.leaves.get(owner).is_some_and(|(known, _)| known.ring == epoch.ring)
+            self.leaves.get(owner).is_some_and(|(owner_epoch, _)| owner_epoch.ring == epoch.ring)
         };
         let sources: Vec<NodeId> = owners.iter().filter(is_source).copied().collect();
-        let is_whole = |owner: &NodeId| sources.contains(owner) && self.survey.has_all(*owner);
-        let owners = owners.into_iter().filter(|owner| !is_whole(owner));
-        let fallbacks = fallbacks.into_iter().filter(|node| !self.survey.reaches(*node));
+        let is_complete =
+            |owner: &NodeId| sources.contains(owner) && self.survey.has_all_hints(*owner);
+        let owners = owners.into_iter().filter(|owner| !is_complete(owner));
+        let fallbacks = fallbacks.into_iter().filter(|node| !self.survey.is_reachable(*node));
         self.missing = owners.chain(fallbacks).collect();
         for leaf in (0..LEAVES as u16).filter_map(LeafIndex::new) {
             let sum = |sums: &[TreeSum]| sums.get(usize::from(leaf.get())).copied();
-            let own = sum(&self.own).unwrap_or_default();
-            let mut theirs =
+            let backup_sum = sum(&self.backup_sums).unwrap_or_default();
+            let mut source_sums =
                 sources.iter().map(|node| sum(&self.leaves[node].1.sums).unwrap_or_default());
-            let Some(first) = theirs.next() else { break };
-            if !theirs.all(|other| other == first) {
-                self.differing.insert(leaf);
+            let Some(first) = source_sums.next() else { break };
+            if !source_sums.all(|other| other == first) {
+                self.divergent_leaves.insert(leaf);
             } else if first == TreeSum::default() {
-                self.empty.insert(leaf);
-                if first != own {
-                    self.copied.push(CopiedLeaf { leaf, sum: first, objects: Vec::new() });
+                self.empty_leaves.insert(leaf);
+                if first != backup_sum {
+                    self.copied_leaves.push(CopiedLeaf { leaf, sum: first, objects: Vec::new() });
                 }
-            } else if first != own {
-                self.alike.insert(leaf, first);
+            } else if first != backup_sum {
+                self.equal_leaves.insert(leaf, first);
             }
         }
         self.leaves.clear();
@@ -236,23 +241,31 @@ impl PartitionCopy {
     }
 
     fn next_batch(&mut self) -> Option<Batch> {
-        let count = self.leaves_at_once;
-        let is_merged = self.alike.is_empty();
+        let count = self.leaves_per_batch;
+        let is_merged = self.equal_leaves.is_empty();
         let leaves: BTreeSet<LeafIndex> = if is_merged {
-            self.differing.iter().take(count).copied().collect()
+            self.divergent_leaves.iter().take(count).copied().collect()
         } else {
-            self.alike.keys().take(count).copied().collect()
+            self.equal_leaves.keys().take(count).copied().collect()
         };
-        (!leaves.is_empty()).then(|| self.batch_of(leaves, is_merged))
+        (!leaves.is_empty()).then(|| self.new_batch(leaves, is_merged))
     }
 
-    fn batch_of(&self, leaves: BTreeSet<LeafIndex>, is_merged: bool) -> Batch {
-        let readers = self.readers(is_merged);
-        let (requested, objects, bytes) = (self.without_gaps(&leaves), BTreeMap::new(), 0);
-        Batch { leaves, requested, is_merged, readers, from: None, objects, bytes }
+    fn new_batch(&self, leaves: BTreeSet<LeafIndex>, is_merged: bool) -> Batch {
+        let remaining_sources = self.batch_sources(is_merged);
+        let (requested_leaves, objects, bytes) = (self.fill_gaps(&leaves), BTreeMap::new(), 0);
+        Batch {
+            leaves,
+            requested_leaves,
+            is_merged,
+            remaining_sources,
+            cursor: None,
+            objects,
+            bytes,
+        }
     }
 
-    fn readers(&self, is_merged: bool) -> Vec<NodeId> {
+    fn batch_sources(&self, is_merged: bool) -> Vec<NodeId> {
         let sources = self.sources.as_deref().unwrap_or_default();
         match self.source_index.checked_rem(sources.len()) {
             Some(index) if !is_merged => vec![sources[index]],
@@ -260,30 +273,30 @@ impl PartitionCopy {
         }
     }
 
-    /// Continues at the next source if any will do. Otherwise all partitions in progress would soon wait for the one node
-    /// that backs off.
+    /// Switches to the next source if the batch can be read from any of them. Without this, all active
+    /// partitions would soon be waiting for a single busy node.
     fn switch_source(&mut self) {
         self.source_index += 1;
-        let readers = self.readers(false);
+        let readers = self.batch_sources(false);
         if let Some(batch) = self.batch.as_mut().filter(|batch| !batch.is_merged) {
-            batch.readers = readers;
+            batch.remaining_sources = readers;
         }
     }
 
-    /// Adds the empty leaves between two of these, since a node searches its store once for each run of leaves.
-    fn without_gaps(&self, leaves: &BTreeSet<LeafIndex>) -> BTreeSet<LeafIndex> {
+    /// Adds the empty leaves between `leaves`, because a node seeks in its store once per contiguous run.
+    fn fill_gaps(&self, leaves: &BTreeSet<LeafIndex>) -> BTreeSet<LeafIndex> {
         let mut requested = leaves.clone();
         for (before, after) in leaves.iter().zip(leaves.iter().skip(1)) {
             let gap = (before.get() + 1..after.get()).filter_map(LeafIndex::new);
             let fits = requested.len() + gap.clone().count() <= MAX_LEAVES_COPIED;
-            if fits && gap.clone().all(|leaf| self.empty.contains(&leaf)) {
+            if fits && gap.clone().all(|leaf| self.empty_leaves.contains(&leaf)) {
                 requested.extend(gap);
             }
         }
         requested
     }
 
-    fn take_objects(
+    fn on_objects(
         &mut self,
         round: CollectRound,
         objects: Vec<(ObjectKey, EncodedState)>,
@@ -292,22 +305,22 @@ impl PartitionCopy {
         let Some(mut batch) = self.batch.take() else { return Ok(()) };
         if batch.is_merged && round != self.round {
             self.round = self.round.max(round);
-            self.batch = Some(self.batch_of(batch.leaves, true));
+            self.batch = Some(self.new_batch(batch.leaves, true));
             return Ok(());
         }
         for (key, state) in objects {
             batch.bytes += state.as_bytes().len();
             let state = match batch.objects.get(&key) {
-                Some(known) if *known != state => known.merge(&state)?,
+                Some(existing) if *existing != state => existing.merge(&state)?,
                 _ => state,
             };
             batch.objects.insert(key, state);
         }
-        batch.from = next;
-        if batch.from.is_none() {
-            batch.readers.pop();
+        batch.cursor = next;
+        if batch.cursor.is_none() {
+            batch.remaining_sources.pop();
         }
-        if batch.readers.is_empty() {
+        if batch.remaining_sources.is_empty() {
             self.finish(batch);
         } else {
             self.batch = Some(batch);
@@ -316,36 +329,36 @@ impl PartitionCopy {
     }
 
     fn finish(&mut self, batch: Batch) {
-        let bytes_each = batch.bytes / batch.leaves.len().max(1);
-        self.leaves_at_once = (BATCH_BYTES / bytes_each.max(1)).clamp(1, MOST_LEAVES);
-        let mut found: BTreeMap<LeafIndex, CopiedLeaf> = BTreeMap::new();
+        let bytes_per_leaf = batch.bytes / batch.leaves.len().max(1);
+        self.leaves_per_batch = (BATCH_BYTES / bytes_per_leaf.max(1)).clamp(1, MAX_BATCH_LEAVES);
+        let mut leaves: BTreeMap<LeafIndex, CopiedLeaf> = BTreeMap::new();
         for leaf in batch.leaves {
             let (sum, objects) = (TreeSum::default(), Vec::new());
-            found.insert(leaf, CopiedLeaf { leaf, sum, objects });
+            leaves.insert(leaf, CopiedLeaf { leaf, sum, objects });
         }
         for (key, state) in batch.objects {
-            let leaf = found.get_mut(&LeafIndex::of(self.place.0, key.token()));
+            let leaf = leaves.get_mut(&LeafIndex::for_token(self.partition.0, key.token()));
             let Some(leaf) = leaf else { continue };
-            leaf.sum = leaf.sum.plus(TreeSum::of(&key, state.digest()));
+            leaf.sum = leaf.sum.plus(TreeSum::for_object(&key, state.digest()));
             leaf.objects.push((key, state));
         }
-        for (leaf, copied) in found {
-            self.differing.remove(&leaf);
-            // What has changed since the owners were compared may be known to some of them only.
-            if self.alike.remove(&leaf).is_some_and(|sum| sum != copied.sum) {
-                self.differing.insert(leaf);
+        for (leaf, copied) in leaves {
+            self.divergent_leaves.remove(&leaf);
+            // The leaf changed after the comparison, possibly on only some owners, so read it from all.
+            if self.equal_leaves.remove(&leaf).is_some_and(|sum| sum != copied.sum) {
+                self.divergent_leaves.insert(leaf);
             } else {
-                self.copied.push(copied);
+                self.copied_leaves.push(copied);
             }
         }
     }
 
-    /// A source can't be read any more. The present batch begins again without it.
-    fn lose(&mut self, node: NodeId) {
+    /// Drops a failed source and restarts the current batch without it.
+    fn drop_source(&mut self, node: NodeId) {
         self.missing.insert(node);
         self.sources.iter_mut().for_each(|sources| sources.retain(|source| *source != node));
         if let Some(Batch { leaves, is_merged, .. }) = self.batch.take() {
-            self.batch = Some(self.batch_of(leaves, is_merged));
+            self.batch = Some(self.new_batch(leaves, is_merged));
         }
     }
 }

@@ -1,8 +1,8 @@
 //! The properties of a bucket: how many replicas, which quorums, and how conflicts are resolved.
 //!
-//! Nodes learn of them by gossip and merge what they learn. If two nodes created a bucket at the same time,
-//! the earlier creation decides what can't be changed later (`n` and `conflicts`). Everything else is in
-//! [`Part`]s, and the latest change of each part wins.
+//! Properties spread by gossip and are merged. If two nodes create a bucket concurrently, the earlier
+//! creation determines the immutable properties (`n` and `conflicts`). The others are divided into
+//! [`PropertyGroup`]s, and the latest change to each group wins.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::object::{BucketName, ConflictRule};
 use crate::quorum::{ImpossibleQuorum, QuorumOptions, ReadQuorum, ReplicaCount, WriteQuorum};
 use crate::time::Stamp;
 
-/// What is fixed when a bucket is created.
+/// Properties that are fixed when a bucket is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FixedProperties {
     /// How many replicas each object has, from 1 to the cluster's `replicas`. It may change with that number (rule 8).
@@ -20,20 +20,20 @@ pub struct FixedProperties {
     pub conflicts: ConflictRule,
 }
 
-/// What can be changed at any time.
+/// Properties that can be changed at any time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MutableProperties {
-    /// The quorums of requests that name none.
+    /// The default quorums for requests.
     pub quorum: QuorumOptions,
-    /// How long values live that are stored without an expiry of their own; for ever if absent.
+    /// The default time to live for values without their own expiry. `None` means no expiry.
     pub ttl: Option<Duration>,
     /// A put that would raise an object's number of siblings above this limit is refused.
     pub max_siblings: u32,
 }
 
-/// Properties that must fit each other, and so change together.
+/// Properties that must be consistent with each other, and therefore change together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum PropertyGroup {
     /// `r` and `pr`.
     Reads,
     /// `w`, `pw`, `dw` and `node_confirms`.
@@ -43,25 +43,25 @@ pub enum Part {
     MaxSiblings,
 }
 
-impl Part {
-    /// All parts. New ones come last, since nodes send their changes to each other in this order.
+impl PropertyGroup {
+    /// All groups. Append new ones at the end, because this is their order on the wire.
     pub const ALL: [Self; 5] =
         [Self::Reads, Self::Writes, Self::Mode, Self::Ttl, Self::MaxSiblings];
 }
 
 impl MutableProperties {
-    /// Takes over one part of other properties.
-    pub const fn take(&mut self, part: Part, other: &Self) {
-        let (mine, others) = (&mut self.quorum, &other.quorum);
-        match part {
-            Part::Reads => (mine.r, mine.pr) = (others.r, others.pr),
-            Part::Writes => {
-                (mine.w, mine.pw) = (others.w, others.pw);
-                (mine.dw, mine.node_confirms) = (others.dw, others.node_confirms);
+    /// Copies one group of properties from `other`.
+    pub const fn copy_group(&mut self, group: PropertyGroup, other: &Self) {
+        let (ours, theirs) = (&mut self.quorum, &other.quorum);
+        match group {
+            PropertyGroup::Reads => (ours.r, ours.pr) = (theirs.r, theirs.pr),
+            PropertyGroup::Writes => {
+                (ours.w, ours.pw) = (theirs.w, theirs.pw);
+                (ours.dw, ours.node_confirms) = (theirs.dw, theirs.node_confirms);
             }
-            Part::Mode => mine.mode = others.mode,
-            Part::Ttl => self.ttl = other.ttl,
-            Part::MaxSiblings => self.max_siblings = other.max_siblings,
+            PropertyGroup::Mode => ours.mode = theirs.mode,
+            PropertyGroup::Ttl => self.ttl = other.ttl,
+            PropertyGroup::MaxSiblings => self.max_siblings = other.max_siblings,
         }
     }
 }
@@ -79,7 +79,7 @@ pub struct BucketProperties {
 }
 
 impl BucketProperties {
-    /// The properties of a bucket that nobody has configured, in a cluster with this many `replicas`.
+    /// The properties of an unconfigured bucket in a cluster with this many `replicas`.
     pub fn defaults(bucket: &BucketName, replicas: u8) -> Self {
         let conflicts = if bucket.is_redis_database() || bucket.is_strong() {
             ConflictRule::LastWriteWins
@@ -96,34 +96,34 @@ impl BucketProperties {
     pub fn read_quorum(
         &self,
         existing: u8,
-        asked: &QuorumOptions,
+        requested: &QuorumOptions,
     ) -> Result<ReadQuorum, ImpossibleQuorum> {
-        let count = ReplicaCount { wanted: self.fixed.n, existing };
-        ReadQuorum::resolve(count, asked, &self.mutable.quorum)
+        let count = ReplicaCount { configured: self.fixed.n, existing };
+        ReadQuorum::resolve(count, requested, &self.mutable.quorum)
     }
 
     /// The write quorum of a request, if `existing` of the bucket's replicas exist.
     pub fn write_quorum(
         &self,
         existing: u8,
-        asked: &QuorumOptions,
+        requested: &QuorumOptions,
     ) -> Result<WriteQuorum, ImpossibleQuorum> {
-        let count = ReplicaCount { wanted: self.fixed.n, existing };
-        WriteQuorum::resolve(count, asked, &self.mutable.quorum)
+        let count = ReplicaCount { configured: self.fixed.n, existing };
+        WriteQuorum::resolve(count, requested, &self.mutable.quorum)
     }
 }
 
-/// When something was decided, and by which node.
+/// When a change was made, and by which node.
 pub type Moment = (Stamp, NodeId);
 
-/// When each [`Part`] of a bucket's properties was last changed, and by which node.
+/// When each [`PropertyGroup`] of a bucket's properties was last changed, and by which node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LastChanges(pub [Moment; Part::ALL.len()]);
+pub struct LastChanges(pub [Moment; PropertyGroup::ALL.len()]);
 
 impl LastChanges {
-    /// All parts were changed at once.
+    /// Marks all groups as changed at `at`.
     pub const fn all(at: Moment) -> Self {
-        Self([at; Part::ALL.len()])
+        Self([at; PropertyGroup::ALL.len()])
     }
 
     pub fn latest(&self) -> Moment {
@@ -131,46 +131,52 @@ impl LastChanges {
         others.into_iter().fold(first, Moment::max)
     }
 
-    /// The change that all parts have in common, if there is one.
+    /// The change that all groups have in common, if any.
     pub fn common(&self) -> Option<Moment> {
         let [first, others @ ..] = self.0;
         others.iter().all(|&other| other == first).then_some(first)
     }
 }
 
-/// What a node knows of a bucket that was created. Spread by gossip and merged with [`Self::merge`].
+/// The replicated record of a created bucket. Spread by gossip and merged with [`Self::merge`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BucketFact {
     pub fixed: FixedProperties,
-    /// The cluster's `replicas` at the creation. None if that had never been changed, as in earlier releases.
+    /// The cluster's `replicas` when the bucket was created. `None` if that setting had never been changed,
+    /// as in earlier releases.
     pub cluster_replicas: Option<u8>,
     /// When and by which node the bucket was created.
-    pub made: Moment,
+    pub created_at: Moment,
     pub mutable: MutableProperties,
-    pub changed: LastChanges,
+    pub last_changes: LastChanges,
 }
 
 impl BucketFact {
-    /// Merges what another node knows: the earliest creation and the latest change of each part win.
-    /// Commutative, associative and idempotent. Returns whether anything was new.
+    /// Merges another node's record: the earliest creation and the latest change to each group win.
+    /// Commutative, associative and idempotent. Returns whether anything changed.
     pub fn merge(&mut self, other: &Self) -> bool {
         let before = *self;
-        if other.made < self.made {
-            (self.made, self.fixed, self.cluster_replicas) =
-                (other.made, other.fixed, other.cluster_replicas);
+        if other.created_at < self.created_at {
+            (self.created_at, self.fixed, self.cluster_replicas) =
+                (other.created_at, other.fixed, other.cluster_replicas);
         }
-        for (number, part) in Part::ALL.into_iter().enumerate() {
-            if other.changed.0[number] > self.changed.0[number] {
-                self.change(part, &other.mutable, other.changed.0[number]);
+        for (index, group) in PropertyGroup::ALL.into_iter().enumerate() {
+            if other.last_changes.0[index] > self.last_changes.0[index] {
+                self.set_group(group, &other.mutable, other.last_changes.0[index]);
             }
         }
         *self != before
     }
 
-    /// Changes one part.
-    pub const fn change(&mut self, part: Part, properties: &MutableProperties, at: Moment) {
-        self.mutable.take(part, properties);
-        self.changed.0[part as usize] = at;
+    /// Sets one group from `properties`.
+    pub const fn set_group(
+        &mut self,
+        group: PropertyGroup,
+        properties: &MutableProperties,
+        at: Moment,
+    ) {
+        self.mutable.copy_group(group, properties);
+        self.last_changes.0[group as usize] = at;
     }
 }
 

@@ -1,5 +1,5 @@
-//! Collections for the path of a request, where a `BTreeMap` or an allocation costs too much. None has a random seed, so the
-//! same inputs still give the same effects.
+//! Collections for the request path, where a `BTreeMap` or an allocation is too expensive. None uses a random
+//! seed, so the core stays deterministic.
 
 mod node_map;
 mod node_set;
@@ -11,17 +11,17 @@ use crate::identity::NodeId;
 
 pub use node_map::NodeMap;
 pub use node_set::NodeSet;
-pub(crate) use table::{Spread, Table, spread_bytes};
+pub(crate) use table::{Table, TableKey, hash_store_key};
 
 /// A list of nodes. The three primaries and six fallbacks of a partition need no allocation.
 pub type Nodes = SmallVec<[NodeId; 9]>;
 
-/// [`SmallVec::insert`] without the call of `memmove`, which costs more than moving one or two items.
+/// Like [`SmallVec::insert`], but avoids calling `memmove`, which costs more than moving one or two items.
 #[inline]
-pub(crate) fn insert_at<A: Array>(list: &mut SmallVec<A>, at: usize, item: A::Item) {
+pub(crate) fn insert_at<A: Array>(list: &mut SmallVec<A>, index: usize, item: A::Item) {
     list.push(item);
     let list = list.as_mut_slice();
-    for later in (at + 1..list.len()).rev() {
-        list.swap(later - 1, later);
+    for i in (index + 1..list.len()).rev() {
+        list.swap(i - 1, i);
     }
 }

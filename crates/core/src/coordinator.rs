@@ -1,8 +1,8 @@
 //! The coordination of client requests: one state machine for each request in progress.
 //!
-//! The paper, 4.5 and 5. A get is coordinated by the node that receives it. A put is coordinated by a replica
-//! of its key, which mints it; a node that is no replica forwards the put to one. Each machine counts the
-//! answers with a [`tally::Tally`], which is pure, and ends in exactly one of the outcomes of rule 9.
+//! The paper, 4.5 and 5. A get is coordinated by the node that receives it. A put is coordinated and minted
+//! by a replica of its key; other nodes forward it to one. Each machine counts responses with a pure
+//! [`tally::Tally`], and ends in exactly one of the outcomes of rule 9.
 //!
 //! ```text
 //! get:  ask R replicas (one state, R-1 digests) -> states that differ -> merge -> reply
@@ -30,34 +30,36 @@ use crate::peers::budget::Foreground;
 use crate::protocol::effect::Effect;
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::observe::Observation;
-use crate::protocol::request::{ClientReply, ClientRequestId, Done, PutReply, RequestError};
+use crate::protocol::request::{
+    ClientRequestId, ClientResult, PutResponse, RequestError, Response,
+};
+use crate::step::StepContext;
 use crate::time::{Deadline, Instant, Now};
-use crate::turn::Turn;
 
 pub use machine::{DeleteRequest, GetOrigin, Machine, Step};
 use tally::Tally;
 
-impl Turn<'_> {
-    /// Whether a peer that failed to answer a read, or didn't know the state, may answer it in a moment.
-    fn may_any_answer_yet(&self, tally: &Tally) -> bool {
-        let mut others = tally.gave_up_on().filter(|&node| node != self.view.me);
-        others.any(|node| self.peers.may_answer_yet(self.view, node))
+impl StepContext<'_> {
+    /// Whether a peer that failed a read, or reported an unknown state, may succeed on a retry.
+    fn any_peer_may_recover(&self, tally: &Tally) -> bool {
+        let mut failed_peers = tally.failed_nodes().filter(|&node| node != self.view.me);
+        failed_peers.any(|node| self.peers.may_still_respond(self.view, node))
     }
 }
 
-/// What every machine knows about its request.
+/// Request metadata common to all machines.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestInfo {
     /// The request's id within this shard.
     pub id: RequestId,
-    pub began: Instant,
-    /// After this, nobody waits for the outcome.
+    pub started_at: Instant,
+    /// When the caller stops waiting for the outcome.
     pub deadline: Deadline,
 }
 
 impl RequestInfo {
-    fn took(&self, now: Now) -> Duration {
-        now.instant.since(self.began)
+    fn elapsed(&self, now: Now) -> Duration {
+        now.instant.since(self.started_at)
     }
 }
 
@@ -70,55 +72,56 @@ pub enum PutOrigin {
     Forwarded {
         node: NodeId,
         request: RequestId,
-        /// The client's deadline. It may be earlier than that of the put here, which counts from its arrival.
+        /// The client's deadline. It may be earlier than the local deadline, which is measured from the put's
+        /// arrival.
         expires: Deadline,
     },
 }
 
 impl PutOrigin {
-    /// Whether the client may have been told that its put timed out. Minted now, the put could undo the client's later
-    /// writes (rule 2).
+    /// Whether the client may already have seen a timeout. Minting the put now could overwrite the client's
+    /// later writes (rule 2).
     fn has_expired(self, info: &RequestInfo, now: Instant) -> bool {
         match self {
-            Self::Client(_) => info.deadline.expired(now),
-            Self::Forwarded { expires, .. } => expires.expired(now),
+            Self::Client(_) => info.deadline.is_expired(now),
+            Self::Forwarded { expires, .. } => expires.is_expired(now),
         }
     }
 
-    /// Ends a put of `key`: records the outcome, and replies.
-    fn end(
+    /// Records the outcome of a put and replies.
+    fn finish(
         self,
         info: &RequestInfo,
         key: &ObjectKey,
-        result: Result<PutReply, RequestError>,
-        turn: &mut Turn<'_>,
+        result: Result<PutResponse, RequestError>,
+        cx: &mut StepContext<'_>,
     ) {
         let observed = match &result {
-            Ok(reply) => Ok(reply.answered),
+            Ok(reply) => Ok(reply.replicas),
             Err(error) => Err(error.clone()),
         };
-        let (key, took) = (key.clone(), info.took(turn.now));
-        turn.tell_budget(Foreground::Put, took, result.as_ref().err());
-        turn.out.push(Effect::Observe(Observation::PutFinished { key, took, result: observed }));
-        self.reply(result, turn);
+        let (key, elapsed) = (key.clone(), info.elapsed(cx.now));
+        cx.record_latency(Foreground::Put, elapsed, result.as_ref().err());
+        cx.out.push(Effect::Observe(Observation::PutFinished { key, elapsed, result: observed }));
+        self.reply(result, cx);
     }
 
-    /// Sends the outcome of the put to where it came from.
-    pub fn reply(self, result: Result<PutReply, RequestError>, turn: &mut Turn<'_>) {
+    /// Sends the outcome of the put to its origin.
+    pub fn reply(self, result: Result<PutResponse, RequestError>, cx: &mut StepContext<'_>) {
         match self {
             Self::Client(request) => {
-                let reply: ClientReply = result.map(Done::Written);
-                turn.out.push(Effect::Reply { request, reply });
+                let reply: ClientResult = result.map(Response::Put);
+                cx.out.push(Effect::Reply { request, reply });
             }
             Self::Forwarded { node, request, .. } => {
-                let message = ShardMessage::PutAnswered { request, result };
-                turn.out.push(Effect::Send { to: node, message });
+                let message = ShardMessage::PutResponse { request, result };
+                cx.out.push(Effect::Send { to: node, message });
             }
         }
     }
 }
 
-/// Whether a machine still waits for something.
+/// The status of a machine after an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     Waiting,

@@ -15,14 +15,14 @@ pub struct EncodedState {
     manifest: Option<Arc<Manifest>>,
 }
 
-/// What the node that wrote a state knows about it. It is sent with the state, so that replicas need neither hash nor
-/// decode it. Each replica's scrub does both later.
+/// Metadata that the writer computes for a state. It is sent with the state, so that replicas don't have to
+/// hash or decode it. Each replica's scrub does both later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Manifest {
     pub digest: ObjectDigest,
-    /// What the object adds to its tree.
+    /// The object's contribution to its Merkle tree.
     pub sum: TreeSum,
-    /// How many different values the state has.
+    /// The number of distinct values in the state.
     pub values: u32,
     /// The digest of the writer's previous state, if this one has a single sibling and supersedes it.
     pub supersedes: Option<ObjectDigest>,
@@ -31,7 +31,7 @@ pub struct Manifest {
 impl Manifest {
     pub fn new(key: &ObjectKey, state: &EncodedState, values: u32) -> Self {
         let digest = state.digest();
-        Self { digest, sum: TreeSum::of(key, digest), values, supersedes: None }
+        Self { digest, sum: TreeSum::for_object(key, digest), values, supersedes: None }
     }
 }
 
@@ -50,7 +50,7 @@ impl fmt::Debug for EncodedState {
 }
 
 impl EncodedState {
-    pub fn of(state: &ObjectState) -> Self {
+    pub fn from_state(state: &ObjectState) -> Self {
         Self::from_bytes(state.encode())
     }
 
@@ -73,7 +73,8 @@ impl EncodedState {
     }
 
     pub fn digest(&self) -> ObjectDigest {
-        self.manifest().map_or_else(|| ObjectDigest::of_encoded(&self.bytes), |it| it.digest)
+        self.manifest()
+            .map_or_else(|| ObjectDigest::from_encoded(&self.bytes), |manifest| manifest.digest)
     }
 
     /// Whether this is the state of a strong key.
@@ -84,7 +85,7 @@ impl EncodedState {
     /// The merged state (rule 5, merging). Strong keys are not merged: the state with the higher ballot is the result.
     pub fn merge(&self, other: &Self) -> Result<Self, DecodeError> {
         if !self.is_strong() && !other.is_strong() {
-            return Ok(Self::of(&self.decode()?.merge(other.decode()?)));
+            return Ok(Self::from_state(&self.decode()?.merge(other.decode()?)));
         }
         let ballot = |state: &Self| {
             if !state.is_strong() {

@@ -1,5 +1,5 @@
-//! A reader of the change feed (rule 23). It runs on the node to which its client is connected, and all that must outlive
-//! it is in its [`Position`].
+//! A reader of the change feed (rule 23). It runs on the node that its client is connected to, and keeps all
+//! resumable state in its [`Position`].
 //!
 //! ```text
 //! the change logs of all members  -> keys that have changed -+
@@ -7,9 +7,10 @@
 //! a scan of these partitions      -> all of their keys ------+
 //! ```
 //!
-//! Why the client ends up with every key's final state: every replica logs that state when it gets it. When the last one
-//! does, any get returns it. An earlier get may return an older state, but then a replica is behind, and will log the key
-//! again. If it never does, because it has left or lost its data, its successor logs the whole partition.
+//! The client eventually gets every key's final state, because every replica logs that state on receiving it.
+//! Once the last replica has done so, any get returns it. An earlier get may return an older state, but then
+//! some replica is behind and will log the key again. If that replica leaves or loses its data first, its
+//! successor logs the whole partition.
 
 mod gets;
 mod logs;
@@ -29,30 +30,30 @@ use self::scan::Scan;
 use crate::identity::NodeId;
 use crate::lifecycle::Lifecycles;
 use crate::object::{BucketName, Generation, ObjectKey};
-use crate::protocol::request::{ClientReply, Done, GetReply, Operation, RequestError};
+use crate::protocol::request::{ClientResult, GetResponse, Operation, RequestError, Response};
 use crate::ring::{Ring, RingVersion};
 use crate::time::{Instant, Now};
 
 /// How often the client gets its position while keys keep changing.
-const POSITION_EVERY: Duration = Duration::from_secs(1);
-/// How often it gets its position while nothing changes, as a sign of life.
-pub const HEARTBEAT: Duration = Duration::from_secs(10);
+const POSITION_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the client gets its position while nothing changes.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// After this long without progress, the client should try another node.
-const PATIENCE: Duration = Duration::from_secs(10);
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a reader is interested in.
+/// The keys that a reader watches.
 #[derive(Clone, Debug)]
-pub struct Watched {
+pub struct FeedSpec {
     pub bucket: BucketName,
     pub prefix: Bytes,
-    /// Whether the client may return with its position.
+    /// Whether the client may resume from its position later.
     pub may_resume: bool,
 }
 
-/// Where a reader begins.
+/// Where a reader starts.
 #[derive(Clone, Debug)]
-pub enum Since {
-    /// With all objects that exist.
+pub enum FeedStart {
+    /// Starts with all existing objects.
     Beginning,
     Now,
     Position(Position),
@@ -61,13 +62,15 @@ pub enum Since {
 #[derive(Clone, Debug)]
 pub enum FeedEvent {
     /// The state of a key that may have changed.
-    Changed(ObjectKey, GetReply),
-    /// The head of a collection, and the names of members that may have changed. Only after [`Reader::by_member`].
-    Members(ObjectKey, GetReply, Vec<Bytes>),
+    Changed(ObjectKey, GetResponse),
+    /// The head of a collection, and the names of members that may have changed. Only sent after
+    /// [`Reader::enable_member_events`].
+    Members(ObjectKey, GetResponse, Vec<Bytes>),
     /// The client can continue from here once it has processed all earlier events.
     Position {
         position: Position,
-        /// Whether it has got all changes from before this reader began, except those that only unreachable nodes have.
+        /// Whether the client has received all changes from before this reader started, except those that are
+        /// only on unreachable nodes.
         is_caught_up: bool,
         unreachable: Vec<NodeId>,
     },
@@ -95,9 +98,9 @@ pub enum FeedError {
     Unreadable(RequestError),
 }
 
-/// What an operation is for. The caller returns it with the reply.
+/// Identifies the purpose of an operation. The caller passes it back with the response.
 #[derive(Clone, Debug)]
-pub enum Asked {
+pub enum OperationTag {
     Page(Source),
     Get(ObjectKey),
 }
@@ -112,56 +115,63 @@ pub enum Source {
 
 #[derive(Debug)]
 pub struct Reader {
-    watched: Watched,
-    /// The newest ring by which the position was made.
+    spec: FeedSpec,
+    /// The newest ring version that the position is based on.
     ring: RingVersion,
-    /// That of the bucket; none before the first step of a new reader.
+    /// The bucket's generation. `None` before the first step of a new reader.
     generation: Option<Generation>,
     logs: Logs,
     scan: Scan,
     gets: Gets,
     events: VecDeque<FeedEvent>,
-    /// When the client last got a position, and the logs' activity at which it got one that covers everything.
-    reported: (Instant, Option<u64>),
+    /// When the client last got a position, and the logs' update count if that position covered all updates.
+    last_report: (Instant, Option<u64>),
     /// Whether the client has a position. Without one, it could not account for the changes that it gets.
     has_position: bool,
-    /// Why a read has last failed, as long as a source gets no further.
-    failure: Option<RequestError>,
+    /// The last read error. Cleared once no source is stuck.
+    last_error: Option<RequestError>,
     stalled_since: Option<Instant>,
 }
 
 impl Reader {
-    pub fn new(watched: Watched, since: Since, ring: &Ring, now: Now) -> Self {
-        let has_position = matches!(since, Since::Position(_));
-        let generation = if let Since::Position(at) = &since { Some(at.generation) } else { None };
-        let (ring, logs, scan) = match since {
-            Since::Beginning => (ring.version, Logs::attach(ring), Scan::of_all(ring.partitions)),
-            Since::Now => (ring.version, Logs::attach(ring), Scan::written_since(now.wall)),
-            Since::Position(at) => (at.ring, Logs::resume(at.logs), Scan::resume(at.scan)),
+    pub fn new(spec: FeedSpec, start: FeedStart, ring: &Ring, now: Now) -> Self {
+        let has_position = matches!(start, FeedStart::Position(_));
+        let generation = if let FeedStart::Position(position) = &start {
+            Some(position.generation)
+        } else {
+            None
+        };
+        let (ring, logs, scan) = match start {
+            FeedStart::Beginning => (ring.version, Logs::attach(ring), Scan::full(ring.partitions)),
+            FeedStart::Now => (ring.version, Logs::attach(ring), Scan::written_since(now.wall)),
+            FeedStart::Position(position) => {
+                (position.ring, Logs::resume(position.logs), Scan::resume(position.scan))
+            }
         };
         Self {
-            watched,
+            spec,
             ring,
             generation,
             logs,
             scan,
             gets: Gets::default(),
             events: VecDeque::new(),
-            reported: (now.instant, None),
+            last_report: (now.instant, None),
             has_position,
-            failure: None,
+            last_error: None,
             stalled_since: None,
         }
     }
 
-    /// Reports the changed members of a collection instead of all of it, as far as the logs name them.
-    pub const fn by_member(&mut self) {
+    /// Reports the changed members of a collection instead of the whole collection, when the logs identify
+    /// them.
+    pub const fn enable_member_events(&mut self) {
         self.gets.by_member = true;
     }
 
-    /// Ends the feed if its bucket was dropped. To be called before each step.
+    /// Fails if the bucket was dropped. Call this before each step.
     pub fn check_generation(&mut self, lifecycles: &Lifecycles) -> Result<(), FeedError> {
-        let current = lifecycles.generation(&self.watched.bucket);
+        let current = lifecycles.generation(&self.spec.bucket);
         match current.cmp(self.generation.get_or_insert(current)) {
             Ordering::Equal => Ok(()),
             Ordering::Greater => Err(FeedError::Dropped),
@@ -169,69 +179,77 @@ impl Reader {
         }
     }
 
-    /// The operations to begin now. To be called after answers, and at [`Self::wake_at`].
+    /// Returns the operations to start. Call this after responses, and at [`Self::wake_at`].
     pub fn step(
         &mut self,
         now: Instant,
         ring: &Ring,
-    ) -> Result<Vec<(Asked, Operation)>, FeedError> {
+    ) -> Result<Vec<(OperationTag, Operation)>, FeedError> {
         self.check_progress(now, ring)?;
-        let mut asks = Vec::new();
+        let mut operations = Vec::new();
         if ring.version < self.ring {
-            return Ok(asks);
+            return Ok(operations);
         }
         self.ring = ring.version;
         for (source, unconfirmed) in self.gets.take_finished() {
             match source {
-                Source::Log(node, shard) => self.logs.finished(now, (node, shard), unconfirmed),
-                Source::Scan => self.scan.finished(now, unconfirmed),
+                Source::Log(node, shard) => self.logs.finish_page(now, (node, shard), unconfirmed),
+                Source::Scan => self.scan.finish_page(now, unconfirmed),
             }
         }
-        self.logs.follow(ring);
-        self.logs.settle_gaps(ring)?;
-        // Until then the position may prove too old, and that error must precede any event.
-        if self.logs.were_all_asked() {
-            self.report(now);
-            asks.extend(self.scan.ask(now, &self.watched, ring.partitions));
-            self.gets.ask(&mut asks);
+        self.logs.sync_with_ring(ring);
+        self.logs.check_gaps(ring)?;
+        // Until all logs are polled, the position may turn out to be expired, and that error must precede any
+        // event.
+        if self.logs.all_polled() {
+            self.report_position(now);
+            operations.extend(self.scan.next_request(now, &self.spec, ring.partitions));
+            self.gets.start_gets(&mut operations);
         }
-        self.logs.ask(now, &self.watched, &mut asks);
-        Ok(asks)
+        self.logs.poll(now, &self.spec, &mut operations);
+        Ok(operations)
     }
 
     pub fn wake_at(&self, now: Instant) -> Instant {
         self.logs.next_round(now)
     }
 
-    pub fn answered(&mut self, now: Instant, asked: Asked, reply: ClientReply) {
-        if let (Asked::Page(Source::Scan) | Asked::Get(_), Err(error)) = (&asked, &reply) {
-            self.failure = Some(error.clone());
+    pub fn on_response(&mut self, now: Instant, tag: OperationTag, response: ClientResult) {
+        if let (OperationTag::Page(Source::Scan) | OperationTag::Get(_), Err(error)) =
+            (&tag, &response)
+        {
+            self.last_error = Some(error.clone());
         }
-        match (asked, reply) {
-            (Asked::Page(source @ Source::Log(node, shard)), Ok(Done::Changes(page))) => {
-                let bucket = &self.watched.bucket;
+        match (tag, response) {
+            (
+                OperationTag::Page(source @ Source::Log(node, shard)),
+                Ok(Response::Changes(page)),
+            ) => {
+                let bucket = &self.spec.bucket;
                 if let Some((keys, partitions)) =
-                    self.logs.answered(now, (node, shard), bucket, *page)
+                    self.logs.on_page(now, (node, shard), bucket, *page)
                 {
                     // Redis subscribers can't resume, and a scan would announce unchanged keys to them.
-                    if self.watched.may_resume {
+                    if self.spec.may_resume {
                         self.scan.add(partitions);
                     }
                     self.gets.add(source, keys);
                 }
             }
-            (Asked::Page(Source::Log(node, shard)), Err(RequestError::Overloaded)) => {
-                self.logs.not_asked(now, (node, shard));
+            (OperationTag::Page(Source::Log(node, shard)), Err(RequestError::Overloaded)) => {
+                self.logs.on_overloaded(now, (node, shard));
             }
-            (Asked::Page(Source::Log(node, shard)), _) => self.logs.failed(now, (node, shard)),
-            (Asked::Page(Source::Scan), Ok(Done::Listed(page))) => {
-                self.gets.add(Source::Scan, self.scan.answered(page, &self.watched));
+            (OperationTag::Page(Source::Log(node, shard)), _) => {
+                self.logs.on_failure(now, (node, shard))
             }
-            (Asked::Page(Source::Scan), _) => self.scan.failed(now),
-            (Asked::Get(key), Ok(Done::Got(reply))) => {
-                self.events.extend(self.gets.answered(&key, Some(*reply)));
+            (OperationTag::Page(Source::Scan), Ok(Response::List(page))) => {
+                self.gets.add(Source::Scan, self.scan.on_page(page, &self.spec));
             }
-            (Asked::Get(key), _) => _ = self.gets.answered(&key, None),
+            (OperationTag::Page(Source::Scan), _) => self.scan.on_failure(now),
+            (OperationTag::Get(key), Ok(Response::Get(response))) => {
+                self.events.extend(self.gets.on_response(&key, Some(*response)));
+            }
+            (OperationTag::Get(key), _) => _ = self.gets.on_response(&key, None),
         }
     }
 
@@ -240,22 +258,22 @@ impl Reader {
         self.events.pop_front()
     }
 
-    /// Gives the client its position: when changes have come to an end, and otherwise now and then.
-    fn report(&mut self, now: Instant) {
-        let quiet = self.logs.quiet_at().filter(|_| self.scan.is_done());
-        let (at, covered) = self.reported;
-        let pause = match quiet {
+    /// Emits the position as soon as changes stop, and periodically otherwise.
+    fn report_position(&mut self, now: Instant) {
+        let quiet_count = self.logs.quiet_update_count().filter(|_| self.scan.is_done());
+        let (reported_at, reported_count) = self.last_report;
+        let interval = match quiet_count {
             _ if !self.has_position => Duration::ZERO,
-            Some(_) if quiet == covered => HEARTBEAT,
+            Some(_) if quiet_count == reported_count => HEARTBEAT_INTERVAL,
             Some(_) => Duration::ZERO,
             // The first change after a quiet time is usually the only one.
-            None if covered.is_some() => return self.reported = (now, None),
-            None => POSITION_EVERY,
+            None if reported_count.is_some() => return self.last_report = (now, None),
+            None => POSITION_INTERVAL,
         };
-        if now < at.after(pause) {
+        if now < reported_at.after(interval) {
             return;
         }
-        (self.reported, self.has_position) = ((now, quiet), true);
+        (self.last_report, self.has_position) = ((now, quiet_count), true);
         let (logs, scan) = (self.logs.position(), self.scan.position());
         self.events.push_back(FeedEvent::Position {
             position: Position {
@@ -271,11 +289,11 @@ impl Reader {
 
     fn check_progress(&mut self, now: Instant, ring: &Ring) -> Result<(), FeedError> {
         if !self.scan.is_stuck && !self.logs.is_any_stuck() {
-            self.failure = None;
+            self.last_error = None;
         }
-        let obstacle = match &self.failure {
+        let error = match &self.last_error {
             _ if ring.version < self.ring => FeedError::OlderRing,
-            _ if self.logs.are_mostly_unreachable() => FeedError::Isolated,
+            _ if self.logs.is_majority_unreachable() => FeedError::Isolated,
             Some(error) => FeedError::Unreadable(error.clone()),
             None => {
                 self.stalled_since = None;
@@ -283,7 +301,7 @@ impl Reader {
             }
         };
         let since = *self.stalled_since.get_or_insert(now);
-        if now.since(since) > PATIENCE { Err(obstacle) } else { Ok(()) }
+        if now.since(since) > STALL_TIMEOUT { Err(error) } else { Ok(()) }
     }
 }
 

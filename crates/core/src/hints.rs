@@ -6,9 +6,9 @@
 //! hint has not changed since it was sent. If the space for hints is used up, new ones are refused, but none
 //! is dropped, since its write may have been acknowledged.
 //!
-//! If no primary can be reached, a put is minted into a hint. Each hint has its own actor id, which ends
-//! with it (rule 1, actor ids). With one id for the whole node, the id would outlive a deleted hint and go
-//! on minting, and a later merge would treat the forgotten dots as seen.
+//! If no primary is reachable, a put is minted into a hint. Each hint has its own actor id, which is retired
+//! when the hint is deleted (rule 1, actor ids). A single id for the whole node would outlive a deleted hint
+//! and keep minting, and a later merge would treat the forgotten dots as seen.
 
 mod index;
 mod minting;
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 use index::HintIndex;
 pub use record::{Hint, HintKey};
-pub use store::Page;
+pub use store::HintPage;
 use store::StoredHints;
 
 use crate::encoded::EncodedState;
@@ -37,7 +37,7 @@ use crate::token::{Partition, PartitionCount};
 /// dropped, since its write may have been acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HintLimits {
-    /// The size of all states.
+    /// The maximum total size of the states.
     pub bytes: u64,
     pub objects: u64,
 }
@@ -60,14 +60,14 @@ pub struct Hints {
 
 /// Why a hint was refused. Nothing was stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum HintRefused {
+pub enum HintError {
     /// The space for hints is used up.
     Full,
     /// The received state or the stored hint can't be read.
     Unmergeable(MergeError),
 }
 
-/// A state that is to be kept as a hint.
+/// A state to store as a hint.
 #[derive(Debug)]
 pub struct NewHint<'a> {
     pub owner: NodeId,
@@ -80,14 +80,14 @@ pub struct NewHint<'a> {
 /// The parts of a shard that are needed to store a hint.
 pub struct HintWriter<'a> {
     pub wall: WallTime,
-    /// The order of the shard's batches.
+    /// Orders the shard's write batches.
     pub commits: &'a mut CommitQueue,
     pub store: &'a dyn ReadStore,
     pub out: &'a mut Effects,
 }
 
 impl Hints {
-    /// The hints of a shard that has just started. Those on disk are not counted yet.
+    /// Creates the hint state for a starting shard. Hints already on disk are counted later.
     pub fn new(random: Random, limits: HintLimits) -> Self {
         Self {
             limits,
@@ -98,24 +98,27 @@ impl Hints {
     }
 
     /// The average size of a hint.
-    pub fn usual_bytes(&self) -> u64 {
+    pub fn average_bytes(&self) -> u64 {
         let total = self.index.total();
         total.bytes.checked_div(total.objects).unwrap_or(0)
     }
 
-    /// Keeps a state for a primary, merged with the hint that may already exist. `waiter` is notified when
-    /// the result is on disk, unless it is there already.
-    pub fn take(
+    /// Stores a state for a primary, merging it with any existing hint. `waiter` is notified when the result
+    /// is on disk, unless it already is.
+    pub fn insert(
         &mut self,
-        new: &NewHint<'_>,
+        new_hint: &NewHint<'_>,
         waiter: Waiter,
         writer: &mut HintWriter<'_>,
-    ) -> Result<Durability, HintRefused> {
-        let held = self.held_for(new, writer.store).map_err(HintRefused::Unmergeable)?;
-        if held.is_none() && self.is_full(new.state) {
-            return Err(HintRefused::Full);
+    ) -> Result<Durability, HintError> {
+        let existing =
+            self.existing_hint(new_hint, writer.store).map_err(HintError::Unmergeable)?;
+        if existing.is_none() && self.is_full(new_hint.state) {
+            return Err(HintError::Full);
         }
-        let ticket = self.keep(new, held, writer.wall, writer).map_err(HintRefused::Unmergeable)?;
+        let ticket = self
+            .merge_and_put(new_hint, existing, writer.wall, writer)
+            .map_err(HintError::Unmergeable)?;
         let Some(ticket) = ticket else { return Ok(Durability::OnDisk) };
         writer.commits.wait(ticket, waiter);
         Ok(Durability::Pending)
@@ -137,49 +140,49 @@ impl Hints {
     ) -> Result<(), MergeError> {
         for &owner in owners {
             let (key, state) = (&hint.key, &hint.state);
-            let new = NewHint { owner, key, partition, state };
-            let held = self.held_for(&new, writer.store)?;
-            self.keep(&new, held, hint.stored, writer)?;
+            let new_hint = NewHint { owner, key, partition, state };
+            let existing = self.existing_hint(&new_hint, writer.store)?;
+            self.merge_and_put(&new_hint, existing, hint.stored_at, writer)?;
         }
         self.remove(hint, partition, writer);
         Ok(())
     }
 
-    fn held_for(
+    fn existing_hint(
         &self,
-        new: &NewHint<'_>,
+        new_hint: &NewHint<'_>,
         store: &dyn ReadStore,
     ) -> Result<Option<Hint>, MergeError> {
-        let at = HintKey::of(new.owner, new.key);
-        self.stored.get(&at, store).map_err(MergeError::Unreadable)
+        let hint_key = HintKey::new(new_hint.owner, new_hint.key);
+        self.stored.get(&hint_key, store).map_err(MergeError::Unreadable)
     }
 
-    /// Merges a state with the hint `held` for its owner, if any. Returns the batch that writes the result;
-    /// none if it is already on disk.
-    fn keep(
+    /// Merges a state with the owner's `existing` hint, if any. Returns the ticket of the batch that writes
+    /// the result, or `None` if it is already on disk.
+    fn merge_and_put(
         &mut self,
-        new: &NewHint<'_>,
-        held: Option<Hint>,
-        stored: WallTime,
+        new_hint: &NewHint<'_>,
+        existing: Option<Hint>,
+        stored_at: WallTime,
         writer: &mut HintWriter<'_>,
     ) -> Result<Option<Ticket>, MergeError> {
-        let at = HintKey::of(new.owner, new.key);
+        let hint_key = HintKey::new(new_hint.owner, new_hint.key);
         let undecodable = |_| MergeError::Undecodable;
-        let theirs = new.state.decode().map_err(undecodable)?;
-        let (state, stored) = match &held {
-            None => (new.state.clone(), stored),
+        let theirs = new_hint.state.decode().map_err(undecodable)?;
+        let (state, stored_at) = match &existing {
+            None => (new_hint.state.clone(), stored_at),
             Some(hint) => {
                 let ours = hint.state.decode().map_err(undecodable)?;
-                let merged = EncodedState::of(&ours.merge(theirs));
+                let merged = EncodedState::from_state(&ours.merge(theirs));
                 if merged == hint.state {
-                    return Ok(self.stored.unsynced.ticket(at.as_bytes()));
+                    return Ok(self.stored.unsynced.ticket(hint_key.as_bytes()));
                 }
-                (merged, hint.stored.min(stored))
+                (merged, hint.stored_at.min(stored_at))
             }
         };
-        let (owner, key) = (new.owner, new.key.clone());
-        let hint = Hint { owner, key, state, stored };
-        Ok(Some(self.put(at, new.partition, hint, held.as_ref(), writer)))
+        let (owner, key) = (new_hint.owner, new_hint.key.clone());
+        let hint = Hint { owner, key, state, stored_at };
+        Ok(Some(self.put(hint_key, new_hint.partition, hint, existing.as_ref(), writer)))
     }
 
     fn is_full(&self, state: &EncodedState) -> bool {
@@ -190,24 +193,24 @@ impl Hints {
 
     fn put(
         &mut self,
-        at: HintKey,
+        hint_key: HintKey,
         partition: Partition,
         hint: Hint,
         before: Option<&Hint>,
         writer: &mut HintWriter<'_>,
     ) -> Ticket {
-        self.index.replaced(partition, &at, before, Some(&hint));
+        self.index.update(partition, &hint_key, before, Some(&hint));
         let (key, owner) = (hint.key.clone(), hint.owner);
         writer.out.push(Effect::Observe(Observation::HintStored { key, owner }));
-        self.stored.write(&at, Some(hint), writer.commits, writer.out)
+        self.stored.write(&hint_key, Some(hint), writer.commits, writer.out)
     }
 
-    /// Deletes a hint. Its actor id ends with it (rule 1).
+    /// Deletes a hint and retires its actor id (rule 1).
     pub fn remove(&mut self, hint: &Hint, partition: Partition, writer: &mut HintWriter<'_>) {
-        let at = HintKey::of(hint.owner, &hint.key);
-        self.index.replaced(partition, &at, Some(hint), None);
-        self.actors.retire(&at);
-        self.stored.write(&at, None, writer.commits, writer.out);
+        let hint_key = HintKey::new(hint.owner, &hint.key);
+        self.index.update(partition, &hint_key, Some(hint), None);
+        self.actors.retire(&hint_key);
+        self.stored.write(&hint_key, None, writer.commits, writer.out);
     }
 
     /// The merged state of all hints for an object. If any of them is damaged, the result would be
@@ -218,17 +221,17 @@ impl Hints {
         store: &dyn ReadStore,
     ) -> Result<Option<EncodedState>, Unreadable> {
         let mut merged: Option<ObjectState> = None;
-        for hint in self.stored.of_token(key.token(), store)? {
+        for hint in self.stored.for_token(key.token(), store)? {
             if hint.key != *key {
                 continue;
             }
-            let state = hint.state.decode().map_err(Unreadable::because)?;
+            let state = hint.state.decode().map_err(Unreadable::from_error)?;
             merged = Some(match merged {
                 None => state,
-                Some(so_far) => so_far.merge(state),
+                Some(previous) => previous.merge(state),
             });
         }
-        Ok(merged.map(|state| EncodedState::of(&state)))
+        Ok(merged.map(|state| EncodedState::from_state(&state)))
     }
 
     /// The hints for an object, by owner.
@@ -237,14 +240,14 @@ impl Hints {
         key: &ObjectKey,
         store: &dyn ReadStore,
     ) -> Result<BTreeMap<NodeId, EncodedState>, Unreadable> {
-        let of_key = self.stored.of_token(key.token(), store)?.into_iter();
-        let of_key = of_key.filter(|hint| hint.key == *key);
-        Ok(of_key.map(|hint| (hint.owner, hint.state)).collect())
+        let hints = self.stored.for_token(key.token(), store)?.into_iter();
+        let hints = hints.filter(|hint| hint.key == *key);
+        Ok(hints.map(|hint| (hint.owner, hint.state)).collect())
     }
 
     /// Deletes a hint that the owner has acknowledged, unless it no longer has the `digest` that was sent.
     /// Returns whether it was deleted. It counts as gone only when the deletion is on disk.
-    pub fn delivered(
+    pub fn remove_delivered(
         &mut self,
         owner: NodeId,
         key: &ObjectKey,
@@ -252,8 +255,8 @@ impl Hints {
         digest: ObjectDigest,
         writer: &mut HintWriter<'_>,
     ) -> bool {
-        let at = HintKey::of(owner, key);
-        let Ok(Some(hint)) = self.stored.get(&at, writer.store) else { return false };
+        let hint_key = HintKey::new(owner, key);
+        let Ok(Some(hint)) = self.stored.get(&hint_key, writer.store) else { return false };
         if hint.state.digest() != digest {
             return false;
         }
@@ -279,9 +282,9 @@ impl Hints {
         partition: Partition,
         limit: usize,
         store: &dyn ReadStore,
-    ) -> Result<Page, Unreadable> {
+    ) -> Result<HintPage, Unreadable> {
         let range = partitions.range_of(partition);
-        let page = self.stored.page(range, self.index.reached(partition), limit, store)?;
+        let page = self.stored.page(range, self.index.cursor(partition), limit, store)?;
         self.index.count(partition, &page);
         Ok(page)
     }

@@ -1,7 +1,7 @@
-//! Identifiers of nodes, of clusters, of a node's starts, and of the actors that mint versions.
+//! Identifiers of nodes, clusters, boots, and the actors that mint versions.
 //!
-//! All are random numbers, so that no two are ever the same by mistake. Names and addresses are only labels
-//! (rule 19, lost data).
+//! All ids are random, to rule out accidental reuse. Names and addresses are only labels (rule 19, lost
+//! data).
 
 use std::fmt;
 use std::num::ParseIntError;
@@ -48,16 +48,17 @@ macro_rules! hex_id {
 }
 
 hex_id!(
-    /// A node. Drawn at random when its `identity/` directory is made, and valid as long as that exists.
+    /// Identifies a node. Generated when its `identity/` directory is created, and valid as long as that
+    /// exists.
     NodeId, u64, "16"
 );
 hex_id!(
-    /// The name under which a replica mints dots. Each partition's replica draws a new one at every start,
-    /// and retires it for good as soon as anything minted under it is dropped or lost (rule 1, actor ids).
+    /// The id under which a replica mints dots. Each partition's replica generates a new one at every start,
+    /// and retires it permanently as soon as anything minted under it is dropped or lost (rule 1, actor ids).
     ActorId, u64, "16"
 );
 hex_id!(
-    /// A cluster. Drawn when the cluster is founded; a node refuses members of other clusters.
+    /// Identifies a cluster. Generated when the cluster is founded. A node refuses members of other clusters.
     ClusterId, u128, "32"
 );
 

@@ -1,14 +1,14 @@
 //! Dynamo itself: versions, quorums, the ring and membership as pure state machines.
 //!
-//! Nothing here does I/O, reads a clock, starts a thread or draws randomness of its own: time,
-//! messages and seeds come in as arguments ([`protocol::effect::Input`]), what to do comes out as
-//! values ([`protocol::effect::Effect`]). Production and the simulator run this same code.
+//! This crate performs no I/O and has no clock, thread or random source. Time, messages and seeds are passed
+//! in ([`protocol::effect::Input`]), and actions are returned as values ([`protocol::effect::Effect`]).
+//! Production and the simulator run the same code.
 //!
 //! Read the modules in this order: each uses only those above it, which a test checks. The numbers are
 //! sections of the Dynamo paper (DeCandia et al., SOSP 2007). Comments cite the rules of `docs/internals/rules.md` and the traps
 //! of `docs/internals/traps.md`.
 
-// The vocabulary: node ids, N, R and W (4.5), clocks, places on the ring (4.2), version vectors (4.4).
+// Basic types: node ids, N, R and W (4.5), clocks, ring positions (4.2), version vectors (4.4).
 pub mod identity;
 pub mod quorum;
 pub mod random;
@@ -19,7 +19,7 @@ pub mod version;
 // 4.4: an object and its conflicting versions.
 pub mod object;
 
-// Maps and lists for the path of a request.
+// Small maps and lists for the request path.
 pub mod collections;
 
 // Settings and lifecycle of a bucket, and the tree by which replicas are compared (4.7).
@@ -30,38 +30,38 @@ pub mod merkle;
 // States as they are sent and stored.
 pub mod encoded;
 
-// Beyond the paper: keys on which a majority agrees, and values that merge themselves.
+// Beyond the paper: linearizable keys and CRDTs.
 pub mod strong;
 pub mod types;
 
-// Who may do what.
+// Users and permissions.
 pub mod access;
 
-// 4.2, 4.3: who owns what, also while that changes.
+// 4.2, 4.3: partition ownership and rebalancing.
 pub mod ring;
 
-// How likely a read misses a recent write.
+// The probability that a read misses a recent write.
 pub mod staleness;
 
-// What is said to nodes, clients and the disk, as plain data.
+// Peer messages, client requests and store operations, as plain data.
 pub mod protocol;
 
-// 4.4: what a node stores of its partitions.
+// 4.4: local storage of a node's partitions.
 pub mod replica;
 
-// 4.6: what it stores for others.
+// 4.6: hinted handoff.
 pub mod hints;
 
-// Which nodes can be reached, and how much background work they are given.
+// Peer reachability and the background budget.
 pub mod peers;
 
-// What a state machine works with during one step.
-pub mod turn;
+// The context of one state machine step.
+pub mod step;
 
 // 4.5, 5: the execution of get and put.
 pub mod coordinator;
 
-// 4.7: replicas are compared and healed, tombstones collected.
+// 4.7: anti-entropy, healing and tombstone collection.
 pub mod repair;
 
 // A backup reads the owners as another replica would.
@@ -73,5 +73,5 @@ pub mod feed;
 // 5: one shard of a node, which runs all of the above.
 pub mod shard;
 
-// 4.8: who is in the cluster, who can be heard, and which ring holds.
+// 4.8: gossip, failure detection and agreement on the ring.
 pub mod membership;

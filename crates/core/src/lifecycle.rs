@@ -1,4 +1,5 @@
-//! Which buckets were dropped, and which Redis databases became strong after the founding (rules 27 and 28).
+//! Tracks dropped buckets, and Redis databases that were made strong after the cluster was founded (rules 27
+//! and 28).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,12 +15,12 @@ pub struct Databases(pub u16);
 impl Databases {
     pub const COUNT: u8 = 16;
 
-    pub const fn of(database: u8) -> Self {
+    pub const fn single(database: u8) -> Self {
         Self(if database < Self::COUNT { 1 << database } else { 0 })
     }
 
     pub const fn contains(self, database: u8) -> bool {
-        self.0 & Self::of(database).0 != 0
+        self.0 & Self::single(database).0 != 0
     }
 }
 
@@ -31,12 +32,12 @@ pub struct Conversion {
     pub id: u64,
 }
 
-/// What a node says about conversions.
+/// A node's gossiped conversion state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConversionFact {
-    /// The one that it leads.
-    pub led: Option<Conversion>,
-    /// For each conversion that it has inspected its data for, whether the database is empty there.
+    /// The conversion that the node is leading.
+    pub leading: Option<Conversion>,
+    /// By conversion id, whether the node found the database empty. Absent until the node has checked.
     pub verdicts: BTreeMap<u64, bool>,
 }
 
@@ -49,14 +50,14 @@ pub struct Lifecycles {
 
 /// Why a node neither reads nor writes an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Inactive {
+pub enum InactiveReason {
     /// Its bucket was dropped.
     Dropped,
-    /// It belongs to a generation that this node has yet to learn of.
+    /// The object belongs to a generation that this node doesn't know yet.
     Unknown,
     /// Its Redis database is being made strong.
     Converting,
-    /// Its Redis database is strong, and so has another bucket.
+    /// The object's Redis database is now strong, and uses a different bucket.
     Converted,
 }
 
@@ -69,7 +70,7 @@ impl Lifecycles {
         self.generations.get(bucket).copied().unwrap_or_default()
     }
 
-    /// Turns a client's name into the one under which the object is stored now.
+    /// Rewrites a client's key to the bucket's current generation.
     #[inline]
     pub fn resolve(&self, key: &mut ObjectKey) {
         let generation = self.generation(key.bucket());
@@ -84,22 +85,26 @@ impl Lifecycles {
     }
 
     #[inline]
-    pub fn check(&self, key: &ObjectKey) -> Result<(), Inactive> {
+    pub fn check(&self, key: &ObjectKey) -> Result<(), InactiveReason> {
         let generation = self.generation(key.bucket());
         if key.generation() != generation {
             return Err(if key.generation() < generation {
-                Inactive::Dropped
+                InactiveReason::Dropped
             } else {
-                Inactive::Unknown
+                InactiveReason::Unknown
             });
         }
         if self.conversions.is_empty() && self.strong_databases == Databases::default() {
             return Ok(());
         }
         match key.bucket().redis_database() {
-            Some(database) if self.strong_databases.contains(database) => Err(Inactive::Converted),
-            Some(database) if self.conversions.iter().any(|it| it.database == database) => {
-                Err(Inactive::Converting)
+            Some(database) if self.strong_databases.contains(database) => {
+                Err(InactiveReason::Converted)
+            }
+            Some(database)
+                if self.conversions.iter().any(|conversion| conversion.database == database) =>
+            {
+                Err(InactiveReason::Converting)
             }
             _ => Ok(()),
         }
@@ -112,8 +117,8 @@ impl Lifecycles {
         Some(format!("strong.redis.{database}"))
     }
 
-    /// How many drops there have been. It changes whenever a generation does.
-    pub fn drops(&self) -> u64 {
+    /// The total number of drops. Changes whenever any generation changes.
+    pub fn drop_count(&self) -> u64 {
         self.generations.values().fold(0, |sum, generation| sum.wrapping_add(generation.0))
     }
 
@@ -133,10 +138,10 @@ mod tests {
     use crate::object::Container;
 
     #[test]
-    fn a_later_generation_has_other_rows_at_the_same_tokens() {
-        let head = ObjectKey::named("carts", "alice").expect("a name");
+    fn new_generation_changes_store_key_but_not_token() {
+        let head = ObjectKey::from_names("carts", "alice").expect("a name");
         for first in
-            [head.of_member(Container::Map, b""), head.of_member(Container::Set, b"apple"), head]
+            [head.member_key(Container::Map, b""), head.member_key(Container::Set, b"apple"), head]
         {
             let later = first.in_generation(Generation(7));
             assert_ne!(later.store_key(), first.store_key());
@@ -148,13 +153,13 @@ mod tests {
             assert_eq!(ObjectKey::from_store_key(later.store_key().clone()), Some(later.clone()));
             assert_eq!(later.in_generation(Generation::FIRST), first);
 
-            let at = |number| Lifecycles {
+            let at_generation = |number| Lifecycles {
                 generations: [(first.bucket().clone(), Generation(number))].into(),
                 ..Lifecycles::default()
             };
             assert_eq!(
-                [6, 7, 8].map(|number| at(number).check(&later)),
-                [Err(Inactive::Unknown), Ok(()), Err(Inactive::Dropped)]
+                [6, 7, 8].map(|number| at_generation(number).check(&later)),
+                [Err(InactiveReason::Unknown), Ok(()), Err(InactiveReason::Dropped)]
             );
         }
     }

@@ -1,8 +1,8 @@
 //! The Merkle tree of one partition's replica (the paper, 4.7; rule 12, Merkle trees).
 //!
-//! Its shape is fixed by token, and it changes in the same step as the objects. A leaf is the sum of its
-//! objects' digests, in no particular order, and a branch is the sum of its leaves. So a write changes a
-//! leaf and the root by simple arithmetic, and nothing has to be read or sorted:
+//! The tree has a fixed shape, determined by token ranges, and is updated in the same step as the objects. A
+//! leaf is the order-independent sum of its objects' digests, and a branch is the sum of its leaves. So a
+//! write updates a leaf and the root arithmetically, without reading or sorting anything:
 //!
 //! ```text
 //! root = sum of 64 branches      branch = sum of 64 leaves      leaf = sum of H(key, state)
@@ -21,20 +21,20 @@ pub const FAN_OUT: usize = 64;
 pub const LEAVES: usize = FAN_OUT * FAN_OUT;
 const LEAF_BITS: u32 = LEAVES.trailing_zeros();
 
-/// A sum of objects' digests modulo 2^128; zero if there are no objects. Equal sums mean equal objects, as
-/// surely as equal digests do.
+/// A sum of object digests modulo 2^128, or zero if there are no objects. Equal sums imply equal objects with
+/// the same confidence as equal digests.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct TreeSum(u128);
 
 impl TreeSum {
-    /// What one object adds to the sum.
-    pub fn of(key: &ObjectKey, digest: ObjectDigest) -> Self {
-        let mut cut = [0; 16];
-        cut.copy_from_slice(&hash_with_name(None, key, digest.as_bytes()).as_bytes()[..16]);
-        Self(u128::from_be_bytes(cut))
+    /// One object's contribution to the sum.
+    pub fn for_object(key: &ObjectKey, digest: ObjectDigest) -> Self {
+        let mut truncated = [0; 16];
+        truncated.copy_from_slice(&hash_with_name(None, key, digest.as_bytes()).as_bytes()[..16]);
+        Self(u128::from_be_bytes(truncated))
     }
 
-    /// A sum from its bits, as sent.
+    /// Creates a sum from its wire representation.
     pub const fn from_bits(bits: u128) -> Self {
         Self(bits)
     }
@@ -54,7 +54,7 @@ impl TreeSum {
     }
 
     /// The lower half, which is enough to distinguish two versions of one object.
-    pub const fn short(self) -> u64 {
+    pub const fn low_bits(self) -> u64 {
         self.0 as u64
     }
 }
@@ -76,16 +76,16 @@ impl fmt::Debug for TreeSum {
 pub struct LeafIndex(u16);
 
 impl LeafIndex {
-    /// The leaf with this number; none if it is too large.
+    /// Returns `None` if `index` is out of range.
     pub const fn new(index: u16) -> Option<Self> {
         if (index as usize) < LEAVES { Some(Self(index)) } else { None }
     }
 
     /// The leaf of the objects with this token.
-    pub fn of(partitions: PartitionCount, token: Token) -> Self {
+    pub fn for_token(partitions: PartitionCount, token: Token) -> Self {
         let (first, _) = partitions.range_of(partitions.partition_of(token));
-        let within = token.get() - first.get();
-        Self((within >> Self::shift(partitions)) as u16)
+        let offset = token.get() - first.get();
+        Self((offset >> Self::shift(partitions)) as u16)
     }
 
     pub const fn get(self) -> u16 {
@@ -100,8 +100,8 @@ impl LeafIndex {
     /// The first and the last token of this leaf in the partition that begins at `first`.
     pub fn range(self, partitions: PartitionCount, first: Token) -> (Token, Token) {
         let shift = Self::shift(partitions);
-        let from = first.get() + (u128::from(self.0) << shift);
-        (Token::new(from), Token::new(from + ((1 << shift) - 1)))
+        let start = first.get() + (u128::from(self.0) << shift);
+        (Token::new(start), Token::new(start + ((1 << shift) - 1)))
     }
 
     fn shift(partitions: PartitionCount) -> u32 {
@@ -128,7 +128,8 @@ impl BranchSet {
     }
 }
 
-/// Up to this many leaves are kept in a list. Small replicas are common, since a node may own a thousand.
+/// Up to this many leaves are stored sparsely. Small replicas are common, since a node may own a thousand
+/// partitions.
 const MAX_SPARSE: usize = LEAVES / 4;
 
 /// The sums of a tree's leaves.
@@ -157,11 +158,11 @@ impl Leaves {
         match self {
             Self::Dense(sums) => &mut sums[usize::from(leaf)],
             Self::Sparse(leaves) => {
-                let at = position(leaves, leaf).unwrap_or_else(|at| {
-                    leaves.insert(at, (leaf, TreeSum::default()));
-                    at
+                let index = position(leaves, leaf).unwrap_or_else(|index| {
+                    leaves.insert(index, (leaf, TreeSum::default()));
+                    index
                 });
-                &mut leaves[at].1
+                &mut leaves[index].1
             }
         }
     }
@@ -209,7 +210,7 @@ impl Tree {
         match &self.leaves {
             Leaves::Dense(sums) => sums[usize::from(leaf.0)],
             Leaves::Sparse(leaves) => {
-                position(leaves, leaf.0).map_or(TreeSum(0), |at| leaves[at].1)
+                position(leaves, leaf.0).map_or(TreeSum(0), |index| leaves[index].1)
             }
         }
     }
@@ -220,13 +221,14 @@ impl Tree {
             Leaves::Dense(sums) => (sums, &[]),
             Leaves::Sparse(leaves) => (&[], leaves),
         };
-        let all =
+        let leaves =
             dense.iter().zip(0..).map(|(&sum, index)| (index, sum)).chain(sparse.iter().copied());
-        all.filter(|(_, sum)| *sum != TreeSum::default())
+        leaves
+            .filter(|(_, sum)| *sum != TreeSum::default())
             .map(|(index, sum)| (LeafIndex(index), sum))
     }
 
-    /// The sums of all leaves, in order; none if there are no objects.
+    /// The sums of all leaves, in order. Empty if there are no objects.
     pub fn leaves(&self) -> Vec<TreeSum> {
         let mut sums = Vec::new();
         for (leaf, sum) in self.occupied() {
@@ -238,18 +240,18 @@ impl Tree {
 
     /// The sums of one branch's leaves, in order.
     pub fn leaves_of(&self, branch: usize) -> [TreeSum; FAN_OUT] {
-        let (first, mut found) = (branch * FAN_OUT, [TreeSum::default(); FAN_OUT]);
+        let (first, mut result) = (branch * FAN_OUT, [TreeSum::default(); FAN_OUT]);
         match &self.leaves {
-            Leaves::Dense(sums) => found.copy_from_slice(&sums[first..first + FAN_OUT]),
+            Leaves::Dense(sums) => result.copy_from_slice(&sums[first..first + FAN_OUT]),
             Leaves::Sparse(leaves) => {
                 let start =
                     |leaf: usize| leaves.partition_point(|&(index, _)| usize::from(index) < leaf);
                 for &(index, sum) in &leaves[start(first)..start(first + FAN_OUT)] {
-                    found[usize::from(index) - first] = sum;
+                    result[usize::from(index) - first] = sum;
                 }
             }
         }
-        found
+        result
     }
 
     /// The sums of the branches, in order.

@@ -1,7 +1,7 @@
 //! An object: its name and its replicated state (the paper, 4.4).
 //!
-//! The state consists of siblings and of a version vector, which says which writes of the object have been
-//! seen. It is always sent and stored whole (rule 3, whole states).
+//! The state consists of siblings and a version vector, which records the writes that it has seen. It is
+//! always sent and stored whole (rule 3, whole states).
 
 mod amount;
 mod codec;
@@ -12,27 +12,27 @@ pub(crate) mod fields;
 mod merge;
 mod name;
 mod prune;
-mod shown;
 mod sketch;
 mod state;
 mod store_key;
 mod stripped;
 mod strong;
+mod visible;
 
 pub use amount::Amount;
 pub use codec::FORMAT;
 pub use digest::ObjectDigest;
 pub(crate) use digest::hash_with_name;
-pub use entry::{Cell, Entry, Slot, Step, Writer};
+pub use entry::{Cell, CounterStep, Entry, Slot, Writer};
 pub use fields::DecodeError;
 pub use name::{BucketName, Container, Generation, Key, NameError, ObjectKey};
-pub use shown::{Shown, Versions};
 pub use sketch::Sketch;
 pub use state::{ConflictRule, Content, Metadata, ObjectState, Sibling, Value};
 pub use store_key::StoreKey;
 #[cfg(test)]
 pub(crate) use strong::legacy::tests as legacy_tests;
-pub use strong::{Ballot, Remembered, STRONG_FORMAT, StrongState, WriteId};
+pub use strong::{Ballot, STRONG_FORMAT, StrongState, WriteId, WriteRecord};
+pub use visible::{VersionCounts, VisibleState};
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,5 @@
-//! What a shard knows about other nodes from its own traffic, and the limits on background traffic to them.
+//! A shard's measurements of its peers, taken from its own traffic, and the limits on background traffic to
+//! them.
 
 pub mod budget;
 pub mod delivery;

@@ -1,5 +1,4 @@
-//! Messages between nodes, requests of clients, effects for the shell, and the traits of a store: all of it
-//! plain data.
+//! Plain data types for peer messages, client requests and effects, plus the store traits.
 
 pub mod changes;
 pub mod collect;

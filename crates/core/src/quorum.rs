@@ -1,9 +1,8 @@
-//! Quorums: how many replicas must answer a request. N, R, W and their relatives (the paper, 4.5).
+//! Quorums: how many replicas must respond to a request. N, R, W and related options (the paper, 4.5).
 //!
-//! Everything is checked before a request is sent: a quorum that no number of answers could meet can't be
-//! constructed (rule 8).
+//! Quorums are validated before a request is sent, so an impossible one can't be constructed (rule 8).
 
-/// How many answers a request requires: a number, or a word for one.
+/// How many responses a request requires, as a number or a keyword.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Level {
     Count(u8),
@@ -15,8 +14,8 @@ pub enum Level {
 }
 
 impl Level {
-    /// The number of answers, where `n` replicas exist.
-    const fn of(self, n: u8) -> u8 {
+    /// The number of responses required when `n` replicas exist.
+    const fn to_count(self, n: u8) -> u8 {
         match self {
             Self::Count(count) => count,
             Self::One => 1,
@@ -55,29 +54,29 @@ impl std::fmt::Display for Level {
 #[error("{0:?} is not a quorum: use a number from 0 to 255, or one, quorum or all")]
 pub struct InvalidLevel(pub String);
 
-/// Whether healthy fallbacks may answer in place of primaries (the paper, 4.6).
+/// Whether healthy fallbacks may substitute for primaries (the paper, 4.6).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum QuorumMode {
-    /// The first N healthy nodes answer, so that writes are always possible.
+    /// Uses the first N healthy nodes, so that writes are always possible.
     #[default]
     Sloppy,
-    /// Only the N primaries answer.
+    /// Uses only the N primaries.
     Strict,
 }
 
-/// The quorums that a request or a bucket sets. What a request leaves out comes from the bucket, and what
-/// the bucket leaves out from the defaults: `r=2 w=2 dw=w pr=0 pw=0 node_confirms=w`, sloppy.
+/// The quorums set by a request or a bucket. Unset options fall back from the request to the bucket, and then
+/// to the defaults: `r=2 w=2 dw=w pr=0 pw=0 node_confirms=w`, sloppy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QuorumOptions {
-    /// Replicas that must answer a read.
+    /// Replicas that must respond to a read.
     pub r: Option<Level>,
-    /// Of those, primaries.
+    /// Primaries that must respond to a read.
     pub pr: Option<Level>,
     /// Replicas that must acknowledge a write.
     pub w: Option<Level>,
-    /// Of those, primaries.
+    /// Primaries that must acknowledge a write.
     pub pw: Option<Level>,
-    /// Of those, with the write on disk.
+    /// Replicas that must have the write on disk.
     pub dw: Option<Level>,
     /// How many different nodes must be among those that acknowledge.
     pub node_confirms: Option<Level>,
@@ -85,44 +84,47 @@ pub struct QuorumOptions {
 }
 
 impl QuorumOptions {
-    /// The same for a write to a ring that has only so many replicas, if another ring gets all copies.
+    /// Caps the write quorums for a ring that has only `existing` replicas. Use this only if another ring
+    /// gets all copies.
     #[must_use]
-    pub fn lowered_to(&self, existing: u8) -> Self {
-        let lowered = |level: Option<Level>| {
+    pub fn capped_to(&self, existing: u8) -> Self {
+        let cap = |level: Option<Level>| {
             level.map(|level| match level {
                 Level::Count(count) => Level::Count(count.min(existing)),
-                word => word,
+                keyword => keyword,
             })
         };
         let Self { r, pr, mode, .. } = *self;
-        let (w, pw) = (lowered(self.w), lowered(self.pw));
-        let (dw, node_confirms) = (lowered(self.dw), lowered(self.node_confirms));
+        let (w, pw) = (cap(self.w), cap(self.pw));
+        let (dw, node_confirms) = (cap(self.dw), cap(self.node_confirms));
         Self { r, pr, w, pw, dw, node_confirms, mode }
     }
 }
 
-/// A quorum that no set of answers could meet.
+/// A quorum that can never be met.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ImpossibleQuorum {
-    /// The request requires more answers than the bucket has replicas.
-    #[error("{name}={asked} can't be met: the bucket keeps n={n} replicas")]
+    /// The request requires more responses than the bucket has replicas.
+    #[error("{name}={requested} can't be met: the bucket keeps n={n} replicas")]
     MoreThanReplicas {
         /// Which of `r`, `w`, `pr`, `pw`, `dw`, `node_confirms`.
         name: &'static str,
-        asked: u8,
+        requested: u8,
         n: u8,
     },
-    /// The request requires more of a part (`pr` of `r`, say) than of the whole.
-    #[error("{name}={asked} can't be met: the request waits for only {whole_name}={whole} answers")]
-    MoreThanWhole {
+    /// A sub-quorum exceeds its total, for example `pr` > `r`.
+    #[error(
+        "{name}={requested} can't be met: the request waits for only {total_name}={total} answers"
+    )]
+    MoreThanTotal {
         /// Which of `pr`, `pw`, `dw`, `node_confirms`.
         name: &'static str,
-        asked: u8,
+        requested: u8,
         /// `r` or `w`.
-        whole_name: &'static str,
-        whole: u8,
+        total_name: &'static str,
+        total: u8,
     },
-    /// The request requires no answer at all.
+    /// The request requires no response at all.
     #[error("{name}=0 waits for no replica: use at least 1")]
     Zero {
         /// `r` or `w`.
@@ -134,27 +136,31 @@ pub enum ImpossibleQuorum {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaCount {
     /// The bucket's `n`.
-    pub wanted: u8,
-    /// How many there are: `n`, or the number of members if that is less.
+    pub configured: u8,
+    /// `n`, or the number of members if that is less.
     pub existing: u8,
 }
 
 impl ReplicaCount {
-    /// The number of answers that one option stands for. A level that the request names must be possible
-    /// with the bucket's `n`; a default is lowered to the replicas that exist.
+    /// Resolves one option to a number of responses. A level set by the request must be possible with the
+    /// bucket's `n`; a default is capped at the existing replicas.
     fn resolve(
         self,
         name: &'static str,
-        asked: Option<Level>,
+        requested: Option<Level>,
         bucket: Option<Level>,
         default: Level,
     ) -> Result<u8, ImpossibleQuorum> {
-        let Some(level) = asked else {
-            return Ok(bucket.unwrap_or(default).of(self.existing).min(self.existing));
+        let Some(level) = requested else {
+            return Ok(bucket.unwrap_or(default).to_count(self.existing).min(self.existing));
         };
-        let count = level.of(self.existing);
-        if count > self.wanted {
-            return Err(ImpossibleQuorum::MoreThanReplicas { name, asked: count, n: self.wanted });
+        let count = level.to_count(self.existing);
+        if count > self.configured {
+            return Err(ImpossibleQuorum::MoreThanReplicas {
+                name,
+                requested: count,
+                n: self.configured,
+            });
         }
         Ok(count)
     }
@@ -169,27 +175,33 @@ pub struct ReadQuorum {
 }
 
 impl ReadQuorum {
-    /// The quorum that a request asks for, with the bucket's settings where it names none.
+    /// Resolves a request's quorum, using the bucket's settings for unset options.
     pub fn resolve(
         count: ReplicaCount,
-        asked: &QuorumOptions,
+        requested: &QuorumOptions,
         bucket: &QuorumOptions,
     ) -> Result<Self, ImpossibleQuorum> {
-        let r = count.resolve("r", asked.r, bucket.r, Level::Count(2))?;
+        let r = count.resolve("r", requested.r, bucket.r, Level::Count(2))?;
         if r == 0 {
             return Err(ImpossibleQuorum::Zero { name: "r" });
         }
-        let pr = part(count, "pr", (asked.pr, bucket.pr), Level::Count(0), ("r", r, asked.r))?;
-        let mode = asked.mode.or(bucket.mode).unwrap_or_default();
+        let pr = resolve_sub_quorum(
+            count,
+            "pr",
+            (requested.pr, bucket.pr),
+            Level::Count(0),
+            ("r", r, requested.r),
+        )?;
+        let mode = requested.mode.or(bucket.mode).unwrap_or_default();
         Ok(Self { r: r.max(pr), pr, mode })
     }
 
-    /// Replicas that must answer.
+    /// Replicas that must respond.
     pub const fn r(self) -> u8 {
         self.r
     }
 
-    /// Primaries that must answer.
+    /// Primaries that must respond.
     pub const fn pr(self) -> u8 {
         self.pr
     }
@@ -210,22 +222,25 @@ pub struct WriteQuorum {
 }
 
 impl WriteQuorum {
-    /// The quorum that a request asks for, with the bucket's settings where it names none.
+    /// Resolves a request's quorum, using the bucket's settings for unset options.
     pub fn resolve(
         count: ReplicaCount,
-        asked: &QuorumOptions,
+        requested: &QuorumOptions,
         bucket: &QuorumOptions,
     ) -> Result<Self, ImpossibleQuorum> {
-        let w = count.resolve("w", asked.w, bucket.w, Level::Count(2))?;
+        let w = count.resolve("w", requested.w, bucket.w, Level::Count(2))?;
         if w == 0 {
             return Err(ImpossibleQuorum::Zero { name: "w" });
         }
-        let whole = ("w", w, asked.w);
-        let pw = part(count, "pw", (asked.pw, bucket.pw), Level::Count(0), whole)?;
-        let dw = part(count, "dw", (asked.dw, bucket.dw), Level::Count(w), whole)?;
-        let confirms = (asked.node_confirms, bucket.node_confirms);
-        let node_confirms = part(count, "node_confirms", confirms, Level::Count(w), whole)?;
-        let mode = asked.mode.or(bucket.mode).unwrap_or_default();
+        let total = ("w", w, requested.w);
+        let pw =
+            resolve_sub_quorum(count, "pw", (requested.pw, bucket.pw), Level::Count(0), total)?;
+        let dw =
+            resolve_sub_quorum(count, "dw", (requested.dw, bucket.dw), Level::Count(w), total)?;
+        let confirms = (requested.node_confirms, bucket.node_confirms);
+        let node_confirms =
+            resolve_sub_quorum(count, "node_confirms", confirms, Level::Count(w), total)?;
+        let mode = requested.mode.or(bucket.mode).unwrap_or_default();
         Ok(Self { w: w.max(pw).max(dw).max(node_confirms), pw, dw, node_confirms, mode })
     }
 
@@ -254,27 +269,32 @@ impl WriteQuorum {
     }
 }
 
-/// How much of a part is required (`pr` of `r`, `dw` of `w`). If the part exceeds the whole, the outcome
-/// depends on what the request names: both are impossible together; a part alone raises the whole; a
-/// default part is lowered to the whole.
-fn part(
+/// Resolves a sub-quorum (`pr` of `r`, `dw` of `w`). If it exceeds the total, the result depends on which of
+/// them the request sets. Setting both is an error, setting only the sub-quorum raises the total, and a
+/// default sub-quorum is capped at the total.
+fn resolve_sub_quorum(
     count: ReplicaCount,
     name: &'static str,
-    (asked, bucket): (Option<Level>, Option<Level>),
+    (requested, bucket): (Option<Level>, Option<Level>),
     default: Level,
-    (whole_name, whole, whole_asked): (&'static str, u8, Option<Level>),
+    (total_name, total, requested_total): (&'static str, u8, Option<Level>),
 ) -> Result<u8, ImpossibleQuorum> {
-    let part = count.resolve(name, asked, bucket, default)?;
-    if part <= whole {
-        return Ok(part);
+    let required = count.resolve(name, requested, bucket, default)?;
+    if required <= total {
+        return Ok(required);
     }
-    if asked.is_none() {
-        return Ok(whole);
+    if requested.is_none() {
+        return Ok(total);
     }
-    if whole_asked.is_some() {
-        return Err(ImpossibleQuorum::MoreThanWhole { name, asked: part, whole_name, whole });
+    if requested_total.is_some() {
+        return Err(ImpossibleQuorum::MoreThanTotal {
+            name,
+            requested: required,
+            total_name,
+            total,
+        });
     }
-    Ok(part)
+    Ok(required)
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Randomness as a value. The shell seeds one generator, and each part of the core gets a named child of
-//! it, so that what one part draws never changes what another part draws.
+//! Deterministic randomness. The caller seeds one generator, and each component gets a named child of it, so
+//! that one component's draws never affect another's.
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};

@@ -1,4 +1,4 @@
-//! Keeps the replicas of a partition equal, and removes from all of them the data that nobody needs any more.
+//! Keeps the replicas of a partition in sync, and garbage-collects data on all of them.
 
 pub mod collect;
 pub mod exchange;

@@ -16,7 +16,6 @@ mod commits;
 mod copying;
 mod dropped;
 mod expiry;
-mod forgetting;
 mod inspection;
 mod key_index;
 mod limits;
@@ -26,6 +25,7 @@ mod marks;
 mod member_index;
 mod members;
 mod merge;
+mod purge;
 mod quarantine;
 mod read;
 pub mod readable;
@@ -45,22 +45,22 @@ pub(crate) use buffer::Buffer;
 pub use changes::{ChangeLogs, LogSettings, change_log_rows};
 pub use collecting::{Agreement, Candidates};
 pub use commits::{CommitQueue, Waiter};
-pub use copying::{CopiedPage, read_ahead};
-pub use expiry::Expired;
-pub use forgetting::Forgotten;
-pub use inspection::Inspected;
+pub use copying::{CopyPage, read_ahead};
+pub use expiry::ExpiryOutcome;
+pub use inspection::InspectionStep;
 pub use key_index::key_index_rows;
 pub use limits::ReplicaLimits;
-pub use marks::Chore;
+pub use marks::GcTask;
 pub use merge::{Durability, MergeError};
-pub use quarantine::{drop_set_aside, mark_set_aside, quarantine_row};
+pub use purge::PurgeStep;
+pub use quarantine::{drop_lost_objects, mark_quarantined, quarantine_row};
 pub use record::{decode_record, encode_record};
-pub(crate) use rounds::PROMISED_AT_MOST;
-pub use rounds::{Entry, Rounds, decode_entry, entry_key};
-pub use scrub::Scrubbed;
+pub(crate) use rounds::MAX_BALLOT_LEAD;
+pub use rounds::{RoundRecord, Rounds, decode_entry, entry_key};
+pub use scrub::ScrubProgress;
 pub use snapshot::{delete_snapshot, snapshot_rows};
-pub use streaming::PAGE_OBJECTS;
-pub use write::{MintError, Minted, Stamps, Write};
+pub use streaming::MAX_STREAM_OBJECTS;
+pub use write::{MintError, MintedWrite, Stamps, Write};
 
 pub use crate::object::StoreKey;
 
@@ -77,11 +77,11 @@ use crate::protocol::store::{Batch, Keyspace};
 use crate::random::Random;
 use crate::token::Partition;
 
-use cache::{ObjectCache, Summary, WHOLE_BYTES};
-use changes::Cause;
+use cache::{MAX_CACHED_STATE_BYTES, ObjectCache, Summary};
+use changes::WriteCause;
 use quarantine::Quarantine;
 use scrub::Scrub;
-use trees::{Before, Counts, Trees};
+use trees::{ObjectCounts, OldState, Trees};
 
 /// The replicas of one shard.
 #[derive(Clone, Debug)]
@@ -91,9 +91,9 @@ pub struct Replica {
     /// The newest state of every object that has an unsynced batch; none if the object was deleted.
     buffer: Buffer<(ObjectKey, Option<EncodedState>)>,
     cache: ObjectCache,
-    /// The newest stamp of this shard, which a put into a hint also needs.
+    /// The shard's newest stamp. Also used when minting into a hint.
     pub stamps: Stamps,
-    /// The shard's batches. All other writes of the shard go through the same order.
+    /// The queue that orders all of the shard's write batches.
     pub commits: CommitQueue,
     limits: ReplicaLimits,
     trees: Trees,
@@ -101,10 +101,10 @@ pub struct Replica {
     lifecycles: Arc<Lifecycles>,
     key_indexes: key_index::KeyIndexes,
     member_indexes: member_index::MemberIndexes,
-    marks: BTreeMap<(Chore, Partition), marks::Marks>,
+    marks: BTreeMap<(GcTask, Partition), marks::GcMarks>,
     quarantine: Quarantine,
     /// The partitions that have no other owner.
-    sole: BTreeSet<Partition>,
+    sole_owned: BTreeSet<Partition>,
     /// The collection rounds of the shard's partitions (rule 13, collection).
     pub rounds: Rounds,
     unsynced_strong: strong::Unsynced,
@@ -113,47 +113,47 @@ pub struct Replica {
 
 /// The state of an object after a write.
 #[derive(Clone, Copy)]
-struct After<'a> {
+struct NewState<'a> {
     encoded: &'a EncodedState,
-    /// None if the state has a manifest, and nobody has had to decode it.
+    /// `None` if the state has a manifest and didn't need decoding.
     decoded: Option<&'a ObjectState>,
 }
 
-impl<'a> After<'a> {
-    const fn of(encoded: &'a EncodedState, state: &'a ObjectState) -> Self {
+impl<'a> NewState<'a> {
+    const fn new(encoded: &'a EncodedState, state: &'a ObjectState) -> Self {
         Self { encoded, decoded: Some(state) }
     }
 
     fn summary(self, key: &ObjectKey) -> Summary {
-        let values = || self.decoded.map_or(0, ObjectState::count_different_values);
+        let value_count = || self.decoded.map_or(0, ObjectState::count_distinct_values);
         let manifest = self.encoded.manifest().copied();
-        Summary::of(
+        Summary::new(
             self.encoded,
-            manifest.unwrap_or_else(|| Manifest::new(key, self.encoded, values())),
+            manifest.unwrap_or_else(|| Manifest::new(key, self.encoded, value_count())),
         )
     }
 }
 
-/// An object can't be read here, because its stored bytes are damaged or the engine failed. It is not
-/// served, and readers get the answer "unknown" (rule 19, lost data).
+/// An object can't be read locally, because it is damaged or the engine failed. It is not served, and reads
+/// get an "unknown" response (rule 19, lost data).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Unreadable(pub String);
 
 impl Unreadable {
-    pub(crate) fn because(error: impl std::error::Error) -> Self {
+    pub(crate) fn from_error(error: impl std::error::Error) -> Self {
         Self(error.to_string())
     }
 }
 
 impl Replica {
-    /// The replicas of a shard that has just started. All actor ids will be new (rule 1). Objects are
-    /// cached within `cache_bytes`.
+    /// Creates the replicas of a starting shard, with an object cache of `cache_bytes`. All actor ids will be
+    /// new (rule 1).
     pub fn new(random: Random, cache_bytes: u64) -> Self {
         Self {
             actors: Actors::new(random),
             buffer: Buffer::default(),
-            cache: ObjectCache::within(cache_bytes),
+            cache: ObjectCache::with_capacity(cache_bytes),
             stamps: Stamps::default(),
             commits: CommitQueue::default(),
             limits: ReplicaLimits::DEFAULT,
@@ -161,10 +161,10 @@ impl Replica {
             scrub: Scrub::default(),
             lifecycles: Arc::default(),
             key_indexes: key_index::KeyIndexes::default(),
-            member_indexes: member_index::MemberIndexes::within(cache_bytes),
+            member_indexes: member_index::MemberIndexes::with_capacity(cache_bytes),
             marks: BTreeMap::new(),
             quarantine: Quarantine::default(),
-            sole: BTreeSet::new(),
+            sole_owned: BTreeSet::new(),
             rounds: Rounds::default(),
             unsynced_strong: strong::Unsynced::default(),
             changes: ChangeLogs::default(),
@@ -173,7 +173,7 @@ impl Replica {
 
     /// The actor id under which this node mints in a partition; none if it has minted nothing yet.
     pub fn actor(&self, partition: Partition) -> Option<ActorId> {
-        self.actors.of(&partition)
+        self.actors.get(&partition)
     }
 
     /// Writes the new state of an object, or deletes the object if `after` is `None`. The tree, the
@@ -181,50 +181,60 @@ impl Replica {
     fn write_state(
         &mut self,
         key: &ObjectKey,
-        before: &Before,
-        after: Option<After<'_>>,
-        cause: Cause,
+        before: &OldState,
+        after: Option<NewState<'_>>,
+        cause: WriteCause,
         out: &mut Effects,
     ) -> Ticket {
-        let (at, mut batch) = (key.store_key(), Batch::new());
+        let (store_key, mut batch) = (key.store_key(), Batch::new());
         let summary = after.map(|after| after.summary(key));
-        let place = self.trees.place_of(key);
-        // A row of a dropped bucket counts only for its tree.
+        let location = self.trees.locate(key);
+        // A row of a dropped bucket only affects the Merkle tree.
         let is_dropped = self.lifecycles.is_dropped(key);
-        let cause = if is_dropped { Cause::Upkeep } else { cause };
-        if let Some((partition, leaf)) = place {
-            self.unsave_tree(partition, &mut batch);
-            let counted = Counts::before(key, before);
-            let counts = summary.map_or_else(Counts::default, |it| Counts::summarised(key, &it));
-            batch.freed = counted.map_or(0, |counted| counted.shrinks_to(counts));
-            let bucket = if is_dropped { None } else { self.trees.buckets.number_of(key.bucket()) };
-            if let Some(kept) = self.trees.kept.get_mut(&partition) {
-                kept.changed((bucket, leaf), counted, counts);
+        let cause = if is_dropped { WriteCause::Maintenance } else { cause };
+        if let Some((partition, leaf)) = location {
+            self.invalidate_snapshot(partition, &mut batch);
+            let old_counts = ObjectCounts::from_old_state(key, before);
+            let new_counts = summary.map_or_else(ObjectCounts::default, |summary| {
+                ObjectCounts::from_summary(key, &summary)
+            });
+            batch.freed_bytes =
+                old_counts.map_or(0, |old_counts| old_counts.freed_bytes(new_counts));
+            let bucket =
+                if is_dropped { None } else { self.trees.buckets.get_or_assign(key.bucket()) };
+            if let Some(tree) = self.trees.by_partition.get_mut(&partition) {
+                tree.update((bucket, leaf), old_counts, new_counts);
             }
-            if let Some(kept) = self.scrub.tree_with(partition, at) {
-                kept.changed((bucket, leaf), counted, counts);
+            if let Some(tree) = self.scrub.tree_covering(partition, store_key) {
+                tree.update((bucket, leaf), old_counts, new_counts);
             }
         }
-        let is_indexed = place.is_some() && !is_dropped && self.key_indexes.has(key);
-        let (partition, mut entry) = (place.map(|(partition, _)| partition), None);
-        if let Some((After { encoded, decoded }, summary)) = after.zip(summary) {
-            batch.put(Keyspace::Objects, at.as_bytes().clone(), encode_record(at, key, encoded));
-            let needs_state = encoded.as_bytes().len() > WHOLE_BYTES
+        let is_indexed = location.is_some() && !is_dropped && self.key_indexes.covers(key);
+        let (partition, mut entry) = (location.map(|(partition, _)| partition), None);
+        if let Some((NewState { encoded, decoded }, summary)) = after.zip(summary) {
+            batch.put(
+                Keyspace::Objects,
+                store_key.as_bytes().clone(),
+                encode_record(store_key, key, encoded),
+            );
+            let needs_state = encoded.as_bytes().len() > MAX_CACHED_STATE_BYTES
                 || is_indexed
-                || self.quarantine.holds(at)
+                || self.quarantine.contains(store_key)
                 || self.changes.is_logged(key.bucket());
-            let late = (needs_state && decoded.is_none())
+            let lazily_decoded = (needs_state && decoded.is_none())
                 .then(|| encoded.decode().ok().map(Box::new))
                 .flatten();
-            let state = decoded.or(late.as_deref()).filter(|_| needs_state);
-            self.cache.insert(at, encoded, summary.known(), || Some(state?.clone().outline()));
+            let state = decoded.or(lazily_decoded.as_deref()).filter(|_| needs_state);
+            self.cache.insert(store_key, encoded, summary.cache_fields(), || {
+                Some(state?.clone().outline())
+            });
             if let Some(state) = state {
                 if is_indexed {
-                    let is_new = matches!(before, Before::Nothing | Before::Unknown)
-                        || self.quarantine.holds(at);
-                    self.key_indexes.written((key, is_new), Some((encoded, state)), &mut batch);
+                    let is_new = matches!(before, OldState::Absent | OldState::Unknown)
+                        || self.quarantine.contains(store_key);
+                    self.key_indexes.on_write((key, is_new), Some((encoded, state)), &mut batch);
                 }
-                self.quarantine.written(at, state);
+                self.quarantine.on_write(store_key, state);
                 entry = self.changes.append(
                     (key, partition),
                     before,
@@ -234,10 +244,10 @@ impl Replica {
                 );
             }
         } else {
-            batch.delete(Keyspace::Objects, at.as_bytes().clone());
-            self.cache.remove(at);
+            batch.delete(Keyspace::Objects, store_key.as_bytes().clone());
+            self.cache.remove(store_key);
             if is_indexed {
-                self.key_indexes.written((key, false), None, &mut batch);
+                self.key_indexes.on_write((key, false), None, &mut batch);
             }
             entry = self.changes.append((key, partition), before, None, cause, &mut batch);
         }
@@ -245,32 +255,32 @@ impl Replica {
             self.mark_written(key, before, after);
         }
         if key.is_member() {
-            self.member_indexes.written(key, before, after.map(|after| after.encoded));
+            self.member_indexes.on_write(key, before, after.map(|after| after.encoded));
         }
         let ticket = self.commits.write(batch, out);
-        self.changes.written(ticket, entry);
+        self.changes.on_written(ticket, entry);
         let after = after.map(|after| after.encoded.clone());
-        self.buffer.insert(at.as_bytes().clone(), (key.clone(), after), ticket);
+        self.buffer.insert(store_key.as_bytes().clone(), (key.clone(), after), ticket);
         ticket
     }
 
     /// Releases the buffered states of all batches up to `ticket`, which are now on disk. Returns their
     /// waiters.
-    pub fn synced(&mut self, ticket: Ticket) -> Vec<Waiter> {
+    pub fn on_synced(&mut self, ticket: Ticket) -> Vec<Waiter> {
         self.buffer.release(ticket);
         self.key_indexes.synced = ticket;
         self.unsynced_strong.release(ticket);
-        self.changes.synced(ticket);
-        self.commits.synced(ticket)
+        self.changes.on_synced(ticket);
+        self.commits.on_synced(ticket)
     }
 
-    /// The size and the hits of the object cache.
+    /// Object cache statistics.
     pub fn cache_counts(&self) -> CacheCounts {
         self.cache.counts()
     }
 
-    /// How many states are in memory because they are not on disk yet.
-    pub fn unsynced(&self) -> usize {
+    /// Number of buffered states that are not on disk yet.
+    pub fn unsynced_count(&self) -> usize {
         self.buffer.len()
     }
 }

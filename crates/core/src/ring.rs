@@ -1,22 +1,23 @@
 //! The ring: its members with their zones and weights, and the table that gives each of Q partitions its
 //! ordered list of owners. The paper, 4.2, 4.3 and 6.2 (strategy 3: equal partitions, placed by plan).
 //!
-//! The planner places no two replicas of a partition on one node, spreads them over zones, keeps every
-//! member within one partition of its ideal share, and moves as few replicas as it can. It also balances
-//! each place in the lists, and each member's shards (rule 14, planning).
-//! A ring is immutable and has a number. A majority of its members chooses the next one
+//! The planner never puts two replicas of a partition on one node, spreads them over zones, keeps every
+//! member within one partition of its ideal share, and moves as few replicas as it can. It also balances each
+//! position in the owner lists, and each member's shards (rule 14, planning).
+//!
+//! A ring is immutable and versioned. A majority of its members chooses the next one
 //! ([`crate::membership::register`], rule 15, majorities).
 
 mod assign;
 mod bucket_limit;
 mod changes;
 mod flow;
-mod grounds;
 mod ideals;
-mod mix;
+mod input;
 mod order;
-mod places;
 mod plan;
+mod positions;
+mod rendezvous;
 mod replicas;
 mod shards;
 mod staged;
@@ -29,9 +30,9 @@ mod warnings;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use bucket_limit::BucketLimit;
-pub use plan::{Change, Move, Plan, PlanError, plan, plan_for};
-pub use replicas::{MAX_REPLICAS, ReplicaHistory, review_buckets};
-pub use shards::{ShardCounts, ShardUse};
+pub use plan::{Change, Move, Plan, PlanError, plan, plan_with_shards};
+pub use replicas::{MAX_REPLICAS, ReplicaHistory, check_buckets};
+pub use shards::{ShardCounts, ShardUtilization};
 pub use staged::{StageSlot, StagedChange, WHOLE_RING};
 pub use tolerance::{Copies, Tolerance, tolerance};
 pub use walk::Walks;
@@ -39,12 +40,12 @@ pub use walk::Walks;
 use crate::identity::{ClusterId, NodeId};
 use crate::token::{Partition, PartitionCount, Token};
 
-/// The number of a ring. In version 1 the founder is the only member.
+/// The version of a ring. In version 1 the founder is the only member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RingVersion(pub u64);
 
 impl RingVersion {
-    /// Stands for no ring: that of a node that knows none, or of a request that requires none.
+    /// Represents no ring, for a node that doesn't know one or a request that doesn't require one.
     pub const NONE: Self = Self(0);
 
     pub const fn next(self) -> Self {
@@ -57,13 +58,13 @@ impl RingVersion {
 pub struct Weight(u32);
 
 impl Weight {
-    /// The weight of a node for which none was set.
+    /// The weight of a node unless configured otherwise.
     pub const DEFAULT: Self = Self(100);
     /// The largest weight.
     pub const MAX: u32 = 10_000;
 
-    /// A weight from 1 to [`Self::MAX`], or none for other numbers. A node that should own nothing leaves
-    /// the ring instead.
+    /// Returns `None` unless `weight` is from 1 to [`Self::MAX`]. A node that should own nothing leaves the
+    /// ring instead.
     pub fn new(weight: u32) -> Option<Self> {
         (1..=Self::MAX).contains(&weight).then_some(Self(weight))
     }
@@ -75,7 +76,7 @@ impl Weight {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// The name that people use for the node; unique within the ring.
+    /// The node's human-readable name, unique within the ring.
     pub name: String,
     /// Nodes in one zone are likely to fail together: a rack or a data centre, for example.
     pub zone: String,
@@ -91,7 +92,7 @@ pub struct Ring {
     pub replicas: u8,
     /// None until `replicas` is changed for the first time.
     pub replica_history: Option<ReplicaHistory>,
-    /// Q.
+    /// The number of partitions (Q in the paper).
     pub partitions: PartitionCount,
     pub members: BTreeMap<NodeId, Member>,
     /// Former members. They may not return under the same id, so that gossip can't bring them back.
@@ -111,7 +112,7 @@ pub struct Ring {
 
 impl Ring {
     /// The first ring of a new cluster: the founder owns everything.
-    pub fn found(
+    pub fn bootstrap(
         cluster: ClusterId,
         partitions: PartitionCount,
         replicas: u8,
@@ -164,13 +165,13 @@ impl Ring {
     /// buckets with any number of replicas.
     pub fn hint_holders(&self, partition: Partition) -> BTreeSet<NodeId> {
         let owners = &self.table[partition.index()];
-        let all = self.fallbacks(partition, owners.len() as u8).iter();
-        all.filter(|node| !owners.contains(node)).copied().collect()
+        let fallbacks = self.fallbacks(partition, owners.len() as u8).iter();
+        fallbacks.filter(|node| !owners.contains(node)).copied().collect()
     }
 
-    /// The history of `replicas` in a ring that follows this one with that number.
+    /// The replica history of the next ring, if its replica count is `replicas`.
     fn history_with(&self, replicas: u8) -> Option<ReplicaHistory> {
-        let unchanged = ReplicaHistory { founding: self.replicas, lowest: self.replicas };
+        let unchanged = ReplicaHistory { initial: self.replicas, lowest: self.replicas };
         let history = self.replica_history.or((replicas != self.replicas).then_some(unchanged))?;
         Some(ReplicaHistory { lowest: history.lowest.min(replicas), ..history })
     }

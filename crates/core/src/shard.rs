@@ -1,8 +1,8 @@
-//! One shard of a node: passes each event to the state machines that it concerns.
+//! One shard of a node, which routes each event to the relevant state machines.
 //!
-//! The paper, 5. A shard owns the replicas of its partitions and coordinates requests for them. Its caller
-//! passes [`Shard::step`] one event at a time, with the current time, and carries out the effects that it
-//! returns. A step never blocks, reads a clock or touches a socket.
+//! The paper, 5. A shard owns the replicas of its partitions and coordinates requests for them. The caller
+//! passes [`Shard::step`] one event at a time, with the current time, and executes the resulting effects. A
+//! step never blocks, reads a clock or touches a socket.
 
 mod background;
 mod changes;
@@ -24,18 +24,18 @@ pub mod transfer;
 mod unsent;
 mod witness;
 
-pub use background::SCRUB_AT_MOST;
+pub use background::MAX_SCRUB_BYTES;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use self::read_ahead::ReadAhead;
-use self::strong::{Asker, Host, Origin, Parsed, StrongKeys};
-use self::unsent::WaitingAnswers;
+use self::strong::{Host, Origin, ParsedRequest, Requester, StrongKeys};
+use self::unsent::UnsentResponses;
 use crate::collections::Table;
-use crate::coordinator::fetch::page_reply;
-use crate::coordinator::forwarded::{Admission, ForwardedPuts, REMEMBER_FORWARDED};
+use crate::coordinator::fetch::page_result;
+use crate::coordinator::forwarded::{Admission, DEDUP_WINDOW, ForwardedPuts};
 use crate::coordinator::postponed::{Postponed, PostponedRequest};
 use crate::coordinator::start::{start_delete, start_fetch, start_get, start_list, start_put};
 use crate::coordinator::{DeleteRequest, GetOrigin, Machine, PutOrigin, RequestInfo, Step};
@@ -44,35 +44,35 @@ use crate::hints::Hints;
 use crate::identity::{BootNumber, NodeId};
 use crate::object::ObjectKey;
 use crate::object::context::Sealer;
-use crate::peers::budget::Budget;
+use crate::peers::budget::BackgroundBudget;
 use crate::peers::delivery::Deliveries;
 use crate::peers::probes::PROBE_INTERVAL;
 use crate::peers::{DelaySampler, Peers};
 use crate::protocol::changes::CHANGE_RETENTION;
-use crate::protocol::collect::COLLECT_EVERY;
-use crate::protocol::effect::{DiskRoom, Effect, Effects, Input, Ticket, Timer};
+use crate::protocol::collect::COLLECT_INTERVAL;
+use crate::protocol::effect::{DiskLevel, Effect, Effects, Input, Ticket, Timer};
 use crate::protocol::mark::Mark;
 use crate::protocol::message::{RequestId, RequestIds, ShardMessage};
 use crate::protocol::request::{
-    ClientRequest, ClientRequestId, Done, NewValue, Operation, Precedence, PutRequest,
-    RequestError, StrongRequest,
+    ClientRequest, ClientRequestId, NewValue, Operation, Precedence, PutRequest, RequestError,
+    Response, StrongRequest,
 };
 use crate::protocol::status::BackgroundCounts;
 use crate::protocol::store::ReadStore;
 use crate::random::Random;
 use crate::repair::exchange::Schedule;
-use crate::replica::readable::Readable;
+use crate::replica::readable::ReadablePartitions;
 use crate::replica::{ChangeLogs, LogSettings, Replica, Waiter};
 use crate::ring::view::View;
 use crate::ring::{Ring, RingVersion};
-use crate::shard::tasks::{MOST_TASKS, Task};
+use crate::shard::tasks::{MAX_TASKS, Task};
 use crate::shard::transfer::{Inbound, Outbound};
+use crate::step::{Env, Event, StepContext, TaskStep};
 use crate::time::{BytesPerSecond, Deadline, Instant, Now};
 use crate::token::Partition;
-use crate::turn::{Env, Event, TaskStep, Turn};
 use crate::types::{Change, Head};
 
-/// With this many requests for strong keys in progress, further repairs of strong keys wait.
+/// Repairs of strong keys are deferred while this many strong requests are in progress.
 const MAX_STRONG_REPAIRS: usize = 256;
 
 #[derive(Clone, Debug)]
@@ -83,65 +83,66 @@ pub struct ShardConfig {
     /// The number of shards of the node. Partition p belongs to shard `p mod shards`.
     pub shards: u8,
     pub sealer: Sealer,
-    /// The number of this start of the node, which shows whether saved trees are current.
+    /// The node's boot number, used to check that saved trees are current.
     pub boot: BootNumber,
-    /// What happened to the store since the node last ran.
-    pub store: StoreStanding,
+    /// Whether the store survived since the node last ran.
+    pub store: StoreCondition,
     /// Limits on the hints that this shard stores.
     pub hint_limits: HintLimits,
-    /// How many bytes the cache of recently written or read objects may take.
+    /// Capacity of the object cache, in bytes.
     pub cache_bytes: u64,
     /// How often the scrub reads every object, to verify its checksum and its tree.
     pub scrub_interval: Duration,
-    /// How many bytes of objects one step of the scrub reads at most. The first object is read whatever its size.
-    pub scrub_at_most: u64,
-    /// Whether scans ask for [`Effect::ReadAhead`] before each page, which is of use only with a disk.
-    pub reads_ahead: bool,
-    /// How long garbage waits for a collection round, and the least time between two passes over a partition (rule 13, collection).
-    pub collect_every: Duration,
+    /// Maximum bytes read per scrub step. At least one object is always read.
+    pub max_scrub_bytes: u64,
+    /// Whether scans request an [`Effect::ReadAhead`] before each page. Only useful with a real disk.
+    pub read_ahead: bool,
+    /// How long garbage waits for a collection round. Also the minimum interval between passes over a
+    /// partition (rule 13, collection).
+    pub collect_interval: Duration,
     /// How long change logs keep their entries (rule 23, the change feed).
     pub change_retention: Duration,
-    /// The most that background work may ever use (rule 20, background budget).
-    pub background: BytesPerSecond,
-    /// How many client and forwarded requests may be in progress. Further requests are refused.
+    /// The upper rate limit for background work (rule 20, background budget).
+    pub max_background_rate: BytesPerSecond,
+    /// Maximum number of concurrent client and forwarded requests. Further requests are refused.
     pub max_requests: usize,
 }
 
 impl ShardConfig {
-    /// The only shard of a node that starts for the first time, with the usual limits.
-    pub fn usual(me: NodeId, sealer: Sealer) -> Self {
+    /// The default configuration for a single-shard node on its first boot.
+    pub fn new(me: NodeId, sealer: Sealer) -> Self {
         Self {
             me,
             shard: 0,
             shards: 1,
             sealer,
             boot: BootNumber(1),
-            store: StoreStanding::Kept,
+            store: StoreCondition::Intact,
             hint_limits: HintLimits::default(),
             cache_bytes: 1 << 20,
             scrub_interval: Duration::from_hours(1),
-            scrub_at_most: SCRUB_AT_MOST,
-            reads_ahead: false,
-            collect_every: COLLECT_EVERY,
+            max_scrub_bytes: MAX_SCRUB_BYTES,
+            read_ahead: false,
+            collect_interval: COLLECT_INTERVAL,
             change_retention: CHANGE_RETENTION,
-            background: BytesPerSecond::DEFAULT_CEILING,
+            max_background_rate: BytesPerSecond::DEFAULT_CEILING,
             max_requests: 1_000,
         }
     }
 
     /// Whether a partition belongs to this shard.
-    fn is_mine(&self, partition: Partition) -> bool {
+    fn owns(&self, partition: Partition) -> bool {
         partition.shard(self.shards) == self.shard
     }
 }
 
-/// What happened to a node's store since the node last ran (rule 19, lost data).
+/// Whether a node's store survived since the node last ran (rule 19, lost data).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum StoreStanding {
-    /// The store is the one that the node had, or the node never had one.
+pub enum StoreCondition {
+    /// The store is the one from the last run, or this is the first run.
     #[default]
-    Kept,
-    /// The store was lost, or set aside because it was an older copy. The present one began empty.
+    Intact,
+    /// The store was lost, or was moved aside as an outdated copy. The current one started empty.
     Lost,
 }
 
@@ -153,39 +154,39 @@ pub struct Shard {
     peers: Peers,
     sampler: DelaySampler,
     requests: Table<RequestId, Machine>,
-    /// Requests that will start again after a pause.
+    /// Requests waiting to be retried.
     postponed: BTreeMap<RequestId, Box<Postponed>>,
     /// Whether a connection is being made to any node that requests may need.
     is_connecting: bool,
     forwarded: ForwardedPuts,
     hints: Hints,
-    hint_deliveries: BTreeMap<NodeId, handoff::Cursor>,
-    /// Whether the hints that were stored before the start have been counted.
+    hint_cursors: BTreeMap<NodeId, handoff::Cursor>,
+    /// Whether the hints from before startup have been counted.
     hints_counted: bool,
     deliveries: Deliveries,
-    answers: WaitingAnswers,
-    budget: Budget,
+    unsent_responses: UnsentResponses,
+    budget: BackgroundBudget,
     fairness: background::Fairness,
     read_ahead: ReadAhead,
     ids: RequestIds,
-    disk: DiskRoom,
+    disk: DiskLevel,
     tasks: BTreeMap<RequestId, Task>,
     schedule: Schedule,
-    collections: collect::Collections,
+    collections: collect::CollectState,
     inspections: lifecycle::Inspections,
-    readable: Readable,
+    readable: ReadablePartitions,
     inbound: Inbound,
     outbound: Outbound,
-    /// Answers to old owners that hand a partition over, each with the batch that must be on disk first.
-    unsynced_answers: Vec<(Ticket, NodeId, ShardMessage)>,
+    /// Responses to old owners that are handing over a partition, each waiting for a batch to sync.
+    unsynced_responses: Vec<(Ticket, NodeId, ShardMessage)>,
     /// Whether [`Timer::Move`] is set.
     is_moving: bool,
-    /// The ring for which this shard has reported that all its hints are where they belong.
-    in_place_for: Option<RingVersion>,
+    /// The ring for which this shard has reported that it has no misplaced hints.
+    hints_placed_ring: Option<RingVersion>,
     counts: BackgroundCounts,
-    /// `None` only during their own step ([`Host::run`]).
+    /// `None` only while borrowed by [`Host::run`].
     strong: Option<Box<StrongKeys>>,
-    /// Strong keys on which owners differ, and the tasks that wait until they are decided.
+    /// Divergent strong keys, and the tasks waiting for a Paxos round on each.
     undecided: Vec<(ObjectKey, RequestId)>,
     unsynced_queries: Vec<query::UnsyncedQuery>,
     witness: witness::Witness,
@@ -199,13 +200,13 @@ enum Phase {
     /// The store can't be read yet.
     Starting,
     Running,
-    /// The shard is stopping and begins no more work.
+    /// The shard is shutting down and starts no new work.
     Stopping,
 }
 
 /// The part of a shard that a request id belongs to. All ids come from one sequence, so there is at most one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Owner {
+enum IdOwner {
     Request,
     Postponed,
     Task,
@@ -213,12 +214,12 @@ enum Owner {
 }
 
 impl Shard {
-    /// A shard that has just started. It draws new actor ids (rule 1).
+    /// Creates a shard with fresh actor ids (rule 1).
     pub fn new(config: ShardConfig, random: Random, view: Arc<View>) -> Self {
         let ShardConfig { shard, shards, boot, change_retention: retention, .. } = config;
         let mut replica = Replica::new(random.child("actor ids"), config.cache_bytes);
         replica.changes = ChangeLogs::new(LogSettings { shard, shards, boot, retention });
-        replica.follow(&view.lifecycles);
+        replica.set_lifecycles(&view.lifecycles);
         let mut shard = Self {
             replica,
             peers: Peers::default(),
@@ -227,27 +228,27 @@ impl Shard {
             postponed: BTreeMap::new(),
             is_connecting: true,
             forwarded: ForwardedPuts::default(),
-            hint_deliveries: BTreeMap::new(),
+            hint_cursors: BTreeMap::new(),
             hints_counted: false,
             hints: Hints::new(random.child("hints"), config.hint_limits),
             deliveries: Deliveries::default(),
-            answers: WaitingAnswers::default(),
-            budget: Budget::new(config.background),
+            unsent_responses: UnsentResponses::default(),
+            budget: BackgroundBudget::new(config.max_background_rate),
             fairness: background::Fairness::default(),
-            read_ahead: ReadAhead::new(config.reads_ahead),
+            read_ahead: ReadAhead::new(config.read_ahead),
             ids: RequestIds::new(config.shard, random.child("request ids").bits()),
-            disk: DiskRoom::default(),
+            disk: DiskLevel::default(),
             phase: Phase::Starting,
             tasks: BTreeMap::new(),
             schedule: Schedule::new(random.child("exchanges")),
-            collections: collect::Collections::default(),
+            collections: collect::CollectState::default(),
             inspections: lifecycle::Inspections::default(),
-            readable: Readable::default(),
+            readable: ReadablePartitions::default(),
             inbound: Inbound::default(),
             outbound: Outbound::default(),
-            unsynced_answers: Vec::new(),
+            unsynced_responses: Vec::new(),
             is_moving: false,
-            in_place_for: None,
+            hints_placed_ring: None,
             counts: BackgroundCounts::default(),
             strong: Some(Box::new(StrongKeys::new(random.child("strong keys")))),
             undecided: Vec::new(),
@@ -269,54 +270,54 @@ impl Shard {
         match input {
             Input::Client(request) => self.on_client(request, env),
             Input::Peer { from, message } => {
-                self.peers.heard(from);
-                if message.is_answer() {
-                    self.note_answer(now.instant, from, &message);
+                self.peers.clear_suspicion(from);
+                if message.is_response() {
+                    self.record_response(now.instant, from, &message);
                 }
                 self.on_peer(from, message, env);
             }
             Input::NotSent { to, message } => {
-                if !message.is_answer() {
-                    self.not_sent(message.request(), to, env);
-                } else if !self.peers.connected(to) {
-                    self.answers.keep(to, message);
+                if !message.is_response() {
+                    self.on_not_sent(message.request_id(), to, env);
+                } else if !self.peers.is_connected(to) {
+                    self.unsent_responses.push(to, message);
                 }
             }
             Input::Started => self.on_started(env),
-            Input::Disk(room) => self.disk = room,
+            Input::Disk(level) => self.disk = level,
             Input::Headroom(headroom) => self.budget.headroom = headroom,
             Input::Query { id, query } => self.on_query(id, query, env),
             Input::Stopping => self.stop(env.out),
             Input::LinkUp(peer) => {
                 self.peers.link_up(peer);
-                self.begin_probing(peer, env);
-                for message in self.answers.take(peer) {
+                self.start_probing(peer, env);
+                for message in self.unsent_responses.take(peer) {
                     env.out.push(Effect::Send { to: peer, message });
                 }
-                self.peer_may_lack_writes(env.now, peer);
-                self.ask_for_rounds(|owner| owner == peer, env.out);
+                self.schedule_catch_up(env.now, peer);
+                self.request_rounds(|owner| owner == peer, env.out);
                 self.deliver_hints_to(peer, env);
-                self.tell_requests(&Event::LinkUp(peer), env);
-                self.obstacles_changed(env);
+                self.notify_requests(&Event::LinkUp(peer), env);
+                self.wake_postponed(env);
             }
             Input::Unreachable(peer) => {
-                self.answers.take(peer);
-                if self.peers.dialled_in_vain(peer) {
+                self.unsent_responses.take(peer);
+                if self.peers.on_dial_failed(peer) {
                     Host::run(self, env, |strong, host| strong.on_unreachable(peer, host));
-                    self.tell_requests(&Event::Unreachable(peer), env);
-                    self.review_gate(env);
-                    self.obstacles_changed(env);
+                    self.notify_requests(&Event::Unreachable(peer), env);
+                    self.try_open_gate(env);
+                    self.wake_postponed(env);
                 }
             }
             Input::LinkDown(peer) => {
                 self.peers.link_down(peer);
                 Host::run(self, env, |strong, host| strong.on_link_down(peer, host));
-                for delivery in self.deliveries.lost(peer) {
-                    self.delivery_ended(&delivery, Err(()), env);
+                for delivery in self.deliveries.take_for_peer(peer) {
+                    self.on_delivery_finished(&delivery, Err(()), env);
                 }
-                self.tell_requests(&Event::LinkDown(peer), env);
-                self.tell_tasks(&Event::LinkDown(peer), env);
-                self.obstacles_changed(env);
+                self.notify_requests(&Event::LinkDown(peer), env);
+                self.notify_tasks(&Event::LinkDown(peer), env);
+                self.wake_postponed(env);
             }
             Input::Synced(ticket, mark) => self.on_synced(ticket, mark, env),
             Input::ReadAhead(scan) => self.on_read_ahead(scan, env),
@@ -326,31 +327,31 @@ impl Shard {
         if !self.undecided.is_empty() {
             self.repair_undecided(env);
         }
-        self.note_sent(first_effect, env);
+        self.record_sent(first_effect, env);
         self.adjust_budget(env);
     }
 
     #[cold]
     fn repair_undecided(&mut self, env: &mut Env<'_>) {
-        // The others wait, so that repairs never take the places of clients' requests.
-        let running = self.strong.as_deref().map_or(0, StrongKeys::requests);
+        // Limit concurrent repairs, so that they never crowd out client requests.
+        let running = self.strong.as_deref().map_or(0, StrongKeys::request_count);
         let count = MAX_STRONG_REPAIRS.saturating_sub(running).min(self.undecided.len());
         for (key, task) in self.undecided.drain(..count).collect::<Vec<_>>() {
             Host::run(self, env, |strong, host| strong.repair(key, task, host));
         }
     }
 
-    /// Whether a timer still matters. The timers of requests and tasks that have ended can be dropped.
-    pub fn awaits(&self, timer: Timer) -> bool {
+    /// Whether a timer is still needed. Timers of finished requests and tasks can be dropped.
+    pub fn needs_timer(&self, timer: Timer) -> bool {
         match timer {
             Timer::Deadline(id) => self.owner_of(id).is_some(),
             Timer::Hedge(id) => self.requests.contains_key(&id),
-            Timer::Again(id) => match self.owner_of(id) {
-                Some(Owner::Request | Owner::Postponed) => true,
-                Some(Owner::Strong) => {
-                    !self.strong.as_ref().is_some_and(|strong| strong.is_resting(id))
+            Timer::Retry(id) => match self.owner_of(id) {
+                Some(IdOwner::Request | IdOwner::Postponed) => true,
+                Some(IdOwner::Strong) => {
+                    !self.strong.as_ref().is_some_and(|strong| strong.is_idle_proposer(id))
                 }
-                Some(Owner::Task) | None => false,
+                Some(IdOwner::Task) | None => false,
             },
             Timer::Tick | Timer::Move | Timer::Budget | Timer::Probe | Timer::ForgetForwarded => {
                 true
@@ -358,15 +359,15 @@ impl Shard {
         }
     }
 
-    /// How many requests are in progress.
-    pub fn requests(&self) -> usize {
-        let strong = self.strong.as_deref().map_or(0, StrongKeys::requests);
+    /// Number of requests in progress.
+    pub fn request_count(&self) -> usize {
+        let strong = self.strong.as_deref().map_or(0, StrongKeys::request_count);
         self.requests.len() + self.postponed.len() + strong
     }
 
-    /// How many states are not on disk yet.
-    pub fn unsynced(&self) -> usize {
-        self.replica.unsynced() + self.hints.stored.unsynced.len()
+    /// Number of states that are not on disk yet.
+    pub fn unsynced_count(&self) -> usize {
+        self.replica.unsynced_count() + self.hints.stored.unsynced.len()
     }
 
     /// The ring, if this node may coordinate requests in it.
@@ -374,8 +375,8 @@ impl Shard {
         self.view.ring_as_coordinator().cloned().ok_or(RequestError::NotMember)
     }
 
-    fn turn<'a>(&'a mut self, env: &'a mut Env<'_>) -> Turn<'a> {
-        Turn {
+    fn step_context<'a>(&'a mut self, env: &'a mut Env<'_>) -> StepContext<'a> {
+        StepContext {
             now: env.now,
             view: &self.view,
             replica: &mut self.replica,
@@ -397,19 +398,24 @@ impl Shard {
 
     fn on_client(&mut self, request: ClientRequest, env: &mut Env<'_>) {
         match self.admit(env.now, request.deadline) {
-            Ok(info) => self.begin_client(info, request, env),
+            Ok(info) => self.start_client_request(info, request, env),
             Err(error) => {
                 env.out.push(Effect::Reply { request: request.id, reply: Err(error) });
             }
         }
     }
 
-    fn begin_client(&mut self, info: RequestInfo, mut request: ClientRequest, env: &mut Env<'_>) {
+    fn start_client_request(
+        &mut self,
+        info: RequestInfo,
+        mut request: ClientRequest,
+        env: &mut Env<'_>,
+    ) {
         let client = request.id;
         if !self.witness.is_open() {
-            let what = PostponedRequest::Read(client, request.operation);
-            let (ring, obstacle) = (RingVersion::NONE, RequestError::Expired);
-            return self.postpone(Postponed { info, what, ring, obstacle }, env);
+            let retry = PostponedRequest::Read(client, request.operation);
+            let (ring, error) = (RingVersion::NONE, RequestError::Expired);
+            return self.postpone(Postponed { info, request: retry, ring, error }, env);
         }
         if let Some(key) = request.operation.key_mut() {
             self.view.lifecycles.resolve(key);
@@ -419,112 +425,122 @@ impl Shard {
                     .push(Effect::Reply { request: client, reply: Err(inactive.into()) });
             }
         }
-        if let Operation::Changes(asked) = &request.operation
-            && asked.node == self.config.me
+        if let Operation::Changes(body) = &request.operation
+            && body.node == self.config.me
         {
-            let page = self.serve_changes(asked, env).map_err(|denied| Box::new(denied).into());
-            let reply = page.and_then(|page| page_reply(page.map(Box::new).map(Done::Changes)));
+            let page = self.serve_changes(body, env).map_err(|denied| Box::new(denied).into());
+            let reply =
+                page.and_then(|page| page_result(page.map(Box::new).map(Response::Changes)));
             return env.out.push(Effect::Reply { request: client, reply });
         }
         // The request is copied only if it may have to be postponed.
-        let copy = self.is_connecting.then(|| PostponedRequest::by_client(request.clone()));
+        let saved = self.is_connecting.then(|| PostponedRequest::from_client(request.clone()));
         let (wall, sealer) = (env.now.wall, &self.config.sealer);
-        let started = match request.operation {
-            Operation::Strong(asked) => {
-                return self.begin_strong(info, client, Parsed::strong(*asked, sealer), env);
+        let result = match request.operation {
+            Operation::Strong(body) => {
+                return self.start_strong(info, client, ParsedRequest::strong(*body, sealer), env);
             }
             Operation::Get { key, quorum, .. } if key.bucket().is_strong() => {
-                return self.begin_strong(info, client, Parsed::get(key, &quorum), env);
+                return self.start_strong(info, client, ParsedRequest::get(key, &quorum), env);
             }
             Operation::Put(put) if put.key.bucket().is_strong() => {
-                return self.begin_strong(info, client, Parsed::put(*put, wall, sealer), env);
+                return self.start_strong(
+                    info,
+                    client,
+                    ParsedRequest::put(*put, wall, sealer),
+                    env,
+                );
             }
             Operation::Delete { key, quorum } if key.bucket().is_strong() => {
-                return self.begin_strong(info, client, Parsed::delete(key, &quorum, wall), env);
+                return self.start_strong(
+                    info,
+                    client,
+                    ParsedRequest::delete(key, &quorum, wall),
+                    env,
+                );
             }
             Operation::Get { key, quorum, with_context } => {
-                self.start(info.id, env, |ring, turn| {
+                self.start_machine(info.id, env, |ring, cx| {
                     start_get(
                         info,
                         GetOrigin::Client { client, with_context },
                         key,
                         &quorum,
                         ring,
-                        turn,
+                        cx,
                     )
                 })
             }
-            Operation::Put(put) => self.start(info.id, env, |ring, turn| {
-                start_put(info, PutOrigin::Client(client), *put, ring, turn)
+            Operation::Put(put) => self.start_machine(info.id, env, |ring, cx| {
+                start_put(info, PutOrigin::Client(client), *put, ring, cx)
             }),
-            Operation::Delete { key, quorum } => self.start(info.id, env, |ring, turn| {
-                start_delete(info, client, key, quorum, ring, turn)
+            Operation::Delete { key, quorum } => self.start_machine(info.id, env, |ring, cx| {
+                start_delete(info, client, key, quorum, ring, cx)
             }),
-            Operation::List(asked) => {
-                self.start(info.id, env, |ring, turn| start_list(info, client, *asked, ring, turn))
+            Operation::List(body) => self
+                .start_machine(info.id, env, |ring, cx| start_list(info, client, *body, ring, cx)),
+            Operation::Changes(body) => {
+                let fetch = (body.node, ShardMessage::Changes { request: info.id, body });
+                self.start_machine(info.id, env, |_, cx| start_fetch(info, client, fetch, cx))
             }
-            Operation::Changes(asked) => {
-                let question = (asked.node, ShardMessage::Changes { request: info.id, asked });
-                self.start(info.id, env, |_, turn| start_fetch(info, client, question, turn))
-            }
-            Operation::Keys(asked) if asked.node == self.config.me => {
-                let reply = page_reply(self.serve_keys(&asked, env).map(Done::Keys));
+            Operation::Keys(body) if body.node == self.config.me => {
+                let reply = page_result(self.serve_keys(&body, env).map(Response::Keys));
                 return env.out.push(Effect::Reply { request: client, reply });
             }
-            Operation::Keys(asked) => {
-                let question = (asked.node, ShardMessage::Keys { request: info.id, asked });
-                self.start(info.id, env, |_, turn| start_fetch(info, client, question, turn))
+            Operation::Keys(body) => {
+                let question = (body.node, ShardMessage::Keys { request: info.id, body });
+                self.start_machine(info.id, env, |_, cx| start_fetch(info, client, question, cx))
             }
         };
-        let Err(obstacle) = started else { return };
+        let Err(error) = result else { return };
         let ring = RingVersion::NONE;
-        match copy.filter(|_| self.is_temporary(&obstacle, ring)) {
-            Some(what) => self.postpone(Postponed { info, what, ring, obstacle }, env),
-            None => env.out.push(Effect::Reply { request: client, reply: Err(obstacle) }),
+        match saved.filter(|_| self.is_transient(&error, ring)) {
+            Some(retry) => self.postpone(Postponed { info, request: retry, ring, error }, env),
+            None => env.out.push(Effect::Reply { request: client, reply: Err(error) }),
         }
     }
 
-    fn begin_strong(
+    fn start_strong(
         &mut self,
         info: RequestInfo,
         client: ClientRequestId,
-        parsed: Result<Parsed, RequestError>,
+        parsed: Result<ParsedRequest, RequestError>,
         env: &mut Env<'_>,
     ) {
         match parsed.and_then(|parsed| self.ring().map(|_| parsed)) {
-            Ok(Parsed { form, request }) => Host::run(self, env, |strong, host| {
-                strong.begin(info, Origin::Client(client, form), request, host);
+            Ok(ParsedRequest { kind, request }) => Host::run(self, env, |strong, host| {
+                strong.start(info, Origin::Client(client, kind), request, host);
             }),
             Err(error) => env.out.push(Effect::Reply { request: client, reply: Err(error) }),
         }
     }
 
     /// Starts a request's machine, if this node may coordinate. After an error, nothing was sent.
-    fn start(
+    fn start_machine(
         &mut self,
         id: RequestId,
         env: &mut Env<'_>,
-        start: impl FnOnce(&Ring, &mut Turn<'_>) -> Result<(Machine, Step), RequestError>,
+        start: impl FnOnce(&Ring, &mut StepContext<'_>) -> Result<(Machine, Step), RequestError>,
     ) -> Result<(), RequestError> {
         let ring = self.ring()?;
-        let (machine, step) = start(&ring, &mut self.turn(env))?;
+        let (machine, step) = start(&ring, &mut self.step_context(env))?;
         self.apply_step(id, machine, step, env);
         Ok(())
     }
 
-    /// Admits a new request and gives it an id, or says why it is refused.
+    /// Admits a new request and assigns its id, or returns the reason for refusing it.
     fn admit(&mut self, now: Now, deadline: Deadline) -> Result<RequestInfo, RequestError> {
-        if deadline.expired(now.instant) {
+        if deadline.is_expired(now.instant) {
             return Err(RequestError::Expired);
         }
-        if self.phase == Phase::Stopping || self.requests() >= self.config.max_requests {
+        if self.phase == Phase::Stopping || self.request_count() >= self.config.max_requests {
             return Err(RequestError::Overloaded);
         }
         let id = self.ids.next();
-        Ok(RequestInfo { id, began: now.instant, deadline })
+        Ok(RequestInfo { id, started_at: now.instant, deadline })
     }
 
-    /// Admits and begins a put that no client has just sent: one that was forwarded here, or the second half
+    /// Admits and starts a put that didn't come directly from a client: a forwarded put, or the write phase
     /// of a delete.
     fn admit_put(
         &mut self,
@@ -534,54 +550,56 @@ impl Shard {
         env: &mut Env<'_>,
     ) {
         match self.admit(env.now, deadline) {
-            Ok(info) => self.begin_put(info, (origin, ring), request, env),
-            Err(error) => origin.reply(Err(error), &mut self.turn(env)),
+            Ok(info) => self.start_admitted_put(info, (origin, ring), request, env),
+            Err(error) => origin.reply(Err(error), &mut self.step_context(env)),
         }
     }
 
-    fn begin_put(
+    fn start_admitted_put(
         &mut self,
         info: RequestInfo,
-        (origin, senders_ring): (PutOrigin, RingVersion),
+        (origin, sender_ring): (PutOrigin, RingVersion),
         request: PutRequest,
         env: &mut Env<'_>,
     ) {
-        let may_wait = self.is_connecting || self.is_behind(senders_ring);
-        let asked = may_wait.then(|| PostponedRequest::Put(origin, request.clone()));
-        let started =
-            self.start(info.id, env, |ring, turn| start_put(info, origin, request, ring, turn));
-        let Err(obstacle) = started else { return };
-        match asked.filter(|_| self.is_temporary(&obstacle, senders_ring)) {
-            Some(what) => {
-                self.postpone(Postponed { info, what, ring: senders_ring, obstacle }, env);
+        let may_postpone = self.is_connecting || self.is_behind(sender_ring);
+        let saved = may_postpone.then(|| PostponedRequest::Put(origin, request.clone()));
+        let result =
+            self.start_machine(info.id, env, |ring, cx| start_put(info, origin, request, ring, cx));
+        let Err(error) = result else { return };
+        match saved.filter(|_| self.is_transient(&error, sender_ring)) {
+            Some(retry) => {
+                self.postpone(Postponed { info, request: retry, ring: sender_ring, error }, env);
             }
-            None => origin.reply(Err(obstacle), &mut self.turn(env)),
+            None => origin.reply(Err(error), &mut self.step_context(env)),
         }
     }
 
-    fn owner_of(&self, id: RequestId) -> Option<Owner> {
+    fn owner_of(&self, id: RequestId) -> Option<IdOwner> {
         if self.requests.contains_key(&id) {
-            Some(Owner::Request)
+            Some(IdOwner::Request)
         } else if self.tasks.contains_key(&id) {
-            Some(Owner::Task)
+            Some(IdOwner::Task)
         } else if self.postponed.contains_key(&id) {
-            Some(Owner::Postponed)
+            Some(IdOwner::Postponed)
         } else {
-            self.strong.as_ref()?.owns(id).then_some(Owner::Strong)
+            self.strong.as_ref()?.owns(id).then_some(IdOwner::Strong)
         }
     }
 
     /// Passes an event to the owner of an id.
-    fn tell(&mut self, id: RequestId, event: Event, env: &mut Env<'_>) {
+    fn dispatch(&mut self, id: RequestId, event: Event, env: &mut Env<'_>) {
         if let Some(request) = self.requests.remove(&id) {
             return self.step_machine(id, request, event, env);
         }
         match self.owner_of(id) {
-            Some(Owner::Postponed) => self.step_postponed(id, &event, env),
-            Some(Owner::Task) => self.step_task(id, event, env),
-            Some(Owner::Strong) => Host::run(self, env, |strong, host| strong.on(id, event, host)),
-            // The request has ended; late answers are normal.
-            Some(Owner::Request) | None => {}
+            Some(IdOwner::Postponed) => self.step_postponed(id, &event, env),
+            Some(IdOwner::Task) => self.step_task(id, event, env),
+            Some(IdOwner::Strong) => {
+                Host::run(self, env, |strong, host| strong.on_event(id, event, host))
+            }
+            // The request has already finished; late responses are normal.
+            Some(IdOwner::Request) | None => {}
         }
     }
 
@@ -600,7 +618,7 @@ impl Shard {
     ) {
         // Requests in progress continue even if this node has left the ring.
         let step = match self.view.ring.clone() {
-            Some(ring) => request.on(event, &ring, &mut self.turn(env)),
+            Some(ring) => request.on_event(event, &ring, &mut self.step_context(env)),
             None => Step::Waiting,
         };
         self.apply_step(id, request, step, env);
@@ -608,25 +626,25 @@ impl Shard {
 
     fn step_task(&mut self, id: RequestId, event: Event, env: &mut Env<'_>) {
         let Some(mut task) = self.tasks.remove(&id) else { return };
-        match task.on(event, &mut self.turn(env)) {
+        match task.on_event(event, &mut self.step_context(env)) {
             TaskStep::Waiting => drop(self.tasks.insert(id, task)),
-            TaskStep::Ended(ended) => self.task_ended(ended, env),
+            TaskStep::Finished(outcome) => self.on_task_finished(outcome, env),
         }
     }
 
-    /// The task that has sent a message with an id of its own. Not part of [`Self::owner_of`], since every late answer
-    /// would then search all tasks.
+    /// Finds the task that sent a sub-request with its own id. Kept out of [`Self::owner_of`], since every
+    /// late response would then scan all tasks.
     fn task_awaiting(&self, message: RequestId) -> Option<RequestId> {
-        self.tasks.iter().find(|(_, task)| task.asked(message)).map(|(id, _)| *id)
+        self.tasks.iter().find(|(_, task)| task.awaits(message)).map(|(id, _)| *id)
     }
 
-    fn tell_requests(&mut self, event: &Event, env: &mut Env<'_>) {
+    fn notify_requests(&mut self, event: &Event, env: &mut Env<'_>) {
         for id in self.requests.keys(|_| true) {
             self.step_request(id, event.clone(), env);
         }
     }
 
-    fn tell_tasks(&mut self, event: &Event, env: &mut Env<'_>) {
+    fn notify_tasks(&mut self, event: &Event, env: &mut Env<'_>) {
         let in_flight: Vec<RequestId> = self.tasks.keys().copied().collect();
         for id in in_flight {
             self.step_task(id, event.clone(), env);
@@ -634,12 +652,12 @@ impl Shard {
     }
 
     /// A message could not be sent to a peer.
-    fn not_sent(&mut self, request: RequestId, to: NodeId, env: &mut Env<'_>) {
+    fn on_not_sent(&mut self, request: RequestId, to: NodeId, env: &mut Env<'_>) {
         if let Some(delivery) = self.deliveries.end(request, to) {
-            return self.delivery_ended(&delivery, Err(()), env);
+            return self.on_delivery_finished(&delivery, Err(()), env);
         }
         let id = self.task_awaiting(request).unwrap_or(request);
-        self.tell(id, Event::NotSent(to), env);
+        self.dispatch(id, Event::NotSent(to), env);
     }
 
     /// Applies the result of a machine's step: stores a machine that still waits, and continues a delete
@@ -647,55 +665,55 @@ impl Shard {
     fn apply_step(&mut self, request: RequestId, machine: Machine, step: Step, env: &mut Env<'_>) {
         match step {
             Step::Finished => {}
-            Step::Renamed(id, step) => self.apply_step(id, machine, *step, env),
+            Step::Restarted(id, step) => self.apply_step(id, machine, *step, env),
             Step::Postponed(postponed) => self.postpone(*postponed, env),
             Step::Repairing(repair) => {
-                if self.tasks.len() < MOST_TASKS {
+                if self.tasks.len() < MAX_TASKS {
                     self.tasks.insert(request, Task::ReadRepair(*repair));
                 }
             }
             Step::Waiting => {
                 self.requests.insert(request, machine);
             }
-            Step::ReadForDelete(DeleteRequest { client, key, quorum, deadline }, found) => {
-                let (value, context) = if Head::of(&found.state).value.is_some() {
-                    (NewValue::Typed(Box::new(Change::delete(found.seen()))), None)
+            Step::ReadForDelete(DeleteRequest { client, key, quorum, deadline }, read) => {
+                let (value, context) = if Head::from_state(&read.state).value.is_some() {
+                    (NewValue::Typed(Box::new(Change::delete(read.seen()))), None)
                 } else {
-                    (NewValue::Tombstone, found.context)
+                    (NewValue::Tombstone, read.context)
                 };
-                let asked =
+                let put =
                     PutRequest { key, context, value, quorum, precedence: Precedence::Newest };
                 let origin = (PutOrigin::Client(client), RingVersion::NONE);
-                self.admit_put(origin, asked, deadline, env);
+                self.admit_put(origin, put, deadline, env);
             }
         }
     }
 
     fn on_synced(&mut self, ticket: Ticket, mark: Mark, env: &mut Env<'_>) {
-        self.witness.synced(ticket, mark);
+        self.witness.on_synced(ticket, mark);
         self.announce_mark(env);
         self.hints.stored.unsynced.release(ticket);
         self.send_agreements(ticket, env.out);
-        self.moves_synced(ticket, env.out);
-        self.answers_synced(ticket, env.out);
+        self.on_moves_synced(ticket, env.out);
+        self.flush_exchange_responses(ticket, env.out);
         Host::run(self, env, |strong, host| strong.on_synced(ticket, host));
-        self.queries_synced(ticket, env.out);
-        for waiter in self.replica.synced(ticket) {
+        self.flush_query_responses(ticket, env.out);
+        for waiter in self.replica.on_synced(ticket) {
             match waiter {
-                Waiter::Peer { node, request, partition, kept_for, since } => {
-                    let round = self.replica.rounds.of(partition);
-                    let held = env.now.instant.since(since);
-                    self.acknowledge(node, request, (round, kept_for), held, env);
+                Waiter::Peer { node, request, partition, hint_owner, received_at } => {
+                    let round = self.replica.rounds.get(partition);
+                    let service_time = env.now.instant.since(received_at);
+                    self.acknowledge(node, request, (round, hint_owner), service_time, env);
                 }
                 Waiter::Proposer { node, request, number, partition, epoch } => {
-                    let asker = Asker { node, request, number };
+                    let requester = Requester { node, request, number };
                     Host::run(self, env, |strong, host| {
-                        strong.on_state_synced(asker, partition, epoch, host);
+                        strong.on_state_synced(requester, partition, epoch, host);
                     });
                 }
                 Waiter::Coordinator(request) => {
-                    self.sampler.synced(env.now.instant, request);
-                    self.tell(request, Event::Synced, env);
+                    self.sampler.on_synced(env.now.instant, request);
+                    self.dispatch(request, Event::Synced, env);
                 }
             }
         }
@@ -703,10 +721,10 @@ impl Shard {
 
     fn on_timer(&mut self, timer: Timer, env: &mut Env<'_>) {
         match timer {
-            Timer::Deadline(request) => self.tell(request, Event::Deadline, env),
-            Timer::Again(request) => self.tell(request, Event::Again, env),
-            Timer::Hedge(request) => self.tell(request, Event::Hedge, env),
-            // The trees were saved when the shard stopped, and must stay correct.
+            Timer::Deadline(request) => self.dispatch(request, Event::Deadline, env),
+            Timer::Retry(request) => self.dispatch(request, Event::Retry, env),
+            Timer::Hedge(request) => self.dispatch(request, Event::Hedge, env),
+            // The trees were saved at shutdown, and must not change.
             Timer::Tick | Timer::Move | Timer::Budget if self.phase == Phase::Stopping => {}
             Timer::Tick | Timer::Move | Timer::Budget if !self.witness.is_open() => {
                 env.out.push(Effect::SetTimer { at: env.now.instant.after(PROBE_INTERVAL), timer });
@@ -716,25 +734,25 @@ impl Shard {
             Timer::Tick => self.on_tick(env),
             Timer::Budget => self.on_budget(env),
             Timer::ForgetForwarded => {
-                if let Some(at) = self.forwarded.forget(env.now.instant) {
+                if let Some(at) = self.forwarded.expire(env.now.instant) {
                     env.out.push(Effect::SetTimer { at, timer: Timer::ForgetForwarded });
                 }
             }
         }
     }
 
-    /// A put that another node forwards here. A repeated one is not minted again.
+    /// Handles a put forwarded by another node. Duplicates are not minted again.
     fn on_forwarded(
         &mut self,
         (from, request, ring): (NodeId, RequestId, RingVersion),
-        asked: PutRequest,
+        put: PutRequest,
         (deadline, expires): (Deadline, Deadline),
         env: &mut Env<'_>,
     ) {
-        if asked.key.bucket().is_strong() {
-            // The sender is of a release that knows no strong keys.
-            let (origin, key) = (Origin::ForwardedPut { node: from, request }, asked.key.clone());
-            return match Parsed::put(asked, env.now.wall, &self.config.sealer) {
+        if put.key.bucket().is_strong() {
+            // The sender runs a release that predates strong keys.
+            let (origin, key) = (Origin::ForwardedPut { node: from, request }, put.key.clone());
+            return match ParsedRequest::put(put, env.now.wall, &self.config.sealer) {
                 Ok(parsed) => {
                     self.on_forwarded_strong((from, request), origin, parsed.request, expires, env);
                 }
@@ -745,15 +763,15 @@ impl Shard {
         }
         let origin = PutOrigin::Forwarded { node: from, request, expires };
         match self.admit_forwarded((from, request), env) {
-            Admission::Repeated => {}
+            Admission::Duplicate => {}
             Admission::Full => {
-                origin.reply(Err(RequestError::Overloaded), &mut self.turn(env));
+                origin.reply(Err(RequestError::Overloaded), &mut self.step_context(env));
             }
-            Admission::New => self.admit_put((origin, ring), asked, deadline, env),
+            Admission::New => self.admit_put((origin, ring), put, deadline, env),
         }
     }
 
-    /// A request for a strong key that another node forwards here. A repeated one is ignored, as a put is (rule 2).
+    /// Handles a forwarded request for a strong key. Duplicates are ignored, as for puts (rule 2).
     fn on_forwarded_strong(
         &mut self,
         sender: (NodeId, RequestId),
@@ -762,27 +780,27 @@ impl Shard {
         deadline: Deadline,
         env: &mut Env<'_>,
     ) {
-        let admitted = match self.admit_forwarded(sender, env) {
-            Admission::Repeated => return,
+        let admission = match self.admit_forwarded(sender, env) {
+            Admission::Duplicate => return,
             Admission::Full => Err(RequestError::Overloaded),
             Admission::New => self.admit(env.now, deadline),
         };
-        let admitted = admitted.and_then(|info| self.ring().map(|_| info));
-        Host::run(self, env, |strong, host| match admitted {
-            Ok(info) => strong.begin(info, origin, request, host),
+        let admission = admission.and_then(|info| self.ring().map(|_| info));
+        Host::run(self, env, |strong, host| match admission {
+            Ok(info) => strong.start(info, origin, request, host),
             Err(error) => strong::refuse(origin, request.key, error, host),
         });
     }
 
-    /// Whether a request that another node forwards here is new.
+    /// Checks a forwarded request for duplicates, and records it if new.
     fn admit_forwarded(
         &mut self,
         (from, request): (NodeId, RequestId),
         env: &mut Env<'_>,
     ) -> Admission {
         let admission = self.forwarded.admit(env.now.instant, from, request);
-        if admission == Admission::New && self.forwarded.is_first() {
-            let at = env.now.instant.after(REMEMBER_FORWARDED);
+        if admission == Admission::New && self.forwarded.needs_timer() {
+            let at = env.now.instant.after(DEDUP_WINDOW);
             env.out.push(Effect::SetTimer { at, timer: Timer::ForgetForwarded });
         }
         admission

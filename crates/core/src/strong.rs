@@ -1,58 +1,59 @@
 //! Strong keys: a majority of a key's owners agrees on each change of its value.
 //!
-//! This is what Dynamo leaves out, for its price: a key is available only while a majority of its owners reach each
-//! other. The algorithm is CASPaxos (Rystsov, 2018), with one register for each key: a state, no log. Any node may
-//! propose; normally the key's first living owner does.
+//! Dynamo omits this because of its cost: a key is available only while a majority of its owners can reach
+//! each other. The algorithm is CASPaxos (Rystsov, 2018), with one register per key and no log. Any node may
+//! propose; normally the key's first live owner does.
 //!
 //! ```text
 //! proposer    Prepare(b) ->                 Accept(b, state) ->
 //! owners                    <- their states                    <- on disk     of a majority: done
 //! ```
 //!
-//! Each accept also promises the proposer's next ballot, so that its next write to the key needs no prepare. A read
-//! asks all owners for what they have on disk. If a majority has the same state, that is the answer.
+//! Each accept also promises the proposer's next ballot, so that its next write to the key needs no prepare.
+//! A read requests the durable state from all owners, and succeeds if a majority has the same one.
 
 mod acceptor;
 mod encoded;
 mod proposer;
 mod write;
 
-pub use acceptor::{Acceptor, Held, Verdict};
+pub use acceptor::{Acceptor, AcceptorAction, LocalState};
 pub use encoded::EncodedStrong;
-pub use proposer::{Ask, Outcome, Proposer, Request, Step, Work};
-pub use write::{Change, Condition, MEMORY, Refusal, Revision, Write};
+pub use proposer::{Outcome, Outgoing, Proposer, Request, Step, Work};
+pub use write::{Change, Condition, RETRY_WINDOW, Refusal, Revision, Write};
 
 use crate::object::{Ballot, StrongState};
 
-/// What a proposer asks an owner about one key.
+/// A proposer's request to an owner of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Question {
-    /// For the state that it has on disk.
+pub enum PaxosRequest {
+    /// Requests the owner's durable state.
     Read,
-    /// For the ballot of that state. A legacy object is sent whole.
+    /// Requests only the ballot of the durable state. A legacy object is returned in full.
     ReadBallot,
-    /// For a promise to take nothing below this ballot, and for the newest state that it has.
+    /// Requests a promise to accept nothing below this ballot, along with the owner's newest state.
     Prepare(Ballot),
-    /// To take this state, and to promise the proposer's `next` ballot.
+    /// Asks the owner to accept this state and to promise the proposer's `next` ballot.
     Accept { state: EncodedStrong, next: Ballot },
-    /// To take this state, which a majority has on disk, whatever it has promised. Nobody waits for an answer.
+    /// Asks the owner to store a state that is durable on a majority, regardless of its promises. Has no
+    /// response.
     Copy(EncodedStrong),
 }
 
-/// What an owner answers.
+/// An owner's response to a [`PaxosRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// To a read and to a prepare.
-    Has {
+pub enum PaxosResponse {
+    /// The response to a read or a prepare.
+    State {
         state: StrongState,
-        /// Whether the state is on its disk.
+        /// Whether the state is on the owner's disk.
         is_durable: bool,
     },
-    /// The ballot of the state that it has on disk.
-    At(Ballot),
-    /// It has the state on disk.
+    /// The ballot of the owner's durable state.
+    Ballot(Ballot),
+    /// The owner has the proposed state on disk.
     Accepted,
-    /// It has promised this higher ballot.
+    /// The owner has already promised this higher ballot.
     Outbid(Ballot),
 }
 

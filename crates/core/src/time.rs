@@ -21,21 +21,21 @@ impl Instant {
         self.0
     }
 
-    /// The time `duration` after this one; the latest possible time instead of an overflow.
+    /// The time `duration` after this one, saturating on overflow.
     #[inline]
     pub fn after(self, duration: Duration) -> Self {
-        let whole = duration.as_secs().saturating_mul(1_000_000);
-        Self(self.0.saturating_add(whole).saturating_add(duration.subsec_micros().into()))
+        let secs_as_micros = duration.as_secs().saturating_mul(1_000_000);
+        Self(self.0.saturating_add(secs_as_micros).saturating_add(duration.subsec_micros().into()))
     }
 
-    /// How much later than `earlier` this time is; zero if it is not later.
+    /// The time elapsed since `earlier`, saturating at zero.
     #[inline]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// The time after which nobody waits for the answer to a request any more.
+/// The time at which a request times out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Deadline(Instant);
 
@@ -43,7 +43,7 @@ impl Deadline {
     /// The longest timeout of a request. Rule 19 (lost data) relies on this limit.
     pub const MAX_TIMEOUT: Duration = Duration::from_secs(10);
 
-    /// The deadline `timeout` after `now`; timeouts above [`Self::MAX_TIMEOUT`] are cut to it.
+    /// The deadline `timeout` after `now`. The timeout is capped at [`Self::MAX_TIMEOUT`].
     #[inline]
     pub fn after(now: Instant, timeout: Duration) -> Self {
         Self(now.after(timeout.min(Self::MAX_TIMEOUT)))
@@ -54,17 +54,17 @@ impl Deadline {
         Self(self.0.min(limit))
     }
 
-    /// The time at which it passes.
+    /// The time at which the deadline expires.
     pub const fn at(self) -> Instant {
         self.0
     }
 
     /// Whether the deadline has passed.
-    pub fn expired(self, now: Instant) -> bool {
+    pub fn is_expired(self, now: Instant) -> bool {
         now >= self.0
     }
 
-    /// The time that is left, as sent along with a request; zero once the deadline has passed.
+    /// The remaining time, which is sent along with a request. Zero once the deadline has passed.
     pub fn remaining(self, now: Instant) -> Duration {
         self.0.since(now)
     }
@@ -105,27 +105,27 @@ pub struct Now {
 }
 
 impl Now {
-    /// The latest time that neither this node nor a dissenting clock disputes. A request may delete only values that have
-    /// expired by then (rule 25).
-    pub fn undisputed(self, dissent: Option<ClockOrigin>) -> WallTime {
+    /// The latest time that has passed on both this node's clock and the dissenting one, if any. A request
+    /// may delete only values that have expired by then (rule 25).
+    pub fn undisputed_time(self, dissenting_clock: Option<ClockOrigin>) -> WallTime {
         let limit = |clock: ClockOrigin| clock.wall_at(self.instant).after(MAX_CLOCK_SKEW);
-        dissent.map_or(self.wall, |clock| self.wall.min(limit(clock)))
+        dissenting_clock.map_or(self.wall, |clock| self.wall.min(limit(clock)))
     }
 }
 
 /// Two wall clocks agree if they differ by no more than this.
 pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(1);
 
-/// How long data keeps its bytes after its expiry, since clocks are measured only roughly.
+/// How long expired data is retained, since clock measurements are imprecise.
 pub const EXPIRY_GRACE: Duration = MAX_CLOCK_SKEW.saturating_mul(2);
 
-/// The wall time of a majority of the members, held on this node's monotonic clock (rule 7). So a step of the system's
-/// clock has no effect until a majority has made it too.
+/// The wall time of a majority of the members, anchored to this node's monotonic clock (rule 7). So a jump of
+/// the system clock has no effect until a majority has made it too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterClock {
-    /// The cluster's wall time when this node started; none if there is nobody to compare with.
+    /// The cluster's wall time when this node started, or `None` if there is no peer to compare with.
     pub origin: Option<ClockOrigin>,
-    /// Whether this node has compared its clock since it started, with all peers that it needs and can reach.
+    /// Whether this node has compared its clock with all required, reachable peers since it started.
     pub is_checked: bool,
 }
 
@@ -135,7 +135,7 @@ pub struct ClusterClock {
 pub struct ClockOrigin(pub i64);
 
 impl ClockOrigin {
-    pub fn of(now: Now) -> Self {
+    pub fn from_now(now: Now) -> Self {
         let wall = i64::try_from(now.wall.0).unwrap_or(i64::MAX);
         Self(wall.saturating_sub_unsigned(now.instant.0 / 1_000))
     }
@@ -145,19 +145,19 @@ impl ClockOrigin {
         WallTime((instant.0 / 1_000).saturating_add_signed(self.0))
     }
 
-    /// How far two clocks are apart.
+    /// The absolute difference between two clocks.
     pub const fn distance(self, other: Self) -> Duration {
         Duration::from_millis(self.0.abs_diff(other.0))
     }
 }
 
 impl ClusterClock {
-    /// The system's clock as it is.
+    /// The uncorrected system clock.
     pub const SYSTEM: Self = Self { origin: None, is_checked: true };
 
     /// How many milliseconds the system's clock is ahead of the cluster's; negative if it is behind.
     pub fn offset_millis(self, system: Now) -> i64 {
-        self.origin.map_or(0, |origin| ClockOrigin::of(system).0.saturating_sub(origin.0))
+        self.origin.map_or(0, |origin| ClockOrigin::from_now(system).0.saturating_sub(origin.0))
     }
 
     /// The time to act on: the system's if it agrees with the cluster's, and the cluster's otherwise.
@@ -220,9 +220,8 @@ impl BytesPerSecond {
     /// The highest rate of one shard's background work in tests and in the simulator: 64 MiB/s. A real node
     /// divides its configured rate among its shards.
     pub const DEFAULT_CEILING: Self = Self(64 << 20);
-    /// The rate that a shard may always use, unless its ceiling is lower: 256 KiB/s. It is so low that the
-    /// usual speed of requests can be measured beside it, even on a node that returns with everything to
-    /// refill.
+    /// The rate that a shard may always use, unless its ceiling is lower: 256 KiB/s. It is low enough not to
+    /// distort the baseline request latency, even on a node that must refill all its data.
     pub const FLOOR: Self = Self(256 << 10);
 
     /// A rate of `bytes` per second; none if that is 0.
@@ -235,7 +234,7 @@ impl BytesPerSecond {
     }
 
     /// One shard's part of a node's rate.
-    pub fn of_one_shard(self, shards: u8) -> Self {
+    pub fn per_shard(self, shards: u8) -> Self {
         Self((self.0 / u64::from(shards.max(1))).max(1))
     }
 }

@@ -1,9 +1,9 @@
 //! Where a key is stored. MD5 maps each key to a 128-bit token on the ring, and the ring is cut into Q
 //! equal partitions (the paper, 4.1 to 4.3 and 6.2, strategy 3).
 //!
-//! The token of an object is the MD5 of `bucket "/" key`, read as a big-endian number, so that anyone can
-//! check a placement with `printf carts/alice | md5sum`. Two objects whose names read the same once joined
-//! share a token and nothing else: a token says where an object is, not which object it is.
+//! An object's token is the MD5 of `bucket "/" key`, read as a big-endian number, so that anyone can check a
+//! placement with `printf carts/alice | md5sum`. Two objects whose joined names are equal share a token but
+//! remain distinct: a token locates an object and doesn't identify it.
 
 use std::fmt;
 
@@ -15,7 +15,7 @@ pub struct Token(u128);
 
 impl Token {
     /// The token of the object `key` of `bucket`.
-    pub fn of(bucket: &[u8], key: &[u8]) -> Self {
+    pub fn for_key(bucket: &[u8], key: &[u8]) -> Self {
         let mut md5 = Md5::new();
         md5.update(bucket);
         md5.update(b"/");
@@ -23,16 +23,16 @@ impl Token {
         Self(u128::from_be_bytes(md5.finalize().into()))
     }
 
-    /// The token of a member of the object with this token. It has the same upper half, so the members of an object
-    /// are one range in its partition.
-    pub fn beside(self, member: &[u8]) -> Self {
-        Self(self.members().0.0 | Self::of(b"", member).0 & u128::from(u64::MAX))
+    /// The token of one of this object's members. It shares the object's upper 64 bits, so all members form
+    /// one range in its partition.
+    pub fn for_member(self, member: &[u8]) -> Self {
+        Self(self.member_range().0.0 | Self::for_key(b"", member).0 & u128::from(u64::MAX))
     }
 
     /// The first and the last token that a member of this object can have.
-    pub const fn members(self) -> (Self, Self) {
-        let lower = u64::MAX as u128;
-        (Self(self.0 & !lower), Self(self.0 | lower))
+    pub const fn member_range(self) -> (Self, Self) {
+        let low_mask = u64::MAX as u128;
+        (Self(self.0 & !low_mask), Self(self.0 | low_mask))
     }
 
     pub const fn new(bits: u128) -> Self {
@@ -76,13 +76,13 @@ impl Partition {
         self.0 as usize
     }
 
-    /// The shard that serves this partition in a node with `shards` shards. Equal nodes agree on it, so their messages
-    /// stay on one thread.
+    /// The shard that serves this partition on a node with `shards` shards. Nodes with the same shard count
+    /// agree on it, so their messages stay on one thread.
     pub const fn shard(self, shards: u8) -> u8 {
         (self.0 % shards as u32) as u8
     }
 
-    /// The index, as sent.
+    /// The index in its wire representation.
     pub const fn get(self) -> u32 {
         self.0
     }
@@ -105,7 +105,7 @@ impl PartitionCount {
     /// Enough for 60 nodes with 15 shards each.
     pub const DEFAULT: Self = Self { bits: 10 };
 
-    /// `count` partitions.
+    /// Fails unless `count` is a power of two, at most [`Self::MAX`].
     pub const fn new(count: u32) -> Result<Self, InvalidPartitionCount> {
         if !count.is_power_of_two() || count > Self::MAX {
             return Err(InvalidPartitionCount(count));

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 use crate::identity::ActorId;
 
-/// The permanent name of one write: the `counter`-th that `actor` minted, over all keys.
+/// The permanent id of a write: the `counter`-th that `actor` minted, across all keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Dot {
     pub actor: ActorId,
@@ -17,8 +17,8 @@ pub struct Dot {
     pub counter: u64,
 }
 
-/// For each actor, up to which counter its writes of one key have been seen. The counters have gaps, since
-/// an actor counts over all its keys; the vector says nothing of dots that were minted for other keys.
+/// The highest counter seen from each actor, for one key. Counters have gaps, since an actor uses one
+/// sequence for all keys; the vector says nothing about dots minted for other keys.
 #[derive(Debug, Default, PartialEq, Eq, Hash)]
 pub struct VersionVector {
     /// Sorted by actor, each actor once, without zero counters, so that equal vectors have equal bytes.
@@ -29,7 +29,7 @@ pub struct VersionVector {
 pub(crate) type Entries = SmallVec<[(ActorId, u64); 3]>;
 
 impl Clone for VersionVector {
-    /// One copy, where `SmallVec` would clone entry by entry.
+    /// Copies in bulk, whereas `SmallVec` would clone entry by entry.
     fn clone(&self) -> Self {
         Self { entries: Entries::from_slice(&self.entries) }
     }
@@ -44,7 +44,7 @@ impl VersionVector {
     pub fn from_entries(entries: impl IntoIterator<Item = (ActorId, u64)>) -> Self {
         let mut vector = Self::new();
         for (actor, counter) in entries {
-            vector.see(Dot { actor, counter });
+            vector.observe(Dot { actor, counter });
         }
         vector
     }
@@ -69,15 +69,15 @@ impl VersionVector {
         &self.entries
     }
 
-    /// The highest counter seen of an actor; 0 if none.
+    /// The highest counter seen from an actor, or 0.
     pub fn get(&self, actor: ActorId) -> u64 {
         match self.position(actor) {
-            Ok(at) => self.entries[at].1,
+            Ok(index) => self.entries[index].1,
             Err(_) => 0,
         }
     }
 
-    /// Whether the vector includes the write that `dot` names.
+    /// Whether the vector includes the write identified by `dot`.
     pub fn covers(&self, dot: Dot) -> bool {
         self.get(dot.actor) >= dot.counter
     }
@@ -88,26 +88,26 @@ impl VersionVector {
     }
 
     /// Adds a dot, which includes all earlier dots of its actor.
-    pub fn see(&mut self, dot: Dot) {
+    pub fn observe(&mut self, dot: Dot) {
         if dot.counter == 0 {
             return;
         }
         match self.position(dot.actor) {
-            Ok(at) => self.entries[at].1 = self.entries[at].1.max(dot.counter),
-            Err(at) => self.entries.insert(at, (dot.actor, dot.counter)),
+            Ok(index) => self.entries[index].1 = self.entries[index].1.max(dot.counter),
+            Err(index) => self.entries.insert(index, (dot.actor, dot.counter)),
         }
     }
 
     /// Adds everything that `other` includes.
     pub fn join(&mut self, other: &Self) {
         for &(actor, counter) in &other.entries {
-            self.see(Dot { actor, counter });
+            self.observe(Dot { actor, counter });
         }
     }
 
-    /// Removes all entries but those of certain actors.
-    pub(crate) fn keep(&mut self, keeps: impl Fn(ActorId) -> bool) {
-        self.entries.retain(|(actor, _)| keeps(*actor));
+    /// Keeps only the entries of actors that match the predicate.
+    pub(crate) fn retain(&mut self, predicate: impl Fn(ActorId) -> bool) {
+        self.entries.retain(|(actor, _)| predicate(*actor));
     }
 
     fn position(&self, actor: ActorId) -> Result<usize, usize> {
@@ -116,8 +116,8 @@ impl VersionVector {
             return entries.binary_search_by_key(&actor, |entry| entry.0);
         }
         match entries.iter().position(|entry| entry.0 >= actor) {
-            Some(at) if entries[at].0 == actor => Ok(at),
-            at => Err(at.unwrap_or(entries.len())),
+            Some(index) if entries[index].0 == actor => Ok(index),
+            index => Err(index.unwrap_or(entries.len())),
         }
     }
 }

@@ -3,10 +3,10 @@
 
 use bytes::Bytes;
 use stator_core::object::{Container, Metadata, ObjectKey, Value};
-use stator_core::protocol::request::{Answered, GetReply, ListPosition};
+use stator_core::protocol::request::{GetResponse, ListPosition, ReplicaCounts};
 use stator_core::strong::{Change, Condition};
 use stator_core::time::WallTime;
-use stator_core::types::{Document, Kind, Rank, Score, ScoreRange, TypeError, Update, score};
+use stator_core::types::{Document, Kind, Rank, Score, ScoreRange, TypeError, Update, parse_score};
 
 use crate::budget::NESTED_BYTES;
 use crate::typed::{self, TypedObject};
@@ -97,7 +97,7 @@ impl Db<'_> {
         &self,
         key: &ObjectKey,
         name: &Bytes,
-    ) -> Result<(Option<Document>, Answered), Error> {
+    ) -> Result<(Option<Document>, ReplicaCounts), Error> {
         let (object, now) = (TypedObject::read(self, key).await?, self.now());
         let shown = outline(object.reply.state, false);
         let value = shown.siblings().iter().find_map(|sibling| sibling.live(now));
@@ -117,7 +117,7 @@ impl Db<'_> {
             Some(Document::Map(mut fields)) => fields.remove(name),
             _ => None,
         };
-        Ok((member, object.reply.answered))
+        Ok((member, object.reply.replicas))
     }
 
     /// How many members a key has, which must have this type or none.
@@ -151,8 +151,9 @@ impl Db<'_> {
             object.value(MAX_DOCUMENT_BYTES).await?
         };
         let Some(Document::Sorted(members)) = whole else { return Ok(Vec::new()) };
-        let rank =
-            |(name, text): (Bytes, Bytes)| (Score::of(score(&text).unwrap_or_default()), name);
+        let rank = |(name, text): (Bytes, Bytes)| {
+            (Score::new(parse_score(&text).unwrap_or_default()), name)
+        };
         Ok(range.select(members.into_iter().map(rank).collect(), limit))
     }
 
@@ -173,7 +174,7 @@ impl Db<'_> {
         else {
             return Ok(MemberPage::default());
         };
-        let from = key.token().members().0.get() | u128::from(cursor << CURSOR_SHIFT);
+        let from = key.token().member_range().0.get() | u128::from(cursor << CURSOR_SHIFT);
         let from = ListPosition(Bytes::copy_from_slice(&from.to_be_bytes()));
         let page = object.page(container, Some(from), limit).await?;
         // A page of one large member still moves on.
@@ -189,7 +190,7 @@ impl Db<'_> {
     }
 
     /// Whether a key is a set or a map that has lost its last member, which its head does not show.
-    pub async fn is_emptied(&self, key: &ObjectKey, head: GetReply) -> Result<bool, Error> {
+    pub async fn is_emptied(&self, key: &ObjectKey, head: GetResponse) -> Result<bool, Error> {
         TypedObject::new(self, key, head).is_emptied().await
     }
 

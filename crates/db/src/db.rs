@@ -7,10 +7,10 @@ use futures_util::FutureExt;
 use stator_core::membership::admin::AdminError;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{BucketName, Entry, ObjectKey, ObjectState, Sibling};
-use stator_core::protocol::members::IndexAnswer;
+use stator_core::protocol::members::IndexResponse;
 use stator_core::protocol::request::{
-    Done, GetReply, ListEntry, ListPage, ListRequest, NewValue, Operation, Precedence, PutReply,
-    PutRequest, RequestError, StrongDone, StrongReply, StrongRequest,
+    GetResponse, ListEntry, ListPage, ListRequest, NewValue, Operation, Precedence, PutRequest,
+    PutResponse, RequestError, Response, StrongOutcome, StrongRequest, StrongResponse,
 };
 use stator_core::quorum::{QuorumMode, QuorumOptions};
 use stator_core::time::{Instant, WallTime};
@@ -164,7 +164,7 @@ impl<'a> Db<'a> {
         loop {
             match self.node.enable_types(self.remaining()).await {
                 Ok(_) => return Ok(()),
-                Err(AdminError::Unheard { .. }) if self.node.instant() < until => {
+                Err(AdminError::VersionUnknown { .. }) if self.node.instant() < until => {
                     self.node.sleep(TYPES_RETRY).await;
                 }
                 Err(AdminError::NotMember) => return Err(RequestError::NotMember.into()),
@@ -175,12 +175,12 @@ impl<'a> Db<'a> {
     }
 
     /// Reads an object as it is stored. Of a set or a map, that is only the head.
-    pub async fn get_row(&self, key: ObjectKey) -> Result<GetReply, Error> {
+    pub async fn get_row(&self, key: ObjectKey) -> Result<GetResponse, Error> {
         match self
             .read(|| Operation::Get { key: key.clone(), quorum: self.quorum, with_context: true })
             .await?
         {
-            Done::Got(reply) => Ok(*reply),
+            Response::Get(reply) => Ok(*reply),
             _ => Err(Error::Mismatched),
         }
     }
@@ -188,12 +188,12 @@ impl<'a> Db<'a> {
     pub(crate) async fn list(&self, request: ListRequest) -> Result<ListPage, Error> {
         let done = self.read(|| Operation::List(Box::new(request.clone()))).await?;
         self.budget.spend(response_bytes(&done)).await;
-        if let Done::Listed(page) = done { Ok(page) } else { Err(Error::Mismatched) }
+        if let Response::List(page) = done { Ok(page) } else { Err(Error::Mismatched) }
     }
 
     /// Executes a read, and reserves memory for its response. The size is unknown until then. So if there is no memory, the
     /// response is dropped and read again later: waiting with it would use memory without a reservation.
-    pub(crate) async fn read(&self, operation: impl Fn() -> Operation) -> Result<Done, Error> {
+    pub(crate) async fn read(&self, operation: impl Fn() -> Operation) -> Result<Response, Error> {
         let mut held = 0;
         loop {
             let missing = {
@@ -218,7 +218,7 @@ impl<'a> Db<'a> {
         context: Option<SealedContext>,
         value: NewValue,
         precedence: Precedence,
-    ) -> impl Future<Output = Result<PutReply, Error>> + 'a {
+    ) -> impl Future<Output = Result<PutResponse, Error>> + 'a {
         let quorum = self.quorum;
         self.write_row(Operation::Put(Box::new(PutRequest {
             key,
@@ -232,9 +232,9 @@ impl<'a> Db<'a> {
     pub(crate) fn write_row(
         &self,
         operation: Operation,
-    ) -> impl Future<Output = Result<PutReply, Error>> + 'a {
+    ) -> impl Future<Output = Result<PutResponse, Error>> + 'a {
         self.request(operation, |done| match done {
-            Done::Written(reply) => Some(reply),
+            Response::Put(reply) => Some(reply),
             _ => None,
         })
     }
@@ -242,9 +242,9 @@ impl<'a> Db<'a> {
     pub(crate) fn strong(
         &self,
         request: StrongRequest,
-    ) -> impl Future<Output = Result<StrongDone, Error>> + 'a {
+    ) -> impl Future<Output = Result<StrongResponse, Error>> + 'a {
         self.request(Operation::Strong(Box::new(request)), |done| match done {
-            Done::Strong(done) => Some(*done),
+            Response::Strong(done) => Some(*done),
             _ => None,
         })
     }
@@ -252,7 +252,7 @@ impl<'a> Db<'a> {
     fn request<T: 'a>(
         &self,
         operation: Operation,
-        expected: impl FnOnce(Done) -> Option<T> + 'a,
+        expected: impl FnOnce(Response) -> Option<T> + 'a,
     ) -> impl Future<Output = Result<T, Error>> + 'a {
         let reply = self.node.request(operation, self.remaining());
         reply.map(|reply| expected(reply?).ok_or(Error::Mismatched))
@@ -261,21 +261,21 @@ impl<'a> Db<'a> {
 
 /// About how much memory the response to a read takes.
 #[inline]
-pub fn response_bytes(done: &Done) -> usize {
+pub fn response_bytes(done: &Response) -> usize {
     match done {
-        Done::Got(reply) => state_bytes(&reply.state),
-        Done::Listed(page) => page_bytes(page),
-        Done::Keys(page) => rows_bytes(&page.entries),
-        Done::Strong(done) if let StrongReply::State(state) = &done.reply => state.bytes(),
+        Response::Get(reply) => state_bytes(&reply.state),
+        Response::List(page) => page_bytes(page),
+        Response::Keys(page) => rows_bytes(&page.entries),
+        Response::Strong(done) if let StrongOutcome::State(state) = &done.outcome => state.bytes(),
         _ => 0,
     }
 }
 
 #[inline(never)]
 fn page_bytes(page: &ListPage) -> usize {
-    let ranked = page.answers.iter().flat_map(|answer| match answer {
-        IndexAnswer::Ready(page) => &page.members[..],
-        IndexAnswer::Building | IndexAnswer::Unavailable => &[],
+    let ranked = page.index_responses.iter().flat_map(|answer| match answer {
+        IndexResponse::Ready(page) => &page.members[..],
+        IndexResponse::Building | IndexResponse::Unavailable => &[],
     });
     rows_bytes(&page.entries) + ranked.map(|rank| size_of_val(rank) + rank.1.len()).sum::<usize>()
 }

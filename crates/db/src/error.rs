@@ -84,7 +84,7 @@ impl Error {
     pub fn after_write(self) -> Self {
         match self {
             Self::Request(error) if error.outcome() == Outcome::Refused => {
-                RequestError::Partly(Box::new(error)).into()
+                RequestError::Partial(Box::new(error)).into()
             }
             other => other,
         }

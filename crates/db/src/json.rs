@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use stator_core::object::{self, Amount, Metadata, Sketch};
 use stator_core::time::WallTime;
-use stator_core::types::{Document, Kind, Tally, TypeError, Update, score};
+use stator_core::types::{Document, Kind, Tally, TypeError, Update, parse_score};
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::parsed::{Fields, Json};
@@ -127,7 +127,11 @@ fn write_score(text: &Bytes) -> String {
 fn read_score(value: &Json<'_>) -> Result<Bytes, TypeError> {
     let number = || value.as_number().map(|number| number.to_string());
     let text = value.as_str().map(str::to_owned).or_else(number).unwrap_or_default();
-    if score(text.as_bytes()).is_some() { Ok(text.into()) } else { invalid("a score is a number") }
+    if parse_score(text.as_bytes()).is_some() {
+        Ok(text.into())
+    } else {
+        invalid("a score is a number")
+    }
 }
 
 /// Writes an update. [`Update::Add`] loses its `is_whole`.

@@ -14,7 +14,7 @@ use stator_core::coordinator::tally::{Role, Tally, Verdict};
 use stator_core::identity::NodeId;
 use stator_core::object::{BucketName, Key};
 use stator_core::protocol::keys::{KeysPage, KeysRequest};
-use stator_core::protocol::request::{Done, ListEntry, Operation, RequestError};
+use stator_core::protocol::request::{ListEntry, Operation, RequestError, Response};
 use stator_core::ring::transfer::MoveLevel;
 use stator_core::time::Instant;
 use stator_core::types::TypeError;
@@ -63,7 +63,7 @@ impl KeyScan {
                 pages => break pages?,
             }
         };
-        let reached = pages.iter().filter_map(|page| page.reached.clone()).min();
+        let reached = pages.iter().filter_map(|page| page.end_key.clone()).min();
         let mut merge = PageMerge::new(db.partitions()?, |entry| entry.key.key().clone());
         for page in pages {
             merge.add(&page.partitions, page.entries, page.evidence.as_ref());
@@ -105,8 +105,8 @@ impl KeyScan {
         let mut pages = Vec::new();
         while let Some((node, shard, answer)) = in_flight.next().await {
             let page = match answer {
-                Ok(Done::Keys(page)) if page.generation != generation => continue,
-                Ok(Done::Keys(page)) => *page,
+                Ok(Response::Keys(page)) if page.generation != generation => continue,
+                Ok(Response::Keys(page)) => *page,
                 Ok(_) => return Err(Error::Mismatched),
                 // The page's other requests may have taken all places at this node.
                 Err(Error::Request(RequestError::Overloaded)) if db.node.instant() < until => {
@@ -128,11 +128,11 @@ impl KeyScan {
             }
             for partition in &page.partitions {
                 if let Some(tally) = tallies.get_mut(partition.index()) {
-                    tally.received(node);
+                    tally.mark_received(node);
                 }
             }
             pages.push(page);
-            if tallies.iter().all(|tally| tally.verdict() == Verdict::Enough) {
+            if tallies.iter().all(|tally| tally.verdict() == Verdict::Met) {
                 return Ok(pages);
             }
         }
@@ -140,9 +140,11 @@ impl KeyScan {
             let why = "some members run a version that can't list by prefix or in key order: upgrade all nodes first";
             return Err(TypeError::Unsupported(why.to_owned()).into());
         }
-        let unmet = tallies.iter().filter(|tally| tally.verdict() != Verdict::Enough);
-        let (reachable, needed) =
-            unmet.map(|tally| (tally.answers(), tally.needs().total)).min().unwrap_or_default();
+        let unmet = tallies.iter().filter(|tally| tally.verdict() != Verdict::Met);
+        let (reachable, needed) = unmet
+            .map(|tally| (tally.response_count(), tally.thresholds().total))
+            .min()
+            .unwrap_or_default();
         Err(RequestError::NotEnoughReplicas { needed, reachable }.into())
     }
 
@@ -157,10 +159,10 @@ impl KeyScan {
         let (mut requests, mut tallies) = (BTreeMap::new(), Vec::new());
         for partition in ring.partitions.all() {
             let plan = ReadPlan::for_listing(&view, ring, &self.bucket, partition, &db.quorum)?;
-            let mut tally = Tally::new(plan.needs);
+            let mut tally = Tally::new(plan.thresholds);
             let nodes = plan.primaries.iter().chain(plan.fallbacks);
             for &node in nodes.filter(|node| !view.outdated.contains(node)) {
-                tally.expect(node, Role::among(plan.primaries, node));
+                tally.expect(node, Role::from_primaries(plan.primaries, node));
                 let request = requests.entry(node).or_insert_with(|| KeysRequest {
                     node,
                     shard: 0,

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use stator_core::access::Denied;
-use stator_core::membership::admin::AdminReply;
+use stator_core::membership::admin::AdminResult;
 use stator_core::object::{BucketName, ObjectKey};
-use stator_core::protocol::request::{ClientReply, Operation};
+use stator_core::protocol::request::{ClientResult, Operation};
 use stator_core::ring::view::View;
 use stator_core::time::{Instant, WallTime};
 
@@ -17,7 +17,7 @@ pub type KeyLock = Box<dyn Send + Sync>;
 /// A node as one client may use it: a real one, a simulated one, or a [`Draft`](crate::Draft).
 pub trait Node: Sync {
     /// Sends an operation to the shard of its key, which answers within `timeout`.
-    fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientReply>;
+    fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult>;
 
     /// The same node without the client's permissions and limits; none if it applies none. A listing reads its disputed keys
     /// there, since a client may list keys that it may not read.
@@ -31,7 +31,7 @@ pub trait Node: Sync {
     }
 
     /// Asks the cluster to allow typed objects, which requires that all members support them.
-    fn enable_types(&self, timeout: Duration) -> BoxFuture<'_, AdminReply>;
+    fn enable_types(&self, timeout: Duration) -> BoxFuture<'_, AdminResult>;
 
     /// Waits until no other client of this node modifies the key; none after `timeout`. The lock only saves retries.
     fn lock(&self, key: &ObjectKey, timeout: Duration) -> BoxFuture<'_, Option<KeyLock>>;

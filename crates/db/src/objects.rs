@@ -4,7 +4,7 @@ use stator_core::encoded::EncodedState;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Amount, Content, ObjectKey, Value, WriteId};
 use stator_core::protocol::request::{
-    GetReply, NewValue, Operation, Precedence, PutReply, StrongDone,
+    GetResponse, NewValue, Operation, Precedence, PutResponse, StrongResponse,
 };
 use stator_core::strong::{Change, Condition, Write};
 use stator_core::time::WallTime;
@@ -69,15 +69,15 @@ pub struct Idempotency {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Written {
-    Object(PutReply),
+    Object(PutResponse),
     Typed(Updated),
     /// The owners' decision, which may be a refusal.
-    Strong(StrongDone),
+    Strong(StrongResponse),
 }
 
 impl Db<'_> {
     /// Reads an object: its value, or all siblings.
-    pub async fn get(&self, key: &ObjectKey) -> Result<GetReply, Error> {
+    pub async fn get(&self, key: &ObjectKey) -> Result<GetResponse, Error> {
         let reply = self.get_row(key.clone()).await?;
         if reply.state.entries().is_empty() {
             return Ok(reply);
@@ -86,7 +86,11 @@ impl Db<'_> {
     }
 
     /// Replaces the head of a typed object in a reply by its whole value.
-    pub async fn complete(&self, key: &ObjectKey, reply: GetReply) -> Result<GetReply, Error> {
+    pub async fn complete(
+        &self,
+        key: &ObjectKey,
+        reply: GetResponse,
+    ) -> Result<GetResponse, Error> {
         if reply.state.entries().is_empty() {
             return Ok(reply);
         }
@@ -100,12 +104,12 @@ impl Db<'_> {
             }
             None => Content::Tombstone,
         };
-        let state = object.head.shown_as(&object.reply.state, content);
-        Ok(GetReply { digest: EncodedState::of(&state).digest(), state, ..object.reply })
+        let state = object.head.to_plain_state(&object.reply.state, content);
+        Ok(GetResponse { digest: EncodedState::from_state(&state).digest(), state, ..object.reply })
     }
 
     /// Stores a value in place of the versions that the context covers.
-    pub async fn put(&self, put: Put) -> Result<PutReply, Error> {
+    pub async fn put(&self, put: Put) -> Result<PutResponse, Error> {
         let Put { key, context, mut value, expiry, precedence } = put;
         self.check_size(value.bytes.len())?;
         value.metadata.expires_at = self.expires_at(key.bucket(), expiry);
@@ -120,7 +124,7 @@ impl Db<'_> {
         &self,
         key: ObjectKey,
         context: Option<SealedContext>,
-    ) -> Result<PutReply, Error> {
+    ) -> Result<PutResponse, Error> {
         if context.is_some() {
             return self.put_row(key, context, NewValue::Tombstone, Precedence::Newest).await;
         }
@@ -166,7 +170,7 @@ impl Db<'_> {
         key: &ObjectKey,
         mutation: Mutation,
         guard: Guard,
-    ) -> Result<StrongDone, Error> {
+    ) -> Result<StrongResponse, Error> {
         let change = match mutation {
             Mutation::Put(mut value, expiry) => {
                 self.check_size(value.bytes.len())?;
@@ -179,7 +183,7 @@ impl Db<'_> {
             }
             Mutation::Delete => Change::Delete,
             Mutation::Add(amount, expiry) => Change::Add {
-                number: amount.whole().ok_or(Error::NotWhole)?,
+                delta: amount.whole().ok_or(Error::NotWhole)?,
                 expires_at: self.expires_at(key.bucket(), expiry),
             },
             Mutation::Renew(at) => Change::Expire(at),
@@ -189,7 +193,13 @@ impl Db<'_> {
             Write { fence: guard.fence, ..Write::new(self.now(), guard.condition, change) };
         if let Some(Idempotency { id, sent, .. }) = guard.idempotency {
             // Nobody knows whether the client has sent this before.
-            write = Write { id, asked: sent, is_named: true, may_be_done: true, ..write };
+            write = Write {
+                id,
+                requested_at: sent,
+                has_client_id: true,
+                may_be_applied: true,
+                ..write
+            };
         }
         self.write_strong(key, write, guard.context).await
     }
@@ -200,7 +210,7 @@ impl Db<'_> {
         key: ObjectKey,
         context: Option<SealedContext>,
         value: Value,
-    ) -> Result<PutReply, Error> {
+    ) -> Result<PutResponse, Error> {
         if key.bucket().is_strong() {
             let value = NewValue::Value(self.stored_form(&value).await?);
             return self.put_row(key, context, value, Precedence::Newest).await;
@@ -239,7 +249,7 @@ impl Db<'_> {
         self.parse(&value.bytes, json::read).await
     }
 
-    async fn renew(&self, key: &ObjectKey, at: Option<WallTime>) -> Result<PutReply, Error> {
+    async fn renew(&self, key: &ObjectKey, at: Option<WallTime>) -> Result<PutResponse, Error> {
         let (object, now) = (TypedObject::read(self, key).await?, self.now());
         if object.is_emptied().await? {
             return Err(Error::NotFound);
@@ -273,7 +283,7 @@ fn counted_once(mut update: Update, idempotency: Option<Idempotency>) -> Result<
         return Err(Error::invalid("an update of scores can't have an Idempotency-Key"));
     }
     // Another update with the same key is another request.
-    let WriteId(writer) = WriteId::of_request(key, &[json::write_update(&update).as_bytes()]);
+    let WriteId(writer) = WriteId::for_request(key, &[json::write_update(&update).as_bytes()]);
     tally(&mut update, writer as u64 ^ (writer >> 64) as u64, sent);
     Ok(update)
 }

@@ -5,7 +5,7 @@
 //! collection rounds (rule 13, collection), which makes a row from an earlier round doubtful.
 
 use stator_core::object::{Cell, ObjectKey, ObjectState, Writer};
-use stator_core::protocol::request::GetReply;
+use stator_core::protocol::request::GetResponse;
 use stator_core::time::Stamp;
 use stator_core::types::{Change, Head, Seen, member_value};
 
@@ -49,7 +49,8 @@ impl Db<'_> {
         row: &Seen,
         if_doubtful: IfDoubtful,
     ) -> Result<Rescued, Error> {
-        let GetReply { state: current, round, generation, .. } = self.get_row(key.clone()).await?;
+        let GetResponse { state: current, round, generation, .. } =
+            self.get_row(key.clone()).await?;
         // Its bucket was dropped.
         if generation.is_some_and(|current| current != key.generation()) {
             return Ok(Rescued::Known);
@@ -60,7 +61,7 @@ impl Db<'_> {
         }
         let mut within = None;
         if let Some((container, _)) = key.member() {
-            let head = Head::of(&self.get_row(key.head()).await?.state);
+            let head = Head::from_state(&self.get_row(key.head()).await?.state);
             let is_member = head.container(self.now()) == Some(container)
                 && member_value(&merged, head.floor).is_some();
             if !is_member {
@@ -79,7 +80,7 @@ impl Db<'_> {
         // A replica at a later round than this refuses the put, and the row is judged again.
         let seen =
             Some(Seen { round: round.0.max(row.round), generation, state: row.state.clone() });
-        put(self, key.clone(), Change { seen, within, ..Change::default() }).await?;
+        put(self, key.clone(), Change { seen, head_stamps: within, ..Change::default() }).await?;
         Ok(Rescued::Merged)
     }
 }

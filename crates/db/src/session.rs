@@ -13,7 +13,7 @@
 
 use stator_core::object::ObjectKey;
 use stator_core::object::context::ContextError;
-use stator_core::protocol::request::{GetReply, RequestError};
+use stator_core::protocol::request::{GetResponse, RequestError};
 use stator_core::quorum::{Level, QuorumOptions};
 
 use crate::{Db, Error};
@@ -23,9 +23,9 @@ impl Db<'_> {
     pub async fn get_for_session(
         &self,
         key: &ObjectKey,
-        includes: impl Fn(&GetReply) -> Result<bool, ContextError>,
-    ) -> Result<Option<GetReply>, Error> {
-        let includes = |reply: &GetReply| includes(reply).map_err(RequestError::from);
+        includes: impl Fn(&GetResponse) -> Result<bool, ContextError>,
+    ) -> Result<Option<GetResponse>, Error> {
+        let includes = |reply: &GetResponse| includes(reply).map_err(RequestError::from);
         let reply = self.get(key).await?;
         // A majority has everything that any other majority was shown.
         if key.bucket().is_strong() || includes(&reply)? {
@@ -36,7 +36,7 @@ impl Db<'_> {
             Err(error) if error.is_unavailable() => return Ok(None),
             reply => reply?,
         };
-        let is_final = reply.answered.primaries >= reply.answered.existing;
+        let is_final = reply.replicas.primaries >= reply.replicas.existing;
         Ok((is_final || includes(&reply)?).then_some(reply))
     }
 }

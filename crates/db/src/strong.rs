@@ -9,15 +9,16 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use stator_core::membership::admin::{AdminDone, AdminReply};
+use stator_core::membership::admin::{AdminResponse, AdminResult};
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Content, ObjectKey, StrongState};
 use stator_core::protocol::request::{
-    Answered, ClientReply, Done, Operation, RequestError, StrongDone, StrongReply, StrongRequest,
+    ClientResult, Operation, ReplicaCounts, RequestError, Response, StrongOutcome, StrongRequest,
+    StrongResponse,
 };
 use stator_core::quorum::QuorumOptions;
 use stator_core::ring::view::View;
-use stator_core::strong::{Change, Condition, MEMORY, Revision, Work, Write};
+use stator_core::strong::{Change, Condition, RETRY_WINDOW, Revision, Work, Write};
 use stator_core::time::{Instant, WallTime};
 use stator_core::types::TypeError;
 
@@ -34,9 +35,9 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// A key that was never written looks like one whose tombstone was collected. That takes longer than [`MEMORY`].
+    /// A key that was never written looks like one whose tombstone was collected. That takes longer than [`RETRY_WINDOW`].
     fn holds(self, revision: Revision, now: Instant) -> bool {
-        self.revision == revision && (revision.version > 0 || now.since(self.since) < MEMORY)
+        self.revision == revision && (revision.version > 0 || now.since(self.since) < RETRY_WINDOW)
     }
 }
 
@@ -67,7 +68,7 @@ impl Db<'_> {
         loop {
             let scope = self.budget.scope();
             let state = self.with_budget(&scope).read_strong(key).await?;
-            let revision = Revision::of(&state);
+            let revision = Revision::from_state(&state);
             if watch.is_some_and(|watch| !watch.holds(revision, self.node.instant())) {
                 return Ok(None);
             }
@@ -90,13 +91,13 @@ impl Db<'_> {
     /// Begins to watch a strong key.
     pub async fn watch(&self, key: &ObjectKey) -> Result<Watch, Error> {
         let since = self.node.instant();
-        Ok(Watch { revision: Revision::of(&self.read_strong(key).await?), since })
+        Ok(Watch { revision: Revision::from_state(&self.read_strong(key).await?), since })
     }
 
     pub(crate) async fn read_strong(&self, key: &ObjectKey) -> Result<StrongState, Error> {
         self.check_majority(key)?;
-        if let Done::Strong(done) = self.read(|| read_operation(key)).await?
-            && let StrongReply::State(state) = done.reply
+        if let Response::Strong(done) = self.read(|| read_operation(key)).await?
+            && let StrongOutcome::State(state) = done.outcome
         {
             return Ok(state);
         }
@@ -111,7 +112,7 @@ impl Db<'_> {
         change: Change,
     ) -> Result<bool, Error> {
         let done = self.write_strong(key, Write::new(self.now(), condition, change), None).await?;
-        Ok(!matches!(done.reply, StrongReply::Refused(..)))
+        Ok(!matches!(done.outcome, StrongOutcome::Refused(..)))
     }
 
     pub(crate) async fn write_strong(
@@ -119,7 +120,7 @@ impl Db<'_> {
         key: &ObjectKey,
         write: Write,
         context: Option<SealedContext>,
-    ) -> Result<StrongDone, Error> {
+    ) -> Result<StrongResponse, Error> {
         self.check_majority(key)?;
         if matches!(&write.change, Change::Put(value) if json::is_typed(value)) {
             Box::pin(self.enable_types()).await?;
@@ -226,7 +227,7 @@ impl Draft {
         }
     }
 
-    fn execute(&self, work: &Work) -> StrongReply {
+    fn execute(&self, work: &Work) -> StrongOutcome {
         let mut edited = self.edited();
         let state = |content: &Content| StrongState {
             version: 1,
@@ -234,9 +235,9 @@ impl Draft {
             ..StrongState::default()
         };
         let before = state(&edited.content);
-        let Work::Write(write) = work else { return StrongReply::State(before) };
+        let Work::Write(write) = work else { return StrongOutcome::State(before) };
         match write.preview(&before, self.0.wall) {
-            Err(refusal) => StrongReply::Refused(refusal, before),
+            Err(refusal) => StrongOutcome::Refused(refusal, before),
             Ok(content) => {
                 edited.changed = edited.changed.max(match write.change {
                     Change::Delete if before.value().is_none() => Changed::Nothing,
@@ -244,20 +245,20 @@ impl Draft {
                     _ => Changed::Value,
                 });
                 edited.content = content;
-                StrongReply::State(state(&edited.content))
+                StrongOutcome::State(state(&edited.content))
             }
         }
     }
 }
 
 impl Node for Draft {
-    fn request(&self, operation: Operation, _timeout: Duration) -> BoxFuture<'_, ClientReply> {
+    fn request(&self, operation: Operation, _timeout: Duration) -> BoxFuture<'_, ClientResult> {
         let reply = match operation {
             Operation::Strong(request) if Some(&request.key) == self.0.key.as_ref() => {
-                Ok(Done::Strong(Box::new(StrongDone {
-                    reply: self.execute(&request.work),
+                Ok(Response::Strong(Box::new(StrongResponse {
+                    outcome: self.execute(&request.work),
                     context: SealedContext::new(bytes::Bytes::new()),
-                    answered: Answered::default(),
+                    replicas: ReplicaCounts::default(),
                 })))
             }
             _ => Err(TypeError::Invalid("an atomic step can use only one key".to_owned()).into()),
@@ -266,8 +267,8 @@ impl Node for Draft {
     }
 
     /// The write of the finished draft asks the cluster.
-    fn enable_types(&self, _timeout: Duration) -> BoxFuture<'_, AdminReply> {
-        ready(Ok(AdminDone::TypesUsed)).boxed()
+    fn enable_types(&self, _timeout: Duration) -> BoxFuture<'_, AdminResult> {
+        ready(Ok(AdminResponse::TypesEnabled)).boxed()
     }
 
     fn lock(&self, _key: &ObjectKey, _timeout: Duration) -> BoxFuture<'_, Option<KeyLock>> {

@@ -15,7 +15,7 @@ use stator_core::object::{Container, Content, ObjectKey, ObjectState};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::members::IndexQuery;
 use stator_core::protocol::request::{
-    GetReply, ListEntry, ListPage, ListPosition, ListRequest, MembersOf, RequestError,
+    GetResponse, ListEntry, ListPage, ListPosition, ListRequest, MemberListing, RequestError,
 };
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::types::{Document, Head, Kind, TypeError, member_value};
@@ -39,7 +39,7 @@ const MAX_ATTEMPTS: usize = 4;
 pub(crate) struct TypedObject<'a> {
     db: &'a Db<'a>,
     key: &'a ObjectKey,
-    pub(crate) reply: GetReply,
+    pub(crate) reply: GetResponse,
     pub(crate) head: Head,
 }
 
@@ -56,8 +56,8 @@ pub(crate) struct Member {
 }
 
 impl<'a> TypedObject<'a> {
-    pub(crate) fn new(db: &'a Db<'a>, key: &'a ObjectKey, reply: GetReply) -> Self {
-        Self { db, key, head: Head::of(&reply.state), reply }
+    pub(crate) fn new(db: &'a Db<'a>, key: &'a ObjectKey, reply: GetResponse) -> Self {
+        Self { db, key, head: Head::from_state(&reply.state), reply }
     }
 
     pub(crate) async fn read(db: &'a Db<'a>, key: &'a ObjectKey) -> Result<Self, Error> {
@@ -209,7 +209,7 @@ impl<'a> TypedObject<'a> {
                 after: after.clone(),
                 limit,
                 quorum: self.db.quorum,
-                members: Some(MembersOf {
+                members: Some(MemberListing {
                     key: self.key.key().clone(),
                     round,
                     query: query.cloned(),
@@ -231,7 +231,7 @@ impl<'a> TypedObject<'a> {
         if !db.is_sloppy(self.key.bucket()) {
             return db.list(request).await;
         }
-        let answered = self.reply.answered;
+        let answered = self.reply.replicas;
         if answered.fallbacks == 0 || answered.primaries > 1 {
             match db.first_attempt().list(request.clone()).await {
                 Err(error) if error.is_unavailable() => {}
@@ -247,7 +247,7 @@ impl<'a> TypedObject<'a> {
         &self,
         container: Container,
         names: &[Bytes],
-        rows: &[GetReply],
+        rows: &[GetResponse],
     ) -> Option<Document> {
         if self.head.container(self.db.now()) != Some(container) {
             return None;
@@ -268,10 +268,10 @@ async fn read_rows(
     key: &ObjectKey,
     container: Container,
     names: &[Bytes],
-) -> Result<(GetReply, Vec<GetReply>), Error> {
+) -> Result<(GetResponse, Vec<GetResponse>), Error> {
     // The head is last, so that it is at least as new as the members of earlier batches.
     let key_at = |at: usize| {
-        names.get(at).map_or_else(|| key.clone(), |name| key.of_member(container, name))
+        names.get(at).map_or_else(|| key.clone(), |name| key.member_key(container, name))
     };
     let mut rows = Vec::new();
     while rows.len() <= names.len() {
@@ -298,7 +298,7 @@ pub fn outline(state: ObjectState, is_emptied: bool) -> ObjectState {
     if state.entries().is_empty() {
         return state;
     }
-    let head = Head::of(&state);
+    let head = Head::from_state(&state);
     let content =
         head.value.as_ref().filter(|_| !is_emptied).map_or(Content::Tombstone, |document| {
             let mut value = json::to_value(document, head.expires_at);
@@ -307,5 +307,5 @@ pub fn outline(state: ObjectState, is_emptied: bool) -> ObjectState {
             }
             Content::Value(value)
         });
-    head.shown_as(&state, content)
+    head.to_plain_state(&state, content)
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Content, Metadata, ObjectKey, ObjectState, Value};
 use stator_core::protocol::request::{
-    Done, GetReply, NewValue, Operation, Precedence, RequestError, StrongReply,
+    GetResponse, NewValue, Operation, Precedence, RequestError, Response, StrongOutcome,
 };
 use stator_core::strong::{Change, Condition, Refusal, Revision, Write};
 use stator_core::time::WallTime;
@@ -50,15 +50,17 @@ impl Db<'_> {
         let scope = self.budget.scope();
         let db = self.with_budget(&scope);
         let (value, seen) = match db.read(|| self.read_operation(key, true)).await? {
-            Done::Got(reply) if is_typed(&reply.state) => {
+            Response::Get(reply) if is_typed(&reply.state) => {
                 Box::pin(db.find_typed(key, *reply)).await?
             }
-            Done::Got(mut reply) => {
+            Response::Get(mut reply) => {
                 (take_newest(&mut reply.state, || self.now()), Seen::Plain(reply.context))
             }
-            Done::Strong(done) => {
-                let StrongReply::State(state) = done.reply else { return Err(Error::Mismatched) };
-                let seen = Seen::Strong(Revision::of(&state));
+            Response::Strong(done) => {
+                let StrongOutcome::State(state) = done.outcome else {
+                    return Err(Error::Mismatched);
+                };
+                let seen = Seen::Strong(Revision::from_state(&state));
                 (state.content.into_value(), seen)
             }
             _ => return Err(Error::Mismatched),
@@ -70,12 +72,12 @@ impl Db<'_> {
     pub async fn value(&self, key: &ObjectKey) -> Result<Option<Value>, Error> {
         self.check_quorum(key)?;
         match self.read(|| self.read_operation(key, false)).await? {
-            Done::Got(reply) if is_typed(&reply.state) => {
+            Response::Get(reply) if is_typed(&reply.state) => {
                 Ok(Box::pin(self.find_typed(key, *reply)).await?.0)
             }
-            Done::Got(mut reply) => Ok(take_newest(&mut reply.state, || self.now())),
-            Done::Strong(done) => match done.reply {
-                StrongReply::State(state) => Ok(state.content.into_value()),
+            Response::Get(mut reply) => Ok(take_newest(&mut reply.state, || self.now())),
+            Response::Strong(done) => match done.outcome {
+                StrongOutcome::State(state) => Ok(state.content.into_value()),
                 _ => Err(Error::Mismatched),
             },
             _ => Err(Error::Mismatched),
@@ -208,14 +210,15 @@ impl Db<'_> {
             return sum.whole().ok_or(Error::Mismatched);
         }
         let expires_at = self.expires_at(key.bucket(), Expiry::Default);
-        let write = Write::new(self.now(), Condition::None, Change::Add { number, expires_at });
-        let sum = match self.write_strong(key, write, None).await?.reply {
-            StrongReply::State(state) => {
+        let write =
+            Write::new(self.now(), Condition::None, Change::Add { delta: number, expires_at });
+        let sum = match self.write_strong(key, write, None).await?.outcome {
+            StrongOutcome::State(state) => {
                 state.value().and_then(|value| std::str::from_utf8(&value.bytes).ok()?.parse().ok())
             }
-            StrongReply::Before { sum, .. } => sum,
-            StrongReply::Refused(Refusal::TooLarge, _) => return Err(TypeError::Overflow.into()),
-            StrongReply::Refused(_, state) => {
+            StrongOutcome::Duplicate { sum, .. } => sum,
+            StrongOutcome::Refused(Refusal::TooLarge, _) => return Err(TypeError::Overflow.into()),
+            StrongOutcome::Refused(_, state) => {
                 let found =
                     state.value().filter(|value| has_members(value)).and_then(json::kind_of);
                 let wrong_type =
@@ -253,7 +256,7 @@ impl Db<'_> {
     async fn find_typed(
         &self,
         key: &ObjectKey,
-        reply: GetReply,
+        reply: GetResponse,
     ) -> Result<(Option<Value>, Seen), Error> {
         let object = TypedObject::new(self, key, reply);
         let value = match object.head.live(self.now()) {
@@ -279,7 +282,7 @@ impl Db<'_> {
     /// Whether an expiry turns its write into a delete. One fast clock must not decide that.
     fn has_passed(&self, expiry: WallTime) -> Result<bool, Error> {
         let now = self.now();
-        if expiry <= now && self.node.view().disputes(expiry, now) {
+        if expiry <= now && self.node.view().is_disputed(expiry, now) {
             return Err(RequestError::ClocksDisagree.into());
         }
         Ok(expiry <= now)
@@ -299,7 +302,7 @@ impl Db<'_> {
 }
 
 fn is_typed(state: &ObjectState) -> bool {
-    !state.entries().is_empty() && Head::of(state).value.is_some()
+    !state.entries().is_empty() && Head::from_state(state).value.is_some()
 }
 
 /// The live value, if any. A state has several versions only if it was written before its bucket's rule was known, and the

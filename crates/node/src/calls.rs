@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 
 use slab::Slab;
 use stator_core::protocol::request::{
-    ClientReply, ClientRequest, ClientRequestId, Operation, RequestError,
+    ClientRequest, ClientRequestId, ClientResult, Operation, RequestError,
 };
 use stator_core::time::{Deadline, Instant, Now, WallTime};
 
@@ -29,7 +29,7 @@ pub(crate) struct Stages {
 }
 
 /// A shard's reply; none if the shard hangs or has ended.
-pub(crate) type Outcome = Option<(ClientReply, Stages)>;
+pub(crate) type Outcome = Option<(ClientResult, Stages)>;
 
 /// The callers' side of the table.
 #[derive(Debug)]
@@ -109,7 +109,7 @@ impl Calls {
 
     /// Ends the wait for requests whose deadline had passed by `cutoff`.
     pub(crate) fn expire(&self, cutoff: Instant) {
-        self.abandon(|slot| slot.deadline.expired(cutoff));
+        self.abandon(|slot| slot.deadline.is_expired(cutoff));
     }
 
     /// Ends the wait for all requests, and refuses new ones.
@@ -167,7 +167,7 @@ impl Drop for Call<'_> {
 pub(crate) struct CallReceiver {
     calls: Arc<Calls>,
     /// The replies of the current turn.
-    replies: Vec<(ClientRequestId, ClientReply, Option<Traced>)>,
+    replies: Vec<(ClientRequestId, ClientResult, Option<Traced>)>,
     /// Woken outside the lock, since waking another thread takes a system call.
     callers: Vec<Waker>,
 }
@@ -202,7 +202,12 @@ impl CallReceiver {
     }
 
     /// Adds a reply, which its caller gets with the next [`Self::flush`].
-    pub(crate) fn reply(&mut self, id: ClientRequestId, reply: ClientReply, trace: Option<Traced>) {
+    pub(crate) fn reply(
+        &mut self,
+        id: ClientRequestId,
+        reply: ClientResult,
+        trace: Option<Traced>,
+    ) {
         self.replies.push((id, reply, trace));
     }
 

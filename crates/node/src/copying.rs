@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use stator_core::protocol::copy::{Copied, CopyAnswer, CopyAsk, CopyRequest};
 use stator_core::protocol::effect::Headroom;
-use stator_core::protocol::query::{Answer, Query};
+use stator_core::protocol::query::{Query, QueryResponse};
 use stator_core::protocol::store::Store;
 use stator_core::replica::read_ahead;
 use stator_core::ring::view::View;
@@ -56,7 +56,7 @@ impl Copying {
             return source.read(asked, until).await.map(|(page, _)| page);
         };
         let (epoch, round) = (source.view.epoch(asked.partition), asked.round);
-        let extra = headroom.of(asked.page_bytes.saturating_sub(SMALL_PAGE) as u64) as usize;
+        let extra = headroom.scale(asked.page_bytes.saturating_sub(SMALL_PAGE) as u64) as usize;
         let page = source.read(CopyRequest { page_bytes: SMALL_PAGE + extra, ..asked }, until);
         self.in_turn(page, (until, headroom), Copied { epoch, round, answer: CopyAnswer::Busy })
             .await
@@ -98,7 +98,7 @@ impl Source<'_> {
         let disk = began.elapsed();
         loop {
             let (began, query) = (Instant::now(), Query::Copy(Box::new(asked.clone())));
-            let Answer::Copy(copied) = mailbox.ask(query).await? else { return None };
+            let QueryResponse::Copy(copied) = mailbox.ask(query).await? else { return None };
             if copied.answer != CopyAnswer::Busy || Instant::now() >= until {
                 return Some((*copied, Took { disk, shard: began.elapsed() }));
             }

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use stator_core::access::Denied;
 use stator_core::identity::NodeId;
-use stator_core::membership::admin::{AdminError, AdminReply, AdminRequest};
+use stator_core::membership::admin::{AdminError, AdminRequest, AdminResult};
 use stator_core::object::context::{ContextError, SealedContext};
 use stator_core::object::{BucketName, ObjectKey};
-use stator_core::protocol::query::{Answer, Answers, Query};
+use stator_core::protocol::query::{Query, QueryResponse, QueryResponses};
 use stator_core::protocol::request::Operation;
 use stator_core::protocol::store::Store;
 use stator_core::ring::BucketLimit;
@@ -167,14 +167,14 @@ impl NodeHandle {
 
     /// Carries out an operator's request. The answer comes within `timeout_after`, at most
     /// [`Deadline::MAX_TIMEOUT`].
-    pub async fn admin(&self, request: AdminRequest, timeout_after: Duration) -> AdminReply {
+    pub async fn admin(&self, request: AdminRequest, timeout_after: Duration) -> AdminResult {
         let shared = &self.shared;
         if request == AdminRequest::Recover {
             // Membership would consider them dead.
             let strangers = shared.me.strangers.peers();
             if !strangers.is_empty() {
                 let names = strangers.into_iter().map(|peer| shared.me.name_of(peer)).collect();
-                return Err(AdminError::AnotherSecret { names });
+                return Err(AdminError::SecretMismatch { names });
             }
         }
         let asked = shared.membership.admin(request, timeout_after);
@@ -199,26 +199,26 @@ impl NodeHandle {
     }
 
     /// Passes a query to its shards, and returns the answers that arrive within its timeout.
-    pub async fn query(&self, query: Query) -> Answers {
+    pub async fn query(&self, query: Query) -> QueryResponses {
         let Some(route) = query.route() else { return self.ask_all(query).await };
         let home = home(route, self.view().ring.as_deref(), self.shared.me.shards);
         match home {
-            Home::Shard(shard) => Answers::one(self.ask_one(shard, query).await),
-            Home::Any | Home::Nowhere => Answers::one(None),
+            Home::Shard(shard) => QueryResponses::single(self.ask_one(shard, query).await),
+            Home::Any | Home::Nowhere => QueryResponses::single(None),
         }
     }
 
-    async fn ask_all(&self, query: Query) -> Answers {
+    async fn ask_all(&self, query: Query) -> QueryResponses {
         let mailboxes = self.shared.shards.mailboxes().iter();
         let in_flight: Vec<_> = mailboxes.map(|mailbox| mailbox.ask(query.clone())).collect();
         let mut received = Vec::with_capacity(in_flight.len());
         for answer in in_flight {
             received.extend(answer.await);
         }
-        Answers { expected: self.shared.me.shards, received }
+        QueryResponses { expected: self.shared.me.shards, received }
     }
 
-    async fn ask_one(&self, ShardIndex(shard): ShardIndex, query: Query) -> Option<Answer> {
+    async fn ask_one(&self, ShardIndex(shard): ShardIndex, query: Query) -> Option<QueryResponse> {
         let shared = &self.shared;
         let mailbox = shared.shards.mailboxes().get(usize::from(shard))?;
         let Query::Copy(request) = query else { return mailbox.ask(query).await };
@@ -229,7 +229,7 @@ impl NodeHandle {
         let copying = shared.copying.get(usize::from(shard))?;
         let headroom = shared.counters.shards.get(usize::from(shard))?.headroom();
         let load = has_clients.then_some(headroom);
-        Some(Answer::Copy(Box::new(copying.serve(*request, source, load).await?)))
+        Some(QueryResponse::Copy(Box::new(copying.serve(*request, source, load).await?)))
     }
 
     /// The cluster as this node sees it now. Never waits.

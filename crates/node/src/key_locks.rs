@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn only_the_same_key_waits_and_no_entry_is_left() {
         let (locks, mut context) = (KeyLocks::default(), Context::from_waker(Waker::noop()));
-        let lock = |name| locks.lock(ObjectKey::named("strong.a", name).expect("a name"));
+        let lock = |name| locks.lock(ObjectKey::from_names("strong.a", name).expect("a name"));
         {
             let first = pin!(lock("a")).poll(&mut context);
             let mut second = pin!(lock("a"));

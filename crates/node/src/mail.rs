@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use stator_core::identity::NodeId;
-use stator_core::membership::admin::{AdminReply, AdminRequest};
+use stator_core::membership::admin::{AdminRequest, AdminResult};
 use stator_core::membership::effect::{MembershipInput, SaveId};
 use stator_core::object::{BucketName, Generation};
 use stator_core::protocol::effect::Input;
-use stator_core::protocol::query::{Answer, Query};
+use stator_core::protocol::query::{Query, QueryResponse};
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::MoveReport;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -34,7 +34,7 @@ pub(crate) enum ShardEvent {
     Accepted(Box<AcceptedStream>),
     Query {
         query: Box<Query>,
-        reply: oneshot::Sender<Answer>,
+        reply: oneshot::Sender<QueryResponse>,
     },
 }
 
@@ -64,7 +64,7 @@ pub(crate) struct ShardMailbox {
 impl ShardMailbox {
     /// Queues a query at once, so that several shards can work on theirs together. The result is `None` if the queue is
     /// full, or if the shard has not answered within the query's timeout, which begins now.
-    pub(crate) fn ask(&self, query: Query) -> impl Future<Output = Option<Answer>> + use<> {
+    pub(crate) fn ask(&self, query: Query) -> impl Future<Output = Option<QueryResponse>> + use<> {
         let (reply, answer) = oneshot::channel();
         let answer = timeout(query.timeout(), answer);
         // A full queue drops `reply`, which ends the wait.
@@ -128,7 +128,7 @@ pub(crate) struct AdminCall {
 /// Somebody who waits for membership's reply.
 #[derive(Debug)]
 pub(crate) struct Caller {
-    pub(crate) reply: oneshot::Sender<AdminReply>,
+    pub(crate) reply: oneshot::Sender<AdminResult>,
     /// Counts a client's request until it is answered, even if the client has gone by then.
     permit: Option<OwnedSemaphorePermit>,
 }
@@ -169,8 +169,10 @@ impl ClientLimits {
             | AdminRequest::ChangeUser(_)
             | AdminRequest::RemoveUser(_)
             | AdminRequest::ResetAccess
-            | AdminRequest::AdoptAccess(_) => return None,
-            AdminRequest::Status | AdminRequest::Bucket(_) | AdminRequest::UseTypes => &self.quick,
+            | AdminRequest::MergeAccess(_) => return None,
+            AdminRequest::Status | AdminRequest::Bucket(_) | AdminRequest::EnableTypes => {
+                &self.quick
+            }
             AdminRequest::Plan => &self.plans,
             AdminRequest::Buckets => &self.listings,
             _ => &self.changes,
@@ -202,7 +204,7 @@ impl MembershipMailbox {
     /// Reports a peer that knows a newer ring. Dropped if membership is busy, since it is reported
     /// again.
     pub(crate) fn newer_ring(&self, at: NodeId, version: RingVersion) {
-        let input = MembershipInput::NewerRing { at, version };
+        let input = MembershipInput::NewerRing { peer: at, version };
         let _ = self.mail.try_send(MembershipMail::Input(input));
     }
 
@@ -239,7 +241,7 @@ impl MembershipMailbox {
         &self,
         request: AdminRequest,
         timeout: Duration,
-    ) -> Option<AdminReply> {
+    ) -> Option<AdminResult> {
         let (reply, answer) = oneshot::channel();
         let caller = Caller { reply, permit: self.clients.permit(&request).await };
         self.mail.send(MembershipMail::Admin(AdminCall { request, timeout, caller })).await.ok()?;

@@ -8,10 +8,10 @@ use std::path::PathBuf;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use stator_core::identity::{BootNumber, ClusterId, NodeId};
-use stator_core::protocol::mark::Runs;
+use stator_core::protocol::mark::RunHistory;
 use stator_core::protocol::store::{Batch, Keyspace, ReadStore, Store, StoreError};
 use stator_core::replica::readable;
-use stator_core::shard::StoreStanding;
+use stator_core::shard::StoreCondition;
 
 use crate::error::StartError;
 use crate::identity::{DataDir, Identity};
@@ -67,10 +67,10 @@ pub(crate) enum Found {
 }
 
 impl Found {
-    pub(crate) fn standing(self) -> StoreStanding {
+    pub(crate) fn standing(self) -> StoreCondition {
         match self {
-            Self::Ours | Self::New => StoreStanding::Kept,
-            Self::Lost => StoreStanding::Lost,
+            Self::Ours | Self::New => StoreCondition::Intact,
+            Self::Lost => StoreCondition::Lost,
         }
     }
 }
@@ -93,12 +93,12 @@ pub(crate) fn claim(
     let cluster = identity.cluster.as_ref().map(|(cluster, _)| *cluster);
     let owner = Owner { node: identity.node, cluster, boot: identity.boot };
     let mut batch = owner.batch();
-    Runs::load(store).map_err(failed)?.begin(identity.boot, &mut batch);
+    RunHistory::load(store).map_err(failed)?.start_run(identity.boot, &mut batch);
     if found == Found::Lost
         && let Some((_, facts)) = identity.cluster.as_ref()
         && let Some(ring) = &facts.ring
     {
-        let left = facts.change_under_way().map(|(_, left)| left.as_ref());
+        let left = facts.active_change().map(|(_, left)| left.as_ref());
         // In the same batch as the owner record: after a crash between the two, the store would pass for
         // complete.
         readable::mark_lost(&mut batch, ring, left, identity.node);

@@ -125,12 +125,14 @@ impl Remains {
     /// The head of a member's object: among the hints for this owner, or else among the node's own objects.
     fn head(&self, member: &ObjectKey, owner: Option<NodeId>) -> Option<Head> {
         let (keyspace, key) = match owner {
-            Some(owner) => (Keyspace::Hints, HintKey::of(owner, &member.head()).as_bytes().clone()),
-            None => (Keyspace::Objects, StoreKey::of(&member.head()).as_bytes().clone()),
+            Some(owner) => {
+                (Keyspace::Hints, HintKey::new(owner, &member.head()).as_bytes().clone())
+            }
+            None => (Keyspace::Objects, StoreKey::for_object(&member.head()).as_bytes().clone()),
         };
         let value = Ok(self.store.get(keyspace, &key).ok()??);
         let (head, _) = self.remnant(keyspace, ScanItem { key, value })?;
-        Some(Head::of(&head.state.ok()?))
+        Some(Head::from_state(&head.state.ok()?))
     }
 
     /// Decodes one row, with its owner if it is a hint; none if not even the object's name can be read.
@@ -154,7 +156,7 @@ impl Remains {
                 (key, Err(why))
             }
         };
-        let round = self.rounds.of(self.partitions.partition_of(key.token())).0;
+        let round = self.rounds.get(self.partitions.partition_of(key.token())).0;
         Some((Remnant { key, state, round, head: None }, owner))
     }
 }

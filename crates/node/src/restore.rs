@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use stator_core::protocol::mark::Runs;
+use stator_core::protocol::mark::RunHistory;
 use stator_core::protocol::store::{Store, StoreError};
 use stator_core::replica::Rounds;
 use stator_core::ring::Ring;
@@ -46,7 +46,7 @@ pub fn declare_restore(path: &Path, restore: Restore) -> Result<Restored, StartE
         )));
     }
     let Restore::Cluster { highest_version } = restore else {
-        if ownership(&identity).is_some_and(|it| it.has_sole()) {
+        if ownership(&identity).is_some_and(|it| it.has_sole_partition()) {
             return Err(StartError::Config(format!(
                 "no other replica can refill the node of {shown}. To go on with its older data, run \
                  `stator declare-restore --data {shown} --whole-cluster`"
@@ -68,7 +68,7 @@ pub fn declare_restore(path: &Path, restore: Restore) -> Result<Restored, StartE
 /// Voids all marks that peers have of the store, and makes strong keys continue above all lost versions.
 fn accept(store: &dyn Store, identity: &Identity, highest_version: u64) -> Result<(), StoreError> {
     let Some(mut batch) = owner::adopt(store, identity)? else { return Ok(()) };
-    Runs::load(store)?.forget(&mut batch);
+    RunHistory::load(store)?.clear(&mut batch);
     let mut rounds = Rounds::default();
     rounds.load(|_| true, store)?;
     let partitions = identity.ring().into_iter().flat_map(|ring: &Ring| ring.partitions.all());

@@ -21,9 +21,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use stator_core::protocol::store::{Batch, KeyRange, Keyspace, Store, StoreError};
-use stator_core::replica::salvage::{Damage, Ownership, Treatment};
+use stator_core::replica::salvage::{Damage, Ownership, SalvageAction};
 use stator_core::replica::{
-    Rounds, StoreKey, change_log_rows, key_index_rows, mark_set_aside, snapshot_rows,
+    Rounds, StoreKey, change_log_rows, key_index_rows, mark_quarantined, snapshot_rows,
 };
 use stator_core::token::{Partition, Token};
 use stator_store::{
@@ -53,7 +53,7 @@ struct Findings {
     /// The key ranges of fully readable partitions.
     whole: Vec<KeyRange>,
     /// All other partitions.
-    damaged: Vec<(Partition, Treatment)>,
+    damaged: Vec<(Partition, SalvageAction)>,
     /// What is kept of damaged partitions. Some of its values may be unreadable.
     partial: Vec<KeyRange>,
     hints: Vec<KeyRange>,
@@ -75,7 +75,7 @@ impl Findings {
         self.damaged.is_empty() && !self.has_lost_hints && self.records.is_whole
     }
 
-    fn count(&self, treatment: Treatment) -> usize {
+    fn count(&self, treatment: SalvageAction) -> usize {
         self.damaged.iter().filter(|(_, its)| *its == treatment).count()
     }
 }
@@ -96,7 +96,7 @@ pub(crate) fn salvage(
     let records = readable_records(&*store).map_err(failed)?;
     let least = if gap.is_some() || records.is_lost { Damage::Keys } else { Damage::None };
     let ownership = ownership(identity);
-    if least == Damage::Keys && !ownership.is_some_and(|it| it.has_sole()) {
+    if least == Damage::Keys && !ownership.is_some_and(|it| it.has_sole_partition()) {
         drop(store);
         let aside = data.set_store_aside(identity.store_boot)?;
         tracing::error!(
@@ -119,7 +119,7 @@ pub(crate) fn salvage(
         tracing::info!("the whole store can be read: it is used as it is");
         return Ok((store, None));
     }
-    if found.count(Treatment::AcceptLoss) > 0 && loss == Loss::NotAccepted {
+    if found.count(SalvageAction::AcceptLoss) > 0 && loss == Loss::NotAccepted {
         return Err(refused());
     }
     copy_beside(&*store, &found, settings, data, identity)?;
@@ -135,7 +135,7 @@ pub(crate) fn salvage(
         );
     } else {
         tracing::error!(
-            aside = %aside.display(), refilled = found.count(Treatment::Refill),
+            aside = %aside.display(), refilled = found.count(SalvageAction::Refill),
             hints_lost = found.has_lost_hints,
             "the store is damaged: its readable part was copied to a new one. No other replica has the \
              objects named above, so requests for them fail until they are replaced or deleted, or \
@@ -172,8 +172,8 @@ fn copy_beside(
 /// None for a node that knows no ring, and so has stored no objects.
 pub(crate) fn ownership(identity: &Identity) -> Option<Ownership<'_>> {
     let (_, facts) = identity.cluster.as_ref()?;
-    let left = facts.change_under_way().map(|(_, left)| left.as_ref());
-    Some(Ownership { me: identity.node, ring: identity.ring()?, left })
+    let left = facts.active_change().map(|(_, left)| left.as_ref());
+    Some(Ownership { me: identity.node, ring: identity.ring()?, previous: left })
 }
 
 /// Reads all partitions. Each counts as having the `least` damage, even if it can be read.
@@ -192,19 +192,19 @@ fn look_through(
         let tokens = partitions.range_of(partition);
         let objects = StoreKey::range(tokens.0, tokens.1);
         let damage = damage_in(store, Keyspace::Objects, &objects)?;
-        let treatment = ownership.treatment(partition, damage.max(least));
+        let treatment = ownership.action(partition, damage.max(least));
         match treatment {
-            Treatment::Keep => found.whole.push(objects),
-            Treatment::Drop | Treatment::Refill => {}
-            Treatment::SetAside => found.partial.push(objects),
-            Treatment::AcceptLoss => {
+            SalvageAction::Keep => found.whole.push(objects),
+            SalvageAction::Drop | SalvageAction::Refill => {}
+            SalvageAction::Quarantine => found.partial.push(objects),
+            SalvageAction::AcceptLoss => {
                 let has_keys = |range: &KeyRange| {
                     Ok(damage_in(store, Keyspace::Objects, range)? < Damage::Keys)
                 };
                 find_usable(tokens, HALVINGS, &has_keys, &mut found.partial)?;
             }
         }
-        if treatment != Treatment::Keep {
+        if treatment != SalvageAction::Keep {
             found.damaged.push((partition, treatment));
         }
         let has_hints = |range: &KeyRange| is_readable(store, Keyspace::Hints, range);
@@ -283,7 +283,7 @@ fn copy_over(store: &dyn Store, copy: &dyn Store, found: &Findings) -> Result<()
         tell_progress();
         let mut batch = Batch::new();
         for key in copy_readable(store, copy, Keyspace::Objects, range)? {
-            let object = mark_set_aside(&mut batch, &StoreKey::from_bytes(key));
+            let object = mark_quarantined(&mut batch, &StoreKey::from_bytes(key));
             tracing::warn!(%object, "the object's value is lost");
         }
         copy.write(&[batch])?;
@@ -302,7 +302,7 @@ fn record_losses(
     for (partition, treatment) in &found.damaged {
         treatment.record(*partition, &rounds, identity.store_boot, &mut batch);
     }
-    if found.count(Treatment::AcceptLoss) > 0 {
+    if found.count(SalvageAction::AcceptLoss) > 0 {
         batch.append(owner::renew(copy, identity)?);
     }
     copy.write(&[batch])?;

@@ -23,7 +23,7 @@ use stator_core::identity::ClusterId;
 use stator_core::object::context::{ContextKey, Sealer};
 use stator_core::protocol::store::Store;
 use stator_core::random::Random;
-use stator_core::shard::StoreStanding;
+use stator_core::shard::StoreCondition;
 use stator_core::time::Instant;
 use stator_wire::secret::Keyring;
 use tokio::runtime::Handle;
@@ -56,7 +56,7 @@ pub(crate) struct ShardParts {
     pub(crate) random: Random,
     pub(crate) store_dir: PathBuf,
     /// What happened to the store since the node last ran.
-    pub(crate) standing: StoreStanding,
+    pub(crate) standing: StoreCondition,
 }
 
 /// All shards of a node. None run before the node's cluster is known, since contexts are sealed for it.

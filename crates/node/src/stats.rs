@@ -18,7 +18,7 @@ use stator_core::identity::NodeId;
 use stator_core::membership::effect::MembershipObservation;
 use stator_core::protocol::effect::Headroom;
 use stator_core::protocol::observe::Observation;
-use stator_core::protocol::request::{Answered, Outcome, RequestError};
+use stator_core::protocol::request::{Outcome, ReplicaCounts, RequestError};
 use stator_core::protocol::store::StoreStats;
 use stator_core::time::{Instant, WallTime};
 
@@ -193,12 +193,12 @@ impl Counters {
     /// Counts and logs what a shard observed. Logs refer to nodes by name.
     pub(crate) fn observe(&self, observation: &Observation, name_of: impl Fn(NodeId) -> String) {
         match observation {
-            Observation::GetFinished { key, took, result } => {
+            Observation::GetFinished { key, elapsed: took, result } => {
                 self.get_micros.add(micros(*took));
                 self.got(result.as_ref());
                 tracing::trace!(%key, ?took, ?result, "get finished");
             }
-            Observation::PutFinished { key, took, result } => {
+            Observation::PutFinished { key, elapsed: took, result } => {
                 self.put_micros.add(micros(*took));
                 self.put(result.as_ref());
                 tracing::trace!(%key, ?took, ?result, "put finished");
@@ -220,7 +220,7 @@ impl Counters {
                 add(&self.hedged, 1);
                 tracing::trace!(?request, to = %name_of(*to), "hedged");
             }
-            Observation::Damaged { what } => {
+            Observation::Damaged { description: what } => {
                 add(&self.damaged, 1);
                 tracing::error!(%what, "damaged data was found and was not returned to any client");
             }
@@ -292,13 +292,13 @@ impl Counters {
                     "a join is staged: run `stator cluster plan` on a member, then commit it"
                 );
             }
-            MembershipObservation::ClockWrong { offset_millis } => {
+            MembershipObservation::ClockSkewed { offset_millis } => {
                 tracing::warn!(
                     seconds_ahead = *offset_millis as f64 / 1000.0,
                     "the system's clock differs from the cluster's time, which this node uses instead: check NTP"
                 );
             }
-            MembershipObservation::ClockRight => {
+            MembershipObservation::ClockRecovered => {
                 tracing::info!("the system's clock agrees with the cluster's time again");
             }
             MembershipObservation::UsersIgnored(node) => {
@@ -393,14 +393,14 @@ impl Counters {
         }
     }
 
-    fn put(&self, result: Result<&Answered, &RequestError>) {
+    fn put(&self, result: Result<&ReplicaCounts, &RequestError>) {
         let error = match result {
             Ok(answered) => {
                 add(&self.puts, 1);
                 if answered.fallbacks > 0 {
                     add(&self.puts_on_fallbacks, 1);
                 }
-                if answered.existing < answered.wanted {
+                if answered.existing < answered.configured {
                     add(&self.puts_on_fewer_nodes, 1);
                 }
                 return;
@@ -419,7 +419,7 @@ impl Counters {
 fn short(error: &RequestError, unreachable: &AtomicU64, late: &AtomicU64) {
     match error {
         RequestError::NotEnoughReplicas { .. } => add(unreachable, 1),
-        error if error.came_too_late() => add(late, 1),
+        error if error.is_timeout() => add(late, 1),
         _ => {}
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use stator_core::object::ObjectKey;
-use stator_core::protocol::request::{Done, Operation, StrongReply};
+use stator_core::protocol::request::{Operation, Response, StrongOutcome};
 use stator_core::strong::Work;
 use stator_core::time::Instant;
 use stator_core::token::Token;
@@ -129,10 +129,12 @@ impl Request {
 }
 
 /// The size of the values that a read has returned.
-fn read_bytes(done: &Done) -> u64 {
+fn read_bytes(done: &Response) -> u64 {
     let bytes = match done {
-        Done::Got(found) => found.state.siblings().iter().map(|one| one.content.bytes()).sum(),
-        Done::Strong(done) if let StrongReply::State(state) = &done.reply => state.content.bytes(),
+        Response::Get(found) => found.state.siblings().iter().map(|one| one.content.bytes()).sum(),
+        Response::Strong(done) if let StrongOutcome::State(state) = &done.outcome => {
+            state.content.bytes()
+        }
         _ => 0,
     };
     bytes as u64
@@ -189,11 +191,11 @@ impl Spans {
         }
     }
 
-    fn count(&mut self, request: &Request, done: Option<&Done>) {
+    fn count(&mut self, request: &Request, done: Option<&Response>) {
         let mut seen = Seen { key: &request.key, name: None };
         let counts = &mut self.now;
         let weight = counts.next_weight();
-        if let Some(Done::Got(found)) = done {
+        if let Some(Response::Get(found)) = done {
             counts.siblings.see(&mut seen, found.state.siblings().len() as u64);
         }
         if weight == 0 {
@@ -220,7 +222,13 @@ impl Top {
     }
 
     /// Counts a shard's request, with its result if it succeeded.
-    pub(crate) fn count(&self, shard: u8, request: &Request, done: Option<&Done>, now: Instant) {
+    pub(crate) fn count(
+        &self,
+        shard: u8,
+        request: &Request,
+        done: Option<&Response>,
+        now: Instant,
+    ) {
         let Some(spans) = self.shards.get(usize::from(shard)) else { return };
         let mut spans = lock(spans);
         spans.turn(now);

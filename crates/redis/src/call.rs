@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use stator_core::access::{Denied, Right};
+use stator_core::access::{Denied, Permission};
 use stator_core::object::{BucketName, Key, NameError, ObjectKey};
 use stator_core::time::WallTime;
 use stator_core::types::{Document, Kind, Update};
@@ -25,7 +25,7 @@ pub trait Host: Sync {
     fn random(&self) -> u64;
 
     /// Whether the client has a right on a key.
-    fn check(&self, right: Right, key: &ObjectKey) -> Result<(), Denied>;
+    fn check(&self, right: Permission, key: &ObjectKey) -> Result<(), Denied>;
 
     /// Keeps a script for `EVALSHA`.
     fn keep_script(&self, source: &Bytes) -> Result<(), Failure>;
@@ -199,7 +199,7 @@ pub fn object_key(
 ) -> Result<ObjectKey, Failure> {
     let max = max_key_bytes.min(Key::MAX_LEN);
     if name.len() > max {
-        return Err(NameError::TooLong { what: "key", len: name.len(), max }.into());
+        return Err(NameError::TooLong { kind: "key", len: name.len(), max }.into());
     }
     Ok(ObjectKey::new(bucket, Key::new(name.clone())?))
 }

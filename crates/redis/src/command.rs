@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use stator_core::access::Right;
+use stator_core::access::Permission;
 
 use crate::call::Call;
 use crate::{Answer, Failure, database, integer};
@@ -79,12 +79,12 @@ pub enum Rights {
     /// The client is signed in.
     User,
     /// On each key that it names. If it names none, on some key of the database.
-    Keys(&'static [Right]),
+    Keys(&'static [Permission]),
     /// On some key of the database.
-    Some(&'static [Right]),
+    Some(&'static [Permission]),
     /// On the whole database.
-    Database(&'static [Right]),
-    AllDatabases(&'static [Right]),
+    Database(&'static [Permission]),
+    AllDatabases(&'static [Permission]),
 }
 
 pub(crate) type Function = for<'a> fn(Call<'a>) -> BoxFuture<'a, Answer>;
@@ -141,7 +141,7 @@ impl Command {
             summary,
             keys: Keys::First,
             access: Access::Reads,
-            rights: Rights::Keys(&[Right::Read]),
+            rights: Rights::Keys(&[Permission::Read]),
             handler: Handler::Function(function),
             is_strong_only: false,
             needs_draft: |_| false,
@@ -157,7 +157,7 @@ impl Command {
     ) -> Self {
         Self {
             access: Access::Writes,
-            rights: Rights::Keys(&[Right::Read, Right::Write]),
+            rights: Rights::Keys(&[Permission::Read, Permission::Write]),
             needs_draft: |_| true,
             ..Self::read(name, arity, summary, function)
         }

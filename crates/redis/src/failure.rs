@@ -109,9 +109,9 @@ impl From<Denied> for Failure {
                 Self::other("NOAUTH", "Authentication required.")
             }
             Denied::SignedOut(_) => Self::other("NOAUTH", denied),
-            Denied::NoRight { .. } => Self::other("NOPERM", denied),
+            Denied::NoPermission { .. } => Self::other("NOPERM", denied),
             // Clients of Redis clusters send such a command again after a while.
-            Denied::TooFast { .. } => Self::other("TRYAGAIN", denied),
+            Denied::RateLimited { .. } => Self::other("TRYAGAIN", denied),
             // As a Redis whose memory is used up.
             Denied::Full { .. } => Self::other("OOM", denied),
             Denied::TooLarge { .. }

@@ -147,7 +147,7 @@ impl AccessControl {
                 Credentials::Password(name, _) => name.parse().ok(),
                 Credentials::Token(_) => None,
             };
-            let name = name.filter(|name: &UserName| name.is_reserved() || access.knows(name));
+            let name = name.filter(|name: &UserName| name.is_reserved() || access.has_user(name));
             audit.sign_in_failed(name.as_ref(), from);
         }
         Err(Wrong)
@@ -165,7 +165,7 @@ impl AccessControl {
         if let Some((Pass::Node(shown), _)) = self.0.signer.read(access, token) {
             return Some(Caller::Node(shown));
         }
-        let (name, id) = access.of_token(&token_digest(token))?;
+        let (name, id) = access.find_by_token(&token_digest(token))?;
         Some(Caller::User(name.clone(), Some(id)))
     }
 
@@ -211,8 +211,10 @@ impl AccessControl {
     ) -> Result<(), AdminError> {
         let name = session.user();
         let _turn = self.0.sign_outs.turn(&name).await;
-        let Some(facts) = node.view().access.signed_out(&name, session.id) else { return Ok(()) };
-        node.admin(AdminRequest::AdoptAccess(Box::new(facts)), SIGN_OUT_TIMEOUT).await.map(drop)
+        let Some(facts) = node.view().access.sign_out_facts(&name, session.id) else {
+            return Ok(());
+        };
+        node.admin(AdminRequest::MergeAccess(Box::new(facts)), SIGN_OUT_TIMEOUT).await.map(drop)
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use stator_core::protocol::status::{Compared, PartitionStatus};
+use stator_core::protocol::status::{LastComparison, PartitionStatus};
 use stator_core::time::Instant;
 use stator_core::token::Partition;
 
@@ -26,8 +26,8 @@ impl Ages {
         let mut ages = Self::default();
         for replica in replicas.values() {
             let compared = Self::since_compared(replica, uptime);
-            ages.outstanding += usize::from(replica.compared == Compared::NotYet);
-            let scrubbed = replica.scrubbed.map_or(uptime, |at| now.since(at));
+            ages.outstanding += usize::from(replica.last_comparison == LastComparison::Pending);
+            let scrubbed = replica.scrubbed_at.map_or(uptime, |at| now.since(at));
             ages.comparison = ages.comparison.max(compared);
             ages.scrub = ages.scrub.max(scrubbed);
         }
@@ -36,10 +36,10 @@ impl Ages {
 
     /// Time since the oldest last comparison of one replica, of those that the node must begin.
     pub(crate) fn since_compared(replica: &PartitionStatus, uptime: Duration) -> Duration {
-        match replica.compared {
-            Compared::ByOthers => Duration::ZERO,
-            Compared::NotYet => uptime,
-            Compared::Last(at) => Instant::default().after(uptime).since(at),
+        match replica.last_comparison {
+            LastComparison::ByPeers => Duration::ZERO,
+            LastComparison::Pending => uptime,
+            LastComparison::At(at) => Instant::default().after(uptime).since(at),
         }
     }
 }
@@ -47,11 +47,11 @@ impl Ages {
 #[cfg(test)]
 mod tests {
     use stator_core::protocol::collect::CollectRound;
-    use stator_core::protocol::status::Found;
+    use stator_core::protocol::status::ScrubStats;
 
     use super::*;
 
-    fn replica(scrubbed: Option<u64>, compared: Compared) -> PartitionStatus {
+    fn replica(scrubbed: Option<u64>, compared: LastComparison) -> PartitionStatus {
         PartitionStatus {
             root: None,
             is_readable: true,
@@ -59,9 +59,9 @@ mod tests {
             quarantined: 0,
             bytes: 0,
             round: CollectRound::default(),
-            found: Found::default(),
-            scrubbed: scrubbed.map(at),
-            compared,
+            scrub_stats: ScrubStats::default(),
+            scrubbed_at: scrubbed.map(at),
+            last_comparison: compared,
         }
     }
 
@@ -77,13 +77,16 @@ mod tests {
     #[test]
     fn the_oldest_counts_and_what_never_was_is_as_old_as_the_start() {
         let found = ages(&[
-            replica(Some(90), Compared::Last(at(95))),
-            replica(Some(40), Compared::Last(at(70))),
-            replica(Some(99), Compared::ByOthers),
+            replica(Some(90), LastComparison::At(at(95))),
+            replica(Some(40), LastComparison::At(at(70))),
+            replica(Some(99), LastComparison::ByPeers),
         ]);
         let secs = Duration::from_secs;
         assert_eq!(found, Ages { comparison: secs(30), outstanding: 0, scrub: secs(60) });
-        let found = ages(&[replica(None, Compared::NotYet), replica(Some(1), Compared::ByOthers)]);
+        let found = ages(&[
+            replica(None, LastComparison::Pending),
+            replica(Some(1), LastComparison::ByPeers),
+        ]);
         assert_eq!(found, Ages { comparison: secs(100), outstanding: 1, scrub: secs(100) });
         assert_eq!(ages(&[]), Ages::default());
     }

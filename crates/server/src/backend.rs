@@ -10,11 +10,11 @@ use std::time::Duration;
 use futures_util::future::Either;
 use stator_core::access::Denied;
 use stator_core::identity::NodeId;
-use stator_core::membership::admin::{AdminReply, AdminRequest};
+use stator_core::membership::admin::{AdminRequest, AdminResult};
 use stator_core::object::context::{ContextError, SealedContext};
 use stator_core::object::{BucketName, ObjectKey};
-use stator_core::protocol::query::{Answers, Query};
-use stator_core::protocol::request::{ClientReply, Operation};
+use stator_core::protocol::query::{Query, QueryResponses};
+use stator_core::protocol::request::{ClientResult, Operation};
 use stator_core::protocol::status::NodeStatus;
 use stator_core::ring::view::View;
 use stator_db::KeyLock;
@@ -28,7 +28,7 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The answer to an operation. That of a real node needs no allocation.
-pub type OperationReply<'a> = Either<PendingReply<'a>, Reply<'a, ClientReply>>;
+pub type OperationReply<'a> = Either<PendingReply<'a>, Reply<'a, ClientResult>>;
 
 /// A node as its APIs see it.
 ///
@@ -51,7 +51,7 @@ pub trait Backend: Send + Sync + 'static {
     ) -> Result<bool, ContextError>;
 
     /// Sends an administrative request to membership, which answers within `timeout`.
-    fn admin(&self, request: AdminRequest, timeout: Duration) -> Reply<'_, AdminReply>;
+    fn admin(&self, request: AdminRequest, timeout: Duration) -> Reply<'_, AdminResult>;
 
     /// Whether a bucket exists or is within the limit of buckets.
     fn admit_bucket(&self, _bucket: &BucketName) -> Result<(), Denied> {
@@ -59,7 +59,7 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Asks the node's own shards. Those that don't answer within the query's timeout are missing from the result.
-    fn query(&self, query: Query) -> Reply<'_, Answers>;
+    fn query(&self, query: Query) -> Reply<'_, QueryResponses>;
 
     /// The busiest keys, at most `most` by each measure; none if keys are not counted.
     fn top(&self, most: usize) -> TopKeys;

@@ -46,8 +46,8 @@ fn copies<'a>(
     let nodes = in_sync(ring, view, shards, partition);
     let zones = nodes.iter().filter_map(|node| Some(ring.members.get(node)?.zone.as_str()));
     // While a partition moves, requests need a quorum of the owners that reads go to.
-    let readable = view.placement(ring, partition, None).reads;
-    Copies { zones: zones.collect(), wanted: readable.table[partition.index()].len() }
+    let readable = view.placement(ring, partition, None).read_ring;
+    Copies { zones: zones.collect(), target: readable.table[partition.index()].len() }
 }
 
 /// The nodes that have all of a partition, as far as this node knows: the owners that reads go to,
@@ -65,9 +65,10 @@ pub(crate) fn in_sync(
         if node == view.me {
             return shards.partitions.get(&partition).is_some_and(|own| own.is_readable);
         }
-        let is_behind = shards.behind.get(&partition).is_some_and(|them| them.contains(&node));
+        let is_behind =
+            shards.lagging_owners.get(&partition).is_some_and(|them| them.contains(&node));
         !is_behind && !view.suspected.contains_key(&node) && !view.dead.contains(&node)
     };
-    let readable = view.placement(ring, partition, None).reads;
+    let readable = view.placement(ring, partition, None).read_ring;
     readable.table[partition.index()].iter().copied().filter(has).collect()
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use stator_core::feed::{Asked, FeedError, FeedEvent, Reader, Since, Watched};
-use stator_core::protocol::request::{ClientReply, RequestError};
+use stator_core::feed::{FeedError, FeedEvent, FeedSpec, FeedStart, OperationTag, Reader};
+use stator_core::protocol::request::{ClientResult, RequestError};
 use stator_core::ring::Ring;
 use stator_core::time::{Instant, Now};
 
@@ -19,14 +19,14 @@ pub(crate) struct Feed {
     reader: Reader,
     /// How long each operation may take.
     timeout: Duration,
-    under_way: FuturesUnordered<BoxFuture<'static, (Asked, ClientReply)>>,
+    under_way: FuturesUnordered<BoxFuture<'static, (OperationTag, ClientResult)>>,
     began: tokio::time::Instant,
 }
 
 impl Feed {
     pub(crate) fn new(
         backend: Arc<dyn Backend>,
-        (watched, since): (Watched, Since),
+        (watched, since): (FeedSpec, FeedStart),
         ring: &Ring,
         timeout: Duration,
     ) -> Self {
@@ -36,9 +36,9 @@ impl Feed {
         Self { backend, reader, timeout, under_way, began }
     }
 
-    /// See [`Reader::by_member`].
+    /// See [`Reader::enable_member_events`].
     pub(crate) const fn by_member(&mut self) {
-        self.reader.by_member();
+        self.reader.enable_member_events();
     }
 
     /// The next event, if there is one already.
@@ -65,7 +65,7 @@ impl Feed {
                 if let Err(RequestError::Denied(denied)) = &reply {
                     return Err(FeedError::Unreadable(denied.clone().into()));
                 }
-                self.reader.answered(self.now(), asked, reply);
+                self.reader.on_response(self.now(), asked, reply);
                 answer = self.under_way.next().now_or_never().flatten();
             }
         }

@@ -6,9 +6,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use stator_core::access::Denied;
-use stator_core::membership::admin::{AdminReply, AdminRequest};
+use stator_core::membership::admin::{AdminRequest, AdminResult};
 use stator_core::object::{BucketName, ObjectKey};
-use stator_core::protocol::request::{ClientReply, Operation};
+use stator_core::protocol::request::{ClientResult, Operation};
 use stator_core::ring::view::View;
 use stator_core::time::{Instant, WallTime};
 use stator_db::{Db, KeyLock, Node};
@@ -40,7 +40,7 @@ impl LocalNode {
 }
 
 impl Node for LocalNode {
-    fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientReply> {
+    fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult> {
         match self {
             Self::Own(backend) => backend.request(operation, timeout).boxed(),
             Self::Request(admission) => admission.request(operation, timeout).boxed(),
@@ -57,8 +57,8 @@ impl Node for LocalNode {
         admission.client().check_value(bucket, bytes as u64)
     }
 
-    fn enable_types(&self, timeout: Duration) -> BoxFuture<'_, AdminReply> {
-        self.backend().admin(AdminRequest::UseTypes, timeout)
+    fn enable_types(&self, timeout: Duration) -> BoxFuture<'_, AdminResult> {
+        self.backend().admin(AdminRequest::EnableTypes, timeout)
     }
 
     fn lock(&self, key: &ObjectKey, timeout: Duration) -> BoxFuture<'_, Option<KeyLock>> {

@@ -20,7 +20,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use stator_core::identity::BootNumber;
 use stator_core::protocol::effect::Ticket;
-use stator_core::protocol::mark::{Mark, Runs};
+use stator_core::protocol::mark::{Mark, RunHistory};
 use stator_core::protocol::store::{
     Batch, KeyRange, Keyspace, ReadStore, ScanItem, StoreError, WriteOp,
 };
@@ -90,7 +90,7 @@ impl Disk {
     /// Records a start of the node, as production does when it claims its store.
     pub fn begin_run(&mut self, boot: BootNumber) {
         let mut batch = Batch::new();
-        Runs::load(self).expect("only objects are damaged").begin(boot, &mut batch);
+        RunHistory::load(self).expect("only objects are damaged").start_run(boot, &mut batch);
         self.write_now(batch);
         self.mark = Some(Mark::first(boot));
     }

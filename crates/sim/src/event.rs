@@ -6,9 +6,11 @@ use stator_core::membership::MembershipMessage;
 use stator_core::membership::effect::SaveId;
 use stator_core::object::{ObjectKey, StrongState};
 use stator_core::protocol::effect::Input;
-use stator_core::protocol::message::{AckStage, ReadAnswer, ShardMessage};
-use stator_core::protocol::request::{ClientReply, ClientRequest, Done, Operation, StrongReply};
-use stator_core::strong::{Answer, Question};
+use stator_core::protocol::message::{AckStage, ReadResponse, ShardMessage};
+use stator_core::protocol::request::{
+    ClientRequest, ClientResult, Operation, Response, StrongOutcome,
+};
+use stator_core::strong::{PaxosRequest, PaxosResponse};
 use stator_core::time::Instant;
 
 use crate::faults::{FaultKind, name_of};
@@ -69,7 +71,7 @@ pub enum Event {
         request: Box<ClientRequest>,
     },
     /// An answer reaches its client.
-    Answer(CallId, Box<ClientReply>),
+    Answer(CallId, Box<ClientResult>),
     /// The client's connection breaks.
     ConnectionLost(CallId),
     /// The client stops waiting.
@@ -81,7 +83,7 @@ pub enum Event {
     /// A client's next call for a strong key is due.
     StrongThink(usize),
     /// An answer about a strong key reaches its client.
-    StrongAnswer(u64, Box<ClientReply>),
+    StrongAnswer(u64, Box<ClientResult>),
     /// A client stops waiting for an answer about a strong key.
     StrongPatience(u64),
     /// A client of typed objects makes its next call.
@@ -217,7 +219,7 @@ impl fmt::Display for Kind<'_> {
                 let said: Vec<_> = said.collect();
                 write!(f, "facts: ring {ring:?}, {:?}, of {said:?}", facts.change.settled)
             }
-            MembershipMessage::Pushed { number } => write!(f, "has what push {number} told"),
+            MembershipMessage::PushAck { number } => write!(f, "has what push {number} told"),
             MembershipMessage::Register { base, message } => {
                 let kind = format!("{message:?}");
                 let kind = kind.split([' ', '(']).next().unwrap_or_default();
@@ -314,45 +316,47 @@ pub(crate) fn show_message(message: &ShardMessage, f: &mut fmt::Formatter<'_>) -
         ShardMessage::Read { request, key, kind, .. } => {
             write!(f, "Read {:x} {} {kind:?}", request.to_bits(), Short(key))
         }
-        ShardMessage::ReadAnswered { request, answer, .. } => {
+        ShardMessage::ReadResponse { request, response: answer, .. } => {
             write!(f, "ReadAnswered {:x} ", request.to_bits())?;
             match answer {
-                ReadAnswer::State(Some(state)) => write!(f, "{}", Print(state.as_bytes())),
+                ReadResponse::State(Some(state)) => write!(f, "{}", Print(state.as_bytes())),
                 other => write!(f, "{other:?}"),
             }
         }
-        ShardMessage::ForwardPut { request, asked, remaining, .. } => {
+        ShardMessage::ForwardPut { request, body: asked, remaining, .. } => {
             let key = Short(&asked.key);
             write!(f, "ForwardPut {:x} {key} {remaining:?} left", request.to_bits())
         }
-        ShardMessage::PutAnswered { request, result } => {
+        ShardMessage::PutResponse { request, result } => {
             write!(f, "PutAnswered {:x} ", request.to_bits())?;
             match result {
-                Ok(reply) => write!(f, "{:?}", reply.answered),
+                Ok(reply) => write!(f, "{:?}", reply.replicas),
                 Err(error) => write!(f, "{error}"),
             }
         }
-        ShardMessage::AskStrong { request, number, key, question, .. } => {
+        ShardMessage::Paxos { request, number, key, body: question, .. } => {
             write!(f, "AskStrong {:x}.{number} {} ", request.to_bits(), Short(key))?;
             match &**question {
-                Question::Accept { state, next } => {
+                PaxosRequest::Accept { state, next } => {
                     write!(f, "Accept {}, {next:?}", Strong(&state.decode().unwrap_or_default()))
                 }
-                Question::Copy(state) => {
+                PaxosRequest::Copy(state) => {
                     write!(f, "Copy {}", Strong(&state.decode().unwrap_or_default()))
                 }
                 other => write!(f, "{other:?}"),
             }
         }
-        ShardMessage::StrongAnswered { request, number, answer, .. } => {
+        ShardMessage::PaxosResponse { request, number, response: answer, .. } => {
             write!(f, "StrongAnswered {:x}.{number} ", request.to_bits())?;
             match &**answer {
-                Ok(Answer::Has { state, is_durable: true }) => write!(f, "{}", Strong(state)),
-                Ok(Answer::Has { state, .. }) => write!(f, "{} in memory", Strong(state)),
+                Ok(PaxosResponse::State { state, is_durable: true }) => {
+                    write!(f, "{}", Strong(state))
+                }
+                Ok(PaxosResponse::State { state, .. }) => write!(f, "{} in memory", Strong(state)),
                 other => write!(f, "{other:?}"),
             }
         }
-        ShardMessage::StrongReplied { request, result } => {
+        ShardMessage::StrongResponse { request, result } => {
             write!(f, "StrongReplied {:x} ", request.to_bits())?;
             match &**result {
                 Ok(reply) => show_strong(reply, f),
@@ -363,24 +367,24 @@ pub(crate) fn show_message(message: &ShardMessage, f: &mut fmt::Formatter<'_>) -
     }
 }
 
-fn show_strong(reply: &StrongReply, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+fn show_strong(reply: &StrongOutcome, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     match reply {
-        StrongReply::State(state) => write!(f, "{}", Strong(state)),
-        StrongReply::Refused(why, state) => write!(f, "{why:?}: {}", Strong(state)),
-        StrongReply::Before { .. } => write!(f, "{reply:?}"),
+        StrongOutcome::State(state) => write!(f, "{}", Strong(state)),
+        StrongOutcome::Refused(why, state) => write!(f, "{why:?}: {}", Strong(state)),
+        StrongOutcome::Duplicate { .. } => write!(f, "{reply:?}"),
     }
 }
 
-fn show_reply(reply: &ClientReply, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+fn show_reply(reply: &ClientResult, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     match reply {
-        Ok(Done::Got(got)) => {
+        Ok(Response::Get(got)) => {
             write!(f, "{} versions, digest {}", got.state.siblings().len(), got.digest)
         }
-        Ok(Done::Written(reply)) => write!(f, "{:?}", reply.answered),
-        Ok(Done::Keys(page)) => write!(f, "{} keys in order", page.entries.len()),
-        Ok(Done::Changes(page)) => write!(f, "{} changes", page.entries.len()),
-        Ok(Done::Listed(page)) => write!(f, "{} keys", page.entries.len()),
-        Ok(Done::Strong(done)) => show_strong(&done.reply, f),
+        Ok(Response::Put(reply)) => write!(f, "{:?}", reply.replicas),
+        Ok(Response::Keys(page)) => write!(f, "{} keys in order", page.entries.len()),
+        Ok(Response::Changes(page)) => write!(f, "{} changes", page.entries.len()),
+        Ok(Response::List(page)) => write!(f, "{} keys", page.entries.len()),
+        Ok(Response::Strong(done)) => show_strong(&done.outcome, f),
         Err(error) => write!(f, "{error}"),
     }
 }

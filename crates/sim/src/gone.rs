@@ -66,7 +66,7 @@ mod tests {
     fn deleted(mut before: ObjectState, counter: u64) -> ObjectState {
         let (dot, content) = (dot(counter), Content::Tombstone);
         let sibling = Sibling { dot, stamp: Stamp::default(), content };
-        before.write(ConflictRule::Siblings, &Context::of(&before), sibling);
+        before.write(ConflictRule::Siblings, &Context::from_state(&before), sibling);
         before
     }
 

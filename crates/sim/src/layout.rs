@@ -231,9 +231,9 @@ fn buckets(maker: NodeId, replicas: u8) -> BTreeMap<BucketName, BucketFact> {
     let fact = |n, conflicts, quorum, max_siblings| BucketFact {
         fixed: FixedProperties { n, conflicts },
         cluster_replicas: None,
-        made,
+        created_at: made,
         mutable: MutableProperties { quorum, ttl: None, max_siblings },
-        changed: LastChanges::all(made),
+        last_changes: LastChanges::all(made),
     };
     rows.into_iter()
         .map(|(name, n, rule, quorum, max)| (bucket_name(name), fact(n, rule, quorum, max)))

@@ -11,7 +11,7 @@ use stator_core::membership::effect::{
 };
 use stator_core::membership::facts::{Addresses, Facts, NodeFact};
 use stator_core::membership::register::Votes;
-use stator_core::membership::{Membership, MembershipConfig, Restored};
+use stator_core::membership::{Membership, MembershipConfig, RestoredState};
 use stator_core::ring::transfer::{MoveLevel, MoveReport};
 use stator_core::ring::view::View;
 use stator_core::ring::{Ring, RingVersion, Weight};
@@ -77,12 +77,12 @@ impl Member {
             weight: Weight::DEFAULT,
             addresses: Addresses { peer: format!("n{}", place + 1), ..Addresses::default() },
             seeds: Vec::new(),
-            found: None,
+            bootstrap: None,
             heartbeat_interval: MembershipConfig::HEARTBEAT_INTERVAL,
             phi_threshold: MembershipConfig::PHI_THRESHOLD,
             shards: layout.shards[place],
         };
-        let restored = Restored {
+        let restored = RestoredState {
             cluster: Some(self.identity.cluster),
             facts: self.identity.facts.clone(),
             votes: self.identity.votes.clone(),
@@ -150,7 +150,7 @@ impl Member {
     /// The newest ring on disk, and the previous ring if a change may still be in progress.
     pub fn rings(&self) -> (Option<&Arc<Ring>>, Option<&Arc<Ring>>) {
         let facts = &self.identity.facts;
-        (facts.ring.as_ref(), facts.change_under_way().map(|(_, left)| left))
+        (facts.ring.as_ref(), facts.active_change().map(|(_, left)| left))
     }
 
     /// The votes on disk.

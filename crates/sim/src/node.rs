@@ -14,7 +14,7 @@ use stator_core::protocol::store::Batch;
 use stator_core::replica::ReplicaLimits;
 use stator_core::replica::readable::mark_lost;
 use stator_core::ring::view::{Suspicion, View};
-use stator_core::shard::{Shard, ShardConfig, StoreStanding};
+use stator_core::shard::{Shard, ShardConfig, StoreCondition};
 use stator_core::time::{Instant, Now, WallTime};
 use stator_core::token::Partition;
 
@@ -194,11 +194,11 @@ impl Node {
                 hint_limits: limits.hints,
                 cache_bytes: pace.cache_bytes,
                 scrub_interval: pace.look_every,
-                scrub_at_most: pace.scrub_at_most,
-                reads_ahead: pace.read_ahead.is_some(),
-                collect_every: pace.collect_every,
+                max_scrub_bytes: pace.scrub_at_most,
+                read_ahead: pace.read_ahead.is_some(),
+                collect_interval: pace.collect_every,
                 change_retention: CHANGE_RETENTION,
-                background: pace.background,
+                max_background_rate: pace.background,
                 max_requests: limits.requests,
             };
             Shard::new(config, self.draw.child(&name).into_random(), Arc::clone(&view))
@@ -210,16 +210,16 @@ impl Node {
 
     /// Claims the store as production does: a lost store is marked as such, together with the partitions
     /// that can't be read yet.
-    fn claim_store(&mut self, layout: &Layout) -> StoreStanding {
+    fn claim_store(&mut self, layout: &Layout) -> StoreCondition {
         if !std::mem::take(&mut self.store_lost) {
-            return StoreStanding::Kept;
+            return StoreCondition::Intact;
         }
         let mut batch = Batch::new();
         let (known, left) = self.member.as_ref().map(Member::rings).unwrap_or_default();
         let (ring, left) = (known.unwrap_or(&layout.ring), left.map(AsRef::as_ref));
         mark_lost(&mut batch, ring, left, layout.nodes[self.place]);
         self.disk.write_now(batch);
-        StoreStanding::Lost
+        StoreCondition::Lost
     }
 
     /// Simulates the death of the process, which loses everything that is not on disk. Returns the calls
@@ -282,7 +282,7 @@ impl Node {
             Route::Key(key) => layout.shard_of(self.place, key),
             Route::Partition(partition) => self.shard_of(layout, partition),
             Route::Shard(shard) => shard,
-            Route::Answer(request) => request.shard(),
+            Route::Response(request) => request.shard(),
         };
         shard % layout.shards[self.place]
     }
@@ -296,11 +296,11 @@ impl Node {
 pub fn request_of(input: &Input) -> Option<(Namer, u64)> {
     match input {
         Input::Peer { from, message } => {
-            let namer = if message.is_answer() { Namer::Me } else { Namer::Peer(*from) };
-            Some((namer, message.request().to_bits()))
+            let namer = if message.is_response() { Namer::Me } else { Namer::Peer(*from) };
+            Some((namer, message.request_id().to_bits()))
         }
-        Input::NotSent { message, .. } => Some((Namer::Me, message.request().to_bits())),
-        Input::Timer(Timer::Deadline(request) | Timer::Hedge(request) | Timer::Again(request)) => {
+        Input::NotSent { message, .. } => Some((Namer::Me, message.request_id().to_bits())),
+        Input::Timer(Timer::Deadline(request) | Timer::Hedge(request) | Timer::Retry(request)) => {
             Some((Namer::Me, request.to_bits()))
         }
         _ => None,

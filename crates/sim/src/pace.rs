@@ -8,8 +8,8 @@
 
 use std::time::Duration;
 
-use stator_core::protocol::collect::COLLECT_EVERY;
-use stator_core::shard::SCRUB_AT_MOST;
+use stator_core::protocol::collect::COLLECT_INTERVAL;
+use stator_core::shard::MAX_SCRUB_BYTES;
 use stator_core::time::BytesPerSecond;
 
 use crate::draw::{Chance, Draw};
@@ -50,9 +50,9 @@ pub struct Pressure {
 impl Pace {
     /// The pace of production, but with looks frequent enough for a short run.
     pub const USUAL: Self = Self {
-        collect_every: COLLECT_EVERY,
+        collect_every: COLLECT_INTERVAL,
         look_every: Duration::from_mins(1),
-        scrub_at_most: SCRUB_AT_MOST,
+        scrub_at_most: MAX_SCRUB_BYTES,
         read_ahead: None,
         cache_bytes: ENOUGH,
         background: BytesPerSecond::DEFAULT_CEILING,
@@ -77,7 +77,7 @@ impl Pace {
         Self {
             collect_every: Duration::from_secs(*draw.pick(&[1, 3, 10])),
             look_every: Duration::from_secs(*draw.pick(&[3, 10])),
-            scrub_at_most: *draw.pick(&[1, SCRUB_AT_MOST]),
+            scrub_at_most: *draw.pick(&[1, MAX_SCRUB_BYTES]),
             read_ahead,
             cache_bytes,
             background,

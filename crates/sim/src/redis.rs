@@ -8,7 +8,7 @@ use std::future::ready;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use stator_core::access::{Denied, Right};
+use stator_core::access::{Denied, Permission};
 use stator_core::object::{Key, ObjectKey};
 use stator_redis::{
     Answer, Client, Command, Failure, Host, Plan, Queued, Reply, Script, ScriptCommands,
@@ -39,7 +39,7 @@ impl Host for PlainHost {
         0
     }
 
-    fn check(&self, _right: Right, _key: &ObjectKey) -> Result<(), Denied> {
+    fn check(&self, _right: Permission, _key: &ObjectKey) -> Result<(), Denied> {
         Ok(())
     }
 

@@ -132,7 +132,7 @@ fn object_in(
     key: &ObjectKey,
     read: impl FnOnce(Keyspace, &[u8]) -> Option<Bytes>,
 ) -> Option<EncodedState> {
-    let at = StoreKey::of(key);
+    let at = StoreKey::for_object(key);
     Some(decode_record(&at, &read(Keyspace::Objects, at.as_bytes())?).ok()?.1)
 }
 
@@ -142,7 +142,7 @@ fn hint_in(
     owner: NodeId,
     read: impl FnOnce(Keyspace, &[u8]) -> Option<Bytes>,
 ) -> Option<EncodedState> {
-    let at = HintKey::of(owner, key);
+    let at = HintKey::new(owner, key);
     Some(Hint::decode(&at, &read(Keyspace::Hints, at.as_bytes())?).ok()?.state)
 }
 

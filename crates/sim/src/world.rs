@@ -60,7 +60,7 @@ use stator_core::hints::HintLimits;
 use stator_core::ring::{Ring, RingVersion};
 use stator_core::time::{Instant, Stamp, WallTime};
 use stator_core::token::Partition;
-use stator_core::types::REMEMBERED;
+use stator_core::types::DEDUP_RETENTION;
 use strong::StrongClients;
 use tasks::Tasks;
 use types::TypedClients;
@@ -606,7 +606,8 @@ impl World {
     /// once no earlier frame can still be on its way.
     fn converge(&mut self, end: Instant) {
         // Typed rows are tidied once nobody can repeat their updates.
-        let tidying = if self.has_typed_objects() { REMEMBERED + HEALING } else { Duration::ZERO };
+        let tidying =
+            if self.has_typed_objects() { DEDUP_RETENTION + HEALING } else { Duration::ZERO };
         let rest = end.after(self.faults.longest_cut() + RESTING + tidying);
         let (mut looked, mut agree_since) = (end, None);
         while looked < rest || (agree_since.is_none() && looked < rest.after(HEALING)) {

@@ -16,12 +16,12 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use stator_core::membership::admin::{AdminDone, AdminReply};
+use stator_core::membership::admin::{AdminResponse, AdminResult};
 use stator_core::object::ObjectKey;
 use stator_core::protocol::effect::{Effect, Effects, Input};
 use stator_core::protocol::mark::Mark;
 use stator_core::protocol::request::{
-    ClientReply, ClientRequest, ClientRequestId, Operation, RequestError,
+    ClientRequest, ClientRequestId, ClientResult, Operation, RequestError,
 };
 use stator_core::ring::view::View;
 use stator_core::shard::{Shard, ShardConfig};
@@ -66,7 +66,7 @@ impl State {
         }
     }
 
-    fn step(&mut self, input: Input) -> Option<ClientReply> {
+    fn step(&mut self, input: Input) -> Option<ClientResult> {
         let (mut inputs, mut answer) = (VecDeque::from([input]), None);
         while let Some(input) = inputs.pop_front() {
             let mut effects = Effects::new();
@@ -95,7 +95,7 @@ impl Single {
     fn seeded(seed: u64) -> Self {
         let layout = Layout::plain(1);
         let view = Arc::new(View { ring: Some(layout.ring), ..View::alone(layout.nodes[0]) });
-        let config = ShardConfig::usual(layout.nodes[0], layout.sealer);
+        let config = ShardConfig::new(layout.nodes[0], layout.sealer);
         let shard = Shard::new(config, Draw::of_seed(seed).into_random(), Arc::clone(&view));
         let mut state = State {
             shard,
@@ -133,7 +133,7 @@ impl Single {
 }
 
 impl Node for Single {
-    fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientReply> {
+    fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult> {
         let operations = self.state().operations;
         let interruption = self.state().interruption.take_if(|(after, ..)| *after == operations);
         if let Some((_, database, line)) = interruption {
@@ -144,7 +144,7 @@ impl Node for Single {
         let mut state = self.state();
         state.operations += 1;
         if (state.fails)(&operation) {
-            return ready(Err(RequestError::ReadTimeout { needed: 2, answered: 1 })).boxed();
+            return ready(Err(RequestError::ReadTimeout { needed: 2, received: 1 })).boxed();
         }
         let deadline = Deadline::after(state.now().instant, timeout);
         // The shard's memory is not the command's, so each side gets a copy of its own.
@@ -158,8 +158,8 @@ impl Node for Single {
         ready(copy).boxed()
     }
 
-    fn enable_types(&self, _timeout: Duration) -> BoxFuture<'_, AdminReply> {
-        ready(Ok(AdminDone::TypesUsed)).boxed()
+    fn enable_types(&self, _timeout: Duration) -> BoxFuture<'_, AdminResult> {
+        ready(Ok(AdminResponse::TypesEnabled)).boxed()
     }
 
     fn lock(&self, _key: &ObjectKey, _timeout: Duration) -> BoxFuture<'_, Option<KeyLock>> {

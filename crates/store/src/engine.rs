@@ -419,7 +419,7 @@ impl Engine {
         StoreStats {
             disk_bytes,
             approximate_objects: objects,
-            upkeep_bytes,
+            compaction_bytes: upkeep_bytes,
             ..StoreStats::default()
         }
     }

@@ -226,8 +226,8 @@ impl Store for FjallStore {
             disk_bytes: tables + journal::disk_bytes(&self.dir),
             approximate_objects: objects as u64,
             syncs: self.syncs.load(Ordering::Relaxed),
-            upkeep_bytes: upkeep::bytes(self.keyspaces.get(Keyspace::Objects)),
-            moved_percent: None,
+            compaction_bytes: upkeep::bytes(self.keyspaces.get(Keyspace::Objects)),
+            migrated_percent: None,
         }
     }
 

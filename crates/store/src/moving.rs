@@ -206,7 +206,7 @@ impl Store for MovingStore {
             disk_bytes: new.disk_bytes + old.disk_bytes,
             // Most of what the new store has was copied.
             approximate_objects: new.approximate_objects.max(old.approximate_objects),
-            moved_percent: Some(self.layers.percent.load(Ordering::Relaxed)),
+            migrated_percent: Some(self.layers.percent.load(Ordering::Relaxed)),
             ..new
         }
     }

@@ -73,7 +73,7 @@ impl Scope {
         let member = self.member(1);
         let founder = NodeId::new(1);
         let cluster = ClusterId::new(1);
-        let alone = Ring::found(cluster, self.partitions, REPLICAS, founder, member);
+        let alone = Ring::bootstrap(cluster, self.partitions, REPLICAS, founder, member);
         let joins = (2..=self.nodes).map(|number| self.join(number)).collect();
         let whole = planned(&Step { name: "all nodes join", before: alone, changes: joins }).ring;
         let last = self.nodes;

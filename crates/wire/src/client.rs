@@ -22,7 +22,7 @@ use stator_core::bucket::BucketProperties;
 use stator_core::identity::{ClusterId, NodeId};
 use stator_core::object::context::SealedContext;
 use stator_core::object::{BucketName, Content, ObjectDigest, ObjectKey};
-use stator_core::protocol::request::{Answered, PutReply, PutRequest, RequestError};
+use stator_core::protocol::request::{PutRequest, PutResponse, ReplicaCounts, RequestError};
 use stator_core::quorum::QuorumOptions;
 use stator_core::ring::{Ring, RingVersion};
 use stator_core::time::WallTime;
@@ -130,7 +130,7 @@ pub struct NodeAnswer {
 pub enum Answer {
     Got(Got),
     /// Of a put or a delete.
-    Written(PutReply),
+    Written(PutResponse),
     Bucket(BucketProperties),
     Ring(Box<RingPicture>),
     SignedIn,
@@ -145,7 +145,7 @@ pub struct Got {
     pub context: Option<SealedContext>,
     /// The digest of the whole state.
     pub digest: ObjectDigest,
-    pub answered: Answered,
+    pub answered: ReplicaCounts,
     /// How many deletions were left out beside a single value.
     pub deletions: u32,
 }

@@ -232,7 +232,7 @@ impl Rescue {
 /// Whether readers of the removed node would see a typed value or a member in this row.
 fn has_typed_value(object: &Remnant, state: &ObjectState, now: WallTime) -> bool {
     let Some((container, _)) = object.key.member() else {
-        return Head::of(state).live(now).is_some();
+        return Head::from_state(state).live(now).is_some();
     };
     let head = object.head.as_ref();
     head.is_none_or(|head| head.container(now) == Some(container))

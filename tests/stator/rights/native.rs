@@ -91,7 +91,7 @@ const fn name(ask: &Ask) -> &'static str {
 }
 
 fn object(key: &str) -> ObjectKey {
-    ObjectKey::named("carts", key.to_owned()).expect("a name")
+    ObjectKey::from_names("carts", key.to_owned()).expect("a name")
 }
 
 fn calls(key: &str) -> Vec<Ask> {

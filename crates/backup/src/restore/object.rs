@@ -25,7 +25,7 @@ impl Object {
     /// Reads a state, and the rows of its members if it is a set or a map.
     pub(super) fn read(state: &Bytes, rows: Vec<(ObjectKey, Bytes)>) -> Result<Self, String> {
         let state = ObjectState::decode(state).map_err(|error| error.to_string())?;
-        let head = Head::of(&state);
+        let head = Head::from_state(&state);
         let container = head.value.as_ref().and_then(|value| value.kind().container());
         let (mut whole, mut members) = (head.value.clone(), BTreeMap::new());
         for (key, row) in rows {
@@ -41,8 +41,8 @@ impl Object {
         }
         let whole = whole.filter(|whole| !whole.is_empty());
         let content = whole.map(|whole| Content::Value(json::to_value(&whole, head.expires_at)));
-        let state = head.shown_as(&state, content.unwrap_or(Content::Tombstone));
-        let mut siblings = state.shown(WallTime::default()).siblings().to_vec();
+        let state = head.to_plain_state(&state, content.unwrap_or(Content::Tombstone));
+        let mut siblings = state.visible(WallTime::default()).siblings().to_vec();
         siblings.sort_by_key(|sibling| (sibling.stamp, sibling.dot));
         let (mut values, mut is_deleted) = (Vec::new(), true);
         for sibling in siblings {

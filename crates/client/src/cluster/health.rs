@@ -418,7 +418,7 @@ fn lessened(
     let copies = || {
         lacking.iter().map(|lacking| Copies {
             zones: lacking.in_sync.iter().filter_map(|node| zones.get(&**node).copied()).collect(),
-            wanted: lacking.wanted as usize,
+            target: lacking.wanted as usize,
         })
     };
     let queried = members.iter().find(|seen| seen.member.hints.is_some());
@@ -433,7 +433,10 @@ fn lessened(
         LossesDocument {
             nodes: seen.nodes.min(found.nodes),
             zones: seen.zones.min(found.zones),
-            partitions_short: seen.partitions_short.saturating_sub(own_short).max(found.short),
+            partitions_short: seen
+                .partitions_short
+                .saturating_sub(own_short)
+                .max(found.under_replicated),
         }
     };
     let wanted = lacking.iter().map(|lacking| lacking.wanted).max().unwrap_or(1);

@@ -10,8 +10,10 @@ use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, URL_
 use bytes::Bytes;
 use http::HeaderName;
 use stator_core::object::context::SealedContext;
-use stator_core::object::{BucketName, Content, Key, Metadata, NameError, ObjectKey, Shown, Value};
-use stator_core::protocol::request::PutReply;
+use stator_core::object::{
+    BucketName, Content, Key, Metadata, NameError, ObjectKey, Value, VisibleState,
+};
+use stator_core::protocol::request::PutResponse;
 use stator_core::time::{Deadline, Stamp, WallTime};
 use stator_wire::client::{Got, GotSibling};
 
@@ -39,9 +41,9 @@ pub(crate) fn key(name: ObjectName<'_>) -> Result<ObjectKey, ClientError> {
 
 fn no_name(error: NameError) -> ClientError {
     let kind = match error {
-        NameError::Empty { what: "bucket" } => (400, "bucket-empty", "The bucket name is empty"),
+        NameError::Empty { kind: "bucket" } => (400, "bucket-empty", "The bucket name is empty"),
         NameError::Empty { .. } => (400, "key-empty", "The key is empty"),
-        NameError::TooLong { what: "bucket", .. } => {
+        NameError::TooLong { kind: "bucket", .. } => {
             (413, "bucket-too-large", "The bucket name is too long")
         }
         NameError::TooLong { .. } => (413, "key-too-large", "The key is too long"),
@@ -123,9 +125,9 @@ pub(crate) fn fetched(got: Got) -> Fetched {
     };
     let siblings: Vec<_> = got.siblings.into_iter().map(stored).collect();
     // The node has already decided which values have expired.
-    let shown = Shown::of(&siblings, WallTime::from_millis(0));
+    let shown = VisibleState::new(&siblings, WallTime::from_millis(0));
     let versions = shown.versions();
-    match shown.only() {
+    match shown.single_value() {
         _ if versions.values == 0 => Fetched::NotFound { context },
         Some((only, value)) => Fetched::Object(Object {
             head: Head {
@@ -177,8 +179,8 @@ fn system_time(at: WallTime) -> SystemTime {
 }
 
 /// The result of a put or a delete, and the number of remaining versions if there are several.
-pub(crate) fn written(reply: &PutReply) -> (Written, Option<Versions>) {
-    let answered = reply.answered;
+pub(crate) fn written(reply: &PutResponse) -> (Written, Option<Versions>) {
+    let answered = reply.replicas;
     let versions = reply
         .versions
         .map(|versions| Versions { values: versions.values, deletions: versions.deletions });

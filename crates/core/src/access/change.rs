@@ -1,38 +1,38 @@
-//! Changes of users, as operators order them.
+//! Operator changes to users.
 //!
-//! A change becomes facts that merge with everything that is known. It names only what it changes, so that it takes
-//! nothing back that another node decides at the same time.
+//! A change becomes a set of facts that is merged into the current state. The facts contain only the changed
+//! fields, so they never undo a concurrent change on another node.
 
 use std::collections::BTreeMap;
 
 use super::{
-    Access, Grant, Known, Limits, Scope, Secret, SecretId, SessionId, SignOuts, User, UserName,
+    Access, Grant, Limits, Scope, Secret, SecretId, SessionId, SignOuts, User, UserEntry, UserName,
 };
 use crate::bucket::Moment;
 use crate::identity::NodeId;
 use crate::time::Stamp;
 
-/// An operator's order to create or to change a user.
+/// An operator's request to create or change a user.
 #[derive(Clone, Debug, PartialEq)]
 pub struct UserChange {
     pub name: UserName,
-    /// Whether the user must not exist yet. Otherwise it must.
+    /// If true, the user must not exist yet. If false, it must already exist.
     pub is_new: bool,
     /// A password or a token to add.
     pub secret: Option<(SecretId, Secret)>,
-    pub revoked: Revoked,
-    pub granted: Vec<Grant>,
-    /// Rights to take from the user, on all the keys that these scopes have.
-    pub taken: Vec<Grant>,
+    pub revoked_secrets: Revocation,
+    pub added_grants: Vec<Grant>,
+    /// Permissions to revoke on all keys in these scopes.
+    pub revoked_grants: Vec<Grant>,
     pub limits: Option<Limits>,
 }
 
 /// Which of the existing passwords and tokens to revoke.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Revoked {
+pub enum Revocation {
     #[default]
     None,
-    These(Vec<SecretId>),
+    Ids(Vec<SecretId>),
     Passwords,
     All,
 }
@@ -53,7 +53,7 @@ pub enum ChangeError {
     #[error(
         "{name} has the right {wider}, of which {grant} is a part, so nothing was changed: take {wider} back, and grant what is left"
     )]
-    Part { name: UserName, grant: Grant, wider: Box<Grant> },
+    WiderGrant { name: UserName, grant: Grant, wider: Box<Grant> },
     #[error(
         "{name} has no password or token {id}, so nothing was changed: `stator user list` shows them"
     )]
@@ -61,50 +61,54 @@ pub enum ChangeError {
 }
 
 impl Access {
-    /// The facts that carry out a change at a moment that is later than all that are known.
-    pub fn changed(&self, change: &UserChange, at: Moment) -> Result<Self, ChangeError> {
+    /// Returns the facts that apply `change`. `at` must be later than every known moment.
+    pub fn change_facts(&self, change: &UserChange, at: Moment) -> Result<Self, ChangeError> {
         let name = &change.name;
-        let known = self.user(name);
-        let mut user = match known {
+        let existing = self.user(name);
+        let mut user = match existing {
             Some(_) if change.is_new => return Err(ChangeError::Exists(name.clone())),
-            // Only what changes is sent.
-            Some(user) => User { limits: user.limits, ..User::new(user.made) },
+            // Send only the changed fields.
+            Some(user) => User { limits: user.limits, ..User::new(user.created_at) },
             None if change.is_new => User::new(at),
-            None if self.knows(name) => self.usual_native(),
+            None if self.has_user(name) => self.default_native(),
             None => return Err(ChangeError::Unknown(name.clone())),
         };
-        let now = known.cloned().unwrap_or_else(|| user.clone());
-        for id in change.revoked.of(&now) {
-            if !now.secrets.get(&id).is_some_and(Option::is_some) {
+        let current = existing.cloned().unwrap_or_else(|| user.clone());
+        for id in change.revoked_secrets.secret_ids(&current) {
+            if !current.secrets.get(&id).is_some_and(Option::is_some) {
                 return Err(ChangeError::NoSecret { name: name.clone(), id });
             }
             user.secrets.insert(id, None);
         }
         user.secrets.extend(change.secret.clone().map(|(id, secret)| (id, Some(secret))));
-        for grant in &change.taken {
-            for held in taken(name, &now, grant)? {
-                user.grants.insert(held, (false, at));
+        for grant in &change.revoked_grants {
+            for existing_grant in grants_to_revoke(name, &current, grant)? {
+                user.grants.insert(existing_grant, (false, at));
             }
         }
-        user.grants.extend(change.granted.iter().map(|grant| (grant.clone(), (true, at))));
+        user.grants.extend(change.added_grants.iter().map(|grant| (grant.clone(), (true, at))));
         if let Some(limits) = change.limits {
             user.limits = (limits, at);
         }
-        let known = Known { removed: None, user: Some(user) };
-        Ok(Self { names: [(name.clone(), known)].into(), ..Self::default() })
+        let entry = UserEntry { removed_at: None, user: Some(user) };
+        Ok(Self { names: [(name.clone(), entry)].into(), ..Self::default() })
     }
 
-    /// `native` with the rights that it has without anybody's doing. Two nodes that change it at the same time begin with
-    /// the same user.
-    fn usual_native(&self) -> User {
-        let made = (self.reset.map_or(Stamp::default(), |(stamp, _)| stamp).next(), NodeId::new(0));
-        let usual =
-            Self::USUAL_RIGHTS_OF_NATIVE.map(|right| Grant { right, scope: Scope::Everything });
-        User { grants: usual.map(|grant| (grant, (true, made))).into(), ..User::new(made) }
+    /// The `native` user with its default permissions. It is deterministic, so concurrent changes on two
+    /// nodes start from the same user.
+    fn default_native(&self) -> User {
+        let created_at =
+            (self.reset_at.map_or(Stamp::default(), |(stamp, _)| stamp).next(), NodeId::new(0));
+        let default_grants = Self::DEFAULT_NATIVE_PERMISSIONS
+            .map(|permission| Grant { permission, scope: Scope::Everything });
+        User {
+            grants: default_grants.map(|grant| (grant, (true, created_at))).into(),
+            ..User::new(created_at)
+        }
     }
 
-    /// The facts that end a session of a user or of the operator; none if it has ended already.
-    pub fn signed_out(&self, name: &UserName, session: SessionId) -> Option<Self> {
+    /// Returns the facts that end a session of a user or the operator, or `None` if it has already ended.
+    pub fn sign_out_facts(&self, name: &UserName, session: SessionId) -> Option<Self> {
         if self.sign_outs(name)?.has_ended(session) {
             return None;
         }
@@ -112,64 +116,72 @@ impl Access {
         if name.is_operator() {
             return Some(Self { operator_sign_outs: sign_outs, ..Self::default() });
         }
-        let known = self.user(name)?;
-        let user = User { limits: known.limits, sign_outs, ..User::new(known.made) };
-        let known = Known { removed: None, user: Some(user) };
-        Some(Self { names: [(name.clone(), known)].into(), ..Self::default() })
+        let existing = self.user(name)?;
+        let user = User { limits: existing.limits, sign_outs, ..User::new(existing.created_at) };
+        let entry = UserEntry { removed_at: None, user: Some(user) };
+        Some(Self { names: [(name.clone(), entry)].into(), ..Self::default() })
     }
 
     /// The facts that remove a user.
-    pub fn without(&self, name: &UserName, at: Moment) -> Result<Self, ChangeError> {
-        if !self.knows(name) {
+    pub fn removal_facts(&self, name: &UserName, at: Moment) -> Result<Self, ChangeError> {
+        if !self.has_user(name) {
             return Err(ChangeError::Unknown(name.clone()));
         }
-        let known = Known { removed: Some(at), user: None };
-        Ok(Self { names: [(name.clone(), known)].into(), ..Self::default() })
+        let entry = UserEntry { removed_at: Some(at), user: None };
+        Ok(Self { names: [(name.clone(), entry)].into(), ..Self::default() })
     }
 }
 
 impl User {
-    /// A user without passwords, rights and limits.
-    pub fn new(made: Moment) -> Self {
+    /// Creates a user with no secrets, permissions or limits.
+    pub fn new(created_at: Moment) -> Self {
         Self {
-            made,
+            created_at,
             secrets: BTreeMap::new(),
             grants: BTreeMap::new(),
-            limits: (Limits::default(), made),
+            limits: (Limits::default(), created_at),
             sign_outs: SignOuts::default(),
         }
     }
 }
 
-impl Revoked {
-    fn of(&self, user: &User) -> Vec<SecretId> {
-        let those = |is_one: fn(&Secret) -> bool| {
+impl Revocation {
+    fn secret_ids(&self, user: &User) -> Vec<SecretId> {
+        let ids_where = |predicate: fn(&Secret) -> bool| {
             let secrets = user.secrets.iter();
-            let those = secrets.filter(|(_, secret)| secret.as_ref().is_some_and(is_one));
-            those.map(|(id, _)| *id).collect()
+            let matching = secrets.filter(|(_, secret)| secret.as_ref().is_some_and(predicate));
+            matching.map(|(id, _)| *id).collect()
         };
         match self {
             Self::None => Vec::new(),
-            Self::These(ids) => ids.clone(),
-            Self::Passwords => those(|secret| matches!(secret, Secret::Password(_))),
-            Self::All => those(|_| true),
+            Self::Ids(ids) => ids.clone(),
+            Self::Passwords => ids_where(|secret| matches!(secret, Secret::Password(_))),
+            Self::All => ids_where(|_| true),
         }
     }
 }
 
-/// The rights that a user loses if `grant` is taken back.
-fn taken(name: &UserName, user: &User, grant: &Grant) -> Result<Vec<Grant>, ChangeError> {
-    let same = || user.granted().filter(|held| held.right == grant.right);
-    if let Some(wider) =
-        same().find(|held| held.scope != grant.scope && held.scope.includes(&grant.scope))
-    {
+/// The grants that the user loses if `grant` is revoked.
+fn grants_to_revoke(
+    name: &UserName,
+    user: &User,
+    grant: &Grant,
+) -> Result<Vec<Grant>, ChangeError> {
+    let candidates = || {
+        user.active_grants().filter(|existing_grant| existing_grant.permission == grant.permission)
+    };
+    if let Some(wider) = candidates().find(|existing_grant| {
+        existing_grant.scope != grant.scope && existing_grant.scope.includes(&grant.scope)
+    }) {
         let (grant, wider) = (grant.clone(), Box::new(wider.clone()));
-        return Err(ChangeError::Part { name: name.clone(), grant, wider });
+        return Err(ChangeError::WiderGrant { name: name.clone(), grant, wider });
     }
-    let lost: Vec<Grant> =
-        same().filter(|held| grant.scope.includes(&held.scope)).cloned().collect();
-    if lost.is_empty() {
+    let covered: Vec<Grant> = candidates()
+        .filter(|existing_grant| grant.scope.includes(&existing_grant.scope))
+        .cloned()
+        .collect();
+    if covered.is_empty() {
         return Err(ChangeError::NotGranted { name: name.clone(), grant: grant.clone() });
     }
-    Ok(lost)
+    Ok(covered)
 }

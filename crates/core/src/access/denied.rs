@@ -1,39 +1,39 @@
-//! Why a client may not do what it asks for.
+//! Reasons for denying a client's request.
 
-use super::{Grant, Right, Scope, UserName};
+use super::{Grant, Permission, Scope, UserName};
 use crate::object::BucketName;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
-    /// The client has not signed in, and others have no such right.
+    /// The client has not signed in, and anonymous clients don't have this permission.
     #[error("this requires a user with the right {0}: sign in with a password or a token")]
     NotSignedIn(Grant),
     #[error("only users may do this: sign in with a password or a token")]
     NoUser,
-    /// The password or token with which the client has signed in no longer counts.
+    /// The password or token that the client signed in with is no longer valid.
     #[error("the user {0} was removed, or its password or token was revoked: sign in again")]
     SignedOut(UserName),
     #[error(
         "the user {name} lacks the right {grant}, which an administrator grants with {}",
-        command(name, grant)
+        grant_command(name, grant)
     )]
-    NoRight { name: UserName, grant: Grant },
+    NoPermission { name: UserName, grant: Grant },
     #[error(
-        "{whose} is limited to {most} requests a second at each node: try again in {seconds} s"
+        "{subject} is limited to {max} requests a second at each node: try again in {retry_after_secs} s"
     )]
-    TooFast {
+    RateLimited {
         /// A user or a bucket.
-        whose: String,
-        most: u32,
-        /// More than one after a batch that was larger than the limit.
-        seconds: u32,
+        subject: String,
+        max: u32,
+        /// Can exceed 1 after a batch that was larger than the limit.
+        retry_after_secs: u32,
     },
-    #[error("{whose} is limited to values of {most} bytes, and this one has {bytes}")]
-    TooLarge { whose: String, most: u64, bytes: u64 },
+    #[error("{subject} is limited to values of {max} bytes, and this one has {bytes}")]
+    TooLarge { subject: String, max: u64, bytes: u64 },
     #[error(
-        "the bucket {bucket} is limited to {most} bytes and has about {bytes}: delete objects, or raise its max_bytes"
+        "the bucket {bucket} is limited to {max} bytes and has about {bytes}: delete objects, or raise its max_bytes"
     )]
-    Full { bucket: BucketName, most: u64, bytes: u64 },
+    Full { bucket: BucketName, max: u64, bytes: u64 },
     #[error(
         "the bucket {bucket} doesn't exist, and the cluster has reached its limit of {max} buckets: use an existing one, or ask an operator to create it (`stator bucket set BUCKET ttl=none`) or to raise max_buckets"
     )]
@@ -47,21 +47,23 @@ pub enum Denied {
 }
 
 fn too_many_feeds(max: usize, exists: bool) -> String {
-    let (which, way_out) =
+    let (qualifier, remedy) =
         if exists { ("", "") } else { (" that don't exist", "create the bucket first, or ") };
     format!(
-        "{max} other buckets{which} are being watched, which is the limit: {way_out}stop another \
+        "{max} other buckets{qualifier} are being watched, which is the limit: {remedy}stop another \
          feed and try again in a minute"
     )
 }
 
-/// How to grant a right.
-fn command(name: &UserName, grant: &Grant) -> String {
-    // A shell takes the star for files.
+/// The command that grants the permission.
+fn grant_command(name: &UserName, grant: &Grant) -> String {
+    // Quote `*` so that the shell doesn't expand it.
     let quote = if grant.to_string().contains('*') { "'" } else { "" };
     let command = format!("`stator user set {name} --grant {quote}{grant}{quote}`");
     match &grant.scope {
-        Scope::Keys { prefix, .. } if prefix.is_empty() && grant.right != Right::Admin => {
+        Scope::Keys { prefix, .. }
+            if prefix.is_empty() && grant.permission != Permission::Admin =>
+        {
             format!("{command}, or on some keys only with {grant}/PREFIX")
         }
         _ => command,

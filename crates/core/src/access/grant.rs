@@ -1,4 +1,4 @@
-//! Rights and the keys that they are about, as operators write them: `read,write:carts/eu/`.
+//! Permissions and their scopes, in the syntax that operators use: `read,write:carts/eu/`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,24 +9,24 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use crate::object::{BucketName, ObjectKey};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Right {
+pub enum Permission {
     Read,
     Write,
     Delete,
-    /// To list keys.
+    /// List keys.
     List,
-    /// To change the properties of buckets.
+    /// Change bucket properties.
     Admin,
-    /// To read the state of the cluster and of its nodes.
+    /// Read the status of the cluster and its nodes.
     Monitor,
-    /// To copy all objects and users. Includes [`Self::Monitor`], as which older versions store it, so it must sort
-    /// right after that.
+    /// Copy all objects and users. Includes [`Self::Monitor`]. Older versions store it as `Monitor`, so it
+    /// must sort directly after that variant.
     Backup,
-    /// To change the ring and the users, and to see which keys are busy. Includes [`Self::Backup`].
+    /// Change the ring and users, and see hot keys. Includes [`Self::Backup`].
     Cluster,
 }
 
-impl Right {
+impl Permission {
     pub const ALL: [Self; 8] = [
         Self::Read,
         Self::Write,
@@ -51,12 +51,12 @@ impl Right {
         }
     }
 
-    /// Whether it is about no bucket.
-    pub const fn is_about_the_cluster(self) -> bool {
+    /// Whether the permission applies to the cluster rather than to buckets.
+    pub const fn is_cluster_wide(self) -> bool {
         matches!(self, Self::Monitor | Self::Backup | Self::Cluster)
     }
 
-    /// Whether a user with this right also has the other one.
+    /// Whether this permission implies `other`.
     pub(super) fn includes(self, other: Self) -> bool {
         self == other
             || matches!(
@@ -66,13 +66,13 @@ impl Right {
     }
 }
 
-impl fmt::Display for Right {
+impl fmt::Display for Permission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
 }
 
-/// The keys that a right is about.
+/// The keys that a permission applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Scope {
     Everything,
@@ -93,7 +93,7 @@ impl Scope {
         }
     }
 
-    /// Whether it has any key of a bucket.
+    /// Whether the scope covers any key of the bucket.
     pub fn touches(&self, name: &BucketName) -> bool {
         match self {
             Self::Everything => true,
@@ -101,14 +101,15 @@ impl Scope {
         }
     }
 
-    /// Whether it has all keys of another scope.
+    /// Whether the scope covers all keys of `other`.
     pub fn includes(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Everything, _) => true,
             (Self::Keys { .. }, Self::Everything) => false,
-            (Self::Keys { bucket, prefix }, Self::Keys { bucket: other, prefix: longer }) => {
-                bucket == other && longer.starts_with(prefix)
-            }
+            (
+                Self::Keys { bucket, prefix },
+                Self::Keys { bucket: other_bucket, prefix: other_prefix },
+            ) => bucket == other_bucket && other_prefix.starts_with(prefix),
         }
     }
 
@@ -117,7 +118,7 @@ impl Scope {
         Self::Keys { bucket, prefix: Bytes::new() }
     }
 
-    fn is_a_prefix(&self) -> bool {
+    fn is_prefix(&self) -> bool {
         matches!(self, Self::Keys { prefix, .. } if !prefix.is_empty())
     }
 }
@@ -137,7 +138,7 @@ impl fmt::Display for Scope {
     }
 }
 
-/// Text that names no right, or no keys.
+/// The error for an invalid permission or scope.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidGrant(String);
@@ -161,70 +162,76 @@ impl FromStr for Scope {
                 "{text:?}: only * alone stands for all buckets; otherwise write a bucket's whole name"
             )));
         }
-        // Many write a star for the rest of a key.
+        // Accept a trailing `*`, which users often write for the rest of the key.
         let prefix = prefix.strip_suffix('*').unwrap_or(prefix);
         if prefix.contains('*') {
             return Err(InvalidGrant(format!(
                 "{text:?}: a prefix has no star in it, unless that is a part of the keys: then write %2A"
             )));
         }
-        let decoded = |text: &str| Bytes::from(percent_decode_str(text).collect::<Vec<u8>>());
-        let bucket = BucketName::new(decoded(bucket)).map_err(|_| {
+        let decode = |text: &str| Bytes::from(percent_decode_str(text).collect::<Vec<u8>>());
+        let bucket = BucketName::new(decode(bucket)).map_err(|_| {
             InvalidGrant("the bucket is missing: write it after the colon, or * for all".to_owned())
         })?;
-        Ok(Self::Keys { bucket, prefix: decoded(prefix) })
+        Ok(Self::Keys { bucket, prefix: decode(prefix) })
     }
 }
 
-/// One right on some keys.
+/// A permission on a scope.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Grant {
-    pub right: Right,
+    pub permission: Permission,
     pub scope: Scope,
 }
 
 impl Grant {
-    /// Parses rights and the keys that they are about, such as `read,write:carts/eu/`, `all:*` or `monitor`.
+    /// Parses permissions and their scope, such as `read,write:carts/eu/`, `all:*` or `monitor`.
     pub fn parse(text: &str) -> Result<Vec<Self>, InvalidGrant> {
-        let (rights, scope) = match text.split_once(':') {
-            Some((rights, scope)) => (rights, Some(scope.parse::<Scope>()?)),
+        let (permissions, scope) = match text.split_once(':') {
+            Some((permissions, scope)) => (permissions, Some(scope.parse::<Scope>()?)),
             None => (text, None),
         };
         let mut grants = Vec::new();
-        for name in rights.split(',').map(str::trim) {
+        for name in permissions.split(',').map(str::trim) {
             if name == "all" {
-                let scope = scope.clone().ok_or_else(|| no_scope(name))?;
-                let rights = Right::ALL.into_iter().filter(|right| !right.is_about_the_cluster());
-                let rights = rights.filter(|right| *right != Right::Admin || !scope.is_a_prefix());
-                grants.extend(rights.map(|right| Self { right, scope: scope.clone() }));
+                let scope = scope.clone().ok_or_else(|| missing_scope_error(name))?;
+                let permissions =
+                    Permission::ALL.into_iter().filter(|permission| !permission.is_cluster_wide());
+                let permissions = permissions
+                    .filter(|permission| *permission != Permission::Admin || !scope.is_prefix());
+                grants.extend(
+                    permissions.map(|permission| Self { permission, scope: scope.clone() }),
+                );
                 continue;
             }
-            let right =
-                Right::ALL.into_iter().find(|right| right.name() == name).ok_or_else(|| {
-                    let names = Right::ALL.map(Right::name).join(", ");
+            let permission = Permission::ALL
+                .into_iter()
+                .find(|permission| permission.name() == name)
+                .ok_or_else(|| {
+                    let names = Permission::ALL.map(Permission::name).join(", ");
                     InvalidGrant(format!("{name:?} is not a right: there are {names}, and all"))
                 })?;
-            grants.push(Self { right, scope: scope_of(right, scope.as_ref())? });
+            grants.push(Self { permission, scope: resolve_scope(permission, scope.as_ref())? });
         }
         Ok(grants)
     }
 }
 
-fn no_scope(right: &str) -> InvalidGrant {
+fn missing_scope_error(permission: &str) -> InvalidGrant {
     InvalidGrant(format!(
-        "{right} needs a bucket, as in {right}:carts, a prefix of its keys, as in {right}:carts/eu/, or \
-         {right}:* for all buckets"
+        "{permission} needs a bucket, as in {permission}:carts, a prefix of its keys, as in {permission}:carts/eu/, or \
+         {permission}:* for all buckets"
     ))
 }
 
-fn scope_of(right: Right, scope: Option<&Scope>) -> Result<Scope, InvalidGrant> {
+fn resolve_scope(permission: Permission, scope: Option<&Scope>) -> Result<Scope, InvalidGrant> {
     match scope {
-        None if right.is_about_the_cluster() => Ok(Scope::Everything),
-        None => Err(no_scope(right.name())),
-        Some(scope) if right.is_about_the_cluster() && *scope != Scope::Everything => {
-            Err(InvalidGrant(format!("{right} is about no bucket: write {right} alone")))
+        None if permission.is_cluster_wide() => Ok(Scope::Everything),
+        None => Err(missing_scope_error(permission.name())),
+        Some(scope) if permission.is_cluster_wide() && *scope != Scope::Everything => {
+            Err(InvalidGrant(format!("{permission} is about no bucket: write {permission} alone")))
         }
-        Some(scope) if right == Right::Admin && scope.is_a_prefix() => {
+        Some(scope) if permission == Permission::Admin && scope.is_prefix() => {
             Err(InvalidGrant(format!("admin is about whole buckets, and {scope} is a part of one")))
         }
         Some(scope) => Ok(scope.clone()),
@@ -233,10 +240,10 @@ fn scope_of(right: Right, scope: Option<&Scope>) -> Result<Scope, InvalidGrant> 
 
 impl fmt::Display for Grant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.right.is_about_the_cluster() {
-            return write!(f, "{}", self.right);
+        if self.permission.is_cluster_wide() {
+            return write!(f, "{}", self.permission);
         }
-        write!(f, "{}:{}", self.right, self.scope)
+        write!(f, "{}:{}", self.permission, self.scope)
     }
 }
 
@@ -244,7 +251,7 @@ impl fmt::Display for Grant {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> String {
+    fn normalize(text: &str) -> String {
         match Grant::parse(text) {
             Ok(grants) => grants.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "),
             Err(error) => format!("error: {error}"),
@@ -252,8 +259,8 @@ mod tests {
     }
 
     #[test]
-    fn grants_are_read_as_people_write_them() {
-        for (text, meant) in [
+    fn parses_valid_grants() {
+        for (text, expected) in [
             ("read:carts", "read:carts"),
             ("read,write:sessions", "read:sessions write:sessions"),
             ("read, list:carts/eu/", "read:carts/eu/ list:carts/eu/"),
@@ -267,15 +274,15 @@ mod tests {
             ("backup", "backup"),
             ("read:a%2Fb/c%2A", "read:a%2Fb/c%2A"),
         ] {
-            assert_eq!(read(text), meant, "{text}");
-            let again: Vec<_> =
-                meant.split(' ').flat_map(|text| Grant::parse(text).expect("valid")).collect();
-            assert_eq!(Grant::parse(text).expect("valid"), again);
+            assert_eq!(normalize(text), expected, "{text}");
+            let reparsed: Vec<_> =
+                expected.split(' ').flat_map(|text| Grant::parse(text).expect("valid")).collect();
+            assert_eq!(Grant::parse(text).expect("valid"), reparsed);
         }
     }
 
     #[test]
-    fn wrong_grants_are_refused_with_the_reason() {
+    fn rejects_invalid_grants_with_reason() {
         for (text, reason) in [
             ("read", "read needs a bucket"),
             ("all", "all needs a bucket"),
@@ -290,15 +297,15 @@ mod tests {
             ("cluster:carts", "is about no bucket"),
             ("admin:carts/eu/", "is about whole buckets"),
         ] {
-            assert!(read(text).contains(reason), "{text}: {}", read(text));
+            assert!(normalize(text).contains(reason), "{text}: {}", normalize(text));
         }
     }
 
     #[test]
-    fn a_prefix_covers_the_keys_that_begin_with_it() {
+    fn prefix_scope_covers_matching_keys() {
         let key = |name: &str| {
             let (bucket, key) = name.split_once('/').expect("a key");
-            ObjectKey::named(bucket.to_owned(), key.to_owned()).expect("a name")
+            ObjectKey::from_names(bucket.to_owned(), key.to_owned()).expect("a name")
         };
         let scope = |text: &str| text.parse::<Scope>().expect("a scope");
         assert!(scope("carts/eu/").covers(&key("carts/eu/7")));

@@ -1,11 +1,12 @@
-//! The sessions of the console that one user has ended by signing out.
+//! The console sessions that a user has signed out of.
 //!
-//! Nodes store nothing of a session until it is ended. Only the newest ended ones are kept, and all sessions that are
-//! older than these count as ended too. So the state is bounded, and an ended session never returns.
+//! Nodes store nothing about a session until it ends. They keep only the newest ended sessions, and treat all
+//! older sessions as ended too. This bounds the state and ensures that an ended session never becomes valid
+//! again.
 
 use std::collections::BTreeSet;
 
-/// Names one of a user's sessions by the second at which it expires. So the oldest come first.
+/// Identifies a user's session by its expiry time in seconds, so ids sort oldest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub u64);
 
@@ -13,7 +14,7 @@ pub struct SessionId(pub u64);
 pub struct SignOuts(BTreeSet<SessionId>);
 
 impl SignOuts {
-    pub const MAX_KEPT: usize = 32;
+    pub const MAX_SESSIONS: usize = 32;
 
     pub fn has_ended(&self, session: SessionId) -> bool {
         self.0.contains(&session) || self.floor().is_some_and(|floor| session < floor)
@@ -40,13 +41,13 @@ impl SignOuts {
 
     /// Sign-outs below this one may have been dropped.
     fn floor(&self) -> Option<SessionId> {
-        self.0.first().copied().filter(|_| self.0.len() == Self::MAX_KEPT)
+        self.0.first().copied().filter(|_| self.0.len() == Self::MAX_SESSIONS)
     }
 }
 
 impl FromIterator<SessionId> for SignOuts {
     fn from_iter<I: IntoIterator<Item = SessionId>>(sessions: I) -> Self {
-        let all: BTreeSet<SessionId> = sessions.into_iter().collect();
-        Self(all.into_iter().rev().take(Self::MAX_KEPT).collect())
+        let sorted: BTreeSet<SessionId> = sessions.into_iter().collect();
+        Self(sorted.into_iter().rev().take(Self::MAX_SESSIONS).collect())
     }
 }

@@ -1,7 +1,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{CopiedLeaf, HintsReport, Next, PartitionCopy, Survey};
+use super::{CopiedLeaf, CopyAction, HintsReport, PartitionCopy, Survey};
 use crate::encoded::EncodedState;
 use crate::identity::{ActorId, NodeId};
 use crate::merkle::{LEAVES, LeafIndex, Tree, TreeSum};
@@ -19,9 +19,9 @@ use crate::version::Dot;
 
 type Objects = BTreeMap<ObjectKey, EncodedState>;
 
-/// Owners of the only partition, each with what it has, and the collection round that all of them know.
+/// The owners of a single partition, with their objects and their shared collection round.
 struct Owners {
-    has: BTreeMap<NodeId, Objects>,
+    stores: BTreeMap<NodeId, Objects>,
     down: BTreeSet<NodeId>,
     busy: BTreeSet<NodeId>,
     round: CollectRound,
@@ -31,85 +31,86 @@ fn node(number: u64) -> NodeId {
     NodeId::new(number)
 }
 
-fn whole() -> PartitionCount {
+fn one_partition() -> PartitionCount {
     PartitionCount::new(1).expect("a power of two")
 }
 
 fn object(name: &str) -> ObjectKey {
-    ObjectKey::named("b", name.to_owned()).expect("a short name")
+    ObjectKey::from_names("b", name.to_owned()).expect("a short name")
 }
 
 /// A state with one write.
-fn written(actor: u64, content: Option<&'static str>) -> EncodedState {
+fn state_with_write(actor: u64, content: Option<&'static str>) -> EncodedState {
     let mut state = ObjectState::default();
     let value = |bytes: &'static str| Value { bytes: bytes.into(), metadata: Metadata::default() };
     let content = content.map_or(Content::Tombstone, |bytes| Content::Value(value(bytes)));
     let dot = Dot { actor: ActorId::new(actor), counter: 1 };
-    let new = Sibling { dot, stamp: Stamp::default(), content };
-    state.write(ConflictRule::Siblings, &Context::default(), new);
-    EncodedState::of(&state)
+    let sibling = Sibling { dot, stamp: Stamp::default(), content };
+    state.write(ConflictRule::Siblings, &Context::default(), sibling);
+    EncodedState::from_state(&state)
 }
 
 impl Owners {
-    fn alike(names: &[&str]) -> Self {
-        let all: Objects = names.iter().map(|name| (object(name), written(1, Some("v")))).collect();
+    fn in_sync(names: &[&str]) -> Self {
+        let objects: Objects =
+            names.iter().map(|name| (object(name), state_with_write(1, Some("v")))).collect();
         Self {
-            has: (1..=3).map(|number| (node(number), all.clone())).collect(),
+            stores: (1..=3).map(|number| (node(number), objects.clone())).collect(),
             down: BTreeSet::new(),
             busy: BTreeSet::new(),
             round: CollectRound::default(),
         }
     }
 
-    fn answer(&self, from: NodeId, asked: &CopyRequest) -> Option<Copied> {
-        let objects = self.has.get(&from).filter(|_| !self.down.contains(&from))?;
-        let leaf = |key: &ObjectKey| LeafIndex::of(whole(), key.token());
-        let answer = match &asked.ask {
+    fn respond(&self, from: NodeId, request: &CopyRequest) -> Option<Copied> {
+        let objects = self.stores.get(&from).filter(|_| !self.down.contains(&from))?;
+        let leaf = |key: &ObjectKey| LeafIndex::for_token(one_partition(), key.token());
+        let response = match &request.ask {
             CopyAsk::Leaves => {
                 let mut tree = Tree::empty();
                 for (key, state) in objects {
-                    let sum = TreeSum::of(key, state.digest());
+                    let sum = TreeSum::for_object(key, state.digest());
                     tree.replace(leaf(key), TreeSum::default(), sum);
                 }
                 let sums = tree.leaves();
-                let (owners, fallbacks) = (self.has.keys().copied().collect(), [node(4)].into());
+                let (owners, fallbacks) = (self.stores.keys().copied().collect(), [node(4)].into());
                 CopyAnswer::Leaves(CopiedLeaves { owners, fallbacks, sums })
             }
             CopyAsk::Objects { .. } if self.busy.contains(&from) => CopyAnswer::Busy,
             CopyAsk::Objects { leaves, .. } => {
-                let those = objects.iter().filter(|(key, _)| leaves.contains(&leaf(key)));
-                let objects = those.map(|(key, state)| (key.clone(), state.clone())).collect();
+                let matching = objects.iter().filter(|(key, _)| leaves.contains(&leaf(key)));
+                let objects = matching.map(|(key, state)| (key.clone(), state.clone())).collect();
                 CopyAnswer::Objects { objects, next: None }
             }
         };
-        let (epoch, round) = (Epoch::settled(RingVersion(1)), self.round.max(asked.round));
-        Some(Copied { epoch, round, answer })
+        let (epoch, round) = (Epoch::settled(RingVersion(1)), self.round.max(request.round));
+        Some(Copied { epoch, round, answer: response })
     }
 
-    /// Copies everything. `meanwhile` happens before each question.
+    /// Runs a copy to completion, calling `before_request` before each request.
     fn copy(
         &mut self,
-        own: Vec<TreeSum>,
-        mut meanwhile: impl FnMut(&mut Self, &CopyRequest),
+        backup_sums: Vec<TreeSum>,
+        mut before_request: impl FnMut(&mut Self, &CopyRequest),
     ) -> Result<Vec<CopiedLeaf>, BTreeSet<NodeId>> {
         let survey = Arc::new(self.survey(&[]));
-        let place = (whole(), Partition::new(0));
-        let mut copy = PartitionCopy::new(place, [node(1)], survey, 1, own);
+        let partition = (one_partition(), Partition::new(0));
+        let mut copy = PartitionCopy::new(partition, [node(1)], survey, 1, backup_sums);
         let mut copied = Vec::new();
         loop {
             match copy.step() {
-                Next::Ask(to, asked) => {
-                    meanwhile(self, &asked);
-                    copy.answered(to, self.answer(to, &asked));
+                CopyAction::Send(to, request) => {
+                    before_request(self, &request);
+                    copy.on_response(to, self.respond(to, &request));
                 }
-                Next::Keep(leaves) => copied.extend(leaves),
-                Next::Done => return Ok(copied),
-                Next::Missing(nodes) => return Err(nodes),
+                CopyAction::Store(leaves) => copied.extend(leaves),
+                CopyAction::Done => return Ok(copied),
+                CopyAction::Missing(nodes) => return Err(nodes),
             }
         }
     }
 
-    /// Everybody is asked for hints. Node 4 has some for these owners.
+    /// Surveys all nodes. Node 4 has hints for `owners`.
     fn survey(&self, owners: &[u64]) -> Survey {
         let report = |number: u64| {
             let hints = if number == 4 { owners } else { &[] };
@@ -118,7 +119,7 @@ impl Owners {
             (node(number), (!self.down.contains(&node(number))).then_some(report))
         };
         let mut survey = Survey::default();
-        survey.look(&(1..=4).map(report).collect());
+        survey.record(&(1..=4).map(report).collect());
         survey
     }
 }
@@ -139,48 +140,48 @@ fn sums(copied: &[CopiedLeaf]) -> Vec<TreeSum> {
 const NAMES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
 #[test]
-fn a_second_copy_reads_only_what_has_changed() {
-    let mut owners = Owners::alike(&NAMES);
+fn second_copy_reads_only_changes() {
+    let mut owners = Owners::in_sync(&NAMES);
     let first = owners.copy(Vec::new(), |_, _| {}).expect("all are up");
-    assert_eq!(objects(&first), owners.has[&node(1)]);
+    assert_eq!(objects(&first), owners.stores[&node(1)]);
     assert_eq!(owners.copy(sums(&first), |_, _| {}), Ok(Vec::new()));
-    for has in owners.has.values_mut() {
-        has.insert(object("a"), written(2, Some("new")));
-        has.remove(&object("b"));
+    for store in owners.stores.values_mut() {
+        store.insert(object("a"), state_with_write(2, Some("new")));
+        store.remove(&object("b"));
     }
     let second = owners.copy(sums(&first), |_, _| {}).expect("all are up");
     assert_eq!(second.len(), 2);
-    assert_eq!(objects(&second), [(object("a"), written(2, Some("new")))].into());
+    assert_eq!(objects(&second), [(object("a"), state_with_write(2, Some("new")))].into());
 }
 
 #[test]
-fn leaves_that_have_become_empty_are_handed_over_although_nothing_is_read() {
-    let first = Owners::alike(&NAMES).copy(Vec::new(), |_, _| {}).expect("all are up");
-    let second = Owners::alike(&[]).copy(sums(&first), |_, _| {}).expect("all are up");
+fn emptied_leaves_are_returned_without_reads() {
+    let first = Owners::in_sync(&NAMES).copy(Vec::new(), |_, _| {}).expect("all are up");
+    let second = Owners::in_sync(&[]).copy(sums(&first), |_, _| {}).expect("all are up");
     assert_eq!((second.len(), objects(&second)), (first.len(), Objects::new()));
 }
 
 /// Owners with about one object in each leaf, which leaves a third of the leaves empty.
 fn with_gaps() -> Owners {
     let names: Vec<String> = (0..LEAVES).map(|number| number.to_string()).collect();
-    Owners::alike(&names.iter().map(String::as_str).collect::<Vec<_>>())
+    Owners::in_sync(&names.iter().map(String::as_str).collect::<Vec<_>>())
 }
 
 #[test]
-fn empty_leaves_do_not_split_a_request() {
+fn empty_leaves_do_not_split_requests() {
     let mut owners = with_gaps();
-    let copied = owners.copy(Vec::new(), |_, asked| {
-        let CopyAsk::Objects { leaves, .. } = &asked.ask else { return };
+    let copied = owners.copy(Vec::new(), |_, request| {
+        let CopyAsk::Objects { leaves, .. } = &request.ask else { return };
         let numbers: Vec<u16> = leaves.iter().map(|leaf| leaf.get()).collect();
         assert!(numbers.windows(2).all(|pair| pair[0] + 1 == pair[1]), "{numbers:?}");
     });
-    assert_eq!(objects(&copied.expect("all are up")), owners.has[&node(1)]);
+    assert_eq!(objects(&copied.expect("all are up")), owners.stores[&node(1)]);
 }
 
 #[test]
 fn no_request_has_too_many_leaves() {
-    let copied = Owners::alike(&NAMES).copy(Vec::new(), |_, asked| {
-        let CopyAsk::Objects { leaves, .. } = &asked.ask else { return };
+    let copied = Owners::in_sync(&NAMES).copy(Vec::new(), |_, request| {
+        let CopyAsk::Objects { leaves, .. } = &request.ask else { return };
         assert!(leaves.len() <= MAX_LEAVES_COPIED, "{}", leaves.len());
     });
     assert!(copied.is_ok());
@@ -191,24 +192,24 @@ fn unchanged_objects_between_changed_ones_are_not_read() {
     let mut owners = with_gaps();
     let first = owners.copy(Vec::new(), |_, _| {}).expect("all are up");
     let changed = [&first[10], &first[20]].map(|leaf| leaf.leaf);
-    let mut own = sums(&first);
+    let mut backup_sums = sums(&first);
     for leaf in changed {
-        own[usize::from(leaf.get())] = TreeSum::default();
+        backup_sums[usize::from(leaf.get())] = TreeSum::default();
     }
-    let second = owners.copy(own, |_, asked| {
-        let CopyAsk::Objects { leaves, .. } = &asked.ask else { return };
+    let second = owners.copy(backup_sums, |_, request| {
+        let CopyAsk::Objects { leaves, .. } = &request.ask else { return };
         assert_eq!(*leaves, changed.into());
     });
     assert_eq!(second.expect("all are up").len(), 2);
 }
 
 #[test]
-fn what_only_one_owner_has_is_copied() {
-    let mut owners = Owners::alike(&NAMES);
+fn copies_objects_held_by_one_owner() {
+    let mut owners = Owners::in_sync(&NAMES);
     for (owner, name) in [(1, "only 1"), (2, "only 2"), (3, "only 3")] {
-        let has = owners.has.get_mut(&node(owner)).expect("an owner");
-        has.insert(object(name), written(owner, Some("v")));
-        has.insert(object("a"), written(owner + 10, Some("sibling")));
+        let store = owners.stores.get_mut(&node(owner)).expect("an owner");
+        store.insert(object(name), state_with_write(owner, Some("v")));
+        store.insert(object("a"), state_with_write(owner + 10, Some("sibling")));
     }
     let copied = objects(&owners.copy(Vec::new(), |_, _| {}).expect("all are up"));
     assert_eq!(copied.len(), NAMES.len() + 3);
@@ -217,21 +218,21 @@ fn what_only_one_owner_has_is_copied() {
 }
 
 #[test]
-fn what_changes_meanwhile_on_one_owner_is_read_from_all() {
-    let mut owners = Owners::alike(&NAMES);
+fn leaf_changed_during_copy_is_read_from_all_owners() {
+    let mut owners = Owners::in_sync(&NAMES);
     let mut is_first = true;
-    let copied = owners.copy(Vec::new(), |owners, asked| {
-        if matches!(asked.ask, CopyAsk::Objects { .. }) && std::mem::take(&mut is_first) {
-            // Its disk has lost a write that the others have.
-            owners.has.get_mut(&node(1)).expect("an owner").remove(&object("a"));
+    let copied = owners.copy(Vec::new(), |owners, request| {
+        if matches!(request.ask, CopyAsk::Objects { .. }) && std::mem::take(&mut is_first) {
+            // Node 1 loses a write that the other owners have.
+            owners.stores.get_mut(&node(1)).expect("an owner").remove(&object("a"));
         }
     });
     assert_eq!(objects(&copied.expect("all are up")).len(), NAMES.len());
 }
 
 #[test]
-fn one_of_three_may_be_missing_and_two_may_not() {
-    let mut owners = Owners::alike(&NAMES);
+fn tolerates_one_missing_node_but_not_two() {
+    let mut owners = Owners::in_sync(&NAMES);
     owners.down.insert(node(3));
     assert!(owners.copy(Vec::new(), |_, _| {}).is_ok());
     // Node 4 is only a fallback, but may have the hint that was the second copy.
@@ -241,49 +242,53 @@ fn one_of_three_may_be_missing_and_two_may_not() {
 }
 
 #[test]
-fn an_owner_counts_once_its_hints_were_delivered() {
-    let owners = Owners::alike(&NAMES);
+fn owner_is_complete_after_hint_delivery() {
+    let owners = Owners::in_sync(&NAMES);
     let mut survey = owners.survey(&[2]);
-    assert!(survey.has_all(node(1)) && !survey.has_all(node(2)));
+    assert!(survey.has_all_hints(node(1)) && !survey.has_all_hints(node(2)));
     let report = |number| (node(number), Some(HintsReport::default()));
-    survey.look(&(1..=4).map(report).collect());
-    assert!(survey.has_all(node(2)));
+    survey.record(&(1..=4).map(report).collect());
+    assert!(survey.has_all_hints(node(2)));
 }
 
-/// A deletion was dropped by two owners while the third had yet to hear of it.
+/// Two owners collect a tombstone that the third had not yet received when it was read.
 #[test]
-fn answers_of_two_collection_rounds_are_not_merged() {
-    let mut owners = Owners::alike(&["a"]);
+fn responses_from_different_rounds_are_not_merged() {
+    let mut owners = Owners::in_sync(&["a"]);
     for other in [1, 2] {
-        let has = owners.has.get_mut(&node(other)).expect("an owner");
-        has.insert(object("a"), written(2, None));
+        let store = owners.stores.get_mut(&node(other)).expect("an owner");
+        store.insert(object("a"), state_with_write(2, None));
     }
     let mut reads = 0;
-    let copied = owners.copy(Vec::new(), |owners, asked| {
-        reads += u8::from(matches!(asked.ask, CopyAsk::Objects { .. }));
+    let copied = owners.copy(Vec::new(), |owners, request| {
+        reads += u8::from(matches!(request.ask, CopyAsk::Objects { .. }));
         if reads == 2 {
             owners.round = CollectRound(1);
-            owners.has.values_mut().for_each(|has| drop(has.remove(&object("a"))));
+            owners.stores.values_mut().for_each(|store| drop(store.remove(&object("a"))));
         }
     });
     assert_eq!(objects(&copied.expect("all are up")), Objects::new());
 }
 
 #[test]
-fn a_busy_owner_is_awaited_only_for_leaves_in_which_the_owners_differ() {
-    let mut owners = Owners::alike(&NAMES);
+fn waits_for_busy_owner_only_on_divergent_leaves() {
+    let mut owners = Owners::in_sync(&NAMES);
     owners.busy = [node(1), node(2)].into();
     let mut requests = 0;
     let copied = owners.copy(Vec::new(), |_, _| {
         requests += 1;
         assert!(requests < 10, "it waits for a busy owner");
     });
-    assert_eq!(objects(&copied.expect("copied")), owners.has[&node(3)]);
+    assert_eq!(objects(&copied.expect("copied")), owners.stores[&node(3)]);
 
-    owners.has.get_mut(&node(1)).expect("an owner").insert(object("z"), written(2, Some("v")));
+    owners
+        .stores
+        .get_mut(&node(1))
+        .expect("an owner")
+        .insert(object("z"), state_with_write(2, Some("v")));
     let copied = owners.copy(Vec::new(), |owners, _| {
         requests += 1;
         owners.busy.retain(|_| requests < 30);
     });
-    assert_eq!(objects(&copied.expect("copied")), owners.has[&node(1)]);
+    assert_eq!(objects(&copied.expect("copied")), owners.stores[&node(1)]);
 }

@@ -1,8 +1,8 @@
-//! A map from nodes to what is known about each, for lookups with every message.
+//! A small map keyed by node id, for per-message lookups.
 
 use crate::identity::NodeId;
 
-/// Up to this many nodes, comparing each is faster than a binary search.
+/// Up to this many nodes, a linear search is faster than a binary search.
 const MAX_LINEAR: usize = 8;
 
 /// Sorted by node.
@@ -18,12 +18,12 @@ impl<V> Default for NodeMap<V> {
 impl<V> NodeMap<V> {
     #[inline]
     pub fn get(&self, node: NodeId) -> Option<&V> {
-        self.position(node).map(|at| &self.0[at].1)
+        self.position(node).map(|index| &self.0[index].1)
     }
 
     #[inline]
     pub fn get_mut(&mut self, node: NodeId) -> Option<&mut V> {
-        self.position(node).map(|at| &mut self.0[at].1)
+        self.position(node).map(|index| &mut self.0[index].1)
     }
 
     #[inline]
@@ -33,13 +33,13 @@ impl<V> NodeMap<V> {
 
     pub fn insert(&mut self, node: NodeId, value: V) {
         match self.search(node) {
-            Ok(at) => self.0[at].1 = value,
-            Err(at) => self.0.insert(at, (node, value)),
+            Ok(index) => self.0[index].1 = value,
+            Err(index) => self.0.insert(index, (node, value)),
         }
     }
 
     pub fn remove(&mut self, node: NodeId) -> Option<V> {
-        self.search(node).ok().map(|at| self.0.remove(at).1)
+        self.search(node).ok().map(|index| self.0.remove(index).1)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, &V)> {
@@ -60,12 +60,12 @@ impl<V> NodeMap<V> {
     where
         V: Default,
     {
-        let at = self.position(node).unwrap_or_else(|| {
-            let at = self.0.partition_point(|entry| entry.0 < node);
-            self.0.insert(at, (node, V::default()));
-            at
+        let index = self.position(node).unwrap_or_else(|| {
+            let index = self.0.partition_point(|entry| entry.0 < node);
+            self.0.insert(index, (node, V::default()));
+            index
         });
-        &mut self.0[at].1
+        &mut self.0[index].1
     }
 
     #[inline]
@@ -93,7 +93,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_behaves_as_an_ordered_map(
+        fn matches_btree_map(
             steps in prop::collection::vec((0..4_u8, 0..20_u64, any::<u8>()), 0..80),
         ) {
             let (mut map, mut model) = (NodeMap::default(), BTreeMap::new());

@@ -11,15 +11,15 @@ pub struct NodeSet(SmallVec<[NodeId; 5]>);
 impl NodeSet {
     pub fn insert(&mut self, node: NodeId) {
         match self.0.iter().position(|&other| other >= node) {
-            Some(at) if self.0[at] == node => {}
-            Some(at) => self.0.insert(at, node),
+            Some(index) if self.0[index] == node => {}
+            Some(index) => self.0.insert(index, node),
             None => self.0.push(node),
         }
     }
 
     /// Returns whether the node was in the set.
     pub fn remove(&mut self, node: NodeId) -> bool {
-        self.0.iter().position(|&other| other == node).map(|at| self.0.remove(at)).is_some()
+        self.0.iter().position(|&other| other == node).map(|index| self.0.remove(index)).is_some()
     }
 }
 
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_are_sorted_and_count_once() {
+    fn nodes_are_sorted_and_deduplicated() {
         let mut set: NodeSet = [3, 1, 3, 2, 7, 1, 5, 6].into_iter().map(NodeId::new).collect();
         assert!(set.remove(NodeId::new(5)) && !set.remove(NodeId::new(4)));
         assert_eq!(*set, [1, 2, 3, 6, 7].map(NodeId::new));

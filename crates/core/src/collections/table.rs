@@ -1,4 +1,4 @@
-//! A hash map for keys that are spread well already, such as tokens and consecutive ids.
+//! A hash map for keys that are already well distributed, such as tokens and consecutive ids.
 
 use std::fmt;
 
@@ -10,44 +10,45 @@ use crate::object::{ObjectKey, StoreKey};
 use crate::token::Partition;
 
 /// A key of a [`Table`].
-pub(crate) trait Spread: Clone + Ord {
+pub(crate) trait TableKey: Clone + Ord {
     /// Bits that differ between most keys.
     fn bits(&self) -> u64;
 
     /// Fibonacci hashing, which spreads consecutive numbers evenly.
-    fn spread(&self) -> u64 {
+    fn table_hash(&self) -> u64 {
         self.bits().wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
 }
 
-impl Spread for Partition {
+impl TableKey for Partition {
     /// A shard has every nth partition, so the low bits alone may all be the same.
     fn bits(&self) -> u64 {
         u64::from(self.get()).wrapping_mul(0x9e37_79b9) >> 16
     }
 }
 
-impl Spread for ObjectKey {
+impl TableKey for ObjectKey {
     fn bits(&self) -> u64 {
         self.token().get() as u64
     }
 }
 
-impl Spread for Bytes {
+impl TableKey for Bytes {
     fn bits(&self) -> u64 {
-        spread_bytes(self)
+        hash_store_key(self)
     }
 }
 
-impl Spread for StoreKey {
+impl TableKey for StoreKey {
     fn bits(&self) -> u64 {
-        spread_bytes(self.as_bytes())
+        hash_store_key(self.as_bytes())
     }
 }
 
-/// A hash of the store key of an object or a hint. Their bytes 8 to 23 include the lower half of a token.
+/// Hashes the store key of an object or hint. Bytes 8 to 23 of such a key include the lower half of its
+/// token.
 #[inline]
-pub(crate) fn spread_bytes(key: &[u8]) -> u64 {
+pub(crate) fn hash_store_key(key: &[u8]) -> u64 {
     match key.get(8..).and_then(<[u8]>::first_chunk) {
         Some(bytes) => {
             let bits = u128::from_ne_bytes(*bytes);
@@ -66,7 +67,7 @@ impl<K, V> Default for Table<K, V> {
     }
 }
 
-impl<K: Spread, V> Table<K, V> {
+impl<K: TableKey, V> Table<K, V> {
     pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
@@ -80,21 +81,21 @@ impl<K: Spread, V> Table<K, V> {
         if self.0.is_empty() {
             return None;
         }
-        self.0.find(key.spread(), |entry| entry.0 == *key).map(|entry| &entry.1)
+        self.0.find(key.table_hash(), |entry| entry.0 == *key).map(|entry| &entry.1)
     }
 
     #[inline]
     pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        self.0.find_mut(key.spread(), |entry| entry.0 == *key).map(|entry| &mut entry.1)
+        self.0.find_mut(key.table_hash(), |entry| entry.0 == *key).map(|entry| &mut entry.1)
     }
 
-    /// Returns the value that the key had.
+    /// Returns the previous value.
     #[inline]
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
-        match self.0.entry(key.spread(), |entry| entry.0 == key, |entry| entry.0.spread()) {
-            Entry::Occupied(mut found) => Some(std::mem::replace(&mut found.get_mut().1, value)),
-            Entry::Vacant(place) => {
-                place.insert((key, value));
+        match self.0.entry(key.table_hash(), |entry| entry.0 == key, |entry| entry.0.table_hash()) {
+            Entry::Occupied(mut entry) => Some(std::mem::replace(&mut entry.get_mut().1, value)),
+            Entry::Vacant(entry) => {
+                entry.insert((key, value));
                 None
             }
         }
@@ -102,12 +103,12 @@ impl<K: Spread, V> Table<K, V> {
 
     #[inline]
     pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
-        let found = self.0.find_entry(key.spread(), |entry| entry.0 == *key).ok()?;
-        Some(found.remove().0.1)
+        let entry = self.0.find_entry(key.table_hash(), |entry| entry.0 == *key).ok()?;
+        Some(entry.remove().0.1)
     }
 
-    pub(crate) fn retain(&mut self, keeps: impl Fn(&K) -> bool) {
-        self.0.retain(|(key, _)| keeps(key));
+    pub(crate) fn retain(&mut self, keep: impl Fn(&K) -> bool) {
+        self.0.retain(|(key, _)| keep(key));
     }
 
     /// The entries whose values match, in the order of their keys.
@@ -131,8 +132,9 @@ impl<K: Spread, V> Table<K, V> {
     }
 }
 
-/// In order, since the simulator's exploration recognises equal states by their debug texts.
-impl<K: Spread + fmt::Debug, V: fmt::Debug> fmt::Debug for Table<K, V> {
+/// Prints entries in key order, because the simulator's state exploration compares states by their `Debug`
+/// output.
+impl<K: TableKey + fmt::Debug, V: fmt::Debug> fmt::Debug for Table<K, V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self.sorted(|_| true)).finish()
     }
@@ -148,7 +150,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_behaves_as_an_ordered_map(
+        fn matches_btree_map(
             steps in prop::collection::vec((0..40_u32, prop::option::of(any::<u8>())), 0..200),
         ) {
             let (mut table, mut model) = (Table::default(), BTreeMap::new());

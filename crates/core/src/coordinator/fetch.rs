@@ -1,50 +1,50 @@
-//! Fetches a page from one shard of another node: of its change log, or of its keys.
+//! Fetches a page of changes or keys from one shard of another node.
 
 use super::{Progress, RequestInfo};
 use crate::identity::NodeId;
 use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::ShardMessage;
-use crate::protocol::request::{ClientReply, ClientRequestId, Done, RequestError};
-use crate::turn::{Event, Turn};
+use crate::protocol::request::{ClientRequestId, ClientResult, RequestError, Response};
+use crate::step::{Event, StepContext};
 
-const UNANSWERED: RequestError = RequestError::ReadTimeout { needed: 1, answered: 0 };
+const NO_RESPONSE: RequestError = RequestError::ReadTimeout { needed: 1, received: 0 };
 
 #[derive(Clone, Debug)]
 pub struct Fetch {
     client: ClientRequestId,
-    from: NodeId,
+    target: NodeId,
 }
 
 impl Fetch {
     pub(super) fn start(
         (info, client): (RequestInfo, ClientRequestId),
-        (from, question): (NodeId, ShardMessage),
-        turn: &mut Turn<'_>,
+        (target, message): (NodeId, ShardMessage),
+        cx: &mut StepContext<'_>,
     ) -> Result<Self, RequestError> {
-        if !turn.peers.reachable(turn.view, from) {
+        if !cx.peers.is_reachable(cx.view, target) {
             return Err(RequestError::NotEnoughReplicas { needed: 1, reachable: 0 });
         }
-        turn.send(from, question);
-        turn.set_timer(info.deadline.at(), Timer::Deadline(info.id));
-        Ok(Self { client, from })
+        cx.send(target, message);
+        cx.set_timer(info.deadline.at(), Timer::Deadline(info.id));
+        Ok(Self { client, target })
     }
 
-    pub(super) fn on(&self, event: Event, turn: &mut Turn<'_>) -> Progress {
+    pub(super) fn on_event(&self, event: Event, cx: &mut StepContext<'_>) -> Progress {
         let page = match event {
-            Event::Answered(_, ShardMessage::ChangesAnswered { page, .. }) => {
-                page.map(Done::Changes)
+            Event::Response(_, ShardMessage::ChangesResponse { page, .. }) => {
+                page.map(Response::Changes)
             }
-            Event::Answered(_, ShardMessage::KeysAnswered { page, .. }) => page.map(Done::Keys),
-            Event::NotSent(peer) | Event::LinkDown(peer) if peer == self.from => None,
+            Event::Response(_, ShardMessage::KeysResponse { page, .. }) => page.map(Response::Keys),
+            Event::NotSent(peer) | Event::LinkDown(peer) if peer == self.target => None,
             // A silent peer is not suspected: an older release ignores the request.
             Event::Deadline => None,
             _ => return Progress::Waiting,
         };
-        turn.out.push(Effect::Reply { request: self.client, reply: page_reply(page) });
+        cx.out.push(Effect::Reply { request: self.client, reply: page_result(page) });
         Progress::Finished
     }
 }
 
-pub fn page_reply(page: Option<Done>) -> ClientReply {
-    page.ok_or(UNANSWERED)
+pub fn page_result(page: Option<Response>) -> ClientResult {
+    page.ok_or(NO_RESPONSE)
 }

@@ -1,5 +1,4 @@
-//! Remembers puts that other nodes forwarded here, so that a repeated one is not minted again
-//! (rule 2, minted once).
+//! Deduplicates puts forwarded by other nodes, so that each is minted once (rule 2).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -9,25 +8,25 @@ use crate::identity::NodeId;
 use crate::protocol::message::RequestId;
 use crate::time::Instant;
 
-/// How long a put is remembered. After this time, the node that forwarded it can't repeat it.
-pub const REMEMBER_FORWARDED: Duration = Duration::from_secs(30);
+/// How long a put is tracked. The forwarding node can't resend it after this.
+pub const DEDUP_WINDOW: Duration = Duration::from_secs(30);
 
-/// How many puts are remembered at most. Further ones are refused. This allows about 35,000 puts a second and
-/// takes about 60 MiB.
-const MAX_REMEMBERED: usize = 1 << 20;
+/// Maximum number of tracked puts; further ones are refused. Allows about 35,000 puts per second and uses
+/// about 60 MiB.
+const MAX_TRACKED_PUTS: usize = 1 << 20;
 
-/// What to do with a forwarded put.
+/// The result of checking a forwarded put for duplicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// The put is new and is to be minted.
+    /// The put is new and should be minted.
     New,
-    /// The put has come before. The node that forwarded it gets, or got, a single reply.
-    Repeated,
-    /// Too many puts are remembered.
+    /// The put was seen before. The forwarding node receives only one response.
+    Duplicate,
+    /// The table is full.
     Full,
 }
 
-/// The puts that were forwarded here in the last [`REMEMBER_FORWARDED`].
+/// The puts that were forwarded here in the last [`DEDUP_WINDOW`].
 #[derive(Clone, Debug, Default)]
 pub struct ForwardedPuts {
     puts: Table<(NodeId, RequestId), ()>,
@@ -39,9 +38,9 @@ impl ForwardedPuts {
     pub fn admit(&mut self, now: Instant, from: NodeId, request: RequestId) -> Admission {
         let put = (from, request);
         if self.puts.contains_key(&put) {
-            return Admission::Repeated;
+            return Admission::Duplicate;
         }
-        if self.puts.len() >= MAX_REMEMBERED {
+        if self.puts.len() >= MAX_TRACKED_PUTS {
             return Admission::Full;
         }
         self.puts.insert(put, ());
@@ -49,16 +48,16 @@ impl ForwardedPuts {
         Admission::New
     }
 
-    /// Whether exactly one put is remembered, so that the timer to forget it must be set.
-    pub fn is_first(&self) -> bool {
+    /// Whether exactly one put is tracked, in which case the expiry timer must be set.
+    pub fn needs_timer(&self) -> bool {
         self.by_age.len() == 1
     }
 
-    /// Forgets puts that can't be repeated any more. Returns when to call this again, if any are left.
-    pub fn forget(&mut self, now: Instant) -> Option<Instant> {
-        while let Some(&(since, put)) = self.by_age.front() {
-            if now.since(since) < REMEMBER_FORWARDED {
-                return Some(since.after(REMEMBER_FORWARDED));
+    /// Removes puts older than the deduplication window. Returns the next expiry time, if any remain.
+    pub fn expire(&mut self, now: Instant) -> Option<Instant> {
+        while let Some(&(admitted_at, put)) = self.by_age.front() {
+            if now.since(admitted_at) < DEDUP_WINDOW {
+                return Some(admitted_at.after(DEDUP_WINDOW));
             }
             self.by_age.pop_front();
             self.puts.remove(&put);
@@ -72,33 +71,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_put_is_new_once_until_it_is_forgotten() {
+    fn detects_duplicates_until_expiry() {
         let mut forwarded = ForwardedPuts::default();
         let (from, start) = (NodeId::new(1), Instant::from_micros(1));
         let request = |number| RequestId::new(0, number);
         assert_eq!(forwarded.admit(start, from, request(1)), Admission::New);
-        assert!(forwarded.is_first());
+        assert!(forwarded.needs_timer());
         assert_eq!(forwarded.admit(start, NodeId::new(2), request(1)), Admission::New);
-        let later = start.after(REMEMBER_FORWARDED / 2);
-        assert_eq!(forwarded.admit(later, from, request(1)), Admission::Repeated);
+        let later = start.after(DEDUP_WINDOW / 2);
+        assert_eq!(forwarded.admit(later, from, request(1)), Admission::Duplicate);
         assert_eq!(forwarded.admit(later, from, request(2)), Admission::New);
-        let next = forwarded.forget(start.after(REMEMBER_FORWARDED));
-        assert_eq!(next, Some(later.after(REMEMBER_FORWARDED)));
-        assert_eq!(forwarded.admit(later, from, request(2)), Admission::Repeated);
+        let next = forwarded.expire(start.after(DEDUP_WINDOW));
+        assert_eq!(next, Some(later.after(DEDUP_WINDOW)));
+        assert_eq!(forwarded.admit(later, from, request(2)), Admission::Duplicate);
         assert_eq!(forwarded.admit(later, from, request(1)), Admission::New);
     }
 
     #[test]
-    fn too_many_are_refused_and_room_comes_back() {
+    fn full_table_refuses_until_entries_expire() {
         let mut forwarded = ForwardedPuts::default();
         let (from, start) = (NodeId::new(1), Instant::from_micros(1));
-        for number in 0..MAX_REMEMBERED as u64 {
+        for number in 0..MAX_TRACKED_PUTS as u64 {
             assert_eq!(forwarded.admit(start, from, RequestId::new(0, number)), Admission::New);
         }
-        let more = RequestId::new(0, u64::MAX);
-        assert_eq!(forwarded.admit(start, from, more), Admission::Full);
-        assert_eq!(forwarded.admit(start, from, RequestId::new(0, 0)), Admission::Repeated);
-        assert_eq!(forwarded.forget(start.after(REMEMBER_FORWARDED)), None);
-        assert_eq!(forwarded.admit(start, from, more), Admission::New);
+        let extra = RequestId::new(0, u64::MAX);
+        assert_eq!(forwarded.admit(start, from, extra), Admission::Full);
+        assert_eq!(forwarded.admit(start, from, RequestId::new(0, 0)), Admission::Duplicate);
+        assert_eq!(forwarded.expire(start.after(DEDUP_WINDOW)), None);
+        assert_eq!(forwarded.admit(start, from, extra), Admission::New);
     }
 }

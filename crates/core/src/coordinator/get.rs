@@ -1,13 +1,13 @@
-//! A get: asks R replicas, one for its state and the others for a digest, fetches the states that differ,
-//! and merges them.
+//! The get state machine. Requests the state from one of R replicas and digests from the rest, then fetches
+//! and merges any states that differ.
 //!
-//! The paper, 4.5 and 5; rule 10 (reads). An answer counts towards R only once its state is known: it is a
-//! state itself, or a digest that equals the digest of a state that has arrived. A replica that doesn't know
-//! the state never counts. If a replica is slower than usual, another one is asked as well. States read
-//! before a collection round are not merged with states read after it (rule 13).
+//! The paper, 4.5 and 5; rule 10 (reads). A response counts towards R only once its state is known: it is
+//! either a full state, or a digest that matches a received state. An `Unknown` response never counts. If a
+//! replica is slow, the read is hedged to another. States read before a collection round are not merged with
+//! states read after it (rule 13).
 
-mod answer;
-mod replies;
+mod finish;
+mod responses;
 mod restart;
 
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use crate::identity::NodeId;
 use crate::object::ObjectKey;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effect, Timer};
-use crate::protocol::message::{ReadAnswer, ReadKind, ShardMessage};
+use crate::protocol::message::{ReadKind, ReadResponse, ShardMessage};
 use crate::protocol::observe::Observation;
-use crate::protocol::request::{GetReply, RequestError};
+use crate::protocol::request::{GetResponse, RequestError};
 use crate::quorum::QuorumOptions;
 use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
@@ -29,353 +29,359 @@ use super::RequestInfo;
 use super::readers::{ReadPlan, ReadTargets};
 use super::tally::{Role, Tally, Verdict};
 use crate::peers::{RequestKind, TieBreak};
-use crate::turn::{CantTell, Event, Turn};
-use answer::Outcome;
-use replies::{Heard, Replies};
+use crate::step::{Event, StepContext, UnknownState};
+use finish::NextAction;
+use responses::{ReadPayload, Responses};
 
 #[derive(Clone, Debug)]
 pub struct Get {
     info: RequestInfo,
     key: ObjectKey,
     tally: Tally,
-    replies: Replies,
-    /// Replicas that have not been asked, best first.
+    responses: Responses,
+    /// Replicas not yet contacted, in order of preference.
     spare: Nodes,
-    /// The bucket's N, and how many primaries there are: fewer in a small cluster.
-    wanted: u8,
-    existing: u8,
-    /// The earliest collection round at which any of the answers was read.
+    /// The bucket's N, and the actual number of primaries, which is lower in a small cluster.
+    n: u8,
+    primary_count: u8,
+    /// The earliest collection round among the responses.
     round: Option<CollectRound>,
     /// Replicas advance to this round before they read.
-    at_least: CollectRound,
+    min_round: CollectRound,
     quorum: QuorumOptions,
-    /// The epoch at which the get is carried out: ring version and move level.
+    /// The epoch (ring version and move level) at which the get runs.
     epoch: Epoch,
-    /// The ring whose replicas are asked. It need not be the newest (rule 17, moving partitions), and a fallback must not
-    /// become a primary while its answer is on the way.
+    /// The ring being read from, which may not be the newest (rule 17, moving partitions). It is pinned so
+    /// that a fallback can't become a primary while its response is in flight.
     ring: Arc<Ring>,
     /// A later epoch that a replica requires. The get restarts there once this node knows that ring.
-    required: Option<Epoch>,
-    /// Most gets end before their hedge, so the deadline's timer is set only once that has fired.
+    required_epoch: Option<Epoch>,
+    /// Most gets finish before their hedge timer fires, so the deadline timer is only set then.
     has_deadline_timer: bool,
 }
 
-/// How a get goes on after an event.
+/// The status of a get after an event.
 #[derive(Debug)]
 pub enum GetProgress {
     Waiting,
-    /// The get must restart at a later epoch, because a replica is further on in the partition's move, or at
-    /// a later collection round, because some answers were read before that round and some after it.
-    AskAgain,
-    /// Too few replicas knew the state, and some of the others may know it in a moment.
+    /// The get must restart, either at a later epoch because a replica is further along in the partition's
+    /// move, or at a later collection round because the responses straddle that round.
+    Restart,
+    /// Too few replicas knew the state, but a retry may succeed.
     Postponed(RequestError),
     /// The get has ended. The caller decides what to do with the result.
-    Finished(Result<Box<GetReply>, RequestError>),
+    Finished(Result<Box<GetResponse>, RequestError>),
 }
 
 impl Get {
-    /// Asks as many replicas as the quorum needs.
+    /// Sends reads to as many replicas as the quorum needs.
     pub fn start(
         info: RequestInfo,
         key: ObjectKey,
-        asked: &QuorumOptions,
+        quorum: &QuorumOptions,
         ring: &Ring,
-        turn: &mut Turn<'_>,
+        cx: &mut StepContext<'_>,
     ) -> Result<(Box<Self>, GetProgress), RequestError> {
-        Self::start_at(None, CollectRound::default(), info, key, asked, ring, turn)
+        Self::start_at(None, CollectRound::default(), info, key, quorum, ring, cx)
     }
 
-    /// Like [`Self::start`], at the epoch that a replica requires if this node is not that far, and at a
-    /// given collection round or later.
+    /// Like [`Self::start`], but at `required_epoch` if this node is behind it, and at `min_round` or later.
     fn start_at(
-        required: Option<Epoch>,
-        at_least: CollectRound,
+        required_epoch: Option<Epoch>,
+        min_round: CollectRound,
         info: RequestInfo,
         key: ObjectKey,
-        asked: &QuorumOptions,
-        newest: &Ring,
-        turn: &mut Turn<'_>,
+        quorum: &QuorumOptions,
+        newest_ring: &Ring,
+        cx: &mut StepContext<'_>,
     ) -> Result<(Box<Self>, GetProgress), RequestError> {
-        let partition = newest.partition_of(key.token());
-        let place = turn.view.placement(newest, partition, required);
-        let asked_ring = turn.view.old_ring(place.reads.version).or_else(|| turn.view.ring.clone());
-        let plan = ReadPlan::new(turn.view, &place, key.bucket(), partition, asked)?;
-        let ReadPlan { epoch, wanted, primaries, needs, .. } = plan;
-        let ReadTargets { first, spare } =
-            ReadTargets::choose(RequestKind::Read, &plan, TieBreak::from(&key), turn)?;
-        let Some(asked_ring) = asked_ring else { return Err(RequestError::NotMember) };
+        let partition = newest_ring.partition_of(key.token());
+        let placement = cx.view.placement(newest_ring, partition, required_epoch);
+        let read_ring =
+            cx.view.old_ring(placement.read_ring.version).or_else(|| cx.view.ring.clone());
+        let plan = ReadPlan::new(cx.view, &placement, key.bucket(), partition, quorum)?;
+        let ReadPlan { epoch, n, primaries, thresholds, .. } = plan;
+        let ReadTargets { initial, spare } =
+            ReadTargets::choose(RequestKind::Read, &plan, TieBreak::from(&key), cx)?;
+        let Some(read_ring) = read_ring else { return Err(RequestError::NotMember) };
         let mut get = Box::new(Self {
             info,
             key,
-            tally: Tally::new(needs),
-            replies: Replies::default(),
+            tally: Tally::new(thresholds),
+            responses: Responses::default(),
             spare,
-            wanted,
-            existing: primaries.len() as u8,
+            n,
+            primary_count: primaries.len() as u8,
             round: None,
-            at_least,
-            quorum: *asked,
+            min_round,
+            quorum: *quorum,
             epoch,
-            ring: asked_ring,
-            required: None,
+            ring: read_ring,
+            required_epoch: None,
             has_deadline_timer: false,
         });
-        for &node in &first {
-            get.ask_as(Role::among(primaries, node), node, turn);
+        for &node in &initial {
+            get.read_with_role(Role::from_primaries(primaries, node), node, cx);
         }
-        if get.set_hedge(turn).is_none_or(|at| at >= info.deadline.at()) {
-            get.set_deadline_timer(turn);
+        if get.set_hedge_timer(cx).is_none_or(|at| at >= info.deadline.at()) {
+            get.set_deadline_timer(cx);
         }
-        // The usual case: this node has read its state, and the quorum needs the other answers too.
-        if first.len() > 1 && get.replies.has_state() {
-            get.tally.received(turn.view.me);
+        // Fast path: the local state has been read, and the quorum needs the remote responses too.
+        if initial.len() > 1 && get.responses.has_state() {
+            get.tally.mark_received(cx.view.me);
             return Ok((get, GetProgress::Waiting));
         }
-        let progress = get.advance(turn);
+        let progress = get.advance(cx);
         Ok((get, progress))
     }
 
-    /// When the get began, and its deadline.
+    /// The request's id, start time and deadline.
     pub(super) const fn info(&self) -> &RequestInfo {
         &self.info
     }
 
-    /// The key that is read, and the quorum options of the request.
-    pub(super) fn asked(&self) -> (ObjectKey, QuorumOptions) {
+    /// The key and quorum options of the request.
+    pub(super) fn key_and_quorum(&self) -> (ObjectKey, QuorumOptions) {
         (self.key.clone(), self.quorum)
     }
 
-    /// Asks a replica that has not been asked: for its state if none has arrived or is on its way, otherwise
-    /// for its digest.
-    fn ask_another(&mut self, node: NodeId, turn: &mut Turn<'_>) {
-        self.ask_as(self.role_of(node), node, turn);
+    /// Reads from another replica. Requests its digest if a state has been received or is in flight, and its
+    /// state otherwise.
+    fn read_from(&mut self, node: NodeId, cx: &mut StepContext<'_>) {
+        self.read_with_role(self.role_of(node), node, cx);
     }
 
-    fn ask_as(&mut self, role: Role, node: NodeId, turn: &mut Turn<'_>) {
+    fn read_with_role(&mut self, role: Role, node: NodeId, cx: &mut StepContext<'_>) {
         self.tally.expect(node, role);
-        if node == turn.view.me {
-            self.read_here(turn);
-        } else if self.replies.has_state() || self.replies.awaits_state() {
-            self.ask(node, ReadKind::Digest, turn);
+        if node == cx.view.me {
+            self.read_local(cx);
+        } else if self.responses.has_state() || self.responses.awaits_state() {
+            self.send_read(node, ReadKind::Digest, cx);
         } else {
-            self.ask(node, ReadKind::State, turn);
+            self.send_read(node, ReadKind::State, cx);
         }
     }
 
     fn role_of(&self, node: NodeId) -> Role {
-        Role::among(self.primaries(), node)
+        Role::from_primaries(self.primaries(), node)
     }
 
     fn primaries(&self) -> &[NodeId] {
-        self.ring.primaries(self.ring.partition_of(self.key.token()), self.wanted)
+        self.ring.primaries(self.ring.partition_of(self.key.token()), self.n)
     }
 
-    fn ask(&mut self, node: NodeId, kind: ReadKind, turn: &mut Turn<'_>) {
-        self.replies.ask(node, kind, turn.now.instant);
+    fn send_read(&mut self, node: NodeId, kind: ReadKind, cx: &mut StepContext<'_>) {
+        self.responses.record_request(node, kind, cx.now.instant);
         let (request, key) = (self.info.id, self.key.clone());
-        let (epoch, round) = (self.epoch, self.at_least);
-        turn.send(node, ShardMessage::Read { request, epoch, round, key, kind });
+        let (epoch, round) = (self.epoch, self.min_round);
+        cx.send(node, ShardMessage::Read { request, epoch, round, key, kind });
     }
 
-    fn read_here(&mut self, turn: &mut Turn<'_>) {
-        turn.advance_round(&self.key, self.at_least);
-        match turn.readable_with_digest(&self.key) {
+    fn read_local(&mut self, cx: &mut StepContext<'_>) {
+        cx.advance_round(&self.key, self.min_round);
+        match cx.readable_with_digest(&self.key) {
             Ok((state, round)) => {
-                self.note_round(round);
-                self.replies.hear(turn.view.me, round, Heard::State(state));
+                self.record_round(round);
+                self.responses.record_response(cx.view.me, round, ReadPayload::State(state));
             }
-            Err(CantTell) => self.tally.failed(turn.view.me),
+            Err(UnknownState) => self.tally.mark_failed(cx.view.me),
         }
     }
 
-    /// Notes the round at which an answer was read.
-    fn note_round(&mut self, round: CollectRound) {
-        self.round = Some(self.round.map_or(round, |before| before.min(round)));
+    /// Tracks the earliest round among the responses.
+    fn record_round(&mut self, round: CollectRound) {
+        self.round = Some(self.round.map_or(round, |earliest| earliest.min(round)));
     }
 
-    fn hear(&mut self, from: NodeId, (round, answer): (CollectRound, ReadAnswer)) {
-        let heard = match answer {
-            ReadAnswer::State(state) => {
-                Heard::State(state.map(|encoded| (encoded.digest(), encoded)))
+    fn record_response(&mut self, from: NodeId, (round, response): (CollectRound, ReadResponse)) {
+        let payload = match response {
+            ReadResponse::State(state) => {
+                ReadPayload::State(state.map(|encoded| (encoded.digest(), encoded)))
             }
-            ReadAnswer::Digest(digest) => Heard::Digest(digest),
-            ReadAnswer::Unknown | ReadAnswer::Behind(_) => return self.fail(from),
+            ReadResponse::Digest(digest) => ReadPayload::Digest(digest),
+            ReadResponse::Unknown | ReadResponse::Behind(_) => return self.fail(from),
         };
-        self.replies.hear(from, round, heard);
+        self.responses.record_response(from, round, payload);
     }
 
     fn fail(&mut self, node: NodeId) {
-        self.replies.fail(node);
-        self.tally.failed(node);
+        self.responses.fail(node);
+        self.tally.mark_failed(node);
     }
 
-    /// Handles an event. Events that don't concern the get change nothing.
-    pub(super) fn on(&mut self, event: Event, ring: &Ring, turn: &mut Turn<'_>) -> GetProgress {
+    /// Handles an event, ignoring irrelevant ones.
+    pub(super) fn on_event(
+        &mut self,
+        event: Event,
+        ring: &Ring,
+        cx: &mut StepContext<'_>,
+    ) -> GetProgress {
         match event {
-            Event::Answered(from, ShardMessage::ReadAnswered { answer, round, .. }) => {
-                self.on_answer(from, (answer, round), ring, turn)
+            Event::Response(from, ShardMessage::ReadResponse { response, round, .. }) => {
+                self.on_response(from, (response, round), ring, cx)
             }
-            Event::NotSent(peer) | Event::LinkDown(peer) => self.on_unreachable(peer, turn),
-            Event::Hedge => self.on_hedge(turn),
+            Event::NotSent(peer) | Event::LinkDown(peer) => self.on_unreachable(peer, cx),
+            Event::Hedge => self.on_hedge(cx),
             Event::ViewChanged => self.on_view_changed(ring),
-            Event::Deadline => self.on_deadline(turn),
+            Event::Deadline => self.on_deadline(cx),
             _ => GetProgress::Waiting,
         }
     }
 
-    fn on_answer(
+    fn on_response(
         &mut self,
         from: NodeId,
-        (answer, round): (ReadAnswer, CollectRound),
+        (response, round): (ReadResponse, CollectRound),
         ring: &Ring,
-        turn: &mut Turn<'_>,
+        cx: &mut StepContext<'_>,
     ) -> GetProgress {
-        if !self.tally.asked(from) {
+        if !self.tally.contains(from) {
             return GetProgress::Waiting;
         }
-        if let ReadAnswer::Behind(required) = answer {
-            return self.on_behind(from, required, ring, turn);
+        if let ReadResponse::Behind(required) = response {
+            return self.on_behind(from, required, ring, cx);
         }
-        self.note_round(round);
-        let kind = match &answer {
-            ReadAnswer::State(_) => ReadKind::State,
+        self.record_round(round);
+        let kind = match &response {
+            ReadResponse::State(_) => ReadKind::State,
             _ => ReadKind::Digest,
         };
-        if let Some(asked) = self.replies.asked(from, kind) {
-            let now = turn.now.instant;
-            turn.peers.answered(now, (from, RequestKind::Read), now.since(asked));
+        if let Some(sent_at) = self.responses.requested_at(from, kind) {
+            let now = cx.now.instant;
+            cx.peers.record_latency(now, (from, RequestKind::Read), now.since(sent_at));
         }
-        self.hear(from, (round, answer));
-        self.advance(turn)
+        self.record_response(from, (round, response));
+        self.advance(cx)
     }
 
-    /// A replica has become unreachable, or was not reached at all.
-    fn on_unreachable(&mut self, peer: NodeId, turn: &mut Turn<'_>) -> GetProgress {
+    /// Handles a lost connection or an unsent read.
+    fn on_unreachable(&mut self, peer: NodeId, cx: &mut StepContext<'_>) -> GetProgress {
         if self.tally.awaits(peer) {
             self.fail(peer);
         }
-        self.advance(turn)
+        self.advance(cx)
     }
 
-    /// The replicas that were asked are slower than usual, so one more is asked.
-    fn on_hedge(&mut self, turn: &mut Turn<'_>) -> GetProgress {
-        self.set_deadline_timer(turn);
-        let Some(next) = self.spare.iter().position(|&node| self.may_hedge_to(node, turn)) else {
-            self.set_hedge(turn);
+    /// Hedges a slow read by contacting one more replica.
+    fn on_hedge(&mut self, cx: &mut StepContext<'_>) -> GetProgress {
+        self.set_deadline_timer(cx);
+        let Some(index) = self.spare.iter().position(|&node| self.may_hedge_to(node, cx)) else {
+            self.set_hedge_timer(cx);
             return GetProgress::Waiting;
         };
-        let to = self.spare.remove(next);
+        let to = self.spare.remove(index);
         let request = self.info.id;
-        turn.out.push(Effect::Observe(Observation::Hedged { request, to }));
+        cx.out.push(Effect::Observe(Observation::Hedged { request, to }));
         self.tally.expect(to, self.role_of(to));
-        if to == turn.view.me {
-            self.read_here(turn);
+        if to == cx.view.me {
+            self.read_local(cx);
         } else {
             // The replica that was asked for its state may be the slow one.
-            let kind = if self.replies.has_state() { ReadKind::Digest } else { ReadKind::State };
-            self.ask(to, kind, turn);
+            let kind = if self.responses.has_state() { ReadKind::Digest } else { ReadKind::State };
+            self.send_read(to, kind, cx);
         }
-        self.set_hedge(turn);
-        self.advance(turn)
+        self.set_hedge_timer(cx);
+        self.advance(cx)
     }
 
-    /// Whether a node may answer in place of one that is late.
-    fn may_hedge_to(&self, node: NodeId, turn: &Turn<'_>) -> bool {
-        let (primaries, now) = (self.primaries(), (turn.view, turn.now.instant));
-        let replaces = |late| {
-            !primaries.contains(&late) || turn.peers.may_stand_in(now, (node, late), primaries)
+    /// Whether `node` may substitute for a slow replica.
+    fn may_hedge_to(&self, node: NodeId, cx: &StepContext<'_>) -> bool {
+        let (primaries, now) = (self.primaries(), (cx.view, cx.now.instant));
+        let can_replace = |slow_node| {
+            !primaries.contains(&slow_node)
+                || cx.peers.may_use_fallback(now, (node, slow_node), primaries)
         };
-        primaries.contains(&node) || self.tally.outstanding().any(replaces)
+        primaries.contains(&node) || self.tally.outstanding().any(can_replace)
     }
 
-    /// Returns when one more replica will be asked, if there is one.
-    fn set_hedge(&self, turn: &mut Turn<'_>) -> Option<Instant> {
+    /// Sets the hedge timer if a spare replica remains, and returns when it fires.
+    fn set_hedge_timer(&self, cx: &mut StepContext<'_>) -> Option<Instant> {
         self.spare.first()?;
         let at =
-            turn.peers.all_slow_at((turn.now.instant, RequestKind::Read), self.tally.outstanding());
-        turn.set_timer(at, Timer::Hedge(self.info.id));
+            cx.peers.hedge_deadline((cx.now.instant, RequestKind::Read), self.tally.outstanding());
+        cx.set_timer(at, Timer::Hedge(self.info.id));
         Some(at)
     }
 
-    pub(super) fn set_deadline_timer(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn set_deadline_timer(&mut self, cx: &mut StepContext<'_>) {
         if !std::mem::replace(&mut self.has_deadline_timer, true) {
-            turn.set_timer(self.info.deadline.at(), Timer::Deadline(self.info.id));
+            cx.set_timer(self.info.deadline.at(), Timer::Deadline(self.info.id));
         }
     }
 
-    /// The deadline has passed. Replicas that have not answered are avoided from now on.
-    fn on_deadline(&mut self, turn: &mut Turn<'_>) -> GetProgress {
-        for (peer, asked) in self.replies.silent() {
-            let waited = turn.now.instant.since(asked);
-            turn.suspect((peer, RequestKind::Read), waited, self.info.deadline);
+    /// Finishes the get at its deadline, and suspects the replicas that have not responded.
+    fn on_deadline(&mut self, cx: &mut StepContext<'_>) -> GetProgress {
+        for (peer, sent_at) in self.responses.pending() {
+            let elapsed = cx.now.instant.since(sent_at);
+            cx.suspect((peer, RequestKind::Read), elapsed, self.info.deadline);
         }
-        let is_enough = self.tally.verdict() == Verdict::Enough && self.answered().primaries > 0;
-        let result = if is_enough { self.merged() } else { Err(self.shortfall()) };
-        self.finish(result, turn)
+        let has_quorum =
+            self.tally.verdict() == Verdict::Met && self.replica_counts().primaries > 0;
+        let result = if has_quorum { self.merge_states() } else { Err(self.timeout_error()) };
+        self.finish(result, cx)
     }
 
-    /// Counts the answers, fetches states that differ, and replaces replicas that have failed. Ends the
-    /// get if possible.
-    fn advance(&mut self, turn: &mut Turn<'_>) -> GetProgress {
+    /// Counts responses, fetches differing states and replaces failed replicas. Finishes the get if possible.
+    fn advance(&mut self, cx: &mut StepContext<'_>) -> GetProgress {
         if let Some(round) = self.crossed_round() {
-            self.at_least = round;
-            return GetProgress::AskAgain;
+            self.min_round = round;
+            return GetProgress::Restart;
         }
         loop {
             self.count_known_states();
-            self.fetch_differing_states(turn);
+            self.fetch_differing_states(cx);
             match self.tally.verdict() {
-                Verdict::Enough => match self.outcome(turn) {
-                    Outcome::Answer => {
-                        let result = self.merged();
-                        return self.finish(result, turn);
+                Verdict::Met => match self.next_action(cx) {
+                    NextAction::Reply => {
+                        let result = self.merge_states();
+                        return self.finish(result, cx);
                     }
-                    Outcome::Ask(node) => {
+                    NextAction::ReadFrom(node) => {
                         self.spare.retain(|spare| *spare != node);
-                        self.ask_another(node, turn);
+                        self.read_from(node, cx);
                     }
-                    Outcome::Wait => return GetProgress::Waiting,
-                    Outcome::Unknown => {
-                        let needed = self.tally.needs().total;
-                        let unknown = RequestError::NotEnoughReplicas { needed, reachable: 0 };
-                        return if self.may_primaries_answer_yet(turn) {
-                            GetProgress::Postponed(unknown)
+                    NextAction::Wait => return GetProgress::Waiting,
+                    NextAction::Unknown => {
+                        let needed = self.tally.thresholds().total;
+                        let error = RequestError::NotEnoughReplicas { needed, reachable: 0 };
+                        return if self.any_primary_connecting(cx) {
+                            GetProgress::Postponed(error)
                         } else {
-                            self.finish(Err(unknown), turn)
+                            self.finish(Err(error), cx)
                         };
                     }
                 },
-                Verdict::Waiting => return GetProgress::Waiting,
+                Verdict::Pending => return GetProgress::Waiting,
                 Verdict::Impossible if self.spare.is_empty() => {
-                    let shortfall = self.shortfall();
-                    return if turn.may_any_answer_yet(&self.tally) {
-                        GetProgress::Postponed(shortfall)
+                    let error = self.timeout_error();
+                    return if cx.any_peer_may_recover(&self.tally) {
+                        GetProgress::Postponed(error)
                     } else {
-                        self.finish(Err(shortfall), turn)
+                        self.finish(Err(error), cx)
                     };
                 }
                 Verdict::Impossible => {
                     let next = self.spare.remove(0);
-                    self.ask_another(next, turn);
+                    self.read_from(next, cx);
                 }
             }
         }
     }
 
     fn count_known_states(&mut self) {
-        for (node, _) in self.replies.resolved() {
-            self.tally.received(node);
+        for (node, _) in self.responses.resolved() {
+            self.tally.mark_received(node);
         }
     }
 
-    /// Fetches the states of digests that match no state that has arrived. Waits first for the state that was
-    /// asked for at the beginning, since that may match them.
-    fn fetch_differing_states(&mut self, turn: &mut Turn<'_>) {
-        if !self.replies.has_state() && self.replies.awaits_state() {
+    /// Fetches the state for each digest that matches no received state. Waits for the initially requested
+    /// state first, since it may match.
+    fn fetch_differing_states(&mut self, cx: &mut StepContext<'_>) {
+        if !self.responses.has_state() && self.responses.awaits_state() {
             return;
         }
-        while let Some(node) = self.replies.unfetched(|node| self.tally.awaits(node)) {
-            self.ask(node, ReadKind::State, turn);
+        while let Some(node) = self.responses.next_to_fetch(|node| self.tally.awaits(node)) {
+            self.send_read(node, ReadKind::State, cx);
         }
     }
 }

@@ -1,6 +1,6 @@
-//! A listing of one partition: asks R replicas for a page each, and merges the pages.
+//! Lists one partition by merging a page from each of R replicas.
 //!
-//! The merged page ends where the shortest of them ends, so that no key is skipped that only one replica has.
+//! The merged page ends where the shortest page ends, so that keys held by only one replica aren't skipped.
 
 mod merge;
 
@@ -11,7 +11,7 @@ use crate::collections::Nodes;
 use crate::identity::NodeId;
 use crate::object::Generation;
 use crate::protocol::effect::Timer;
-use crate::protocol::members::IndexAnswer;
+use crate::protocol::members::IndexResponse;
 use crate::protocol::message::ShardMessage;
 use crate::protocol::request::{ListPage, ListRequest, RequestError};
 use crate::ring::Ring;
@@ -23,7 +23,7 @@ use super::RequestInfo;
 use super::readers::ReadTargets;
 use super::tally::{Role, Tally, Verdict};
 use crate::peers::{RequestKind, TieBreak};
-use crate::turn::{Event, Turn};
+use crate::step::{Event, StepContext};
 
 #[derive(Clone, Debug)]
 pub struct List {
@@ -35,39 +35,39 @@ pub struct List {
     pages: Vec<ListPage>,
     primaries: Nodes,
     spare: Nodes,
-    /// The replicas that were asked, and when.
-    asked: Vec<(NodeId, Instant)>,
+    /// The time of the request to each contacted replica.
+    sent_at: Vec<(NodeId, Instant)>,
 }
 
-/// How a listing goes on after an event.
+/// The status of a listing after an event.
 #[derive(Debug)]
 pub enum ListProgress {
     Waiting,
-    /// Too few replicas could answer, and some of the others may in a moment.
+    /// Too few replicas could serve the listing, but a retry may succeed.
     Postponed(RequestError),
     Finished(Result<ListPage, RequestError>),
 }
 
 impl List {
-    /// Asks as many replicas as the quorum needs.
+    /// Requests a page from as many replicas as the quorum needs.
     pub fn start(
         info: RequestInfo,
         request: ListRequest,
         ring: &Ring,
-        turn: &mut Turn<'_>,
+        cx: &mut StepContext<'_>,
     ) -> Result<(Self, ListProgress), RequestError> {
         let plan = ReadPlan::for_listing(
-            turn.view,
+            cx.view,
             ring,
             &request.bucket,
             request.partition,
             &request.quorum,
         )?;
-        let ReadTargets { first, spare } =
-            ReadTargets::choose(RequestKind::List, &plan, TieBreak::from(request.partition), turn)?;
+        let ReadTargets { initial, spare } =
+            ReadTargets::choose(RequestKind::List, &plan, TieBreak::from(request.partition), cx)?;
         let primaries = Nodes::from_slice(plan.primaries);
-        let generation = turn.view.lifecycles.generation(&request.bucket);
-        let (tally, pages, asked) = (Tally::new(plan.needs), Vec::new(), Vec::new());
+        let generation = cx.view.lifecycles.generation(&request.bucket);
+        let (tally, pages, sent_at) = (Tally::new(plan.thresholds), Vec::new(), Vec::new());
         let mut list = Self {
             info,
             request,
@@ -77,120 +77,127 @@ impl List {
             pages,
             primaries,
             spare,
-            asked,
+            sent_at,
         };
-        for node in first {
-            list.ask(node, ring, turn);
+        for node in initial {
+            list.request_page(node, ring, cx);
         }
-        turn.set_timer(info.deadline.at(), Timer::Deadline(info.id));
-        list.set_hedge(turn);
-        let progress = list.advance(ring, turn);
+        cx.set_timer(info.deadline.at(), Timer::Deadline(info.id));
+        list.set_hedge_timer(cx);
+        let progress = list.advance(ring, cx);
         Ok((list, progress))
     }
 
-    /// The request and what is known of it, to be started again later.
-    pub(super) fn asked(&self) -> (&RequestInfo, ListRequest) {
+    /// Returns the request and its metadata for a later retry.
+    pub(super) fn to_request(&self) -> (&RequestInfo, ListRequest) {
         (&self.info, self.request.clone())
     }
 
-    fn ask(&mut self, node: NodeId, ring: &Ring, turn: &mut Turn<'_>) {
-        self.tally.expect(node, Role::among(&self.primaries, node));
-        if node != turn.view.me {
-            let (request, asked) = (self.info.id, self.request.clone());
-            self.asked.push((node, turn.now.instant));
-            turn.send(
-                node,
-                ShardMessage::List { request, epoch: self.epoch, asked: Box::new(asked) },
-            );
+    fn request_page(&mut self, node: NodeId, ring: &Ring, cx: &mut StepContext<'_>) {
+        self.tally.expect(node, Role::from_primaries(&self.primaries, node));
+        if node != cx.view.me {
+            let (request, body) = (self.info.id, self.request.clone());
+            self.sent_at.push((node, cx.now.instant));
+            cx.send(node, ShardMessage::List { request, epoch: self.epoch, body: Box::new(body) });
             return;
         }
-        match turn.list(ring, self.epoch, &self.request) {
-            Some(page) => self.take(node, page),
-            None => self.tally.failed(node),
+        match cx.list(ring, self.epoch, &self.request) {
+            Some(page) => self.add_page(node, page),
+            None => self.tally.mark_failed(node),
         }
     }
 
-    fn take(&mut self, from: NodeId, page: ListPage) {
+    fn add_page(&mut self, from: NodeId, page: ListPage) {
         if page.generation != self.generation {
-            self.tally.failed(from);
+            self.tally.mark_failed(from);
         } else if self.tally.awaits(from) {
-            self.tally.received(from);
+            self.tally.mark_received(from);
             self.pages.push(page);
         }
     }
 
-    /// Handles an event. Events that don't concern the listing change nothing.
-    pub(super) fn on(&mut self, event: Event, ring: &Ring, turn: &mut Turn<'_>) -> ListProgress {
+    /// Handles an event, ignoring irrelevant ones.
+    pub(super) fn on_event(
+        &mut self,
+        event: Event,
+        ring: &Ring,
+        cx: &mut StepContext<'_>,
+    ) -> ListProgress {
         match event {
-            Event::Answered(from, ShardMessage::Listed { page, .. }) => {
-                self.on_listed(from, page, ring, turn)
+            Event::Response(from, ShardMessage::ListResponse { page, .. }) => {
+                self.on_response(from, page, ring, cx)
             }
-            Event::NotSent(peer) | Event::LinkDown(peer) => self.on_unreachable(peer, ring, turn),
-            Event::Hedge => self.on_hedge(ring, turn),
-            Event::Deadline => self.on_deadline(turn),
+            Event::NotSent(peer) | Event::LinkDown(peer) => self.on_unreachable(peer, ring, cx),
+            Event::Hedge => self.on_hedge(ring, cx),
+            Event::Deadline => self.on_deadline(cx),
             _ => ListProgress::Waiting,
         }
     }
 
-    /// The replicas that were asked are slower than usual, so one more is asked.
-    fn on_hedge(&mut self, ring: &Ring, turn: &mut Turn<'_>) -> ListProgress {
+    /// Hedges a slow listing by contacting one more replica.
+    fn on_hedge(&mut self, ring: &Ring, cx: &mut StepContext<'_>) -> ListProgress {
         if self.spare.is_empty() {
             return ListProgress::Waiting;
         }
         let next = self.spare.remove(0);
-        self.ask(next, ring, turn);
-        self.set_hedge(turn);
-        self.advance(ring, turn)
+        self.request_page(next, ring, cx);
+        self.set_hedge_timer(cx);
+        self.advance(ring, cx)
     }
 
-    fn set_hedge(&self, turn: &mut Turn<'_>) {
+    fn set_hedge_timer(&self, cx: &mut StepContext<'_>) {
         if self.spare.is_empty() {
             return;
         }
-        let asked = (turn.now.instant, RequestKind::List);
-        let at = turn.peers.all_slow_at(asked, self.tally.outstanding());
-        turn.set_timer(at, Timer::Hedge(self.info.id));
+        let request = (cx.now.instant, RequestKind::List);
+        let at = cx.peers.hedge_deadline(request, self.tally.outstanding());
+        cx.set_timer(at, Timer::Hedge(self.info.id));
     }
 
-    /// The deadline has passed. Replicas that have not answered are avoided from now on.
-    fn on_deadline(&self, turn: &mut Turn<'_>) -> ListProgress {
-        for (peer, asked) in self.silent() {
-            let waited = turn.now.instant.since(asked);
-            turn.suspect((peer, RequestKind::List), waited, self.info.deadline);
+    /// Fails the listing at its deadline, and suspects the replicas that have not responded.
+    fn on_deadline(&self, cx: &mut StepContext<'_>) -> ListProgress {
+        for (peer, sent_at) in self.pending() {
+            let elapsed = cx.now.instant.since(sent_at);
+            cx.suspect((peer, RequestKind::List), elapsed, self.info.deadline);
         }
-        ListProgress::Finished(Err(self.shortfall()))
+        ListProgress::Finished(Err(self.timeout_error()))
     }
 
-    fn silent(&self) -> impl Iterator<Item = (NodeId, Instant)> {
-        self.asked.iter().copied().filter(|(peer, _)| self.tally.awaits(*peer))
+    fn pending(&self) -> impl Iterator<Item = (NodeId, Instant)> {
+        self.sent_at.iter().copied().filter(|(peer, _)| self.tally.awaits(*peer))
     }
 
-    /// A replica has answered. `None` means that it doesn't know.
-    fn on_listed(
+    /// Handles a replica's response. `page` is `None` if it couldn't serve the listing.
+    fn on_response(
         &mut self,
         from: NodeId,
         page: Option<ListPage>,
         ring: &Ring,
-        turn: &mut Turn<'_>,
+        cx: &mut StepContext<'_>,
     ) -> ListProgress {
-        learn(self.silent().filter(|(peer, _)| *peer == from), turn);
+        record_latencies(self.pending().filter(|(peer, _)| *peer == from), cx);
         match page {
-            Some(page) => self.take(from, page),
-            None => self.tally.failed(from),
+            Some(page) => self.add_page(from, page),
+            None => self.tally.mark_failed(from),
         }
-        self.advance(ring, turn)
+        self.advance(ring, cx)
     }
 
-    fn on_unreachable(&mut self, peer: NodeId, ring: &Ring, turn: &mut Turn<'_>) -> ListProgress {
-        self.tally.failed(peer);
-        self.advance(ring, turn)
+    fn on_unreachable(
+        &mut self,
+        peer: NodeId,
+        ring: &Ring,
+        cx: &mut StepContext<'_>,
+    ) -> ListProgress {
+        self.tally.mark_failed(peer);
+        self.advance(ring, cx)
     }
 
-    fn advance(&mut self, ring: &Ring, turn: &mut Turn<'_>) -> ListProgress {
+    fn advance(&mut self, ring: &Ring, cx: &mut StepContext<'_>) -> ListProgress {
         loop {
             match self.tally.verdict() {
-                Verdict::Enough => {
-                    learn(self.silent(), turn);
+                Verdict::Met => {
+                    record_latencies(self.pending(), cx);
                     let pages = std::mem::take(&mut self.pages);
                     // Rows from before and after a collection round must not be merged (rule 13).
                     let latest = pages.iter().map(|page| page.round).max().unwrap_or_default();
@@ -201,33 +208,34 @@ impl List {
                     let page = merge_pages(pages, ring.partitions, partition, limit);
                     return ListProgress::Finished(Ok(page));
                 }
-                Verdict::Waiting => return ListProgress::Waiting,
+                Verdict::Pending => return ListProgress::Waiting,
                 Verdict::Impossible if self.spare.is_empty() => {
-                    let shortfall = self.shortfall();
-                    return if turn.may_any_answer_yet(&self.tally) {
-                        ListProgress::Postponed(shortfall)
+                    let error = self.timeout_error();
+                    return if cx.any_peer_may_recover(&self.tally) {
+                        ListProgress::Postponed(error)
                     } else {
-                        ListProgress::Finished(Err(shortfall))
+                        ListProgress::Finished(Err(error))
                     };
                 }
                 Verdict::Impossible => {
                     let next = self.spare.remove(0);
-                    self.ask(next, ring, turn);
+                    self.request_page(next, ring, cx);
                 }
             }
         }
     }
 
-    fn shortfall(&self) -> RequestError {
+    fn timeout_error(&self) -> RequestError {
         RequestError::ReadTimeout {
-            needed: self.tally.needs().total,
-            answered: self.pages.len() as u8,
+            needed: self.tally.thresholds().total,
+            received: self.pages.len() as u8,
         }
     }
 }
 
-impl Turn<'_> {
-    /// Whether this replica counts in a listing at this epoch, as it would in a strict get (rules 17 and 19).
+impl StepContext<'_> {
+    /// Whether this replica may serve a listing at this epoch, by the same criteria as a strict get (rules 17
+    /// and 19).
     pub(crate) fn may_list(&self, ring: &Ring, partition: Partition, epoch: Epoch) -> bool {
         partition.get() < ring.partitions.get()
             && self.view.is_replica(partition)
@@ -235,7 +243,7 @@ impl Turn<'_> {
             && self.view.refuses_read(partition, epoch).is_none()
     }
 
-    /// This replica's page; none if it doesn't count.
+    /// Reads the local page, or returns `None` if this replica can't serve the listing.
     pub(crate) fn list(
         &mut self,
         ring: &Ring,
@@ -252,11 +260,11 @@ impl Turn<'_> {
     }
 }
 
-/// Learns how fast replicas are. One that has not answered takes at least as long as it had.
-fn learn(asked: impl Iterator<Item = (NodeId, Instant)>, turn: &mut Turn<'_>) {
-    let now = turn.now.instant;
-    for (peer, at) in asked {
-        turn.peers.answered(now, (peer, RequestKind::List), now.since(at));
+/// Records replica latencies. For a replica that has not responded, the elapsed time is a lower bound.
+fn record_latencies(requests: impl Iterator<Item = (NodeId, Instant)>, cx: &mut StepContext<'_>) {
+    let now = cx.now.instant;
+    for (peer, sent_at) in requests {
+        cx.peers.record_latency(now, (peer, RequestKind::List), now.since(sent_at));
     }
 }
 
@@ -267,10 +275,12 @@ fn merge_pages(
     partition: Partition,
     limit: u32,
 ) -> ListPage {
-    let mut answers = Vec::new();
-    if pages.iter().any(|page| !page.answers.is_empty()) {
-        answers.extend(
-            pages.iter_mut().map(|page| page.answers.pop().unwrap_or(IndexAnswer::Unavailable)),
+    let mut index_responses = Vec::new();
+    if pages.iter().any(|page| !page.index_responses.is_empty()) {
+        index_responses.extend(
+            pages
+                .iter_mut()
+                .map(|page| page.index_responses.pop().unwrap_or(IndexResponse::Unavailable)),
         );
     }
     let next = pages.iter().filter_map(|page| page.next.clone()).min();
@@ -281,7 +291,7 @@ fn merge_pages(
         merge.add(&[partition], page.entries, page.evidence.as_deref());
     }
     let mut page =
-        ListPage { next: next.clone(), round, generation, answers, ..ListPage::default() };
+        ListPage { next: next.clone(), round, generation, index_responses, ..ListPage::default() };
     for MergedEntry { entry, is_disputed } in merge.finish(next) {
         if page.entries.len() == (limit as usize).max(1) {
             page.next = page.entries.last().map(|last| last.position.clone());

@@ -1,10 +1,10 @@
-//! One interface for the machines of all kinds of requests: [`Machine::on`] takes an event and says whether
-//! the request waits, has ended, or has read what a delete needs.
+//! A common interface for all request state machines: [`Machine::on_event`] takes an event and returns the
+//! request's next [`Step`].
 
 use crate::object::ObjectKey;
 use crate::protocol::effect::Effect;
 use crate::protocol::message::RequestId;
-use crate::protocol::request::{ClientRequestId, Done, GetReply, Operation, RequestError};
+use crate::protocol::request::{ClientRequestId, GetResponse, Operation, RequestError, Response};
 use crate::quorum::QuorumOptions;
 use crate::ring::{Ring, RingVersion};
 use crate::time::Deadline;
@@ -18,7 +18,7 @@ use super::list::{List, ListProgress};
 use super::postponed::{Postponed, PostponedRequest};
 use super::put::Put;
 use super::read_repair::ReadRepair;
-use crate::turn::{Event, Turn};
+use crate::step::{Event, StepContext};
 
 /// A request in progress. The machines are boxed, since every event takes one out of its table and puts it back.
 #[derive(Clone, Debug)]
@@ -35,12 +35,12 @@ pub enum Machine {
     Fetch(Box<Fetch>),
 }
 
-/// What a read is for.
+/// The originator of a read.
 #[derive(Clone, Debug)]
 pub enum GetOrigin {
     /// A client of this node.
     Client { client: ClientRequestId, with_context: bool },
-    /// A delete without a context, which first reads the versions that it is to delete.
+    /// A delete without a context, which first reads the versions to delete.
     Delete(DeleteRequest),
 }
 
@@ -56,20 +56,20 @@ pub struct DeleteRequest {
     pub deadline: Deadline,
 }
 
-/// How a request goes on after an event.
+/// The status of a request after an event.
 #[derive(Debug)]
 pub enum Step {
     /// The request waits for further events.
     Waiting,
     Finished,
     /// The request continues under a new id.
-    Renamed(RequestId, Box<Step>),
-    /// A read has been answered, but replicas that have yet to answer may be behind.
+    Restarted(RequestId, Box<Step>),
+    /// The read has replied, and read repair is waiting for the remaining replicas.
     Repairing(Box<ReadRepair>),
-    /// A temporary obstacle stopped the request before it wrote anything. The request starts again in a moment.
+    /// The request hit a transient error before writing anything, and will be retried shortly.
     Postponed(Box<Postponed>),
-    /// The read of a delete has found these versions.
-    ReadForDelete(DeleteRequest, Box<GetReply>),
+    /// The read phase of a delete returned these versions.
+    ReadForDelete(DeleteRequest, Box<GetResponse>),
 }
 
 impl From<Progress> for Step {
@@ -82,125 +82,125 @@ impl From<Progress> for Step {
 }
 
 impl Machine {
-    /// Handles an event. Events that don't concern the request change nothing.
-    pub fn on(&mut self, event: Event, ring: &Ring, turn: &mut Turn<'_>) -> Step {
+    /// Handles an event, ignoring irrelevant ones.
+    pub fn on_event(&mut self, event: Event, ring: &Ring, cx: &mut StepContext<'_>) -> Step {
         match self {
             Self::Get(get, origin) => {
-                let progress = get.on(event, ring, turn);
-                if matches!(progress, GetProgress::AskAgain) {
-                    return ask_again(get, origin, ring, turn);
+                let progress = get.on_event(event, ring, cx);
+                if matches!(progress, GetProgress::Restart) {
+                    return restart_get(get, origin, ring, cx);
                 }
-                end_get(get, progress, origin, turn)
+                finish_get(get, progress, origin, cx)
             }
-            Self::Put(put) => put.on(event, ring, turn).into(),
+            Self::Put(put) => put.on_event(event, ring, cx).into(),
             Self::Forward(forward) => {
-                let mut progress = forward.on(event, ring, turn);
-                if matches!(progress, ForwardProgress::MintHere) {
-                    match forward.mint_here(ring, turn) {
+                let mut progress = forward.on_event(event, ring, cx);
+                if matches!(progress, ForwardProgress::MintLocally) {
+                    match forward.mint_locally(ring, cx) {
                         Ok(put) => {
                             *self = Self::Put(put);
                             return Step::Waiting;
                         }
-                        Err(refused) => progress = refused,
+                        Err(outcome) => progress = outcome,
                     }
                 }
                 match progress {
                     ForwardProgress::Waiting => Step::Waiting,
-                    ForwardProgress::Postponed(obstacle) => {
-                        let (info, asked) = forward.asked();
-                        postponed(*info, asked, obstacle)
+                    ForwardProgress::Postponed(error) => {
+                        let (info, request) = forward.to_postponed();
+                        postpone(*info, request, error)
                     }
-                    ForwardProgress::Finished | ForwardProgress::MintHere => Step::Finished,
+                    ForwardProgress::Finished | ForwardProgress::MintLocally => Step::Finished,
                 }
             }
-            Self::Fetch(fetch) => fetch.on(event, turn).into(),
+            Self::Fetch(fetch) => fetch.on_event(event, cx).into(),
             Self::List(list, client) => {
-                let progress = list.on(event, ring, turn);
-                end_list(list, progress, *client, turn)
+                let progress = list.on_event(event, ring, cx);
+                finish_list(list, progress, *client, cx)
             }
         }
     }
 }
 
-fn postponed(info: RequestInfo, what: PostponedRequest, obstacle: RequestError) -> Step {
-    Step::Postponed(Box::new(Postponed { info, what, ring: RingVersion::NONE, obstacle }))
+fn postpone(info: RequestInfo, request: PostponedRequest, error: RequestError) -> Step {
+    Step::Postponed(Box::new(Postponed { info, request, ring: RingVersion::NONE, error }))
 }
 
 /// Restarts a read under a new id, at a later epoch or collection round (rules 17 and 13).
-fn ask_again(get: &mut Get, origin: &GetOrigin, ring: &Ring, turn: &mut Turn<'_>) -> Step {
-    let id = turn.ids.next();
-    let progress = match get.again(id, ring, turn) {
-        Ok((again, progress)) => {
-            *get = *again;
+fn restart_get(get: &mut Get, origin: &GetOrigin, ring: &Ring, cx: &mut StepContext<'_>) -> Step {
+    let id = cx.ids.next();
+    let progress = match get.restart(id, ring, cx) {
+        Ok((restarted, progress)) => {
+            *get = *restarted;
             progress
         }
         Err(error) => GetProgress::Finished(Err(error)),
     };
-    Step::Renamed(id, Box::new(end_get(get, progress, origin, turn)))
+    Step::Restarted(id, Box::new(finish_get(get, progress, origin, cx)))
 }
 
-/// Replies to a read that has ended, and then repairs the replicas that are behind. A delete needs no repair,
-/// since it sends its own write to every replica.
-pub(super) fn end_get(
+/// Replies to a finished read, then repairs stale replicas. A delete needs no repair, since it writes to
+/// every replica.
+pub(super) fn finish_get(
     get: &mut Get,
     progress: GetProgress,
     origin: &GetOrigin,
-    turn: &mut Turn<'_>,
+    cx: &mut StepContext<'_>,
 ) -> Step {
     let result = match progress {
-        GetProgress::Waiting | GetProgress::AskAgain => return Step::Waiting,
-        GetProgress::Postponed(obstacle) => {
-            return postponed(*get.info(), PostponedRequest::by_get(get, origin), obstacle);
+        GetProgress::Waiting | GetProgress::Restart => return Step::Waiting,
+        GetProgress::Postponed(error) => {
+            return postpone(*get.info(), PostponedRequest::from_get(get, origin), error);
         }
         GetProgress::Finished(result) => result,
     };
     let (request, reply) = match (origin, result) {
-        (GetOrigin::Delete(asked), Ok(mut found)) => {
-            get.add_context(&mut found, turn);
-            return Step::ReadForDelete(asked.clone(), found);
+        (GetOrigin::Delete(delete), Ok(mut response)) => {
+            get.add_context(&mut response, cx);
+            return Step::ReadForDelete(delete.clone(), response);
         }
-        (GetOrigin::Delete(asked), Err(error)) => (asked.client, Err(error)),
+        (GetOrigin::Delete(delete), Err(error)) => (delete.client, Err(error)),
         (GetOrigin::Client { client, .. }, Err(error)) => (*client, Err(error)),
-        (GetOrigin::Client { client, with_context }, Ok(mut found)) => {
+        (GetOrigin::Client { client, with_context }, Ok(mut response)) => {
             if *with_context {
-                get.add_context(&mut found, turn);
+                get.add_context(&mut response, cx);
             }
-            let repair = get.repair(&found, turn);
-            let reply = Ok(Done::Got(found));
-            turn.out.push(Effect::Reply { request: *client, reply });
+            let repair = get.read_repair(&response, cx);
+            let reply = Ok(Response::Get(response));
+            cx.out.push(Effect::Reply { request: *client, reply });
             let Some(repair) = repair else { return Step::Finished };
-            // After the deadline, late answers are no longer waited for.
-            let in_time = !get.info().deadline.expired(turn.now.instant);
-            let Some(repair) = repair.begin(turn).filter(|_| in_time) else {
+            // Don't wait for late responses past the deadline.
+            let before_deadline = !get.info().deadline.is_expired(cx.now.instant);
+            let Some(repair) = repair.start(cx).filter(|_| before_deadline) else {
                 return Step::Finished;
             };
-            get.set_deadline_timer(turn);
+            get.set_deadline_timer(cx);
             return Step::Repairing(Box::new(repair));
         }
     };
-    turn.out.push(Effect::Reply { request, reply });
+    cx.out.push(Effect::Reply { request, reply });
     Step::Finished
 }
 
-/// Replies to a listing that has ended.
-pub(super) fn end_list(
+/// Replies to a finished listing.
+pub(super) fn finish_list(
     list: &List,
     progress: ListProgress,
     request: ClientRequestId,
-    turn: &mut Turn<'_>,
+    cx: &mut StepContext<'_>,
 ) -> Step {
     let result = match progress {
         ListProgress::Waiting => return Step::Waiting,
-        ListProgress::Postponed(obstacle) => {
-            let (info, asked) = list.asked();
-            return postponed(
+        ListProgress::Postponed(error) => {
+            let (info, list_request) = list.to_request();
+            return postpone(
                 *info,
-                PostponedRequest::Read(request, Operation::List(Box::new(asked))),
-                obstacle,
+                PostponedRequest::Read(request, Operation::List(Box::new(list_request))),
+                error,
             );
         }
         ListProgress::Finished(result) => result,
     };
-    turn.out.push(Effect::Reply { request, reply: result.map(Done::Listed) });
+    cx.out.push(Effect::Reply { request, reply: result.map(Response::List) });
     Step::Finished
 }

@@ -1,6 +1,5 @@
-//! Requests that met a temporary obstacle: a connection that is being made, a ring that this node doesn't
-//! know yet, or replicas that can't answer yet. They have written nothing, so they start again after a pause,
-//! until their deadline.
+//! Requests that hit a transient error, such as a pending connection, an unknown ring or replicas that aren't
+//! ready. They have written nothing, so they are retried with backoff until their deadline.
 //!
 //! A put that was minted is never postponed, since a client's write is minted once (rule 2). It has retries
 //! of its own (`put/resend.rs`).
@@ -16,51 +15,51 @@ use crate::protocol::request::{
     ClientRequest, ClientRequestId, Operation, PutRequest, RequestError,
 };
 use crate::ring::RingVersion;
+use crate::step::StepContext;
 use crate::time::Instant;
-use crate::turn::Turn;
 
-/// The shortest pause before a retry.
-const SHORTEST: Duration = Duration::from_millis(10);
-const LONGEST: Duration = Duration::from_millis(200);
+/// Minimum delay before a retry.
+const MIN_BACKOFF: Duration = Duration::from_millis(10);
+const MAX_BACKOFF: Duration = Duration::from_millis(200);
 
-/// When to retry something that has been tried since `began`. The pause is half the time that has passed, so
-/// it grows from one retry to the next.
-pub(super) fn next_try(now: Instant, began: Instant) -> Instant {
-    now.after((now.since(began) / 2).clamp(SHORTEST, LONGEST))
+/// Returns the time of the next retry. The delay is half the time since `started_at`, so it grows with each
+/// retry.
+pub(super) fn next_retry(now: Instant, started_at: Instant) -> Instant {
+    now.after((now.since(started_at) / 2).clamp(MIN_BACKOFF, MAX_BACKOFF))
 }
 
-/// A request that will start again after a pause.
+/// A request that is waiting to be retried.
 #[derive(Clone, Debug)]
 pub struct Postponed {
     pub info: RequestInfo,
-    pub what: PostponedRequest,
+    pub request: PostponedRequest,
     /// The request may need this ring, if it is newer than the one that this node knows.
     pub ring: RingVersion,
-    /// The error for the client if the obstacle doesn't disappear in time.
-    pub obstacle: RequestError,
+    /// The error to return if no retry succeeds before the deadline.
+    pub error: RequestError,
 }
 
 #[derive(Clone, Debug)]
 pub enum PostponedRequest {
     Put(PutOrigin, PutRequest),
-    /// Any request that starts from the beginning: mostly a read, or a delete that reads first.
+    /// Any request that restarts from scratch: usually a read, or a delete that reads first.
     Read(ClientRequestId, Operation),
 }
 
 impl PostponedRequest {
-    /// A client's request.
-    pub fn by_client(request: ClientRequest) -> Self {
+    /// Wraps a client request.
+    pub fn from_client(request: ClientRequest) -> Self {
         match request.operation {
-            Operation::Put(asked) => Self::Put(PutOrigin::Client(request.id), *asked),
-            read => Self::Read(request.id, read),
+            Operation::Put(put) => Self::Put(PutOrigin::Client(request.id), *put),
+            operation => Self::Read(request.id, operation),
         }
     }
 
-    /// The client's request to which a read belongs.
-    pub(super) fn by_get(get: &super::get::Get, origin: &GetOrigin) -> Self {
+    /// Reconstructs the client request behind a get.
+    pub(super) fn from_get(get: &super::get::Get, origin: &GetOrigin) -> Self {
         match origin {
             &GetOrigin::Client { client, with_context } => {
-                let (key, quorum) = get.asked();
+                let (key, quorum) = get.key_and_quorum();
                 Self::Read(client, Operation::Get { key, quorum, with_context })
             }
             GetOrigin::Delete(DeleteRequest { client, key, quorum, .. }) => {
@@ -71,18 +70,18 @@ impl PostponedRequest {
 }
 
 impl Postponed {
-    pub fn next_try(&self, now: Instant) -> Instant {
-        next_try(now, self.info.began)
+    pub fn next_retry(&self, now: Instant) -> Instant {
+        next_retry(now, self.info.started_at)
     }
 
-    /// Replies with the obstacle, which did not disappear in time.
-    pub fn give_up(self, turn: &mut Turn<'_>) {
-        match self.what {
-            PostponedRequest::Put(origin, asked) => {
-                origin.end(&self.info, &asked.key, Err(self.obstacle), turn);
+    /// Fails the request with its last error.
+    pub fn give_up(self, cx: &mut StepContext<'_>) {
+        match self.request {
+            PostponedRequest::Put(origin, put) => {
+                origin.finish(&self.info, &put.key, Err(self.error), cx);
             }
             PostponedRequest::Read(request, _) => {
-                turn.out.push(Effect::Reply { request, reply: Err(self.obstacle) });
+                cx.out.push(Effect::Reply { request, reply: Err(self.error) });
             }
         }
     }

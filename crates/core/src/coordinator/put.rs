@@ -1,12 +1,12 @@
 //! A put, coordinated by the node that mints it: a primary of its key, or a fallback if no primary can be reached.
 //!
-//! The paper, 4.5 and 4.6; rules 2, 4, 6, 8, 9 and 11. In the order in which a put happens: `plan_write` finds its
-//! replicas; `mint` writes it here, and either of them may refuse it; `Put::send_to_all` sends it to the
-//! others, while this node still syncs its own batch (rule 6); `Put::on` counts the acknowledgements; and
-//! `Put::answer` replies. Once minted, a put is acknowledged or indeterminate, never refused.
+//! The paper, 4.5 and 4.6; rules 2, 4, 6, 8, 9 and 11. `plan_write` chooses the replicas and `mint` writes
+//! locally; either may refuse the put. `Put::send_to_all` then replicates it while the local batch is still
+//! syncing (rule 6), `Put::on_event` counts acknowledgements, and `Put::finish` replies. Once minted, a put
+//! is acknowledged or indeterminate, never refused.
 //!
-//! Fallbacks stand in at once for primaries that are not healthy, and within the same request for primaries that
-//! turn out to be unreachable or slower than usual.
+//! Unhealthy primaries get a fallback immediately. Primaries that turn out to be unreachable or slow get one
+//! during the request.
 
 mod fallbacks;
 mod plan;
@@ -19,26 +19,26 @@ use crate::encoded::EncodedState;
 use crate::hints::HintWriter;
 use crate::identity::NodeId;
 use crate::object::context::{Context, SealedContext};
-use crate::object::{ObjectKey, ObjectState, Versions};
+use crate::object::{ObjectKey, ObjectState, VersionCounts};
 use crate::peers::RequestKind;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{AckMode, AckStage, Purpose, ReplicateRefusal, ShardMessage};
-use crate::protocol::request::{NewValue, PutReply, PutRequest, RequestError};
+use crate::protocol::request::{NewValue, PutRequest, PutResponse, RequestError};
 use crate::quorum::{QuorumOptions, WriteQuorum};
-use crate::replica::{MintError, Minted, Replica, Waiter, Write};
+use crate::replica::{MintError, MintedWrite, Replica, Waiter, Write};
 use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
+use crate::step::{Event, StepContext};
 use crate::token::Partition;
-use crate::turn::{Event, Turn};
 use crate::version::Dot;
 
 use super::tally::Verdict;
 use super::{Progress, PutOrigin, RequestInfo};
-use fallbacks::{Fallback, Fit};
+use fallbacks::{Fallback, Suitability};
 use plan::{WritePlan, plan_write};
-use resend::Unsent;
-use write_sets::{HeldCopy, WriteSets};
+use resend::PendingSends;
+use write_sets::{AckedCopy, WriteSets};
 
 /// A put that was minted here and waits for acknowledgements.
 #[derive(Clone, Debug)]
@@ -53,15 +53,15 @@ pub struct Put {
     round: CollectRound,
     sets: WriteSets,
     quorum: WriteQuorum,
-    asked: QuorumOptions,
-    /// The epoch at which the put is carried out: ring version and move level.
+    requested_quorum: QuorumOptions,
+    /// The epoch (ring version and move level) at which the put runs.
     epoch: Epoch,
     /// A later epoch that a replica requires. The put continues there once this node knows that ring.
-    required: Option<Epoch>,
-    unsent: Unsent,
+    required_epoch: Option<Epoch>,
+    unsent: PendingSends,
     context: SealedContext,
-    versions: Option<Versions>,
-    /// The row that a typed change has made, for the reply.
+    versions: Option<VersionCounts>,
+    /// The row produced by a typed change, for the response.
     row: Option<Bytes>,
     /// The bucket's N.
     n: u8,
@@ -74,16 +74,16 @@ impl Put {
         origin: PutOrigin,
         request: PutRequest,
         ring: &Ring,
-        turn: &mut Turn<'_>,
+        cx: &mut StepContext<'_>,
     ) -> Result<(Box<Self>, Progress), RequestError> {
-        if origin.has_expired(&info, turn.now.instant) {
+        if origin.has_expired(&info, cx.now.instant) {
             return Err(RequestError::Expired);
         }
-        turn.view.lifecycles.check(&request.key)?;
-        let plan = plan_write(&request, ring, turn)?;
-        let minted = mint(&info, &request, &plan, turn)?;
-        if !turn.view.buckets.contains_key(request.key.bucket()) {
-            turn.out.push(Effect::BucketCreated(
+        cx.view.lifecycles.check(&request.key)?;
+        let plan = plan_write(&request, ring, cx)?;
+        let minted = mint(&info, &request, &plan, cx)?;
+        if !cx.view.buckets.contains_key(request.key.bucket()) {
+            cx.out.push(Effect::BucketCreated(
                 request.key.bucket().clone(),
                 request.key.generation(),
             ));
@@ -93,12 +93,12 @@ impl Put {
             origin,
             partition: plan.partition,
             quorum: plan.serving.quorum,
-            sets: WriteSets::new(turn.view.me, (&plan.serving, plan.other.as_ref()), plan.minter),
-            asked: request.quorum,
+            sets: WriteSets::new(cx.view.me, (&plan.serving, plan.other.as_ref()), plan.minter),
+            requested_quorum: request.quorum,
             epoch: plan.epoch,
-            required: None,
-            unsent: Unsent::default(),
-            context: turn.sealer.seal(&request.key, minted.context),
+            required_epoch: None,
+            unsent: PendingSends::default(),
+            context: cx.sealer.seal(&request.key, minted.context),
             versions: minted.versions,
             row: matches!(request.value, NewValue::Typed(_))
                 .then(|| minted.encoded.as_bytes().clone()),
@@ -106,77 +106,76 @@ impl Put {
             key: request.key,
             state: minted.encoded,
             dot: minted.dot,
-            round: turn.replica.rounds.of(plan.partition),
+            round: cx.replica.rounds.get(plan.partition),
         });
-        put.send_to_all(turn);
-        turn.set_timer(info.deadline.at(), Timer::Deadline(info.id));
-        put.set_hedge(turn);
-        let progress = put.count(turn);
+        put.send_to_all(cx);
+        cx.set_timer(info.deadline.at(), Timer::Deadline(info.id));
+        put.set_hedge_timer(cx);
+        let progress = put.check_quorum(cx);
         Ok((put, progress))
     }
 
-    fn send_to_all(&mut self, turn: &mut Turn<'_>) {
-        let me = turn.view.me;
-        if self.acks() == AckMode::ReceivedAndDurable {
-            self.sets.received(HeldCopy { holder: me, kept_for: None });
+    fn send_to_all(&mut self, cx: &mut StepContext<'_>) {
+        let me = cx.view.me;
+        if self.ack_mode() == AckMode::ReceivedAndDurable {
+            self.sets.mark_received(AckedCopy { holder: me, hint_owner: None });
         }
-        // Primaries that are only suspected, or that a connection is being made to, are asked too: they may be
-        // alive, and then need no hint later.
-        let asked = self.sets.primaries(|node| {
-            let may_take_it = turn.peers.connected(node) || turn.peers.connecting(turn.view, node);
-            node != me && may_take_it
+        // Include suspected and connecting primaries: if they are alive, they won't need a hint later.
+        let targets = self.sets.primaries(|node| {
+            let may_be_up = cx.peers.is_connected(node) || cx.peers.is_connecting(cx.view, node);
+            node != me && may_be_up
         });
-        self.sets.expect(&asked);
-        // Staleness samples come only from puts that go the usual way: the partition is settled, a primary
-        // mints, and all replicas are connected.
-        let all_connected = asked.iter().all(|&node| turn.peers.connected(node));
-        if !self.sets.is_moving() && self.sets.reads_from(me) && all_connected {
-            turn.sampler.begin(turn.now.instant, self.info.id, asked.len());
+        self.sets.expect(&targets);
+        // Only sample staleness in the common case: the partition is settled, a primary mints, and all
+        // replicas are connected.
+        let all_connected = targets.iter().all(|&node| cx.peers.is_connected(node));
+        if !self.sets.is_moving() && self.sets.is_serving_primary(me) && all_connected {
+            cx.sampler.start(cx.now.instant, self.info.id, targets.len());
         }
-        for &node in &asked {
-            if all_connected || turn.peers.connected(node) {
-                self.send(node, Purpose::Write, turn);
+        for &node in &targets {
+            if all_connected || cx.peers.is_connected(node) {
+                self.send(node, Purpose::Write, cx);
             } else {
                 self.unsent.add(node);
             }
         }
-        self.cover_unhealthy(turn);
+        self.hint_unhealthy_primaries(cx);
     }
 
-    /// Sends a hint to a fallback for each primary that is not expected to answer.
-    fn cover_unhealthy(&mut self, turn: &mut Turn<'_>) {
-        let me = turn.view.me;
-        let is_unhealthy =
-            |node| node != me && !turn.peers.healthy(turn.view, turn.now.instant, node);
+    /// Sends a hint to a fallback for each unhealthy primary.
+    fn hint_unhealthy_primaries(&mut self, cx: &mut StepContext<'_>) {
+        let me = cx.view.me;
+        let is_unhealthy = |node| node != me && !cx.peers.is_healthy(cx.view, cx.now.instant, node);
         for &node in &self.sets.primaries(is_unhealthy) {
-            self.cover(node, turn);
+            self.send_hint(node, cx);
         }
     }
 
-    /// Sends a hint to the next fallback for a primary, unless another fallback has that already. `node` is
-    /// the primary or the fallback that stood in for it.
-    fn cover(&mut self, node: NodeId, turn: &mut Turn<'_>) {
-        self.cover_if(node, false, turn);
+    /// Sends a hint to the next fallback for a primary, unless one is already assigned. `node` is the primary
+    /// or its previous fallback.
+    fn send_hint(&mut self, node: NodeId, cx: &mut StepContext<'_>) {
+        self.send_hint_with(node, false, cx);
     }
 
-    /// The same. If `node` is only late, some zones are ruled out ([`crate::peers::Peers::may_stand_in`]).
-    fn cover_if(&mut self, node: NodeId, is_only_late: bool, turn: &mut Turn<'_>) {
-        let (peers, view, now) = (&*turn.peers, turn.view, turn.now.instant);
+    /// Like [`Self::send_hint`], but excludes some zones if `node` is merely slow
+    /// ([`crate::peers::Peers::may_use_fallback`]).
+    fn send_hint_with(&mut self, node: NodeId, is_hedge: bool, cx: &mut StepContext<'_>) {
+        let (peers, view, now) = (&*cx.peers, cx.view, cx.now.instant);
         let rate = |Fallback { node, owner }, primaries: &[NodeId]| {
-            if is_only_late && !peers.may_stand_in((view, now), (node, owner), primaries) {
-                Fit::Unsuitable
-            } else if peers.healthy(view, now, node) {
-                Fit::Healthy
+            if is_hedge && !peers.may_use_fallback((view, now), (node, owner), primaries) {
+                Suitability::Unsuitable
+            } else if peers.is_healthy(view, now, node) {
+                Suitability::Healthy
             } else {
-                Fit::Doubted
+                Suitability::Suspected
             }
         };
-        for fallback in self.sets.cover(node, rate) {
-            self.send(fallback.node, Purpose::Hint { owner: fallback.owner }, turn);
+        for fallback in self.sets.assign_fallbacks(node, rate) {
+            self.send(fallback.node, Purpose::Hint { owner: fallback.owner }, cx);
         }
     }
 
-    fn send(&self, to: NodeId, purpose: Purpose, turn: &mut Turn<'_>) {
+    fn send(&self, to: NodeId, purpose: Purpose, cx: &mut StepContext<'_>) {
         let message = ShardMessage::Replicate {
             request: self.info.id,
             epoch: self.epoch,
@@ -184,170 +183,182 @@ impl Put {
             purpose,
             key: self.key.clone(),
             state: self.state.clone(),
-            acks: self.acks(),
+            acks: self.ack_mode(),
         };
-        turn.send(to, message);
+        cx.send(to, message);
     }
 
-    fn acks(&self) -> AckMode {
-        let early = self.quorum.dw() < self.quorum.w();
-        if early { AckMode::ReceivedAndDurable } else { AckMode::Durable }
+    fn ack_mode(&self) -> AckMode {
+        let wants_early_ack = self.quorum.dw() < self.quorum.w();
+        if wants_early_ack { AckMode::ReceivedAndDurable } else { AckMode::Durable }
     }
 
-    /// Handles an event. Events that don't concern the put change nothing.
-    pub(super) fn on(&mut self, event: Event, ring: &Ring, turn: &mut Turn<'_>) -> Progress {
+    /// Handles an event, ignoring irrelevant ones.
+    pub(super) fn on_event(
+        &mut self,
+        event: Event,
+        ring: &Ring,
+        cx: &mut StepContext<'_>,
+    ) -> Progress {
         match event {
-            Event::Answered(from, ShardMessage::Replicated { stage, round, kept_for, .. }) => {
-                let copy = HeldCopy { holder: from, kept_for };
-                return self.on_replicated(copy, (stage, round), ring, turn);
+            Event::Response(from, ShardMessage::Replicated { stage, round, hint_owner, .. }) => {
+                let copy = AckedCopy { holder: from, hint_owner };
+                return self.on_replicated(copy, (stage, round), ring, cx);
             }
             Event::Synced => {
-                self.sets.durable(HeldCopy { holder: turn.view.me, kept_for: None });
+                self.sets.mark_durable(AckedCopy { holder: cx.view.me, hint_owner: None });
             }
-            Event::NotSent(peer) | Event::LinkDown(peer) => self.on_link_lost(peer, turn),
-            Event::Unreachable(peer) => self.on_unreachable(peer, turn),
-            Event::LinkUp(peer) => self.on_link_up(peer, turn),
-            Event::Again => self.on_again(turn),
-            Event::Hedge => self.on_hedge(turn),
-            Event::ViewChanged => return self.on_view_changed(ring, turn),
-            Event::Deadline => return self.on_deadline(turn),
-            Event::Answered(..)
+            Event::NotSent(peer) | Event::LinkDown(peer) => self.on_link_lost(peer, cx),
+            Event::Unreachable(peer) => self.on_unreachable(peer, cx),
+            Event::LinkUp(peer) => self.on_link_up(peer, cx),
+            Event::Retry => self.on_retry(cx),
+            Event::Hedge => self.on_hedge(cx),
+            Event::ViewChanged => return self.on_view_changed(ring, cx),
+            Event::Deadline => return self.on_deadline(cx),
+            Event::Response(..)
             | Event::Delivered
             | Event::Undelivered
             | Event::Decided(_)
-            | Event::Room => return Progress::Waiting,
+            | Event::CapacityAvailable => return Progress::Waiting,
         }
-        self.count(turn)
+        self.check_quorum(cx)
     }
 
     /// A replica has acknowledged or refused the put.
     fn on_replicated(
         &mut self,
-        copy: HeldCopy,
+        copy: AckedCopy,
         (stage, round): (Result<AckStage, ReplicateRefusal>, CollectRound),
         ring: &Ring,
-        turn: &mut Turn<'_>,
+        cx: &mut StepContext<'_>,
     ) -> Progress {
         let from = copy.holder;
         match stage {
-            Ok(AckStage::Received) => self.sets.received(copy),
-            Ok(AckStage::Durable) => self.sets.durable(copy),
+            Ok(AckStage::Received) => self.sets.mark_received(copy),
+            Ok(AckStage::Durable) => self.sets.mark_durable(copy),
             Err(ReplicateRefusal::EarlierRound) if round > self.round => {
-                match self.catch_up(round, turn) {
-                    CaughtUp::Again => self.send_again(from, turn),
-                    CaughtUp::Collected if self.sets.reads_from(from) => self.sets.durable(copy),
-                    CaughtUp::Collected | CaughtUp::CantTell => self.failed(from, turn),
+                match self.catch_up(round, cx) {
+                    CatchUp::Resend => self.resend(from, cx),
+                    CatchUp::Collected if self.sets.is_serving_primary(from) => {
+                        self.sets.mark_durable(copy)
+                    }
+                    CatchUp::Collected | CatchUp::Unknown => self.fail_over(from, cx),
                 }
             }
-            Err(ReplicateRefusal::EarlierRound) => self.on_round_unknown(from, turn),
-            Err(ReplicateRefusal::Overloaded) => self.send_later(from, turn),
+            Err(ReplicateRefusal::EarlierRound) => self.on_round_unknown(from, cx),
+            Err(ReplicateRefusal::Overloaded) => self.schedule_resend(from, cx),
             Err(ReplicateRefusal::Behind(required)) if required > self.epoch => {
-                return self.on_behind(from, required, ring, turn);
+                return self.on_behind(from, required, ring, cx);
             }
-            // This refuses what was sent at an earlier epoch. The put has been sent again since.
+            // This refusal is for an earlier epoch, and the put has been resent since.
             Err(ReplicateRefusal::Behind(_)) => {}
-            Err(ReplicateRefusal::StaleRing) => return self.on_stale_ring(from, ring, turn),
-            Err(_) => self.failed(from, turn),
+            Err(ReplicateRefusal::StaleRing) => return self.on_stale_ring(from, ring, cx),
+            Err(_) => self.fail_over(from, cx),
         }
-        self.count(turn)
+        self.check_quorum(cx)
     }
 
-    /// A node will not acknowledge the put, so a fallback stands in.
-    fn failed(&mut self, node: NodeId, turn: &mut Turn<'_>) {
-        self.sets.failed(node);
-        self.cover(node, turn);
+    /// Marks a node as failed and sends a hint to a fallback instead.
+    fn fail_over(&mut self, node: NodeId, cx: &mut StepContext<'_>) {
+        self.sets.mark_failed(node);
+        self.send_hint(node, cx);
     }
 
     /// Advances to a replica's later collection round and reads the state again (rule 13). The replica
     /// refused the state because it was read at an earlier round.
-    fn catch_up(&mut self, theirs: CollectRound, turn: &mut Turn<'_>) -> CaughtUp {
-        turn.replica.advance_round(self.partition, theirs, turn.out);
-        let Ok((state, round)) = turn.stored_state(&self.key) else { return CaughtUp::CantTell };
-        let Ok(known) = state.as_ref().map(EncodedState::decode).transpose() else {
-            return CaughtUp::CantTell;
+    fn catch_up(&mut self, peer_round: CollectRound, cx: &mut StepContext<'_>) -> CatchUp {
+        cx.replica.advance_round(self.partition, peer_round, cx.out);
+        let Ok((state, round)) = cx.stored_state(&self.key) else { return CatchUp::Unknown };
+        let Ok(decoded) = state.as_ref().map(EncodedState::decode).transpose() else {
+            return CatchUp::Unknown;
         };
-        let has_it = known.is_some_and(|known: ObjectState| known.vector().covers(self.dot));
-        // A primary that minted a write knows it until the write is collected, or the partition moves.
-        let has_moved = self.sets.is_moving() || turn.view.epoch(self.partition) != self.epoch;
+        let has_write =
+            decoded.is_some_and(|decoded: ObjectState| decoded.vector().covers(self.dot));
+        // The minting primary retains a write's dot until the write is collected or the partition moves.
+        let has_moved = self.sets.is_moving() || cx.view.epoch(self.partition) != self.epoch;
         match state {
-            _ if round < theirs => CaughtUp::CantTell,
-            Some(state) if has_it => {
+            _ if round < peer_round => CatchUp::Unknown,
+            Some(state) if has_write => {
                 (self.state, self.round) = (state, round);
-                CaughtUp::Again
+                CatchUp::Resend
             }
-            _ if !has_moved && self.sets.reads_from(turn.view.me) => CaughtUp::Collected,
-            _ => CaughtUp::CantTell,
+            _ if !has_moved && self.sets.is_serving_primary(cx.view.me) => CatchUp::Collected,
+            _ => CatchUp::Unknown,
         }
     }
 
-    fn on_unreachable(&mut self, peer: NodeId, turn: &mut Turn<'_>) {
+    fn on_unreachable(&mut self, peer: NodeId, cx: &mut StepContext<'_>) {
         if self.sets.awaits(peer) {
             self.unsent.remove(peer);
-            self.failed(peer, turn);
+            self.fail_over(peer, cx);
         }
     }
 
-    /// The replicas that were asked are slower than usual, so fallbacks stand in for them.
-    fn on_hedge(&mut self, turn: &mut Turn<'_>) {
-        for node in self.sets.silent() {
-            if node != turn.view.me {
-                self.cover_if(node, true, turn);
+    /// Hedges a slow put by sending hints for the replicas that have not responded.
+    fn on_hedge(&mut self, cx: &mut StepContext<'_>) {
+        for node in self.sets.pending_nodes() {
+            if node != cx.view.me {
+                self.send_hint_with(node, true, cx);
             }
         }
-        self.set_hedge(turn);
+        self.set_hedge_timer(cx);
     }
 
-    fn set_hedge(&self, turn: &mut Turn<'_>) {
-        if !self.sets.any_fallback_left() {
+    fn set_hedge_timer(&self, cx: &mut StepContext<'_>) {
+        if !self.sets.has_spare_fallback() {
             return;
         }
-        let me = turn.view.me;
+        let me = cx.view.me;
         let others = self.sets.outstanding().filter(|&node| node != me);
-        let at = turn.peers.all_slow_at((turn.now.instant, RequestKind::Put), others);
-        turn.set_timer(at, Timer::Hedge(self.info.id));
+        let at = cx.peers.hedge_deadline((cx.now.instant, RequestKind::Put), others);
+        cx.set_timer(at, Timer::Hedge(self.info.id));
     }
 
-    /// The deadline has passed. Replicas that have not answered are avoided from now on.
-    fn on_deadline(&self, turn: &mut Turn<'_>) -> Progress {
-        // Replicas that refused the put because of its epoch did answer; the put was waiting for a newer ring.
+    /// Fails the put at its deadline, and suspects the replicas that have not responded.
+    fn on_deadline(&self, cx: &mut StepContext<'_>) -> Progress {
+        // Don't suspect replicas while waiting for a newer ring: they did respond, by refusing the epoch.
         let waited_for_ring = self.awaits_ring();
-        for peer in self.sets.silent() {
-            if peer != turn.view.me && !waited_for_ring && !self.unsent.has(peer) {
-                let waited = self.info.took(turn.now);
-                turn.suspect((peer, RequestKind::Put), waited, self.info.deadline);
+        for peer in self.sets.pending_nodes() {
+            if peer != cx.view.me && !waited_for_ring && !self.unsent.contains(peer) {
+                let elapsed = self.info.elapsed(cx.now);
+                cx.suspect((peer, RequestKind::Put), elapsed, self.info.deadline);
             }
         }
-        self.answer(Err(self.sets.indeterminate(self.n)), turn)
+        self.finish(Err(self.sets.indeterminate(self.n)), cx)
     }
 
-    /// Counts the acknowledgements, and replies once they are enough or can't become enough.
-    fn count(&self, turn: &mut Turn<'_>) -> Progress {
+    /// Replies once the quorum is met or has become impossible.
+    fn check_quorum(&self, cx: &mut StepContext<'_>) -> Progress {
         match self.sets.verdict() {
-            Verdict::Waiting => Progress::Waiting,
+            Verdict::Pending => Progress::Waiting,
             Verdict::Impossible if self.awaits_ring() => Progress::Waiting,
-            Verdict::Impossible => self.answer(Err(self.sets.indeterminate(self.n)), turn),
-            Verdict::Enough => {
-                let (context, answered) = (self.context.clone(), self.sets.answered(self.n));
+            Verdict::Impossible => self.finish(Err(self.sets.indeterminate(self.n)), cx),
+            Verdict::Met => {
+                let (context, replicas) = (self.context.clone(), self.sets.replica_counts(self.n));
                 let (versions, row) = (self.versions, self.row.clone());
-                self.answer(Ok(PutReply { context, answered, versions, row }), turn)
+                self.finish(Ok(PutResponse { context, replicas, versions, row }), cx)
             }
         }
     }
 
-    fn answer(&self, result: Result<PutReply, RequestError>, turn: &mut Turn<'_>) -> Progress {
-        self.origin.end(&self.info, &self.key, result, turn);
+    fn finish(
+        &self,
+        result: Result<PutResponse, RequestError>,
+        cx: &mut StepContext<'_>,
+    ) -> Progress {
+        self.origin.finish(&self.info, &self.key, result, cx);
         Progress::Finished
     }
 }
 
 /// The state of a put after this node has advanced to a later collection round.
-enum CaughtUp {
-    /// The write is still there. Its state was read at the new round, to be sent again.
-    Again,
+enum CatchUp {
+    /// The write still exists. Its state was reread at the new round and should be resent.
+    Resend,
     /// Another write replaced this one and was collected, so every primary had that other write on disk.
     Collected,
-    /// This node doesn't know.
-    CantTell,
+    /// This node can't determine what happened to the write.
+    Unknown,
 }
 
 /// Mints the put as a primary, or into a hint for a primary.
@@ -355,15 +366,15 @@ fn mint(
     info: &RequestInfo,
     request: &PutRequest,
     plan: &WritePlan<'_>,
-    turn: &mut Turn<'_>,
-) -> Result<Minted, RequestError> {
+    cx: &mut StepContext<'_>,
+) -> Result<MintedWrite, RequestError> {
     let context = match &request.context {
-        Some(sealed) => turn.sealer.open(&request.key, sealed)?,
+        Some(sealed) => cx.sealer.open(&request.key, sealed)?,
         None => Context::default(),
     };
     let properties = &plan.properties;
-    let rounds = &turn.replica.rounds;
-    let round = rounds.of(plan.partition);
+    let rounds = &cx.replica.rounds;
+    let round = rounds.get(plan.partition);
     let write = Write {
         key: &request.key,
         partition: plan.partition,
@@ -372,24 +383,24 @@ fn mint(
         is_seen_outdated: request
             .value
             .was_read_before(rounds.is_known(plan.partition).then_some(round)),
-        undisputed: turn.view.dissent.map(|clock| turn.now.undisputed(Some(clock))),
+        undisputed_time: cx.view.dissenting_clock.map(|clock| cx.now.undisputed_time(Some(clock))),
         precedence: request.precedence,
         rule: properties.fixed.conflicts,
         max_siblings: properties.mutable.max_siblings,
     };
-    let (wall, waiter) = (turn.now.wall, Waiter::Coordinator(info.id));
-    let minted = match plan.minter.hint_for {
-        None => turn.replica.mint(wall, write, waiter, turn.store, turn.out),
+    let (wall, waiter) = (cx.now.wall, Waiter::Coordinator(info.id));
+    let minted = match plan.minter.hint_owner {
+        None => cx.replica.mint(wall, write, waiter, cx.store, cx.out),
         Some(owner) => {
-            let Replica { commits, stamps, .. } = &mut *turn.replica;
-            let mut writer = HintWriter { wall, commits, store: turn.store, out: turn.out };
-            turn.hints.mint(owner, write, waiter, stamps, &mut writer)
+            let Replica { commits, stamps, .. } = &mut *cx.replica;
+            let mut writer = HintWriter { wall, commits, store: cx.store, out: cx.out };
+            cx.hints.mint(owner, write, waiter, stamps, &mut writer)
         }
     };
-    minted.map_err(|error| refusal(error, round))
+    minted.map_err(|error| to_request_error(error, round))
 }
 
-fn refusal(error: MintError, round: CollectRound) -> RequestError {
+fn to_request_error(error: MintError, round: CollectRound) -> RequestError {
     match error {
         MintError::Type(error) => error.into(),
         MintError::Outdated => RequestError::LaterRound(round),

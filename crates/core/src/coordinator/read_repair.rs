@@ -1,38 +1,38 @@
 //! Read repair: after a get has replied, sends the merged state to the replicas that were behind.
 //!
-//! The paper, 5; rule 10 (reads). The reply never waits for this. Until the get's deadline, replicas that
-//! answer late are repaired as well. Only primaries are repaired: fallbacks store only what they were given.
-//! A replica that doesn't know its own state is healed by other means. Nothing is sent if the same object is
-//! already on its way to the replica, or too much else is.
+//! The paper, 5; rule 10 (reads). The reply never waits for the repair. Replicas that respond late are also
+//! repaired, until the get's deadline. Only primaries are repaired, since fallbacks only store hints. A
+//! replica whose state is unknown is healed by other means. A repair is skipped if the same object, or too
+//! much other data, is already in flight to the replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::object::{ObjectDigest, ObjectKey};
-use crate::peers::delivery::Reason;
+use crate::peers::delivery::DeliveryReason;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::Effect;
-use crate::protocol::message::{ReadAnswer, RequestId, ShardMessage};
+use crate::protocol::message::{ReadResponse, RequestId, ShardMessage};
 use crate::protocol::observe::Observation;
 use crate::replica::Waiter;
+use crate::step::{Event, TaskStep};
 use crate::token::Partition;
-use crate::turn::{Event, TaskStep};
 
-use crate::turn::Turn;
+use crate::step::StepContext;
 
-/// What a get has found out.
+/// The responses that a get has collected.
 #[derive(Clone, Debug)]
-pub(super) struct Found {
+pub(super) struct ReadSummary {
     pub(super) key: ObjectKey,
-    /// The earliest collection round at which any of the answers was read. Repairs are labelled with it.
+    /// The earliest collection round among the responses. Repairs are tagged with it.
     pub(super) round: CollectRound,
-    /// All answers merged; `None` if no replica that answered has the object.
+    /// The merged state; `None` if no responding replica has the object.
     pub(super) merged: Option<(ObjectDigest, EncodedState)>,
     /// The digest of each replica's state.
-    pub(super) heard: BTreeMap<NodeId, Option<ObjectDigest>>,
-    /// The nodes that were asked and have not answered.
-    pub(super) awaits: BTreeSet<NodeId>,
+    pub(super) digests: BTreeMap<NodeId, Option<ObjectDigest>>,
+    /// The nodes that have not responded yet.
+    pub(super) pending: BTreeSet<NodeId>,
 }
 
 /// The repair of one key after one get.
@@ -41,89 +41,94 @@ pub struct ReadRepair {
     id: RequestId,
     partition: Partition,
     primaries: Vec<NodeId>,
-    found: Found,
+    read: ReadSummary,
 }
 
 impl ReadRepair {
-    /// Prepares the repair of what a get has found in a bucket with `n` replicas.
-    pub(super) fn new(id: RequestId, n: u8, found: Found, turn: &Turn<'_>) -> Option<Self> {
-        let ring = turn.view.ring.as_ref()?;
-        let partition = ring.partition_of(found.key.token());
-        let reads = turn.view.placement(ring, partition, None).reads;
-        let primaries = reads.primaries(partition, n).to_vec();
-        Some(Self { id, partition, primaries, found })
+    /// Prepares the repair after a get in a bucket with `n` replicas.
+    pub(super) fn new(
+        id: RequestId,
+        n: u8,
+        read: ReadSummary,
+        cx: &StepContext<'_>,
+    ) -> Option<Self> {
+        let ring = cx.view.ring.as_ref()?;
+        let partition = ring.partition_of(read.key.token());
+        let read_ring = cx.view.placement(ring, partition, None).read_ring;
+        let primaries = read_ring.primaries(partition, n).to_vec();
+        Some(Self { id, partition, primaries, read })
     }
 
-    /// Repairs the replicas that are known to be behind. Returns the repair if more answers are expected.
-    pub(super) fn begin(mut self, turn: &mut Turn<'_>) -> Option<Self> {
-        self.send(turn);
-        (!self.found.awaits.is_empty()).then_some(self)
+    /// Repairs the replicas known to be stale. Returns `self` if more responses are expected.
+    pub(super) fn start(mut self, cx: &mut StepContext<'_>) -> Option<Self> {
+        self.send(cx);
+        (!self.read.pending.is_empty()).then_some(self)
     }
 
-    pub fn on(&mut self, event: Event, turn: &mut Turn<'_>) -> TaskStep<()> {
+    pub fn on_event(&mut self, event: Event, cx: &mut StepContext<'_>) -> TaskStep<()> {
         match event {
-            Event::Answered(from, ShardMessage::ReadAnswered { round, answer, .. })
-                if self.found.awaits.remove(&from) =>
+            Event::Response(from, ShardMessage::ReadResponse { round, response, .. })
+                if self.read.pending.remove(&from) =>
             {
-                self.hear(from, round, answer);
-                self.send(turn);
+                self.record_response(from, round, response);
+                self.send(cx);
             }
             Event::NotSent(peer) | Event::LinkDown(peer) => {
-                self.found.awaits.remove(&peer);
+                self.read.pending.remove(&peer);
             }
-            Event::Deadline => self.found.awaits.clear(),
+            Event::Deadline => self.read.pending.clear(),
             _ => {}
         }
-        if self.found.awaits.is_empty() {
-            return TaskStep::Ended(());
+        if self.read.pending.is_empty() {
+            return TaskStep::Finished(());
         }
         TaskStep::Waiting
     }
 
-    /// A replica has answered after the reply. Its state may be new to the others.
-    fn hear(&mut self, from: NodeId, round: CollectRound, answer: ReadAnswer) {
-        let digest = match answer {
-            ReadAnswer::Unknown | ReadAnswer::Behind(_) => return,
-            ReadAnswer::Digest(digest) => digest,
-            ReadAnswer::State(None) => None,
-            ReadAnswer::State(Some(state)) => {
+    /// Records a late response, whose state may be new to the other replicas.
+    fn record_response(&mut self, from: NodeId, round: CollectRound, response: ReadResponse) {
+        let digest = match response {
+            ReadResponse::Unknown | ReadResponse::Behind(_) => return,
+            ReadResponse::Digest(digest) => digest,
+            ReadResponse::State(None) => None,
+            ReadResponse::State(Some(state)) => {
                 let digest = state.digest();
                 let Some(merged) = self.merge_with(&state) else { return };
-                self.found.merged = Some((merged.digest(), merged));
+                self.read.merged = Some((merged.digest(), merged));
                 Some(digest)
             }
         };
-        self.found.round = self.found.round.min(round);
-        self.found.heard.insert(from, digest);
+        self.read.round = self.read.round.min(round);
+        self.read.digests.insert(from, digest);
     }
 
     fn merge_with(&self, state: &EncodedState) -> Option<EncodedState> {
-        let Some((_, known)) = &self.found.merged else { return Some(state.clone()) };
-        known.merge(state).ok()
+        let Some((_, merged)) = &self.read.merged else { return Some(state.clone()) };
+        merged.merge(state).ok()
     }
 
     /// Sends the merged state to each primary that has a different one, once.
-    fn send(&mut self, turn: &mut Turn<'_>) {
-        let Some((digest, state)) = self.found.merged.clone() else { return };
+    fn send(&mut self, cx: &mut StepContext<'_>) {
+        let Some((digest, state)) = self.read.merged.clone() else { return };
         for &primary in &self.primaries {
-            let Some(theirs) = self.found.heard.get_mut(&primary) else { continue };
-            if theirs.replace(digest) == Some(digest) {
+            let Some(replica_digest) = self.read.digests.get_mut(&primary) else { continue };
+            if replica_digest.replace(digest) == Some(digest) {
                 continue;
             }
-            let (key, round) = (&self.found.key, self.found.round);
-            let repaired = if primary == turn.view.me {
+            let (key, round) = (&self.read.key, self.read.round);
+            let repaired = if primary == cx.view.me {
                 let waiter = Waiter::Coordinator(self.id);
-                // A state of an earlier round must not get in this way either (rule 13, collection).
-                round >= turn.replica.rounds.of(self.partition)
-                    && turn.replica.merge(key, &state, waiter, turn.store, turn.out).is_ok()
+                // Local repairs must also reject states from an earlier round (rule 13, collection).
+                round >= cx.replica.rounds.get(self.partition)
+                    && cx.replica.merge(key, &state, waiter, cx.store, cx.out).is_ok()
             } else {
-                !turn.deliveries.carries(primary, key)
-                    && turn.deliver(round, primary, (key, &state), Reason::ReadRepair)
+                !cx.deliveries.is_in_flight(primary, key)
+                    && cx.deliver(round, primary, (key, &state), DeliveryReason::ReadRepair)
             };
             if repaired {
-                turn.counts.read_repairs += 1;
+                cx.counts.read_repairs += 1;
                 let key = key.clone();
-                turn.out.push(Effect::Observe(Observation::ReadRepaired { key, replica: primary }));
+                cx.out.push(Effect::Observe(Observation::ReadRepaired { key, replica: primary }));
             }
         }
     }

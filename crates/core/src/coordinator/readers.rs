@@ -1,5 +1,5 @@
-//! Which replicas a read asks, and in which order: this node if it is a replica, then the fastest healthy
-//! primaries, then healthy fallbacks, and last the nodes that recently missed a deadline (rules 8 and 10).
+//! Replica selection for reads. The order is: this node if it is a replica, the fastest healthy primaries,
+//! healthy fallbacks, and finally nodes that recently missed a deadline (rules 8 and 10).
 
 use crate::collections::{Nodes, insert_at};
 use crate::identity::NodeId;
@@ -11,43 +11,45 @@ use crate::ring::transfer::{Epoch, Placement};
 use crate::ring::view::View;
 use crate::token::Partition;
 
-use super::tally::Needs;
+use super::tally::Thresholds;
 use crate::peers::{RequestKind, TieBreak};
-use crate::turn::Turn;
+use crate::step::StepContext;
 
-/// The nodes that may answer a read of a partition, and how many must. Gets and listings of both orders use it.
+/// The nodes that may serve a read of a partition, and the required quorum. Used by gets and by listings in
+/// token and key order.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadPlan<'a> {
     pub epoch: Epoch,
     /// The bucket's `n`.
-    pub wanted: u8,
+    pub n: u8,
     pub primaries: &'a [NodeId],
-    /// Other nodes whose answers count.
+    /// Other nodes whose responses count towards the quorum.
     pub fallbacks: &'a [NodeId],
-    pub needs: Needs,
+    pub thresholds: Thresholds,
 }
 
 impl<'a> ReadPlan<'a> {
     #[inline]
     pub(super) fn new(
         view: &View,
-        place: &Placement<'a>,
+        placement: &Placement<'a>,
         bucket: &BucketName,
         partition: Partition,
         options: &QuorumOptions,
     ) -> Result<Self, RequestError> {
         let properties = view.bucket(bucket);
-        let wanted = properties.fixed.n;
-        let primaries = place.reads.primaries(partition, wanted);
+        let n = properties.fixed.n;
+        let primaries = placement.read_ring.primaries(partition, n);
         let quorum = properties.read_quorum(primaries.len() as u8, options)?;
         let fallbacks = match quorum.mode() {
-            QuorumMode::Sloppy => place.reads.fallbacks(partition, wanted),
+            QuorumMode::Sloppy => placement.read_ring.fallbacks(partition, n),
             QuorumMode::Strict => &[],
         };
-        Ok(Self { epoch: place.epoch, wanted, primaries, fallbacks, needs: quorum.into() })
+        Ok(Self { epoch: placement.epoch, n, primaries, fallbacks, thresholds: quorum.into() })
     }
 
-    /// The plan of a strict get, since hints can't be listed. Strong keys need a majority of all owners (rule 21).
+    /// Plans a listing like a strict get, since hints can't be listed. Strong keys need a majority of all
+    /// owners (rule 21).
     pub fn for_listing(
         view: &'a View,
         ring: &'a Ring,
@@ -55,17 +57,17 @@ impl<'a> ReadPlan<'a> {
         partition: Partition,
         options: &QuorumOptions,
     ) -> Result<Self, RequestError> {
-        let place = view.placement(ring, partition, None);
+        let placement = view.placement(ring, partition, None);
         let strict = QuorumOptions { mode: Some(QuorumMode::Strict), ..*options };
-        let mut plan = Self::new(view, &place, bucket, partition, &strict)?;
+        let mut plan = Self::new(view, &placement, bucket, partition, &strict)?;
         if bucket.is_strong() {
-            let owners = &place.reads.table[partition.index()];
+            let owners = &placement.read_ring.table[partition.index()];
             if view.bucket(bucket).fixed.conflicts == ConflictRule::Siblings {
                 // The bucket was created as an ordinary one, and only its primaries have its legacy objects.
-                plan.needs.primaries = plan.needs.total;
+                plan.thresholds.primaries = plan.thresholds.total;
             }
             plan.fallbacks = &owners[plan.primaries.len()..];
-            plan.needs.total = plan.needs.total.max(owners.len() as u8 / 2 + 1);
+            plan.thresholds.total = plan.thresholds.total.max(owners.len() as u8 / 2 + 1);
         }
         Ok(plan)
     }
@@ -73,9 +75,9 @@ impl<'a> ReadPlan<'a> {
 
 #[derive(Debug)]
 pub(super) struct ReadTargets {
-    /// As many as the quorum needs, to be asked at once.
-    pub(super) first: Nodes,
-    /// The others that can be reached, best first, to be asked if one of the first fails or is slow.
+    /// The nodes to contact immediately: as many as the quorum needs.
+    pub(super) initial: Nodes,
+    /// The other reachable nodes, in order of preference. Used if an initial node fails or is slow.
     pub(super) spare: Nodes,
 }
 
@@ -87,41 +89,44 @@ impl ReadTargets {
         kind: RequestKind,
         plan: &ReadPlan<'_>,
         tie_break: TieBreak,
-        turn: &Turn<'_>,
+        cx: &StepContext<'_>,
     ) -> Result<Self, RequestError> {
-        let ReadPlan { primaries, fallbacks, needs, .. } = *plan;
-        let me = turn.view.me;
-        let now = turn.now.instant;
+        let ReadPlan { primaries, fallbacks, thresholds, .. } = *plan;
+        let me = cx.view.me;
+        let now = cx.now.instant;
         let candidates = (primaries, tie_break);
-        let mut first = turn.peers.healthy_by_speed(turn.view, (now, kind), candidates);
+        let mut initial = cx.peers.healthy_by_speed(cx.view, (now, kind), candidates);
         if primaries.contains(&me) {
-            insert_at(&mut first, 0, me);
+            insert_at(&mut initial, 0, me);
         }
-        let mut doubted = Nodes::new();
-        if first.len() < primaries.len() {
-            doubted.extend(turn.peers.doubted(turn.view, now, primaries));
+        let mut suspected = Nodes::new();
+        if initial.len() < primaries.len() {
+            suspected.extend(cx.peers.doubted(cx.view, now, primaries));
         }
-        if first.len() < usize::from(needs.primaries) {
-            first.append(&mut doubted);
+        if initial.len() < usize::from(thresholds.primaries) {
+            initial.append(&mut suspected);
         }
-        let reachable = first.len() as u8;
-        if reachable < needs.primaries {
-            return Err(RequestError::NotEnoughReplicas { needed: needs.primaries, reachable });
+        let reachable = initial.len() as u8;
+        if reachable < thresholds.primaries {
+            return Err(RequestError::NotEnoughReplicas {
+                needed: thresholds.primaries,
+                reachable,
+            });
         }
         for &node in fallbacks {
-            if node == me || turn.peers.healthy(turn.view, now, node) {
-                first.push(node);
-            } else if turn.peers.reachable(turn.view, node) {
-                doubted.push(node);
+            if node == me || cx.peers.is_healthy(cx.view, now, node) {
+                initial.push(node);
+            } else if cx.peers.is_reachable(cx.view, node) {
+                suspected.push(node);
             }
         }
-        doubted.iter().for_each(|&node| first.push(node));
-        let reachable = first.len() as u8;
-        if reachable < needs.total {
-            return Err(RequestError::NotEnoughReplicas { needed: needs.total, reachable });
+        suspected.iter().for_each(|&node| initial.push(node));
+        let reachable = initial.len() as u8;
+        if reachable < thresholds.total {
+            return Err(RequestError::NotEnoughReplicas { needed: thresholds.total, reachable });
         }
-        let spare = Nodes::from_slice(&first[usize::from(needs.total)..]);
-        first.truncate(usize::from(needs.total));
-        Ok(Self { first, spare })
+        let spare = Nodes::from_slice(&initial[usize::from(thresholds.total)..]);
+        initial.truncate(usize::from(thresholds.total));
+        Ok(Self { initial, spare })
     }
 }

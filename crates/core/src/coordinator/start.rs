@@ -1,11 +1,11 @@
 //! Starts requests: chooses the machine for each, and the node that mints a put.
 //!
-//! An error is the complete answer: nothing was sent.
+//! If starting a request fails, nothing has been sent.
 
 use crate::identity::NodeId;
 use crate::object::Generation;
 use crate::object::ObjectKey;
-use crate::protocol::effect::DiskRoom;
+use crate::protocol::effect::DiskLevel;
 use crate::protocol::message::ShardMessage;
 use crate::protocol::request::{
     ClientRequestId, ListRequest, NewValue, Precedence, PutRequest, RequestError,
@@ -24,9 +24,9 @@ use super::fetch::Fetch;
 use super::forward::Forward;
 use super::get::Get;
 use super::list::List;
-use super::machine::{end_get, end_list};
+use super::machine::{finish_get, finish_list};
 use super::put::Put;
-use crate::turn::Turn;
+use crate::step::StepContext;
 
 pub fn start_get(
     info: RequestInfo,
@@ -34,32 +34,32 @@ pub fn start_get(
     key: ObjectKey,
     quorum: &QuorumOptions,
     ring: &Ring,
-    turn: &mut Turn<'_>,
+    cx: &mut StepContext<'_>,
 ) -> Result<(Machine, Step), RequestError> {
-    turn.replica.check_not_lost(&key).map_err(|lost| RequestError::Damaged(lost.0))?;
-    let (mut get, progress) = Get::start(info, key, quorum, ring, turn)?;
-    let step = end_get(&mut get, progress, &origin, turn);
+    cx.replica.check_not_lost(&key).map_err(|lost| RequestError::Damaged(lost.0))?;
+    let (mut get, progress) = Get::start(info, key, quorum, ring, cx)?;
+    let step = finish_get(&mut get, progress, &origin, cx);
     Ok((Machine::Get(get, origin), step))
 }
 
-/// Starts a delete without a context, which first reads the versions that it is to delete.
+/// Starts a delete without a context, which first reads the versions to delete.
 pub fn start_delete(
     info: RequestInfo,
     client: ClientRequestId,
     key: ObjectKey,
     quorum: QuorumOptions,
     ring: &Ring,
-    turn: &mut Turn<'_>,
+    cx: &mut StepContext<'_>,
 ) -> Result<(Machine, Step), RequestError> {
-    if turn.replica.is_lost(&key) {
+    if cx.replica.is_lost(&key) {
         // A lost value can't be read first, and any tombstone replaces it.
         let (value, precedence) = (NewValue::Tombstone, Precedence::Newest);
-        let asked = PutRequest { key, context: None, value, quorum, precedence };
-        return start_put(info, PutOrigin::Client(client), asked, ring, turn);
+        let request = PutRequest { key, context: None, value, quorum, precedence };
+        return start_put(info, PutOrigin::Client(client), request, ring, cx);
     }
-    let (mut get, progress) = Get::start(info, key.clone(), &quorum, ring, turn)?;
+    let (mut get, progress) = Get::start(info, key.clone(), &quorum, ring, cx)?;
     let origin = GetOrigin::Delete(DeleteRequest { client, key, quorum, deadline: info.deadline });
-    let step = end_get(&mut get, progress, &origin, turn);
+    let step = finish_get(&mut get, progress, &origin, cx);
     Ok((Machine::Get(get, origin), step))
 }
 
@@ -68,71 +68,71 @@ pub fn start_list(
     client: ClientRequestId,
     request: ListRequest,
     ring: &Ring,
-    turn: &mut Turn<'_>,
+    cx: &mut StepContext<'_>,
 ) -> Result<(Machine, Step), RequestError> {
-    turn.replica.check_listing(&request).map_err(|lost| RequestError::Damaged(lost.0))?;
-    let (list, progress) = List::start(info, request, ring, turn)?;
-    let step = end_list(&list, progress, client, turn);
+    cx.replica.check_listing(&request).map_err(|lost| RequestError::Damaged(lost.0))?;
+    let (list, progress) = List::start(info, request, ring, cx)?;
+    let step = finish_list(&list, progress, client, cx);
     Ok((Machine::List(Box::new(list), client), step))
 }
 
-/// Sends another node a question for one page.
+/// Requests one page from another node.
 pub fn start_fetch(
     info: RequestInfo,
     client: ClientRequestId,
-    question: (NodeId, ShardMessage),
-    turn: &mut Turn<'_>,
+    request: (NodeId, ShardMessage),
+    cx: &mut StepContext<'_>,
 ) -> Result<(Machine, Step), RequestError> {
-    Ok((Machine::Fetch(Box::new(Fetch::start((info, client), question, turn)?)), Step::Waiting))
+    Ok((Machine::Fetch(Box::new(Fetch::start((info, client), request, cx)?)), Step::Waiting))
 }
 
-/// Mints a put here if this node is one of its primaries. Forwards it to another primary if this node is
-/// none, or if its disk is nearly full. If no primary can be reached, a fallback mints the put, which may be
-/// this node. A put that was forwarded here is never forwarded again: this node mints it or refuses it.
+/// Mints a put locally if this node is one of its primaries. Forwards it to a primary if this node isn't one,
+/// or if its disk is nearly full. If no primary is reachable, a fallback (possibly this node) mints the put.
+/// A forwarded put is never forwarded again: it is minted or refused.
 pub fn start_put(
     info: RequestInfo,
     origin: PutOrigin,
     request: PutRequest,
     ring: &Ring,
-    turn: &mut Turn<'_>,
+    cx: &mut StepContext<'_>,
 ) -> Result<(Machine, Step), RequestError> {
     if let NewValue::Typed(change) = &request.value {
         check_generation(change, request.key.generation())?;
     }
-    if matches!(origin, PutOrigin::Client(_)) && is_better_minted_elsewhere(&request, ring, turn) {
-        let forward = Forward::start(info, origin, request, ring, turn)?;
+    if matches!(origin, PutOrigin::Client(_)) && should_forward(&request, ring, cx) {
+        let forward = Forward::start(info, origin, request, ring, cx)?;
         return Ok((Machine::Forward(Box::new(forward)), Step::Waiting));
     }
-    let (put, progress) = Put::start(info, origin, request, ring, turn)?;
+    let (put, progress) = Put::start(info, origin, request, ring, cx)?;
     Ok((Machine::Put(put), progress.into()))
 }
 
-fn is_better_minted_elsewhere(request: &PutRequest, ring: &Ring, turn: &Turn<'_>) -> bool {
-    let (me, partition) = (turn.view.me, ring.partition_of(request.key.token()));
-    let properties = turn.view.bucket(request.key.bucket());
-    let read_ring = turn.view.placement(ring, partition, None).reads;
+fn should_forward(request: &PutRequest, ring: &Ring, cx: &StepContext<'_>) -> bool {
+    let (me, partition) = (cx.view.me, ring.partition_of(request.key.token()));
+    let properties = cx.view.bucket(request.key.bucket());
+    let read_ring = cx.view.placement(ring, partition, None).read_ring;
     let primaries = read_ring.primaries(partition, properties.fixed.n);
-    let healthy =
-        |&node: &NodeId| node != me && turn.peers.healthy(turn.view, turn.now.instant, node);
-    let any_other = primaries.iter().any(healthy);
+    let is_healthy =
+        |&node: &NodeId| node != me && cx.peers.is_healthy(cx.view, cx.now.instant, node);
+    let has_healthy_peer = primaries.iter().any(is_healthy);
     if primaries.contains(&me) {
-        let no_room = turn.disk != DiskRoom::Enough && request.value.needs_room();
-        return no_room && any_other;
+        let is_disk_full = cx.disk != DiskLevel::Enough && request.value.needs_space();
+        return is_disk_full && has_healthy_peer;
     }
     let mode = request.quorum.mode.or(properties.mutable.quorum.mode).unwrap_or_default();
-    let may_stand_in = mode == QuorumMode::Sloppy
+    let is_fallback = mode == QuorumMode::Sloppy
         && read_ring.fallbacks(partition, properties.fixed.n).contains(&me);
-    any_other || !may_stand_in
+    has_healthy_peer || !is_fallback
 }
 
-/// Refuses a change that rests on a dropped bucket (rule 27).
+/// Refuses a change that is based on a read from a dropped bucket (rule 27).
 fn check_generation(change: &types::Change, current: Generation) -> Result<(), RequestError> {
     match change.seen.as_ref().and_then(|seen| seen.generation) {
-        Some(read) if read != current => Err(RequestError::BucketDropped),
-        // A tally carries its writer's whole total.
-        Some(read) if read != Generation::FIRST && change.continues_unseen_run() => {
-            let why = "this tally continues a total that the counter doesn't have, since its bucket was dropped: go on with a new writer";
-            Err(types::TypeError::Invalid(why.to_owned()).into())
+        Some(generation) if generation != current => Err(RequestError::BucketDropped),
+        // A counter tally carries its writer's running total, which may predate the drop.
+        Some(generation) if generation != Generation::FIRST && change.continues_unseen_run() => {
+            let message = "this tally continues a total that the counter doesn't have, since its bucket was dropped: go on with a new writer";
+            Err(types::TypeError::Invalid(message.to_owned()).into())
         }
         // A blind update can't tell whether the run began before the drop.
         None if current != Generation::FIRST && change.continues_unseen_run() => {

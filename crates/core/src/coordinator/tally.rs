@@ -1,33 +1,32 @@
-//! Counts the answers to a request, and says whether they satisfy all conditions of its quorum, may still do
-//! so, or can't (rule 8).
+//! Counts the responses to a request and reports whether its quorum is met, pending or impossible (rule 8).
 //!
-//! A node counts once, however often it answers. A primary and its fallback also count once: a hint is
-//! deleted after its delivery, so two acknowledgements may soon be one copy.
+//! A node counts once, however often it responds. A primary and its fallback also count as one: a hint is
+//! deleted after delivery, so their two acknowledgements may soon represent a single copy.
 
 use smallvec::SmallVec;
 
 use crate::collections::insert_at;
 use crate::identity::NodeId;
-use crate::protocol::request::Answered;
+use crate::protocol::request::ReplicaCounts;
 use crate::quorum::{ReadQuorum, WriteQuorum};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Needs {
-    /// Answers from different nodes.
+pub struct Thresholds {
+    /// Number of distinct nodes that must respond.
     pub total: u8,
-    /// How many of them must be from primaries.
+    /// Number of responses that must come from primaries.
     pub primaries: u8,
-    /// How many of them must have the write on disk.
+    /// Number of nodes that must have the write on disk.
     pub durable: u8,
 }
 
-impl From<ReadQuorum> for Needs {
+impl From<ReadQuorum> for Thresholds {
     fn from(quorum: ReadQuorum) -> Self {
         Self { total: quorum.r(), primaries: quorum.pr(), durable: 0 }
     }
 }
 
-impl From<WriteQuorum> for Needs {
+impl From<WriteQuorum> for Thresholds {
     fn from(quorum: WriteQuorum) -> Self {
         // Each node counts once towards `total`, so `node_confirms` needs no count of its own.
         let total = quorum.w().max(quorum.node_confirms());
@@ -40,12 +39,12 @@ impl From<WriteQuorum> for Needs {
 pub enum Role {
     /// One of the first `n` nodes in the partition's list.
     Primary,
-    /// A node that stands in for a primary.
+    /// A substitute for a primary.
     Fallback,
 }
 
 impl Role {
-    pub fn among(primaries: &[NodeId], node: NodeId) -> Self {
+    pub fn from_primaries(primaries: &[NodeId], node: NodeId) -> Self {
         if primaries.iter().all(|&primary| primary != node) {
             Self::Fallback
         } else {
@@ -64,10 +63,10 @@ enum AckState {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    Enough,
-    /// Answers that are still expected may satisfy the quorum.
-    Waiting,
-    /// Even all answers that are still expected would not satisfy the quorum.
+    Met,
+    /// Outstanding responses may still satisfy the quorum.
+    Pending,
+    /// The quorum can't be met even if all outstanding responses arrive.
     Impossible,
 }
 
@@ -76,219 +75,224 @@ impl Verdict {
     pub const fn and(self, other: Self) -> Self {
         match (self, other) {
             (Self::Impossible, _) | (_, Self::Impossible) => Self::Impossible,
-            (Self::Waiting, _) | (_, Self::Waiting) => Self::Waiting,
-            (Self::Enough, Self::Enough) => Self::Enough,
+            (Self::Pending, _) | (_, Self::Pending) => Self::Pending,
+            (Self::Met, Self::Met) => Self::Met,
         }
     }
 }
 
 #[derive(Clone, Debug)]
 pub struct Tally {
-    needs: Needs,
+    thresholds: Thresholds,
     /// Sorted by node, without duplicates. The list is short.
     nodes: SmallVec<[Slot; 4]>,
-    /// Whether any fallback stands in for a primary, so that two nodes may have the same place.
-    shares_places: bool,
+    /// Whether any fallback is assigned, so that two slots may have the same owner.
+    has_shared_owners: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Slot {
     node: NodeId,
-    /// The primary whose copy this is. A fallback's copy is its owner's.
-    place: NodeId,
+    /// The primary that this copy counts for: the node itself, or the owner of its hint.
+    owner: NodeId,
     role: Role,
     state: AckState,
 }
 
-/// How far the copies of one primary are.
+/// The combined progress of all copies for one owner.
 #[derive(Clone, Copy, Debug)]
-struct Place {
-    /// The furthest of all copies, including those of fallbacks.
+struct OwnerState {
+    /// The most advanced state of any copy, including hints.
     best: AckState,
     /// The primary's own copy.
     primary: AckState,
 }
 
-impl Place {
-    /// Combines all copies of the first node's place. Nodes before the first have other places.
-    fn of(nodes: &[Slot]) -> Self {
-        let mut found = Self { best: AckState::Failed, primary: AckState::Failed };
-        for asked in nodes.iter().filter(|asked| asked.place == nodes[0].place) {
-            found.best = found.best.max(asked.state);
-            if asked.role == Role::Primary {
-                found.primary = found.primary.max(asked.state);
+impl OwnerState {
+    /// Combines all copies for the first slot's owner. Slots that precede `slots` must have other owners.
+    fn from_slots(slots: &[Slot]) -> Self {
+        let mut state = Self { best: AckState::Failed, primary: AckState::Failed };
+        for slot in slots.iter().filter(|slot| slot.owner == slots[0].owner) {
+            state.best = state.best.max(slot.state);
+            if slot.role == Role::Primary {
+                state.primary = state.primary.max(slot.state);
             }
         }
-        found
+        state
     }
 }
 
 impl Tally {
     /// A tally of a request that has not been sent to any node.
-    pub fn new(needs: Needs) -> Self {
-        Self { needs, nodes: SmallVec::new(), shares_places: false }
+    pub fn new(thresholds: Thresholds) -> Self {
+        Self { thresholds, nodes: SmallVec::new(), has_shared_owners: false }
     }
 
-    pub const fn needs(&self) -> Needs {
-        self.needs
+    pub const fn thresholds(&self) -> Thresholds {
+        self.thresholds
     }
 
-    /// A node is asked for a copy of its own. A node that has failed gets another chance.
+    /// Expects a response for a node's own copy. Resets a node that has failed.
     pub fn expect(&mut self, node: NodeId, role: Role) {
-        self.expect_at(node, node, role);
+        self.expect_for(node, node, role);
     }
 
-    /// A fallback is asked to store a copy for this primary.
+    /// Expects a fallback to acknowledge a hint for `owner`.
     pub fn expect_fallback(&mut self, node: NodeId, owner: NodeId) {
-        self.expect_at(node, owner, Role::Fallback);
+        self.expect_for(node, owner, Role::Fallback);
     }
 
-    /// Takes over what a node has acknowledged as a primary of another set of replicas.
-    pub fn expect_as_in(&mut self, node: NodeId, other: &Self) {
+    /// Expects a primary, and inherits its acknowledgement if it is also a primary in `other`.
+    pub fn inherit(&mut self, node: NodeId, other: &Self) {
         self.expect(node, Role::Primary);
-        if let Some(asked) = other.of(node)
-            && asked.role == Role::Primary
-            && asked.state >= AckState::Received
+        if let Some(slot) = other.slot(node)
+            && slot.role == Role::Primary
+            && slot.state >= AckState::Received
         {
-            self.raise(node, asked.state);
+            self.advance(node, slot.state);
         }
     }
 
-    fn expect_at(&mut self, node: NodeId, place: NodeId, role: Role) {
-        let at = self.nodes.iter().take_while(|slot| slot.node < node).count();
-        if let Some(slot) = self.nodes.get_mut(at).filter(|slot| slot.node == node) {
+    fn expect_for(&mut self, node: NodeId, owner: NodeId, role: Role) {
+        let index = self.nodes.iter().take_while(|slot| slot.node < node).count();
+        if let Some(slot) = self.nodes.get_mut(index).filter(|slot| slot.node == node) {
             slot.state = AckState::Waiting.max(slot.state);
         } else {
-            self.shares_places |= place != node;
-            insert_at(&mut self.nodes, at, Slot { node, place, role, state: AckState::Waiting });
+            self.has_shared_owners |= owner != node;
+            insert_at(&mut self.nodes, index, Slot { node, owner, role, state: AckState::Waiting });
         }
     }
 
-    fn of(&self, node: NodeId) -> Option<&Slot> {
+    fn slot(&self, node: NodeId) -> Option<&Slot> {
         self.nodes.iter().find(|slot| slot.node == node)
     }
 
-    fn of_mut(&mut self, node: NodeId) -> Option<&mut Slot> {
+    fn slot_mut(&mut self, node: NodeId) -> Option<&mut Slot> {
         self.nodes.iter_mut().find(|slot| slot.node == node)
     }
 
-    /// Whether a node was asked, whatever the result.
-    pub fn asked(&self, node: NodeId) -> bool {
-        self.of(node).is_some()
+    /// Whether a node was contacted, regardless of the result.
+    pub fn contains(&self, node: NodeId) -> bool {
+        self.slot(node).is_some()
     }
 
-    /// Whether a node was asked and has neither answered nor failed.
+    /// Whether a node was contacted and has neither responded nor failed.
     pub fn awaits(&self, node: NodeId) -> bool {
-        self.of(node).is_some_and(|asked| asked.state == AckState::Waiting)
+        self.slot(node).is_some_and(|slot| slot.state == AckState::Waiting)
     }
 
-    /// A node has the write in memory, or has answered a read.
-    pub fn received(&mut self, node: NodeId) {
-        self.raise(node, AckState::Received);
+    /// Records that a node has the write in memory, or has responded to a read.
+    pub fn mark_received(&mut self, node: NodeId) {
+        self.advance(node, AckState::Received);
     }
 
-    /// A node has the write on disk.
-    pub fn durable(&mut self, node: NodeId) {
-        self.raise(node, AckState::Durable);
+    /// Records that a node has the write on disk.
+    pub fn mark_durable(&mut self, node: NodeId) {
+        self.advance(node, AckState::Durable);
     }
 
-    fn raise(&mut self, node: NodeId, state: AckState) {
-        if let Some(asked) = self.of_mut(node) {
-            asked.state = asked.state.max(state);
+    fn advance(&mut self, node: NodeId, state: AckState) {
+        if let Some(slot) = self.slot_mut(node) {
+            slot.state = slot.state.max(state);
         }
     }
 
-    /// A node will not answer any more. Its earlier answers still count.
-    pub fn failed(&mut self, node: NodeId) {
-        if let Some(asked) = self.of_mut(node)
-            && asked.state == AckState::Waiting
+    /// Records that a node will not respond. Its earlier responses still count.
+    pub fn mark_failed(&mut self, node: NodeId) {
+        if let Some(slot) = self.slot_mut(node)
+            && slot.state == AckState::Waiting
         {
-            asked.state = AckState::Failed;
+            slot.state = AckState::Failed;
         }
     }
 
-    /// The nodes that failed to answer, or didn't know the state.
-    pub fn gave_up_on(&self) -> impl Iterator<Item = NodeId> {
-        let failed = self.nodes.iter().filter(|asked| asked.state == AckState::Failed);
-        failed.map(|asked| asked.node)
+    /// The nodes that failed to respond or reported an unknown state.
+    pub fn failed_nodes(&self) -> impl Iterator<Item = NodeId> {
+        let failed = self.nodes.iter().filter(|slot| slot.state == AckState::Failed);
+        failed.map(|slot| slot.node)
     }
 
-    /// The nodes that were asked and have neither answered nor failed.
+    /// The contacted nodes that have neither responded nor failed.
     pub fn outstanding(&self) -> impl Iterator<Item = NodeId> {
-        let waiting = self.nodes.iter().filter(|asked| asked.state == AckState::Waiting);
-        waiting.map(|asked| asked.node)
+        let waiting = self.nodes.iter().filter(|slot| slot.state == AckState::Waiting);
+        waiting.map(|slot| slot.node)
     }
 
-    /// The verdict on the answers so far. A node that has only received the write still counts as a possible
-    /// durable copy, since it reports again after its sync.
+    /// Evaluates the responses so far. A node that has only received the write still counts as a potential
+    /// durable copy, since it acknowledges again after its sync.
     pub fn verdict(&self) -> Verdict {
-        if self.count(AckState::Received, AckState::Durable).meet(self.needs) {
-            Verdict::Enough
-        } else if self.count(AckState::Waiting, AckState::Waiting).meet(self.needs) {
-            Verdict::Waiting
+        if self.count(AckState::Received, AckState::Durable).meets(self.thresholds) {
+            Verdict::Met
+        } else if self.count(AckState::Waiting, AckState::Waiting).meets(self.thresholds) {
+            Verdict::Pending
         } else {
             Verdict::Impossible
         }
     }
 
-    pub fn answers(&self) -> u8 {
+    pub fn response_count(&self) -> u8 {
         self.count(AckState::Received, AckState::Durable).total as u8
     }
 
-    /// How many replicas have answered, for a bucket that should have `wanted` replicas and has `existing`.
-    pub fn answered(&self, wanted: u8, existing: u8) -> Answered {
-        let Copies { total, primaries, durable } =
+    /// Counts the responding replicas, for a bucket with `configured` replicas of which `existing` exist.
+    pub fn replica_counts(&self, configured: u8, existing: u8) -> ReplicaCounts {
+        let CopyCounts { total, primaries, durable } =
             self.count(AckState::Received, AckState::Durable);
         let [fallbacks, primaries, durable] =
             [total - primaries, primaries, durable].map(|count| count as u8);
-        Answered { primaries, fallbacks, durable, wanted, existing }
+        ReplicaCounts { primaries, fallbacks, durable, configured, existing }
     }
 
-    /// Counts the places that have reached one state, and as durable those that have reached another.
+    /// Counts the owners that have reached `min_state`. Those that have reached `min_durable_state` count as
+    /// durable.
     #[inline]
-    fn count(&self, at_least: AckState, durable_at_least: AckState) -> Copies {
-        if self.shares_places {
-            return self.count_shared(at_least, durable_at_least);
+    fn count(&self, min_state: AckState, min_durable_state: AckState) -> CopyCounts {
+        if self.has_shared_owners {
+            return self.count_shared(min_state, min_durable_state);
         }
-        let mut copies = Copies::default();
+        let mut copies = CopyCounts::default();
         for slot in &self.nodes {
             let primary = if slot.role == Role::Primary { slot.state } else { AckState::Failed };
-            copies.add(Place { best: slot.state, primary }, at_least, durable_at_least);
+            copies.add(OwnerState { best: slot.state, primary }, min_state, min_durable_state);
         }
         copies
     }
 
     #[cold]
-    fn count_shared(&self, at_least: AckState, durable_at_least: AckState) -> Copies {
-        let mut copies = Copies::default();
-        for (at, slot) in self.nodes.iter().enumerate() {
-            if self.nodes[..at].iter().all(|earlier| earlier.place != slot.place) {
-                copies.add(Place::of(&self.nodes[at..]), at_least, durable_at_least);
+    fn count_shared(&self, min_state: AckState, min_durable_state: AckState) -> CopyCounts {
+        let mut copies = CopyCounts::default();
+        for (index, slot) in self.nodes.iter().enumerate() {
+            if self.nodes[..index].iter().all(|earlier| earlier.owner != slot.owner) {
+                copies.add(
+                    OwnerState::from_slots(&self.nodes[index..]),
+                    min_state,
+                    min_durable_state,
+                );
             }
         }
         copies
     }
 }
 
-/// A number of places, counted as [`Needs`] counts them.
+/// Counts of distinct owners, for comparison with [`Thresholds`].
 #[derive(Clone, Copy, Default)]
-struct Copies {
+struct CopyCounts {
     total: u32,
     primaries: u32,
     durable: u32,
 }
 
-impl Copies {
-    fn add(&mut self, place: Place, at_least: AckState, durable_at_least: AckState) {
-        self.total += u32::from(place.best >= at_least);
-        self.primaries += u32::from(place.primary >= at_least);
-        self.durable += u32::from(place.best >= durable_at_least);
+impl CopyCounts {
+    fn add(&mut self, owner: OwnerState, min_state: AckState, min_durable_state: AckState) {
+        self.total += u32::from(owner.best >= min_state);
+        self.primaries += u32::from(owner.primary >= min_state);
+        self.durable += u32::from(owner.best >= min_durable_state);
     }
 
-    fn meet(self, needs: Needs) -> bool {
-        self.total >= needs.total.into()
-            && self.primaries >= needs.primaries.into()
-            && self.durable >= needs.durable.into()
+    fn meets(self, thresholds: Thresholds) -> bool {
+        self.total >= thresholds.total.into()
+            && self.primaries >= thresholds.primaries.into()
+            && self.durable >= thresholds.durable.into()
     }
 }
 

@@ -1,5 +1,5 @@
-//! Reads the keys that pages name: each key by one get at a time, so that the client gets its states in order, and
-//! only once for all replicas that have logged the same change.
+//! Reads the keys listed in pages. Each key has at most one get in flight, so that the client receives its
+//! states in order. A change that several replicas have logged is read only once.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
@@ -7,31 +7,31 @@ use std::mem::take;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{Asked, FeedEvent, Source};
+use super::{FeedEvent, OperationTag, Source};
 use crate::object::ObjectKey;
 use crate::protocol::changes::{Fingerprint, Offset};
-use crate::protocol::request::{GetReply, Operation};
+use crate::protocol::request::{GetResponse, Operation};
 use crate::quorum::{Level, QuorumOptions};
 use crate::types::Head;
 
-/// How many gets are under way at most, and how many bytes they return together if objects are as large as the last.
-const AT_ONCE: usize = 32;
-const BYTES_AT_ONCE: usize = 8 << 20;
-/// The reader remembers what it last sent for at least this many keys.
-const REMEMBERED: usize = 16_384;
+/// Limits on the gets in flight: their number, and their total size as estimated from the last object.
+const MAX_IN_FLIGHT: usize = 32;
+const MAX_BYTES_IN_FLIGHT: usize = 8 << 20;
+/// The reader remembers the last delivered fingerprint of at least this many keys.
+const DELIVERED_CACHE_SIZE: usize = 16_384;
 
-/// What a page says about a key.
+/// A page's report that a key has changed, to be confirmed by a get.
 #[derive(Clone, Debug)]
 pub(super) struct Claim {
     pub(super) offset: Offset,
-    /// What a replica has; none if the page does not say.
+    /// The fingerprint of the replica's state, if the page includes it.
     pub(super) fingerprint: Option<Fingerprint>,
-    /// Whether only this very state confirms the claim. Another one may not be on any disk yet, and if a crash takes it
-    /// back, no log says so.
+    /// Whether only this exact state confirms the claim. A different state may not be on any disk yet, and no
+    /// log would record its loss in a crash.
     pub(super) is_exact: bool,
-    /// Whether to ask all replicas, which repairs those that differ.
-    pub(super) asks_all: bool,
-    /// If nothing but some members of a collection has changed, their names.
+    /// Whether to read all replicas, which repairs any that differ.
+    pub(super) reads_all: bool,
+    /// The names of the changed members, if only members of a collection have changed.
     pub(super) members: Option<Vec<Bytes>>,
 }
 
@@ -39,137 +39,152 @@ pub(super) struct Claim {
 pub(super) struct Gets {
     /// Whether the client wants changed members in place of their collections.
     pub(super) by_member: bool,
-    keys: BTreeMap<ObjectKey, Pending>,
+    keys: BTreeMap<ObjectKey, PendingKey>,
     queue: VecDeque<ObjectKey>,
-    under_way: usize,
-    /// How many further gets may be under way beside the first. It grows as long as objects are small.
+    in_flight: usize,
+    /// How many gets may be in flight in addition to the first. Grows while objects are small.
     window: usize,
-    pages: BTreeMap<Source, Page>,
-    /// What the client last got of keys, by their hashes: the newer ones, and the older ones.
+    pages: BTreeMap<Source, PageProgress>,
+    /// The last delivered fingerprint by key hash, in two generations: the newer first.
     delivered: [BTreeMap<u128, Fingerprint>; 2],
 }
 
 #[derive(Debug, Default)]
-struct Pending {
-    /// The claims from before the present get began.
-    read: Vec<(Source, Claim)>,
-    waiting: Vec<(Source, Claim)>,
+struct PendingKey {
+    /// The claims that arrived before the current get started.
+    active_claims: Vec<(Source, Claim)>,
+    queued_claims: Vec<(Source, Claim)>,
 }
 
 #[derive(Debug, Default)]
-struct Page {
-    open: usize,
+struct PageProgress {
+    open_claims: usize,
     first_unconfirmed: Option<Offset>,
 }
 
 impl Gets {
     pub(super) fn add(&mut self, source: Source, claims: Vec<(ObjectKey, Claim)>) {
-        let mut page = Page::default();
+        let mut page = PageProgress::default();
         for (key, claim) in claims {
             if !self.keys.contains_key(&key) {
-                if claim.fingerprint.is_some_and(|it| it.follows_from(self.delivered(&key))) {
+                if claim
+                    .fingerprint
+                    .is_some_and(|claimed| claimed.is_implied_by(self.last_delivered(&key)))
+                {
                     continue;
                 }
                 self.queue.push_back(key.clone());
             }
-            self.keys.entry(key).or_default().waiting.push((source, claim));
-            page.open += 1;
+            self.keys.entry(key).or_default().queued_claims.push((source, claim));
+            page.open_claims += 1;
         }
         self.pages.insert(source, page);
     }
 
-    pub(super) fn ask(&mut self, asks: &mut Vec<(Asked, Operation)>) {
-        while self.under_way <= self.window
+    pub(super) fn start_gets(&mut self, operations: &mut Vec<(OperationTag, Operation)>) {
+        while self.in_flight <= self.window
             && let Some(key) = self.queue.pop_front()
             && let Some(pending) = self.keys.get_mut(&key)
         {
-            pending.read = take(&mut pending.waiting);
-            let r = pending.read.iter().any(|(_, claim)| claim.asks_all).then_some(Level::All);
+            pending.active_claims = take(&mut pending.queued_claims);
+            let r = pending
+                .active_claims
+                .iter()
+                .any(|(_, claim)| claim.reads_all)
+                .then_some(Level::All);
             let quorum = QuorumOptions { r, ..QuorumOptions::default() };
-            asks.push((
-                Asked::Get(key.clone()),
+            operations.push((
+                OperationTag::Get(key.clone()),
                 Operation::Get { key, quorum, with_context: true },
             ));
-            self.under_way += 1;
+            self.in_flight += 1;
         }
     }
 
-    /// Takes the result of a get; none if it has failed. Returns an event if the client lacks something.
-    pub(super) fn answered(
+    /// Handles the response to a get, or `None` if it failed. Returns an event if the state is new to the
+    /// client.
+    pub(super) fn on_response(
         &mut self,
         key: &ObjectKey,
-        reply: Option<GetReply>,
+        response: Option<GetResponse>,
     ) -> Option<FeedEvent> {
         let mut pending = self.keys.remove(key)?;
-        self.under_way -= 1;
-        let found = reply.as_ref().map(|reply| fingerprint(key, reply));
+        self.in_flight -= 1;
+        let current = response.as_ref().map(|response| fingerprint(key, response));
         let mut members = self.by_member.then(BTreeSet::new);
-        let is_of_member =
+        let is_member_claim =
             |(_, claim): &(Source, Claim)| claim.fingerprint == Some(Fingerprint::MEMBER);
-        let has_new_member = pending.read.iter().any(is_of_member);
-        let is_found = |claim: &Claim| claim.fingerprint.is_some_and(|it| it.follows_from(found));
-        let early = pending.waiting.extract_if(.., |(_, claim)| is_found(claim));
-        for (source, claim) in pending.read.drain(..).chain(early) {
+        let has_new_member = pending.active_claims.iter().any(is_member_claim);
+        let is_confirmed =
+            |claim: &Claim| claim.fingerprint.is_some_and(|claimed| claimed.is_implied_by(current));
+        let confirmed_early =
+            pending.queued_claims.extract_if(.., |(_, claim)| is_confirmed(claim));
+        for (source, claim) in pending.active_claims.drain(..).chain(confirmed_early) {
             let page = self.pages.entry(source).or_default();
-            page.open -= 1;
-            members = members.zip(claim.members.clone()).map(|(mut all, named)| {
-                all.extend(named);
-                all
+            page.open_claims -= 1;
+            members = members.zip(claim.members.clone()).map(|(mut names, more_names)| {
+                names.extend(more_names);
+                names
             });
-            if found.is_none() || claim.is_exact && !is_found(&claim) {
+            if current.is_none() || claim.is_exact && !is_confirmed(&claim) {
                 let first = page.first_unconfirmed.unwrap_or(claim.offset);
                 page.first_unconfirmed = Some(first.min(claim.offset));
             }
         }
-        if !pending.waiting.is_empty() {
+        if !pending.queued_claims.is_empty() {
             self.queue.push_back(key.clone());
             self.keys.insert(key.clone(), pending);
         }
-        let Some((reply, found)) = reply.zip(found) else {
+        let Some((response, current)) = response.zip(current) else {
             self.window /= 2;
             return None;
         };
-        let bytes: usize = reply.state.siblings().iter().map(|it| it.content.bytes()).sum();
-        self.window = (self.window + 1).min(AT_ONCE - 1).min(BYTES_AT_ONCE / bytes.max(1));
-        // Each replica reports a changed member. That is no news once the set or map has been replaced.
-        let is_typed = Head::of(&reply.state).value.is_some();
+        let bytes: usize =
+            response.state.siblings().iter().map(|sibling| sibling.content.bytes()).sum();
+        self.window =
+            (self.window + 1).min(MAX_IN_FLIGHT - 1).min(MAX_BYTES_IN_FLIGHT / bytes.max(1));
+        // Every replica reports a changed member. Ignore such reports once the set or map has been replaced.
+        let is_typed = Head::from_state(&response.state).value.is_some();
         let has_new_member = has_new_member && is_typed;
-        // The head does not count as delivered then: if it has changed, a log says so.
+        // Don't mark the head as delivered: if it has changed too, a log reports that separately.
         if let Some(members) = members.filter(|_| is_typed) {
             return has_new_member
-                .then(|| FeedEvent::Members(key.clone(), reply, members.into_iter().collect()));
+                .then(|| FeedEvent::Members(key.clone(), response, members.into_iter().collect()));
         }
-        let is_new = has_new_member || !found.follows_from(self.delivered(key));
-        if self.delivered[0].len() == REMEMBERED {
+        let is_new = has_new_member || !current.is_implied_by(self.last_delivered(key));
+        if self.delivered[0].len() == DELIVERED_CACHE_SIZE {
             self.delivered[1] = take(&mut self.delivered[0]);
         }
-        self.delivered[0].insert(hash(key), found);
-        is_new.then(|| FeedEvent::Changed(key.clone(), reply))
+        self.delivered[0].insert(hash(key), current);
+        is_new.then(|| FeedEvent::Changed(key.clone(), response))
     }
 
     /// The pages whose keys were all read, each with the offset of its first claim that was not confirmed.
     pub(super) fn take_finished(&mut self) -> Vec<(Source, Option<Offset>)> {
-        let finished = self.pages.extract_if(.., |_, page| page.open == 0);
+        let finished = self.pages.extract_if(.., |_, page| page.open_claims == 0);
         finished.map(|(source, page)| (source, page.first_unconfirmed)).collect()
     }
 
-    fn delivered(&self, key: &ObjectKey) -> Option<Fingerprint> {
+    fn last_delivered(&self, key: &ObjectKey) -> Option<Fingerprint> {
         let hash = hash(key);
         self.delivered.iter().find_map(|keys| keys.get(&hash)).copied()
     }
 }
 
-/// The token alone would not do: keys with the same MD5 are known.
+/// The token alone is not enough, because MD5 has known collisions.
 fn hash(key: &ObjectKey) -> u128 {
     key.token().get() ^ xxh3_128(key.key().as_bytes())
 }
 
-fn fingerprint(key: &ObjectKey, reply: &GetReply) -> Fingerprint {
+fn fingerprint(key: &ObjectKey, response: &GetResponse) -> Fingerprint {
     if !key.bucket().is_strong() {
-        return Fingerprint::of(&reply.state);
+        return Fingerprint::from_state(&response.state);
     }
     // The digest of a strong key is its version.
-    Fingerprint::with_version(&reply.state, u128::from_be_bytes(*reply.digest.as_bytes()) as u64)
+    Fingerprint::with_version(
+        &response.state,
+        u128::from_be_bytes(*response.digest.as_bytes()) as u64,
+    )
 }
 
 #[cfg(test)]
@@ -177,15 +192,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_claim_about_a_member_is_no_news_for_a_key_without_members() {
-        let (mut gets, key) = (Gets::default(), ObjectKey::named("b", "k").expect("a name"));
+    fn late_member_claim_is_ignored_for_plain_key() {
+        let (mut gets, key) = (Gets::default(), ObjectKey::from_names("b", "k").expect("a name"));
         let (offset, fingerprint) = (Offset { boot: 1, micros: 1 }, Some(Fingerprint::MEMBER));
-        let claim = Claim { offset, fingerprint, is_exact: false, asks_all: false, members: None };
-        let news = [(); 2].map(|()| {
+        let claim = Claim { offset, fingerprint, is_exact: false, reads_all: false, members: None };
+        let emitted = [(); 2].map(|()| {
             gets.add(Source::Scan, vec![(key.clone(), claim.clone())]);
-            gets.ask(&mut Vec::new());
-            gets.answered(&key, Some(GetReply::unwritten())).is_some()
+            gets.start_gets(&mut Vec::new());
+            gets.on_response(&key, Some(GetResponse::unwritten())).is_some()
         });
-        assert_eq!(news, [true, false]);
+        assert_eq!(emitted, [true, false]);
     }
 }

@@ -1,14 +1,15 @@
 //! Follows the change logs of all members, and accounts for the parts of them that the reader has missed.
 //!
-//! A scan makes up for a gap in a log, except for deletions whose tombstones are gone. All owners log such a deletion, so
-//! it is missed only if as many logs have a gap at the same time as a partition has owners.
+//! A scan recovers the changes in a log's gap, except for deletions whose tombstones were collected. All
+//! owners log such a deletion, so it is missed only if the number of logs with overlapping gaps reaches the
+//! number of owners.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::gets::Claim;
 use super::position::{Coverage, LogsPosition, NodePosition};
-use super::{Asked, FeedError, Source, Watched};
+use super::{FeedError, FeedSpec, OperationTag, Source};
 use crate::identity::NodeId;
 use crate::object::{BucketName, ObjectKey};
 use crate::protocol::changes::{ChangeEntry, ChangesPage, ChangesRequest, Checkpoint, Offset};
@@ -17,47 +18,47 @@ use crate::ring::Ring;
 use crate::time::Instant;
 use crate::token::Partition;
 
-/// The pause between two rounds of requests: after a change, and when nothing has changed for a while.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(10);
-const LONGEST_PAUSE: Duration = Duration::from_millis(100);
-/// The longest pause before a log is asked again that did not answer, or whose keys could not be confirmed.
-const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// The polling interval is shortest after a change, and grows to the maximum while idle.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The maximum delay before retrying a log that did not respond, or whose keys could not be confirmed.
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The keys to read, and the partitions to scan.
-type Work = (Vec<(ObjectKey, Claim)>, Vec<Partition>);
+type PageWork = (Vec<(ObjectKey, Claim)>, Vec<Partition>);
 
 #[derive(Debug, Default)]
 pub(super) struct Logs {
-    nodes: BTreeMap<NodeId, Node>,
+    nodes: BTreeMap<NodeId, NodeLogs>,
     /// How many removed nodes are accounted for.
-    removed: u64,
-    /// How many of them had a log that was not read to its end, since all logs were last known to be whole.
-    lost: u64,
-    /// How many more times a new reader asks all logs where they end. The first time starts them, so that after the second
-    /// time the lowest offset of a node lies within the logs of all its shards.
-    attaching: u8,
-    /// Whether a log has lost entries that it had when the reader was there.
+    removed_nodes: u64,
+    /// How many removed nodes had a log that was not read to its end, since coverage was last complete.
+    lost_logs: u64,
+    /// How many more times a new reader polls all logs for their end offsets. The first poll starts the logs,
+    /// so after the second, a node's lowest offset lies within the logs of all its shards.
+    attach_rounds: u8,
+    /// Whether a log has lost entries that the reader had already seen.
     is_rolled_back: bool,
-    /// Counts what makes earlier answers out of date: any news at all, and gaps.
-    activity: Counts,
+    /// Counts the events that make earlier responses stale: updates of any kind, and gaps.
+    activity: Activity,
     next_round: Instant,
-    pause: Duration,
+    poll_interval: Duration,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Counts {
-    news: u64,
+struct Activity {
+    updates: u64,
     gaps: u64,
 }
 
 #[derive(Debug)]
-struct Node {
+struct NodeLogs {
     coverage: Coverage,
     has_left: bool,
     /// How many shards the node has last reported.
     shards: usize,
     logs: Vec<Log>,
-    /// By shard. They outlive `logs`, which are made anew when the number of shards is learnt.
+    /// By shard. Kept separately because `logs` is rebuilt when the shard count becomes known.
     checkpoints: BTreeMap<u8, Checkpoint>,
 }
 
@@ -65,12 +66,13 @@ struct Node {
 struct Log {
     offset: Option<Offset>,
     state: State,
-    /// Whether the last request was answered; none before the first one has ended.
-    answers: Option<bool>,
-    /// The activity when the present page was requested, and when the last page that reached the log's end was.
-    asked_at: Counts,
-    ended_at: Option<Counts>,
-    /// Where the log ended when its end was first in sight.
+    /// Whether the last request got a response. `None` until the first request completes.
+    is_reachable: Option<bool>,
+    /// The activity counts when the current page was requested, and when the last page that reached the end
+    /// of the log was requested.
+    activity_at_request: Activity,
+    activity_at_end: Option<Activity>,
+    /// The log's end offset when a page first reached it.
     first_end: Option<Offset>,
     /// How many pages in a row had a first key that was not confirmed.
     attempts: u32,
@@ -80,29 +82,30 @@ struct Log {
 enum State {
     #[default]
     Due,
-    /// It is asked in the first round from this time on.
-    Resting(Instant),
-    Asked,
+    /// Polled in the first round at or after this time.
+    Sleeping(Instant),
+    Requested,
     /// The keys of a page are being read.
     Reading {
-        reached: Offset,
+        end_offset: Offset,
         has_more: bool,
     },
 }
 
-impl Node {
-    fn at(offset: Option<Offset>, coverage: Coverage) -> Self {
+impl NodeLogs {
+    fn new(offset: Option<Offset>, coverage: Coverage) -> Self {
         let logs = vec![Log { offset, ..Log::default() }];
         Self { coverage, has_left: false, shards: 1, logs, checkpoints: BTreeMap::new() }
     }
 
-    /// The shards share a store, so the newest checkpoint stands for all. One that is yet to be checked comes first.
+    /// The shards share a store, so the newest checkpoint represents all of them. An unchecked checkpoint
+    /// takes priority.
     fn checkpoint(&self) -> Option<(u8, Checkpoint)> {
         let is_checked = |shard: u8| {
-            self.logs.get(usize::from(shard)).is_some_and(|log| log.answers == Some(true))
+            self.logs.get(usize::from(shard)).is_some_and(|log| log.is_reachable == Some(true))
         };
-        let all = self.checkpoints.iter().map(|(&shard, &checkpoint)| (shard, checkpoint));
-        all.max_by_key(|(shard, checkpoint)| (!is_checked(*shard), checkpoint.offset))
+        let checkpoints = self.checkpoints.iter().map(|(&shard, &checkpoint)| (shard, checkpoint));
+        checkpoints.max_by_key(|(shard, checkpoint)| (!is_checked(*shard), checkpoint.offset))
     }
 
     fn offset(&self) -> Option<Offset> {
@@ -110,35 +113,37 @@ impl Node {
     }
 
     fn is_idle(&self) -> bool {
-        self.logs.iter().all(|log| matches!(log.state, State::Due | State::Resting(_)))
+        self.logs.iter().all(|log| matches!(log.state, State::Due | State::Sleeping(_)))
     }
 
     fn is_unreachable(&self) -> bool {
-        self.logs.iter().any(|log| log.answers == Some(false))
+        self.logs.iter().any(|log| log.is_reachable == Some(false))
     }
 
-    /// Whether all its logs were read to their ends after this many gaps were known.
+    /// Whether all the node's logs were read to the end since the gap count reached `gaps`.
     fn is_read_after(&self, gaps: u64) -> bool {
-        self.logs.iter().all(|log| log.ended_at.is_some_and(|at| at.gaps == gaps))
+        self.logs
+            .iter()
+            .all(|log| log.activity_at_end.is_some_and(|activity| activity.gaps == gaps))
     }
 }
 
 impl Logs {
     pub(super) fn attach(ring: &Ring) -> Self {
-        Self { removed: ring.removed.len() as u64, attaching: 2, ..Self::default() }
+        Self { removed_nodes: ring.removed.len() as u64, attach_rounds: 2, ..Self::default() }
     }
 
-    pub(super) fn resume(LogsPosition { nodes, removed, lost }: LogsPosition) -> Self {
+    pub(super) fn resume(LogsPosition { nodes, removed_nodes, lost_logs }: LogsPosition) -> Self {
         let nodes = nodes.into_iter().map(|NodePosition { id, offset, coverage, checkpoint }| {
             (
                 id,
-                Node {
+                NodeLogs {
                     checkpoints: checkpoint.into_iter().collect(),
-                    ..Node::at(offset, coverage)
+                    ..NodeLogs::new(offset, coverage)
                 },
             )
         });
-        Self { nodes: nodes.collect(), removed, lost, ..Self::default() }
+        Self { nodes: nodes.collect(), removed_nodes, lost_logs, ..Self::default() }
     }
 
     pub(super) fn position(&self) -> LogsPosition {
@@ -148,15 +153,19 @@ impl Logs {
             coverage: node.coverage,
             checkpoint: node.checkpoint(),
         });
-        LogsPosition { nodes: nodes.collect(), removed: self.removed, lost: self.lost }
+        LogsPosition {
+            nodes: nodes.collect(),
+            removed_nodes: self.removed_nodes,
+            lost_logs: self.lost_logs,
+        }
     }
 
-    /// Adds new members and shards, and drops the nodes that have left once nothing more can be read of them.
-    pub(super) fn follow(&mut self, ring: &Ring) {
+    /// Adds new members and shards, and drops departed nodes once their logs are exhausted or unreachable.
+    pub(super) fn sync_with_ring(&mut self, ring: &Ring) {
         for &member in ring.members.keys() {
-            self.nodes.entry(member).or_insert_with(|| Node::at(None, Coverage::Partial));
+            self.nodes.entry(member).or_insert_with(|| NodeLogs::new(None, Coverage::Partial));
         }
-        let mut known = self.removed;
+        let mut known_removed = self.removed_nodes;
         for (id, node) in &mut self.nodes {
             if node.shards != node.logs.len() && node.is_idle() {
                 node.logs = vec![Log { offset: node.offset(), ..Log::default() }; node.shards];
@@ -165,79 +174,88 @@ impl Logs {
                 node.has_left = true;
                 self.activity.gaps += 1;
             }
-            known += u64::from(node.has_left);
+            known_removed += u64::from(node.has_left);
         }
-        // These have joined and left while the client was away.
-        let unknown = (ring.removed.len() as u64).saturating_sub(known);
+        // Nodes that joined and left while the client was disconnected.
+        let unseen_removed = (ring.removed.len() as u64).saturating_sub(known_removed);
         let gaps = self.activity.gaps;
-        let is_over = |node: &Node| node.is_read_after(gaps) || node.is_unreachable();
-        let (mut removed, mut lost) = (unknown, unknown);
-        for (_, node) in
-            self.nodes.extract_if(.., |_, it| it.has_left && it.is_idle() && is_over(it))
+        let is_exhausted = |node: &NodeLogs| node.is_read_after(gaps) || node.is_unreachable();
+        let (mut removed, mut lost) = (unseen_removed, unseen_removed);
+        for (_, node) in self
+            .nodes
+            .extract_if(.., |_, node| node.has_left && node.is_idle() && is_exhausted(node))
         {
             removed += 1;
             lost += u64::from(node.coverage == Coverage::Gap || !node.is_read_after(gaps));
         }
-        self.removed += removed;
-        self.lost += lost;
+        self.removed_nodes += removed;
+        self.lost_logs += lost;
         self.activity.gaps += lost;
-        if self.attaching > 0 && self.nodes.values().all(is_over) {
-            self.attaching -= 1;
+        if self.attach_rounds > 0 && self.nodes.values().all(is_exhausted) {
+            self.attach_rounds -= 1;
             for node in self.nodes.values_mut().filter(|node| !node.is_unreachable()) {
-                node.coverage = Coverage::Whole;
-                if self.attaching > 0 {
+                node.coverage = Coverage::Complete;
+                if self.attach_rounds > 0 {
                     node.logs.fill(Log::default());
                 }
             }
         }
     }
 
-    /// Fails if a log was rolled back, or if the reader may have missed a deletion in the logs of all its owners. If not,
-    /// and no further gaps can turn up, the known ones are forgotten.
-    pub(super) fn settle_gaps(&mut self, ring: &Ring) -> Result<(), FeedError> {
+    /// Fails if a log was rolled back, or if a deletion may have been missed in the logs of all its owners.
+    /// Otherwise clears the known gaps, once no more can appear.
+    pub(super) fn check_gaps(&mut self, ring: &Ring) -> Result<(), FeedError> {
         if self.is_rolled_back {
             return Err(FeedError::Expired);
         }
-        let with =
-            |coverage| self.nodes.values().filter(|it| it.coverage == coverage).count() as u64;
-        let gaps = self.lost + with(Coverage::Gap);
+        let count_with =
+            |coverage| self.nodes.values().filter(|node| node.coverage == coverage).count() as u64;
+        let gaps = self.lost_logs + count_with(Coverage::Gap);
         // A cluster may have had fewer members than replicas. Then all of them were owners.
-        let is_missed =
-            gaps >= u64::from(ring.lowest_replicas()) || gaps > 0 && with(Coverage::Whole) == 0;
-        if !is_missed && self.nodes.values().all(|node| node.is_read_after(self.activity.gaps)) {
-            self.lost = 0;
-            self.nodes.values_mut().for_each(|node| node.coverage = Coverage::Whole);
+        let may_have_missed = gaps >= u64::from(ring.lowest_replicas())
+            || gaps > 0 && count_with(Coverage::Complete) == 0;
+        if !may_have_missed
+            && self.nodes.values().all(|node| node.is_read_after(self.activity.gaps))
+        {
+            self.lost_logs = 0;
+            self.nodes.values_mut().for_each(|node| node.coverage = Coverage::Complete);
         }
-        if is_missed && self.attaching == 0 { Err(FeedError::Expired) } else { Ok(()) }
+        if may_have_missed && self.attach_rounds == 0 { Err(FeedError::Expired) } else { Ok(()) }
     }
 
-    pub(super) fn ask(
+    pub(super) fn poll(
         &mut self,
         now: Instant,
-        watched: &Watched,
-        asks: &mut Vec<(Asked, Operation)>,
+        spec: &FeedSpec,
+        operations: &mut Vec<(OperationTag, Operation)>,
     ) {
-        let is_round = now >= self.next_round;
-        if is_round {
-            self.pause = (self.pause * 3 / 2).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
-            self.next_round = now.after(self.pause);
+        let is_round_due = now >= self.next_round;
+        if is_round_due {
+            self.poll_interval =
+                (self.poll_interval * 3 / 2).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
+            self.next_round = now.after(self.poll_interval);
         }
         let gaps = self.activity.gaps;
-        for (&id, node) in self.nodes.iter_mut().filter(|(_, it)| it.shards == it.logs.len()) {
+        for (&id, node) in self.nodes.iter_mut().filter(|(_, node)| node.shards == node.logs.len())
+        {
             // The node must become idle before it is dropped.
             if node.has_left && node.is_unreachable() {
                 continue;
             }
-            let is_read_once = node.has_left || self.attaching > 0;
+            let is_read_once = node.has_left || self.attach_rounds > 0;
             for (shard, log) in (0..=u8::MAX).zip(&mut node.logs) {
                 let is_due = match log.state {
-                    _ if is_read_once && log.ended_at.is_some_and(|at| at.gaps == gaps) => false,
-                    State::Resting(until) => is_round && now >= until,
+                    _ if is_read_once
+                        && log.activity_at_end.is_some_and(|activity| activity.gaps == gaps) =>
+                    {
+                        false
+                    }
+                    State::Sleeping(until) => is_round_due && now >= until,
                     state => state == State::Due,
                 };
                 if is_due {
-                    (log.state, log.asked_at) = (State::Asked, self.activity);
-                    let Watched { bucket, prefix, may_resume } = watched.clone();
+                    (log.state, log.activity_at_request) = (State::Requested, self.activity);
+                    let FeedSpec { bucket, prefix, may_resume } = spec.clone();
                     let (after, checkpoint) = (log.offset, node.checkpoints.get(&shard).copied());
                     let request = ChangesRequest {
                         node: id,
@@ -248,8 +266,8 @@ impl Logs {
                         checkpoint,
                         may_resume,
                     };
-                    asks.push((
-                        Asked::Page(Source::Log(id, shard)),
+                    operations.push((
+                        OperationTag::Page(Source::Log(id, shard)),
                         Operation::Changes(Box::new(request)),
                     ));
                 }
@@ -258,24 +276,24 @@ impl Logs {
     }
 
     pub(super) fn next_round(&self, now: Instant) -> Instant {
-        if self.next_round > now { self.next_round } else { now.after(SHORTEST_PAUSE) }
+        if self.next_round > now { self.next_round } else { now.after(MIN_POLL_INTERVAL) }
     }
 
-    /// Takes a page. Its log waits for [`Self::finished`], unless the page is of no use.
-    pub(super) fn answered(
+    /// Handles a page. Unless the page is discarded, its log is paused until [`Self::finish_page`].
+    pub(super) fn on_page(
         &mut self,
         now: Instant,
         (id, shard): (NodeId, u8),
         bucket: &BucketName,
         page: ChangesPage,
-    ) -> Option<Work> {
+    ) -> Option<PageWork> {
         let node = self.nodes.get_mut(&id)?;
         node.shards = usize::from(page.shards.max(1));
         node.checkpoints.retain(|&shard, _| shard < page.shards);
         self.is_rolled_back |= page.is_rolled_back;
-        let fits = node.shards == node.logs.len();
+        let shards_match = node.shards == node.logs.len();
         let log = node.logs.get_mut(usize::from(shard))?;
-        if !fits {
+        if !shards_match {
             log.state = State::Due;
             return None;
         }
@@ -283,77 +301,88 @@ impl Logs {
             Some(checkpoint) => node.checkpoints.insert(shard, checkpoint),
             None => node.checkpoints.remove(&shard),
         };
-        let is_back = log.answers.replace(true) == Some(false);
-        log.state = State::Reading { reached: page.reached, has_more: page.has_more };
+        let has_recovered = log.is_reachable.replace(true) == Some(false);
+        log.state = State::Reading { end_offset: page.end_offset, has_more: page.has_more };
         if !page.has_more {
-            log.first_end.get_or_insert(page.reached);
+            log.first_end.get_or_insert(page.end_offset);
         }
-        if self.attaching > 0 {
-            return Some(Work::default());
+        if self.attach_rounds > 0 {
+            return Some(PageWork::default());
         }
-        if page.may_lack_deletions {
+        if page.may_miss_deletions {
             node.coverage = Coverage::Gap;
             self.activity.gaps += 1;
         }
-        if is_back || !page.entries.is_empty() || !page.partitions.is_empty() {
-            self.activity.news += 1;
-            self.pause = Duration::ZERO;
-            self.next_round = self.next_round.min(now.after(SHORTEST_PAUSE));
+        if has_recovered || !page.entries.is_empty() || !page.partitions.is_empty() {
+            self.activity.updates += 1;
+            self.poll_interval = Duration::ZERO;
+            self.next_round = self.next_round.min(now.after(MIN_POLL_INTERVAL));
         }
         let (has_left, is_stuck) = (node.has_left, log.attempts % 4 == 3);
         let claim = |ChangeEntry { offset, key, fingerprint, is_current, members }| {
             let (fingerprint, is_exact) = (Some(fingerprint), is_current && !has_left);
             let claim =
-                Claim { offset, fingerprint, is_exact, asks_all: is_exact && is_stuck, members };
+                Claim { offset, fingerprint, is_exact, reads_all: is_exact && is_stuck, members };
             (ObjectKey::new(bucket.clone(), key), claim)
         };
         Some((page.entries.into_iter().map(claim).collect(), page.partitions))
     }
 
-    /// This node had no room for the request, which says nothing about the log.
-    pub(super) fn not_asked(&mut self, now: Instant, of: (NodeId, u8)) {
-        if let Some(log) = self.log(of) {
-            log.state = State::Resting(now);
+    /// Handles a request that this node was too busy to send. The log is not marked unreachable.
+    pub(super) fn on_overloaded(&mut self, now: Instant, log_id: (NodeId, u8)) {
+        if let Some(log) = self.log_mut(log_id) {
+            log.state = State::Sleeping(now);
         }
     }
 
-    pub(super) fn failed(&mut self, now: Instant, of: (NodeId, u8)) {
-        let Some(log) = self.log(of) else { return };
-        log.state = State::Resting(now.after(RETRY_AFTER));
-        let is_news = log.answers.replace(false) != Some(false);
-        self.activity.news += u64::from(is_news);
+    pub(super) fn on_failure(&mut self, now: Instant, log_id: (NodeId, u8)) {
+        let Some(log) = self.log_mut(log_id) else { return };
+        log.state = State::Sleeping(now.after(MAX_RETRY_DELAY));
+        let is_new_failure = log.is_reachable.replace(false) != Some(false);
+        self.activity.updates += u64::from(is_new_failure);
     }
 
-    /// The keys of a page were read. The next page begins with the first entry that was not confirmed.
-    pub(super) fn finished(&mut self, now: Instant, of: (NodeId, u8), unconfirmed: Option<Offset>) {
-        let Some(log) = self.log(of) else { return };
-        let State::Reading { reached, has_more } = log.state else { return };
-        let offset = Some(unconfirmed.map_or(reached, Offset::previous));
+    /// Called once all keys of a page were read. The next page starts at the first unconfirmed entry.
+    pub(super) fn finish_page(
+        &mut self,
+        now: Instant,
+        log_id: (NodeId, u8),
+        unconfirmed: Option<Offset>,
+    ) {
+        let Some(log) = self.log_mut(log_id) else { return };
+        let State::Reading { end_offset, has_more } = log.state else { return };
+        let offset = Some(unconfirmed.map_or(end_offset, Offset::previous));
         let is_stuck = unconfirmed.is_some() && offset == log.offset;
         (log.offset, log.attempts) = (offset, if is_stuck { log.attempts + 1 } else { 0 });
         if unconfirmed.is_none() && !has_more {
-            log.ended_at = Some(log.asked_at);
+            log.activity_at_end = Some(log.activity_at_request);
         }
         log.state = if has_more && !is_stuck {
             State::Due
         } else {
-            State::Resting(now.after((SHORTEST_PAUSE * log.attempts).min(RETRY_AFTER)))
+            State::Sleeping(now.after((MIN_POLL_INTERVAL * log.attempts).min(MAX_RETRY_DELAY)))
         };
     }
 
-    fn log(&mut self, (id, shard): (NodeId, u8)) -> Option<&mut Log> {
+    fn log_mut(&mut self, (id, shard): (NodeId, u8)) -> Option<&mut Log> {
         self.nodes.get_mut(&id)?.logs.get_mut(usize::from(shard))
     }
 
     fn reachable(&self) -> impl Iterator<Item = &Log> {
-        self.nodes.values().flat_map(|node| &node.logs).filter(|log| log.answers != Some(false))
+        self.nodes
+            .values()
+            .flat_map(|node| &node.logs)
+            .filter(|log| log.is_reachable != Some(false))
     }
 
     pub(super) fn unreachable(&self) -> impl Iterator<Item = NodeId> {
-        self.nodes.iter().filter(|(_, it)| it.is_unreachable() && !it.has_left).map(|(&id, _)| id)
+        self.nodes
+            .iter()
+            .filter(|(_, node)| node.is_unreachable() && !node.has_left)
+            .map(|(&id, _)| id)
     }
 
-    pub(super) fn are_mostly_unreachable(&self) -> bool {
+    pub(super) fn is_majority_unreachable(&self) -> bool {
         2 * self.unreachable().count() > self.nodes.len()
     }
 
@@ -361,18 +390,20 @@ impl Logs {
         self.reachable().any(|log| log.attempts > 0)
     }
 
-    pub(super) fn were_all_asked(&self) -> bool {
-        self.attaching == 0 && self.reachable().all(|log| log.answers.is_some())
+    pub(super) fn all_polled(&self) -> bool {
+        self.attach_rounds == 0 && self.reachable().all(|log| log.is_reachable.is_some())
     }
 
     pub(super) fn are_caught_up(&self) -> bool {
-        !self.are_mostly_unreachable()
+        !self.is_majority_unreachable()
             && self.reachable().all(|log| log.first_end.is_some() && log.offset >= log.first_end)
     }
 
-    /// The count of news so far, if all logs within reach were read to their ends after the last of them.
-    pub(super) fn quiet_at(&self) -> Option<u64> {
-        let news = self.activity.news;
-        self.reachable().all(|log| log.ended_at.is_some_and(|at| at.news == news)).then_some(news)
+    /// The update count, if all reachable logs were read to the end since the last update.
+    pub(super) fn quiet_update_count(&self) -> Option<u64> {
+        let updates = self.activity.updates;
+        self.reachable()
+            .all(|log| log.activity_at_end.is_some_and(|activity| activity.updates == updates))
+            .then_some(updates)
     }
 }

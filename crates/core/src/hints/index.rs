@@ -3,41 +3,41 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::record::{Hint, HintKey};
-use super::store::Page;
+use super::store::HintPage;
 use crate::identity::NodeId;
-use crate::protocol::status::HeldHints;
+use crate::protocol::status::HintStats;
 use crate::token::Partition;
 
-/// The hints that existed when the node started are counted later, step by step and in the order of their
-/// keys. Until then, changes to hints beyond the last counted key are not counted either.
+/// Hints that existed at startup are counted incrementally, in key order. Until that is done, changes to
+/// hints beyond the last counted key are ignored.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HintIndex {
     counted: BTreeSet<Partition>,
     /// The last counted hint of each partition that is not counted completely.
-    reached: BTreeMap<Partition, HintKey>,
-    held: BTreeMap<(Partition, NodeId), HeldHints>,
-    total: HeldHints,
+    cursors: BTreeMap<Partition, HintKey>,
+    counts: BTreeMap<(Partition, NodeId), HintStats>,
+    total: HintStats,
 }
 
 impl HintIndex {
     /// Records that a hint was added (`before` is `None`), deleted (`after` is `None`) or changed.
-    pub(crate) fn replaced(
+    pub(crate) fn update(
         &mut self,
         partition: Partition,
-        at: &HintKey,
+        hint_key: &HintKey,
         before: Option<&Hint>,
         after: Option<&Hint>,
     ) {
-        let reached = self.reached.get(&partition).is_some_and(|reached| at <= reached);
+        let reached = self.cursors.get(&partition).is_some_and(|reached| hint_key <= reached);
         if !reached && !self.is_counted(partition) {
             return;
         }
         if let Some(hint) = before {
-            let place = (partition, hint.owner);
-            let empty = self.held.get_mut(&place).is_some_and(|held| take_away(held, hint));
-            take_away(&mut self.total, hint);
-            if empty {
-                self.held.remove(&place);
+            let entry = (partition, hint.owner);
+            let is_empty = self.counts.get_mut(&entry).is_some_and(|count| subtract(count, hint));
+            subtract(&mut self.total, hint);
+            if is_empty {
+                self.counts.remove(&entry);
             }
         }
         if let Some(hint) = after {
@@ -47,13 +47,13 @@ impl HintIndex {
 
     fn add(&mut self, partition: Partition, hint: &Hint) {
         let bytes = hint.state.as_bytes().len() as u64;
-        let one = HeldHints { objects: 1, bytes, oldest: Some(hint.stored) };
-        self.held.entry((partition, hint.owner)).or_default().absorb(one);
-        self.total.absorb(one);
+        let delta = HintStats { objects: 1, bytes, oldest: Some(hint.stored_at) };
+        self.counts.entry((partition, hint.owner)).or_default().merge(delta);
+        self.total.merge(delta);
     }
 
     /// Counts the next hints of a partition.
-    pub(crate) fn count(&mut self, partition: Partition, page: &Page) {
+    pub(crate) fn count(&mut self, partition: Partition, page: &HintPage) {
         if self.is_counted(partition) {
             return;
         }
@@ -61,16 +61,16 @@ impl HintIndex {
             self.add(partition, hint);
         }
         if let Some(next) = &page.next {
-            self.reached.insert(partition, next.clone());
+            self.cursors.insert(partition, next.clone());
         } else {
-            self.reached.remove(&partition);
+            self.cursors.remove(&partition);
             self.counted.insert(partition);
         }
     }
 
-    /// The last hint of a partition that is counted; none if counting has not begun, or is finished.
-    pub(crate) fn reached(&self, partition: Partition) -> Option<&HintKey> {
-        self.reached.get(&partition)
+    /// The last counted hint of a partition. `None` if counting has not started or has finished.
+    pub(crate) fn cursor(&self, partition: Partition) -> Option<&HintKey> {
+        self.cursors.get(&partition)
     }
 
     /// Whether all hints that the partition had when the node started are counted.
@@ -79,33 +79,37 @@ impl HintIndex {
     }
 
     pub(crate) fn holds(&self, partition: Partition) -> bool {
-        let all = (partition, NodeId::new(0))..=(partition, NodeId::new(u64::MAX));
-        self.held.range(all).next().is_some()
+        let range = (partition, NodeId::new(0))..=(partition, NodeId::new(u64::MAX));
+        self.counts.range(range).next().is_some()
     }
 
-    pub(crate) fn total(&self) -> HeldHints {
+    pub(crate) fn total(&self) -> HintStats {
         self.total
     }
 
     pub(crate) fn partitions_for(&self, owner: NodeId) -> Vec<Partition> {
-        self.held.keys().filter(|(_, of)| *of == owner).map(|(partition, _)| *partition).collect()
+        self.counts
+            .keys()
+            .filter(|(_, node)| *node == owner)
+            .map(|(partition, _)| *partition)
+            .collect()
     }
 
-    pub(crate) fn by_owner(&self) -> BTreeMap<NodeId, HeldHints> {
-        let mut owners: BTreeMap<NodeId, HeldHints> = BTreeMap::new();
-        for ((_, owner), held) in &self.held {
-            owners.entry(*owner).or_default().absorb(*held);
+    pub(crate) fn by_owner(&self) -> BTreeMap<NodeId, HintStats> {
+        let mut owners: BTreeMap<NodeId, HintStats> = BTreeMap::new();
+        for ((_, owner), count) in &self.counts {
+            owners.entry(*owner).or_default().merge(*count);
         }
         owners
     }
 }
 
-/// Subtracts a hint. Returns whether none is left. Until then, `oldest` is only a lower bound.
-fn take_away(held: &mut HeldHints, hint: &Hint) -> bool {
-    held.objects = held.objects.saturating_sub(1);
-    held.bytes = held.bytes.saturating_sub(hint.state.as_bytes().len() as u64);
-    if held.objects == 0 {
-        *held = HeldHints::default();
+/// Subtracts a hint, and returns whether the count is now zero. Until it is, `oldest` is only a lower bound.
+fn subtract(count: &mut HintStats, hint: &Hint) -> bool {
+    count.objects = count.objects.saturating_sub(1);
+    count.bytes = count.bytes.saturating_sub(hint.state.as_bytes().len() as u64);
+    if count.objects == 0 {
+        *count = HintStats::default();
     }
-    held.objects == 0
+    count.objects == 0
 }

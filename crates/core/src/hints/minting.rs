@@ -6,7 +6,7 @@ use crate::identity::NodeId;
 use crate::object::ObjectState;
 use crate::protocol::effect::Effect;
 use crate::protocol::observe::Observation;
-use crate::replica::{MintError, Minted, Stamps, Unreadable, Waiter, Write};
+use crate::replica::{MintError, MintedWrite, Stamps, Unreadable, Waiter, Write};
 
 impl Hints {
     /// Mints a put into the hint for `owner`, after reading all hints for the object. `waiter` is notified
@@ -18,28 +18,29 @@ impl Hints {
         waiter: Waiter,
         stamps: &mut Stamps,
         writer: &mut HintWriter<'_>,
-    ) -> Result<Minted, MintError> {
-        let at = HintKey::of(owner, write.key);
-        let known = self.read(write.key, writer.store).map_err(MintError::Unreadable)?;
-        let current = known.map_or_else(|| Ok(ObjectState::default()), |known| known.decode());
-        let current = current.map_err(|error| MintError::Unreadable(Unreadable::because(error)))?;
-        let held = self.stored.get(&at, writer.store).map_err(MintError::Unreadable)?;
+    ) -> Result<MintedWrite, MintError> {
+        let hint_key = HintKey::new(owner, write.key);
+        let merged = self.read(write.key, writer.store).map_err(MintError::Unreadable)?;
+        let current = merged.map_or_else(|| Ok(ObjectState::default()), |merged| merged.decode());
+        let current =
+            current.map_err(|error| MintError::Unreadable(Unreadable::from_error(error)))?;
+        let existing = self.stored.get(&hint_key, writer.store).map_err(MintError::Unreadable)?;
         write.check_siblings(&current)?;
-        if held.is_none() && self.is_full(&EncodedState::of(&current)) {
+        if existing.is_none() && self.is_full(&EncodedState::from_state(&current)) {
             return Err(MintError::HintsFull);
         }
         let (key, partition) = (write.key.clone(), write.partition);
         let (state, dot, context) =
-            write.apply(current, &mut || self.actors.mint(&at), writer.wall, stamps)?;
+            write.apply(current, &mut || self.actors.mint(&hint_key), writer.wall, stamps)?;
         let siblings = state.siblings().len() as u32;
-        let minted = Observation::Minted { key: key.clone(), dot, siblings };
-        writer.out.push(Effect::Observe(minted));
-        let encoded = EncodedState::of(&state);
-        let versions = state.count_shown(writer.wall).several();
-        let stored = held.as_ref().map_or(writer.wall, |held| held.stored);
-        let hint = Hint { owner, key, state: encoded.clone(), stored };
-        let ticket = self.put(at, partition, hint, held.as_ref(), writer);
+        let observation = Observation::Minted { key: key.clone(), dot, siblings };
+        writer.out.push(Effect::Observe(observation));
+        let encoded = EncodedState::from_state(&state);
+        let versions = state.count_visible(writer.wall).if_multiple();
+        let stored_at = existing.as_ref().map_or(writer.wall, |existing| existing.stored_at);
+        let hint = Hint { owner, key, state: encoded.clone(), stored_at };
+        let ticket = self.put(hint_key, partition, hint, existing.as_ref(), writer);
         writer.commits.wait(ticket, waiter);
-        Ok(Minted { dot, encoded, context, versions })
+        Ok(MintedWrite { dot, encoded, context, versions })
     }
 }

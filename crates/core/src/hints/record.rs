@@ -1,4 +1,4 @@
-//! The format in which a store keeps hints.
+//! The storage format of hints.
 //!
 //! ```text
 //! key   = token (16 bytes) owner (8 bytes) BLAKE3(bucket length, bucket, key), cut to 16 bytes
@@ -20,7 +20,7 @@ use crate::protocol::store::KeyRange;
 use crate::time::WallTime;
 use crate::token::Token;
 
-const LEN: usize = 16 + 8 + 16;
+const KEY_LEN: usize = 16 + 8 + 16;
 
 /// The key of a hint in a store. There is one for each owner and object.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,15 +41,15 @@ pub struct Hint {
     pub key: ObjectKey,
     /// The object's whole state.
     pub state: EncodedState,
-    pub stored: WallTime,
+    pub stored_at: WallTime,
 }
 
 impl HintKey {
-    pub fn of(owner: NodeId, key: &ObjectKey) -> Self {
-        let (bucket, name) = key.spelling();
+    pub fn new(owner: NodeId, key: &ObjectKey) -> Self {
+        let (bucket, name) = key.encoded_parts();
         let mut hasher = blake3::Hasher::new();
         hasher.update(&(bucket.len() as u64).to_be_bytes()).update(bucket).update(name);
-        let mut out = BytesMut::with_capacity(LEN);
+        let mut out = BytesMut::with_capacity(KEY_LEN);
         out.put_slice(&key.token().to_be_bytes());
         out.put_u64(owner.get());
         out.put_slice(&hasher.finalize().as_bytes()[..16]);
@@ -64,7 +64,7 @@ impl HintKey {
         &self.0
     }
 
-    /// The hints from token `first` to token `last`, inclusive, after a given one.
+    /// The key range from token `first` to token `last`, inclusive, starting after `after` if given.
     pub(super) fn range((first, last): (Token, Token), after: Option<&Self>) -> KeyRange {
         let from = match after {
             None => Bytes::copy_from_slice(&first.to_be_bytes()),
@@ -76,25 +76,25 @@ impl HintKey {
 
 /// The value to store for a hint.
 pub(super) fn encode(hint: &Hint) -> Bytes {
-    let names = hint.key.bucket().as_bytes().len() + hint.key.key().as_bytes().len();
+    let name_len = hint.key.bucket().as_bytes().len() + hint.key.key().as_bytes().len();
     let state = hint.state.as_bytes();
-    let mut out = BytesMut::with_capacity(16 + names + state.len() + 16);
-    out.put_u64(hint.stored.as_millis());
+    let mut out = BytesMut::with_capacity(16 + name_len + state.len() + 16);
+    out.put_u64(hint.stored_at.as_millis());
     put_name(&mut out, &hint.key);
     out.put_slice(state);
     out.freeze()
 }
 
 impl Hint {
-    pub fn decode(at: &HintKey, value: &Bytes) -> Result<Self, DecodeError> {
-        let owner = at.0.get(16..24).and_then(|bytes| bytes.try_into().ok());
+    pub fn decode(hint_key: &HintKey, value: &Bytes) -> Result<Self, DecodeError> {
+        let owner = hint_key.0.get(16..24).and_then(|bytes| bytes.try_into().ok());
         let owner = NodeId::new(u64::from_be_bytes(owner.ok_or(DecodeError::Truncated)?));
         let mut reader = Reader::new(value.clone());
-        let stored = WallTime::from_millis(reader.fixed()?);
+        let stored_at = WallTime::from_millis(reader.fixed_u64()?);
         let key = reader.name()?;
-        if HintKey::of(owner, &key) != *at {
+        if HintKey::new(owner, &key) != *hint_key {
             return Err(DecodeError::NotCanonical("a hint under another hint's key"));
         }
-        Ok(Self { owner, key, state: EncodedState::from_bytes(reader.rest()), stored })
+        Ok(Self { owner, key, state: EncodedState::from_bytes(reader.rest()), stored_at })
     }
 }

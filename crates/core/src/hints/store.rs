@@ -1,4 +1,4 @@
-//! The present hints: those on disk, with changes that are not on disk yet.
+//! Reads and writes hints, overlaying unsynced changes on those on disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,9 +8,9 @@ use crate::protocol::store::{Batch, Keyspace, ReadStore, scan_page};
 use crate::replica::{Buffer, CommitQueue, Unreadable};
 use crate::token::Token;
 
-/// Some of the hints in a range, in order.
+/// A page of the hints in a range, in key order.
 #[derive(Clone, Debug, Default)]
-pub struct Page {
+pub struct HintPage {
     pub hints: Vec<(HintKey, Hint)>,
     /// The keys of damaged hints in the range.
     pub damaged: Vec<HintKey>,
@@ -18,7 +18,7 @@ pub struct Page {
     pub next: Option<HintKey>,
 }
 
-/// The hints in a store, and those that are not on disk in their newest form. `None` stands for a deleted hint.
+/// The stored hints, plus changes that are not yet on disk. `None` marks a deleted hint.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StoredHints {
     pub(crate) unsynced: Buffer<Option<Hint>>,
@@ -27,49 +27,52 @@ pub(crate) struct StoredHints {
 impl StoredHints {
     pub(super) fn get(
         &self,
-        at: &HintKey,
+        hint_key: &HintKey,
         store: &dyn ReadStore,
     ) -> Result<Option<Hint>, Unreadable> {
-        if let Some(hint) = self.unsynced.get(at.as_bytes()) {
+        if let Some(hint) = self.unsynced.get(hint_key.as_bytes()) {
             return Ok(hint.clone());
         }
-        let found = store.get(Keyspace::Hints, at.as_bytes()).map_err(Unreadable::because)?;
-        found.map(|value| Hint::decode(at, &value).map_err(Unreadable::because)).transpose()
+        let value =
+            store.get(Keyspace::Hints, hint_key.as_bytes()).map_err(Unreadable::from_error)?;
+        value
+            .map(|value| Hint::decode(hint_key, &value).map_err(Unreadable::from_error))
+            .transpose()
     }
 
-    /// Writes the newest form of a hint, or deletes it.
+    /// Writes a hint, or deletes it if `hint` is `None`.
     pub(super) fn write(
         &mut self,
-        at: &HintKey,
+        hint_key: &HintKey,
         hint: Option<Hint>,
         commits: &mut CommitQueue,
         out: &mut Effects,
     ) -> Ticket {
         let mut batch = Batch::new();
         match &hint {
-            Some(hint) => batch.put(Keyspace::Hints, at.as_bytes().clone(), encode(hint)),
-            None => batch.delete(Keyspace::Hints, at.as_bytes().clone()),
+            Some(hint) => batch.put(Keyspace::Hints, hint_key.as_bytes().clone(), encode(hint)),
+            None => batch.delete(Keyspace::Hints, hint_key.as_bytes().clone()),
         }
         let ticket = commits.write(batch, out);
-        self.unsynced.insert(at.as_bytes().clone(), hint, ticket);
+        self.unsynced.insert(hint_key.as_bytes().clone(), hint, ticket);
         ticket
     }
 
     /// All hints for objects with this token.
-    pub(super) fn of_token(
+    pub(super) fn for_token(
         &self,
         token: Token,
         store: &dyn ReadStore,
     ) -> Result<Vec<Hint>, Unreadable> {
-        let (mut found, mut after) = (Vec::new(), None);
+        let (mut hints, mut after) = (Vec::new(), None);
         loop {
             let page = self.page((token, token), after.as_ref(), 64, store)?;
-            if let Some(at) = page.damaged.first() {
-                return Err(Unreadable(format!("the hint at {at:?} is damaged")));
+            if let Some(hint_key) = page.damaged.first() {
+                return Err(Unreadable(format!("the hint at {hint_key:?} is damaged")));
             }
-            found.extend(page.hints.into_iter().map(|(_, hint)| hint));
+            hints.extend(page.hints.into_iter().map(|(_, hint)| hint));
             if page.next.is_none() {
-                return Ok(found);
+                return Ok(hints);
             }
             after = page.next;
         }
@@ -78,42 +81,42 @@ impl StoredHints {
     /// Up to `limit` stored hints in a range of tokens, after a given one, including changes that are not
     /// on disk yet.
     ///
-    /// Of a damaged hint, only the key is returned. Its owner can get the data from other replicas, and the
-    /// hints after it must not have to wait.
+    /// For a damaged hint, only the key is returned. Its owner can get the data from other replicas, and it
+    /// must not block the hints after it.
     pub(crate) fn page(
         &self,
         tokens: (Token, Token),
         after: Option<&HintKey>,
         limit: usize,
         store: &dyn ReadStore,
-    ) -> Result<Page, Unreadable> {
+    ) -> Result<HintPage, Unreadable> {
         let range = HintKey::range(tokens, after);
-        let found = scan_page(store, Keyspace::Hints, &range, limit);
-        let (stored, has_more) = found.map_err(Unreadable::because)?;
+        let result = scan_page(store, Keyspace::Hints, &range, limit);
+        let (items, has_more) = result.map_err(Unreadable::from_error)?;
         let next = has_more
-            .then(|| stored.last().map(|item| HintKey::from_bytes(item.key.clone())))
+            .then(|| items.last().map(|item| HintKey::from_bytes(item.key.clone())))
             .flatten();
         let (mut page, mut damaged) = (BTreeMap::new(), BTreeSet::new());
-        for item in stored {
-            let at = HintKey::from_bytes(item.key);
-            let hint = item.value.ok().and_then(|value| Hint::decode(&at, &value).ok());
+        for item in items {
+            let hint_key = HintKey::from_bytes(item.key);
+            let hint = item.value.ok().and_then(|value| Hint::decode(&hint_key, &value).ok());
             match hint {
-                Some(hint) => drop(page.insert(at, hint)),
-                None => drop(damaged.insert(at)),
+                Some(hint) => drop(page.insert(hint_key, hint)),
+                None => drop(damaged.insert(hint_key)),
             }
         }
-        for (at, hint) in self.unsynced.range(&range) {
-            let at = HintKey::from_bytes(at.clone());
-            if next.as_ref().is_some_and(|last| at > *last) {
+        for (hint_key, hint) in self.unsynced.range(&range) {
+            let hint_key = HintKey::from_bytes(hint_key.clone());
+            if next.as_ref().is_some_and(|last| hint_key > *last) {
                 break;
             }
-            damaged.remove(&at);
+            damaged.remove(&hint_key);
             match hint {
-                Some(hint) => page.insert(at, hint.clone()),
-                None => page.remove(&at),
+                Some(hint) => page.insert(hint_key, hint.clone()),
+                None => page.remove(&hint_key),
             };
         }
         let (hints, damaged) = (page.into_iter().collect(), damaged.into_iter().collect());
-        Ok(Page { hints, damaged, next })
+        Ok(HintPage { hints, damaged, next })
     }
 }

@@ -9,7 +9,7 @@ use crate::protocol::message::RequestId;
 use crate::protocol::request::Precedence;
 use crate::protocol::store::Keyspace;
 use crate::protocol::store::disk::Disk;
-use crate::replica::{MintError, Minted, Stamps, Write};
+use crate::replica::{MintError, MintedWrite, Stamps, Write};
 
 const ALICE: NodeId = NodeId::new(1);
 const BOB: NodeId = NodeId::new(2);
@@ -22,14 +22,14 @@ struct Fallback {
     stamps: Stamps,
     disk: Disk,
     out: Effects,
-    starts: u8,
+    boots: u8,
 }
 
-const ALL: PartitionCount = match PartitionCount::new(1) {
+const PARTITIONS: PartitionCount = match PartitionCount::new(1) {
     Ok(count) => count,
     Err(_) => panic!("one is a power of two"),
 };
-const WHOLE: Partition = Partition::new(0);
+const PARTITION: Partition = Partition::new(0);
 
 impl Fallback {
     fn new(limits: HintLimits) -> Self {
@@ -39,56 +39,61 @@ impl Fallback {
             stamps: Stamps::default(),
             disk: Disk::default(),
             out: Effects::new(),
-            starts: 0,
+            boots: 0,
         };
         fallback.count();
         fallback
     }
 
     fn count(&mut self) {
-        while !self.hints.index.is_counted(WHOLE) {
-            self.hints.count(ALL, WHOLE, 2, &self.disk).expect("a readable disk");
+        while !self.hints.index.is_counted(PARTITION) {
+            self.hints.count(PARTITIONS, PARTITION, 2, &self.disk).expect("a readable disk");
         }
     }
 
     fn restart(&mut self) {
-        self.starts += 1;
+        self.boots += 1;
         self.disk.unsynced.clear();
         self.out = Effects::new();
         self.commits = CommitQueue::default();
-        self.hints = Hints::new(Random::from_seed([self.starts; 32]), HintLimits::default());
+        self.hints = Hints::new(Random::from_seed([self.boots; 32]), HintLimits::default());
     }
 
     fn sync(&mut self) {
-        if let Some(ticket) = self.disk.carry_out(&mut self.out) {
+        if let Some(ticket) = self.disk.apply(&mut self.out) {
             self.hints.stored.unsynced.release(ticket);
         }
     }
 
-    fn take(
+    fn insert(
         &mut self,
         owner: NodeId,
         key: &ObjectKey,
         state: &EncodedState,
-    ) -> Result<Durability, HintRefused> {
-        let new = NewHint { owner, key, partition: WHOLE, state };
+    ) -> Result<Durability, HintError> {
+        let new_hint = NewHint { owner, key, partition: PARTITION, state };
         let Self { hints, commits, disk, out, .. } = self;
         let mut writer = HintWriter { wall: WallTime::from_millis(5), commits, store: &*disk, out };
-        hints.take(&new, WAITER, &mut writer)
+        hints.insert(&new_hint, WAITER, &mut writer)
     }
 
-    fn mint(&mut self, key: &ObjectKey, text: &str, context: Context) -> Result<Minted, MintError> {
+    fn mint(
+        &mut self,
+        key: &ObjectKey,
+        text: &str,
+        context: Context,
+    ) -> Result<MintedWrite, MintError> {
         let value = Value { bytes: Bytes::from(text.to_owned()), metadata: Metadata::default() };
         let write = Write {
             key,
-            partition: WHOLE,
+            partition: PARTITION,
             context,
             value: Content::Value(value).into(),
             precedence: Precedence::Newest,
             rule: ConflictRule::Siblings,
             max_siblings: 3,
             is_seen_outdated: false,
-            undisputed: None,
+            undisputed_time: None,
         };
         let Self { hints, commits, disk, out, stamps, .. } = self;
         let mut writer = HintWriter { wall: WallTime::from_millis(5), commits, store: &*disk, out };
@@ -98,11 +103,11 @@ impl Fallback {
     fn deliver(&mut self, owner: NodeId, key: &ObjectKey, digest: ObjectDigest) -> bool {
         let Self { hints, commits, disk, out, .. } = self;
         let mut writer = HintWriter { wall: WallTime::from_millis(5), commits, store: &*disk, out };
-        hints.delivered(owner, key, WHOLE, digest, &mut writer)
+        hints.remove_delivered(owner, key, PARTITION, digest, &mut writer)
     }
 
-    fn held(&self, owner: NodeId) -> u64 {
-        self.hints.index.by_owner().get(&owner).map_or(0, |held| held.objects)
+    fn hint_count(&self, owner: NodeId) -> u64 {
+        self.hints.index.by_owner().get(&owner).map_or(0, |count| count.objects)
     }
 
     fn read(&self, key: &ObjectKey) -> Option<EncodedState> {
@@ -111,7 +116,7 @@ impl Fallback {
 }
 
 fn object(name: &str) -> ObjectKey {
-    ObjectKey::named("carts", name.to_owned()).expect("short names")
+    ObjectKey::from_names("carts", name.to_owned()).expect("short names")
 }
 
 fn state(fallback_seed: u8, text: &str) -> EncodedState {
@@ -120,163 +125,171 @@ fn state(fallback_seed: u8, text: &str) -> EncodedState {
     other.mint(&object("any"), text, Context::default()).expect("minted").encoded
 }
 
-fn actor_of(minted: &Minted, text: &str) -> ActorId {
+fn actor_of(minted: &MintedWrite, text: &str) -> ActorId {
     let state = minted.encoded.decode().expect("a state");
-    let of = state.siblings().iter().find(|sibling| match &sibling.content {
+    let sibling = state.siblings().iter().find(|sibling| match &sibling.content {
         Content::Value(value) => value.bytes == text.as_bytes(),
         Content::Tombstone => false,
     });
-    of.expect("what was written").dot.actor
+    sibling.expect("what was written").dot.actor
 }
 
 #[test]
-fn a_hint_is_read_merged_for_all_its_owners_and_only_what_is_synced_survives() {
+fn read_merges_hints_and_only_synced_hints_survive() {
     let mut node = Fallback::new(HintLimits::default());
     let key = object("cart");
     let (apple, pear) = (state(101, "apple"), state(102, "pear"));
-    assert_eq!(node.take(ALICE, &key, &apple), Ok(Durability::Pending));
-    assert_eq!(node.take(ALICE, &key, &apple), Ok(Durability::Pending), "known, not yet on disk");
+    assert_eq!(node.insert(ALICE, &key, &apple), Ok(Durability::Pending));
+    assert_eq!(node.insert(ALICE, &key, &apple), Ok(Durability::Pending), "known, not yet on disk");
     node.sync();
-    assert_eq!(node.take(ALICE, &key, &apple), Ok(Durability::OnDisk));
-    assert_eq!(node.take(BOB, &key, &pear), Ok(Durability::Pending));
-    let both = node.read(&key).expect("held").decode().expect("a state");
-    assert_eq!(both.siblings().len(), 2);
-    assert_eq!((node.held(ALICE), node.held(BOB)), (1, 1));
+    assert_eq!(node.insert(ALICE, &key, &apple), Ok(Durability::OnDisk));
+    assert_eq!(node.insert(BOB, &key, &pear), Ok(Durability::Pending));
+    let merged = node.read(&key).expect("held").decode().expect("a state");
+    assert_eq!(merged.siblings().len(), 2);
+    assert_eq!((node.hint_count(ALICE), node.hint_count(BOB)), (1, 1));
     node.restart();
-    assert!(node.hints.may_hold(ALL, WHOLE), "nobody has counted yet");
+    assert!(node.hints.may_hold(PARTITIONS, PARTITION), "nobody has counted yet");
     node.count();
-    assert_eq!((node.held(ALICE), node.held(BOB)), (1, 0), "what was not synced is gone");
+    assert_eq!(
+        (node.hint_count(ALICE), node.hint_count(BOB)),
+        (1, 0),
+        "what was not synced is gone"
+    );
     assert_eq!(node.read(&key), Some(apple));
 }
 
 /// Rule 11: a hint is deleted only if it has not changed since it was sent, and counts as gone only when
 /// the deletion is on disk.
 #[test]
-fn a_hint_that_changed_while_it_was_under_way_stays() {
+fn hint_changed_in_flight_is_kept() {
     let mut node = Fallback::new(HintLimits::default());
     let key = object("cart");
     let (apple, pear) = (state(101, "apple"), state(102, "pear"));
-    node.take(ALICE, &key, &apple).expect("taken");
-    let sent = apple.digest();
-    node.take(ALICE, &key, &pear).expect("taken");
-    assert!(!node.deliver(ALICE, &key, sent), "the owner lacks the pear");
-    let now = node.read(&key).expect("still held");
+    node.insert(ALICE, &key, &apple).expect("taken");
+    let sent_digest = apple.digest();
+    node.insert(ALICE, &key, &pear).expect("taken");
+    assert!(!node.deliver(ALICE, &key, sent_digest), "the owner lacks the pear");
+    let current = node.read(&key).expect("still held");
     node.sync();
-    assert!(node.deliver(ALICE, &key, now.digest()));
+    assert!(node.deliver(ALICE, &key, current.digest()));
     assert_eq!(node.read(&key), None);
-    assert_eq!(node.held(ALICE), 0);
-    assert!(node.hints.may_hold(ALL, WHOLE), "its deletion is not on disk");
+    assert_eq!(node.hint_count(ALICE), 0);
+    assert!(node.hints.may_hold(PARTITIONS, PARTITION), "its deletion is not on disk");
     node.sync();
-    assert!(!node.hints.may_hold(ALL, WHOLE));
-    assert!(!node.deliver(ALICE, &key, now.digest()), "an acknowledgement that comes twice");
+    assert!(!node.hints.may_hold(PARTITIONS, PARTITION));
+    assert!(!node.deliver(ALICE, &key, current.digest()), "an acknowledgement that comes twice");
 }
 
 /// Rule 1: an actor id belongs to one hint, and ends with the hint or the process.
 #[test]
-fn every_hint_is_minted_into_under_an_id_of_its_own_that_never_comes_back() {
+fn each_hint_gets_fresh_actor_id() {
     let mut node = Fallback::new(HintLimits::default());
-    let (one, two) = (object("one"), object("two"));
-    let first = node.mint(&one, "a", Context::default()).expect("minted");
-    let again = node.mint(&one, "b", first.context.clone()).expect("minted");
-    assert_eq!(actor_of(&first, "a"), actor_of(&again, "b"), "while the hint lives");
-    let other = node.mint(&two, "c", Context::default()).expect("minted");
-    assert_ne!(actor_of(&other, "c"), actor_of(&again, "b"));
-    assert!(node.deliver(ALICE, &one, again.encoded.digest()));
-    let after = node.mint(&one, "d", Context::default()).expect("minted");
-    assert_ne!(actor_of(&after, "d"), actor_of(&again, "b"), "the hint had gone");
+    let (key1, key2) = (object("one"), object("two"));
+    let first = node.mint(&key1, "a", Context::default()).expect("minted");
+    let second = node.mint(&key1, "b", first.context.clone()).expect("minted");
+    assert_eq!(actor_of(&first, "a"), actor_of(&second, "b"), "while the hint lives");
+    let other = node.mint(&key2, "c", Context::default()).expect("minted");
+    assert_ne!(actor_of(&other, "c"), actor_of(&second, "b"));
+    assert!(node.deliver(ALICE, &key1, second.encoded.digest()));
+    let after_delivery = node.mint(&key1, "d", Context::default()).expect("minted");
+    assert_ne!(actor_of(&after_delivery, "d"), actor_of(&second, "b"), "the hint had gone");
     node.sync();
     node.restart();
     node.count();
-    let restarted = node.mint(&one, "e", Context::default()).expect("minted");
-    assert_ne!(actor_of(&restarted, "e"), actor_of(&after, "d"), "the process had gone");
-    let siblings = restarted.encoded.decode().expect("a state").siblings().len();
+    let after_restart = node.mint(&key1, "e", Context::default()).expect("minted");
+    assert_ne!(
+        actor_of(&after_restart, "e"),
+        actor_of(&after_delivery, "d"),
+        "the process had gone"
+    );
+    let siblings = after_restart.encoded.decode().expect("a state").siblings().len();
     assert_eq!(siblings, 2, "it was minted over what the hint held");
 }
 
 #[test]
-fn a_put_into_a_hint_reads_what_is_kept_for_others_too_and_obeys_max_siblings() {
+fn mint_reads_all_hints_and_enforces_max_siblings() {
     let mut node = Fallback::new(HintLimits::default());
     let key = object("cart");
-    node.take(BOB, &key, &state(101, "apple")).expect("taken");
-    node.take(BOB, &key, &state(102, "pear")).expect("taken");
+    node.insert(BOB, &key, &state(101, "apple")).expect("taken");
+    node.insert(BOB, &key, &state(102, "pear")).expect("taken");
     let third = node.mint(&key, "plum", Context::default()).expect("minted");
-    let whole = third.encoded.decode().expect("a state");
-    assert_eq!(whole.siblings().len(), 3);
+    let merged = third.encoded.decode().expect("a state");
+    assert_eq!(merged.siblings().len(), 3);
     let fourth = node.mint(&key, "fig", Context::default());
     assert_eq!(fourth.err(), Some(MintError::TooManySiblings { siblings: 4, max: 3 }));
-    assert!(node.mint(&key, "all", Context::of(&whole)).is_ok());
+    assert!(node.mint(&key, "all", Context::from_state(&merged)).is_ok());
 }
 
-/// The trap "a full store drops a hint": new hints are refused instead, while
-/// existing ones still accept merges.
+/// Covers the trap "a full store drops a hint": new hints are refused instead, while existing ones still
+/// accept merges.
 #[test]
-fn past_the_limits_new_hints_are_refused_and_none_is_dropped() {
+fn full_store_refuses_new_hints_and_drops_none() {
     let mut node = Fallback::new(HintLimits { bytes: 1 << 20, objects: 1 });
-    let (one, two) = (object("one"), object("two"));
+    let (key1, key2) = (object("one"), object("two"));
     let apple = state(101, "apple");
-    assert!(node.take(ALICE, &one, &apple).is_ok());
-    assert_eq!(node.take(ALICE, &two, &apple), Err(HintRefused::Full));
-    assert_eq!(node.mint(&two, "x", Context::default()).err(), Some(MintError::HintsFull));
-    assert!(node.take(ALICE, &one, &state(102, "pear")).is_ok());
-    assert!(node.deliver(ALICE, &one, node.read(&one).expect("held").digest()));
-    assert!(node.take(ALICE, &two, &apple).is_ok());
+    assert!(node.insert(ALICE, &key1, &apple).is_ok());
+    assert_eq!(node.insert(ALICE, &key2, &apple), Err(HintError::Full));
+    assert_eq!(node.mint(&key2, "x", Context::default()).err(), Some(MintError::HintsFull));
+    assert!(node.insert(ALICE, &key1, &state(102, "pear")).is_ok());
+    assert!(node.deliver(ALICE, &key1, node.read(&key1).expect("held").digest()));
+    assert!(node.insert(ALICE, &key2, &apple).is_ok());
     let mut small = Fallback::new(HintLimits { bytes: 10, objects: 10 });
-    assert_eq!(small.take(ALICE, &one, &apple), Err(HintRefused::Full));
+    assert_eq!(small.insert(ALICE, &key1, &apple), Err(HintError::Full));
 }
 
 proptest! {
-    /// While the hints from before the start are being counted, others are added and deleted. Each must be
-    /// counted once.
+    /// Hints are added and deleted while those from before the restart are being counted. Each must be
+    /// counted exactly once.
     #[test]
-    fn what_changes_while_hints_are_counted_is_counted_once(
-        before in prop::collection::btree_set((0_u64..3, 0_usize..12), 0..20),
-        acts in prop::collection::vec((0_u8..5, 0_u64..3, 0_usize..12), 1..40),
+    fn changes_during_counting_are_counted_once(
+        initial in prop::collection::btree_set((0_u64..3, 0_usize..12), 0..20),
+        ops in prop::collection::vec((0_u8..5, 0_u64..3, 0_usize..12), 1..40),
     ) {
         let mut node = Fallback::new(HintLimits::default());
         let mut expected: BTreeMap<(NodeId, usize), EncodedState> = BTreeMap::new();
-        let mut change = |node: &mut Fallback, act: u8, owner: u64, number: usize| {
+        let mut change = |node: &mut Fallback, op: u8, owner: u64, number: usize| {
             let (owner, key) = (NodeId::new(owner), object(&number.to_string()));
-            if act == 0 {
+            if op == 0 {
                 let state = state(100 + number as u8, "x");
-                node.take(owner, &key, &state).expect("taken");
+                node.insert(owner, &key, &state).expect("taken");
                 expected.insert((owner, number), state);
             } else if let Some(state) = expected.remove(&(owner, number)) {
                 assert!(node.deliver(owner, &key, state.digest()));
             }
             expected.len() as u64
         };
-        for (owner, number) in before {
+        for (owner, number) in initial {
             change(&mut node, 0, owner, number);
         }
         node.sync();
         node.restart();
-        let mut held = node.disk.rows(Keyspace::Hints).len() as u64;
-        for (act, owner, number) in acts {
-            match act {
-                0 | 1 => held = change(&mut node, act, owner, number),
+        let mut expected_count = node.disk.rows(Keyspace::Hints).len() as u64;
+        for (op, owner, number) in ops {
+            match op {
+                0 | 1 => expected_count = change(&mut node, op, owner, number),
                 2 => node.sync(),
-                _ => drop(node.hints.count(ALL, WHOLE, 2, &node.disk).expect("readable")),
+                _ => drop(node.hints.count(PARTITIONS, PARTITION, 2, &node.disk).expect("readable")),
             }
         }
         node.count();
-        prop_assert_eq!((0..3).map(|owner| node.held(NodeId::new(owner))).sum::<u64>(), held);
-        prop_assert_eq!(node.hints.may_hold(ALL, WHOLE), held > 0 || node.hints.stored.unsynced.len() > 0);
+        prop_assert_eq!((0..3).map(|owner| node.hint_count(NodeId::new(owner))).sum::<u64>(), expected_count);
+        prop_assert_eq!(node.hints.may_hold(PARTITIONS, PARTITION), expected_count > 0 || node.hints.stored.unsynced.len() > 0);
     }
 
-    /// Counts, pages and reads agree with what was accepted and delivered, whatever is synced.
+    /// Counts, pages and reads match the accepted and delivered hints, regardless of when syncs happen.
     #[test]
-    fn the_ledger_and_the_pages_say_what_is_held(
-        acts in prop::collection::vec((0_u8..4, 0_u64..3, 0_usize..12), 1..60),
+    fn index_and_pages_match_model(
+        ops in prop::collection::vec((0_u8..4, 0_u64..3, 0_usize..12), 1..60),
         limit in 1_usize..6,
     ) {
         let mut node = Fallback::new(HintLimits::default());
         let mut expected: BTreeMap<(NodeId, ObjectKey), EncodedState> = BTreeMap::new();
-        for (act, owner, number) in acts {
+        for (op, owner, number) in ops {
             let (owner, key) = (NodeId::new(owner), object(&number.to_string()));
-            match act {
+            match op {
                 0 | 1 => {
                     let state = state(100 + number as u8, "x");
-                    node.take(owner, &key, &state).expect("taken");
+                    node.insert(owner, &key, &state).expect("taken");
                     expected.insert((owner, key), state);
                 }
                 2 => {
@@ -287,47 +300,54 @@ proptest! {
                 _ => node.sync(),
             }
         }
-        let mut found = BTreeMap::new();
+        let mut actual = BTreeMap::new();
         let mut after = None;
         loop {
-            let page = node.hints.stored.page(ALL.range_of(WHOLE), after.as_ref(), limit, &node.disk);
+            let page = node.hints.stored.page(PARTITIONS.range_of(PARTITION), after.as_ref(), limit, &node.disk);
             let page = page.expect("readable");
             for (_, hint) in page.hints {
-                let twice = found.insert((hint.owner, hint.key), hint.state);
-                prop_assert!(twice.is_none());
+                let duplicate = actual.insert((hint.owner, hint.key), hint.state);
+                prop_assert!(duplicate.is_none());
             }
             match page.next {
                 Some(next) => after = Some(next),
                 None => break,
             }
         }
-        prop_assert_eq!(&found, &expected);
+        prop_assert_eq!(&actual, &expected);
         for owner in (0..3).map(NodeId::new) {
-            let of_owner = expected.keys().filter(|(of, _)| *of == owner).count() as u64;
-            prop_assert_eq!(node.held(owner), of_owner);
+            let expected_count = expected.keys().filter(|(hint_owner, _)| *hint_owner == owner).count() as u64;
+            prop_assert_eq!(node.hint_count(owner), expected_count);
         }
         node.sync();
-        let held = node.hints.index.by_owner();
+        let counts = node.hints.index.by_owner();
         node.restart();
         node.count();
-        prop_assert_eq!(node.hints.index.by_owner(), held);
+        prop_assert_eq!(node.hints.index.by_owner(), counts);
     }
 }
 
-/// Rule 19: a damaged hint must not be reported as "no hint", which readers would accept as an answer.
+/// Rule 19: a damaged hint must not be reported as absent, because readers would count that as a valid
+/// response.
 #[test]
-fn a_damaged_hint_is_neither_served_nor_taken_for_none() {
+fn damaged_hint_is_reported_as_error() {
     let mut node = Fallback::new(HintLimits::default());
-    let (one, two) = (object("one"), object("two"));
-    node.take(ALICE, &one, &state(101, "apple")).expect("taken");
-    node.take(BOB, &one, &state(102, "pear")).expect("taken");
-    node.take(ALICE, &two, &state(103, "plum")).expect("taken");
+    let (key1, key2) = (object("one"), object("two"));
+    node.insert(ALICE, &key1, &state(101, "apple")).expect("taken");
+    node.insert(BOB, &key1, &state(102, "pear")).expect("taken");
+    node.insert(ALICE, &key2, &state(103, "plum")).expect("taken");
     node.sync();
-    let at = HintKey::of(ALICE, &one);
-    node.disk.synced.insert((Keyspace::Hints, at.as_bytes().clone()), Bytes::from_static(b"rot"));
-    assert!(node.hints.read(&one, &node.disk).is_err(), "what is left is not all of it");
-    assert!(matches!(node.mint(&one, "x", Context::default()), Err(MintError::Unreadable(_))));
-    assert!(node.hints.read(&two, &node.disk).is_ok(), "others are served");
-    let page = node.hints.stored.page(ALL.range_of(WHOLE), None, 10, &node.disk).expect("readable");
+    let hint_key = HintKey::new(ALICE, &key1);
+    node.disk
+        .synced
+        .insert((Keyspace::Hints, hint_key.as_bytes().clone()), Bytes::from_static(b"rot"));
+    assert!(node.hints.read(&key1, &node.disk).is_err(), "what is left is not all of it");
+    assert!(matches!(node.mint(&key1, "x", Context::default()), Err(MintError::Unreadable(_))));
+    assert!(node.hints.read(&key2, &node.disk).is_ok(), "others are served");
+    let page = node
+        .hints
+        .stored
+        .page(PARTITIONS.range_of(PARTITION), None, 10, &node.disk)
+        .expect("readable");
     assert_eq!(page.hints.len(), 2, "it holds up nobody's way home");
 }

@@ -1,4 +1,4 @@
-//! The requests of operators to the membership of a node, and the replies.
+//! Operator requests to a node's membership, and their responses.
 
 mod digest;
 
@@ -9,13 +9,15 @@ use std::time::Duration;
 pub use digest::PlanDigest;
 
 use crate::access::{Access, ChangeError, Denied, Limits, User, UserChange, UserName};
-use crate::bucket::{BucketFact, BucketProperties, FixedProperties, MutableProperties, Part};
+use crate::bucket::{
+    BucketFact, BucketProperties, FixedProperties, MutableProperties, PropertyGroup,
+};
 use crate::identity::NodeId;
 use crate::membership::facts::Addresses;
 use crate::object::BucketName;
 use crate::ring::{Plan, PlanError, Ring, RingVersion, StagedChange, Weight};
 
-/// The id of an operator's request, by which its reply is found.
+/// Matches an operator's request with its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AdminId(pub u64);
 
@@ -38,14 +40,14 @@ pub enum AdminRequest {
         /// these members are named.
         give_up: BTreeSet<String>,
     },
-    /// The same, but only if the plan still has exactly the changes that the operator has reviewed.
+    /// Like [`Self::Commit`], but only if the plan still has exactly the changes that the operator reviewed.
     CommitReviewed {
         version: RingVersion,
         digest: PlanDigest,
         give_up: BTreeSet<String>,
     },
-    /// Removes a dead node from the ring although its data is lost. If the node is already leaving, nothing
-    /// waits for it any more.
+    /// Removes a dead node from the ring, accepting the loss of its data. If the node is already leaving, the
+    /// change stops waiting for it.
     GiveUp(NodeId),
     /// Discards everything staged.
     Discard,
@@ -54,18 +56,18 @@ pub enum AdminRequest {
     Recover,
     /// The properties of a bucket.
     Bucket(BucketName),
-    /// All buckets that exist. Every member is asked.
+    /// Lists all buckets by querying every member.
     Buckets,
     /// Creates a bucket, or changes its properties.
     SetBucket {
         bucket: BucketName,
-        /// The number of replicas, if the operator has named it. It is fixed when the bucket is created.
+        /// The number of replicas, if specified. Fixed when the bucket is created.
         n: Option<u8>,
-        /// How conflicts are settled, if the operator has named it. This is fixed too.
+        /// The conflict rule, if specified. Fixed when the bucket is created.
         conflicts: Option<crate::object::ConflictRule>,
-        /// The other properties. If the bucket exists, only these `parts` of them change.
+        /// The other properties. If the bucket exists, only those in `groups` change.
         mutable: MutableProperties,
-        parts: Vec<Part>,
+        groups: Vec<PropertyGroup>,
     },
     /// Deletes a bucket with its objects and its properties (rule 27).
     DropBucket(BucketName),
@@ -74,24 +76,25 @@ pub enum AdminRequest {
     /// Creates or changes a user.
     ChangeUser(Box<UserChange>),
     RemoveUser(UserName),
-    /// Removes all users, so that everybody may do everything again.
+    /// Removes all users, which turns access control off.
     ResetAccess,
-    /// Merges facts about users and limits: those of a backup, or a sign-out. What was taken from a user since stays taken.
-    AdoptAccess(Box<Access>),
-    /// Allows typed objects if all members know them. From then on no node can join that does not.
-    UseTypes,
-    /// Limits what all users of a bucket together may use.
+    /// Merges facts about users and limits, from a backup or a sign-out. Later revocations stay in effect.
+    MergeAccess(Box<Access>),
+    /// Enables typed objects if all members support them. From then on, nodes without that support can't
+    /// join.
+    EnableTypes,
+    /// Sets limits that are shared by all users of a bucket.
     LimitBucket {
         bucket: BucketName,
         limits: Limits,
     },
 }
 
-pub type AdminReply = Result<AdminDone, AdminError>;
+pub type AdminResult = Result<AdminResponse, AdminError>;
 
 /// The result of a request that succeeded.
 #[derive(Clone, Debug, PartialEq)]
-pub enum AdminDone {
+pub enum AdminResponse {
     Status(ClusterStatus),
     Staged,
     Plan(Plan),
@@ -113,33 +116,33 @@ pub enum AdminDone {
     Buckets {
         /// The buckets with their properties, by name.
         buckets: Vec<(BucketName, BucketProperties)>,
-        /// The names of members that did not answer and may know further buckets.
-        not_asked: Vec<String>,
+        /// The names of members that did not respond, and may know of more buckets.
+        unreachable: Vec<String>,
     },
     /// A majority of the members knows the properties.
     BucketSet(BucketProperties),
     /// A majority has saved the drop. So has every reachable member, unless the deadline came first.
     BucketDropped,
     MadeStrong,
-    /// A user as it is now.
+    /// The user after the change.
     UserChanged(Box<User>),
-    /// The users, or the limits of a bucket, are as ordered.
+    /// The change to users or bucket limits was applied.
     AccessChanged,
-    TypesUsed,
+    TypesEnabled,
 }
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdminError {
-    /// The node has no ring yet, or is no member of it.
+    /// The node has no ring yet, or is not a member of it.
     #[error("this node is not a member of a cluster yet: plan and commit its join on a member")]
     NotMember,
     /// The commit refers to an old plan.
-    #[error("{}: check the plan again", stale(*asked, current))]
+    #[error("{}: check the plan again", stale_message(*requested, current))]
     StaleVersion {
-        asked: RingVersion,
-        /// The present plan.
+        requested: RingVersion,
+        /// The current plan.
         current: Box<Plan>,
     },
     #[error("nothing is staged: start a node with --join, or stage a change, then plan again")]
@@ -149,21 +152,21 @@ pub enum AdminError {
     Plan(#[from] PlanError),
     /// Another ring was chosen with the same version.
     #[error("another change was committed as version {}: check the plan again", chosen.0)]
-    Overtaken {
+    Superseded {
         /// The version that both rings have.
         chosen: RingVersion,
     },
     /// Data would be lost, and the operator has not allowed that.
     #[error("{}. If you accept that, name the nodes to give up: `--give-up {}`, or \"give_up\": [{}]", dangers.join(". "), names.join(","), quoted(names))]
     Danger {
-        /// Texts that describe the danger.
+        /// Warnings that describe the data loss.
         dangers: Vec<String>,
         /// The members whose data would be lost.
         names: Vec<String>,
     },
     /// Partitions are still moving to their owners in the newest ring.
-    #[error("the change to ring version {} is still in progress: {partitions_left} partitions are left to move{}; commit the next change once it is settled (see the status), or declare nodes dead that will not come back", version.0, waiting(names))]
-    UnderWay {
+    #[error("the change to ring version {} is still in progress: {partitions_left} partitions are left to move{}; commit the next change once it is settled (see the status), or declare nodes dead that will not come back", version.0, waiting_suffix(names))]
+    ChangeInProgress {
         /// The version of that ring.
         version: RingVersion,
         /// How many partitions are still moving.
@@ -173,7 +176,7 @@ pub enum AdminError {
     /// Too few members can be reached for a majority.
     #[error("{} did not answer in time: nothing was decided here, but if the commit had started, it may still take effect: check the status", names.join(", "))]
     Unreachable {
-        /// The members that did not answer.
+        /// The members that did not respond.
         names: Vec<String>,
     },
     /// Too few members can be reached to set a bucket's properties. Nothing has changed.
@@ -182,22 +185,22 @@ pub enum AdminError {
         /// The members that can't be reached.
         names: Vec<String>,
     },
-    /// A majority of the members can be reached, or could be a moment ago, so nothing is forced.
-    #[error("{}", majority_lives(names, missing))]
-    MajorityLives {
+    /// A majority of the members is reachable, or was until recently, so recovery is refused.
+    #[error("{}", majority_alive_message(names, missing))]
+    MajorityAlive {
         /// The members that can be reached.
         names: Vec<String>,
-        /// If they are no majority: members that have not been silent for long enough to be given up.
+        /// If `names` is not a majority, the members that have not been silent long enough to be given up.
         missing: Vec<String>,
     },
-    /// These members are up, and silent to this node only because their secret differs.
+    /// These members are up, and only unreachable because they use a different secret.
     #[error("nobody is given up, since {} can be reached, but with another cluster secret than this node: give all nodes the same one (STATOR_SECRET, STATOR_SECRET_FILE or secret_file) and restart those that had another", names.join(", "))]
-    AnotherSecret { names: Vec<String> },
+    SecretMismatch { names: Vec<String> },
     #[error("{0}")]
     InvalidChange(String),
     /// Changes of this kind are not supported.
     #[error("{0} is not supported")]
-    NotBuilt(&'static str),
+    Unsupported(&'static str),
     /// These properties are fixed when a bucket is created and can't be changed.
     #[error("bucket {bucket} was created with n={} and conflicts={}, which can't be changed", fixed.n, fixed.conflicts.name())]
     BucketFixed {
@@ -210,38 +213,41 @@ pub enum AdminError {
     InvalidBucket(String),
     #[error(transparent)]
     User(#[from] ChangeError),
-    /// The client has no right to this. Membership never answers this.
+    /// The client is not permitted to do this. Membership itself never returns this error.
     #[error(transparent)]
     Denied(Box<Denied>),
-    /// These members would let everybody do everything.
+    /// These members run a version without access control.
     #[error(
         "{} a version that knows no users and would let everybody do everything, so nothing was changed: upgrade all nodes first",
-        run(names)
+        nodes_run(names)
     )]
-    TooOld { names: Vec<String> },
-    /// These members may run such a version.
+    UsersUnsupported { names: Vec<String> },
+    /// These members have not reported their version, which may be too old.
     #[error("{} could not be asked which version they run, so nothing was changed: start them, or remove them from the cluster", names.join(", "))]
-    Unheard { names: Vec<String> },
-    /// These nodes could not read typed objects.
-    #[error("{} a version without counters, sets and maps: upgrade all nodes first", run(names))]
-    WithoutTypes { names: Vec<String> },
+    VersionUnknown { names: Vec<String> },
+    /// These nodes would be unable to read typed objects.
+    #[error(
+        "{} a version without counters, sets and maps: upgrade all nodes first",
+        nodes_run(names)
+    )]
+    TypesUnsupported { names: Vec<String> },
     #[error("there is no bucket {0}: `stator bucket list` shows those that exist")]
     UnknownBucket(BucketName),
     /// These nodes would go on serving the old objects.
     #[error(
         "{} a version that can neither drop buckets nor make databases strong: upgrade all nodes first",
-        run(names)
+        nodes_run(names)
     )]
-    WithoutLifecycles { names: Vec<String> },
+    LifecyclesUnsupported { names: Vec<String> },
     /// These nodes could not read the staged change, and would keep each bucket's old `n`.
     #[error(
         "{} a version that can neither change replicas nor rebalance: upgrade all nodes first",
-        run(names)
+        nodes_run(names)
     )]
-    WithoutResizing { names: Vec<String> },
+    ResizingUnsupported { names: Vec<String> },
     #[error("database {database} has keys, as {} found, so nothing was changed: move them away, or delete them with `stator bucket drop redis.{database}`", names.join(", "))]
     NotEmpty { database: u8, names: Vec<String> },
-    /// These members are down, or can't tell yet.
+    /// These members are down, or can't confirm yet that the database is empty.
     #[error("{} did not confirm that database {database} is empty, so nothing was changed: try again when all members are up, no hints are left and no data moves", names.join(", "))]
     Unconfirmed { database: u8, names: Vec<String> },
     /// Another commit is in progress on this node.
@@ -249,18 +255,18 @@ pub enum AdminError {
     Busy,
 }
 
-fn stale(asked: RingVersion, current: &Plan) -> String {
-    let (asked, now) = (asked.0, current.version().0);
-    if asked == now {
+fn stale_message(requested: RingVersion, current: &Plan) -> String {
+    let (requested, planned) = (requested.0, current.version().0);
+    if requested == planned {
         return "other changes are staged now than in the plan that the commit names".to_owned();
     }
-    if asked > now {
-        return format!("there is no version {asked} yet, the plan has version {now}");
+    if requested > planned {
+        return format!("there is no version {requested} yet, the plan has version {planned}");
     }
-    format!("version {asked} is out of date, the plan now has version {now}")
+    format!("version {requested} is out of date, the plan now has version {planned}")
 }
 
-fn run(names: &[String]) -> String {
+fn nodes_run(names: &[String]) -> String {
     format!("{} {}", names.join(", "), if names.len() == 1 { "runs" } else { "run" })
 }
 
@@ -268,11 +274,11 @@ fn quoted(names: &[String]) -> String {
     names.iter().map(|name| format!("{name:?}")).collect::<Vec<_>>().join(", ")
 }
 
-fn waiting(names: &[String]) -> String {
+fn waiting_suffix(names: &[String]) -> String {
     if names.is_empty() { String::new() } else { format!(", waiting for {}", names.join(", ")) }
 }
 
-fn majority_lives(names: &[String], missing: &[String]) -> String {
+fn majority_alive_message(names: &[String], missing: &[String]) -> String {
     if missing.is_empty() {
         return format!(
             "a majority of the members can be reached ({}): remove the dead ones with `stator \
@@ -325,9 +331,9 @@ pub struct MemberStatus {
     pub phi: f64,
     /// The fraction of all replicas that the node owns.
     pub share: f64,
-    /// The newest ring that the node is known to know.
+    /// The newest ring version that the node has reported.
     pub ring: RingVersion,
-    /// The time since the node was last heard; `None` if it never was.
+    /// The time since the last message from the node, or `None` if there was none.
     pub silent_for: Option<Duration>,
 }
 

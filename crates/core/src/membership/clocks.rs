@@ -1,8 +1,9 @@
 //! Compares wall clocks on heartbeats, and finds the time of the majority (rule 7).
 //!
-//! Every heartbeat has the sender's system time and echoes the receiver's monotonic time, as in NTP's symmetric mode
-//! (RFC 5905). A sample counts only if the round trip was short: a heartbeat that has waited in a socket shows a time that
-//! is long past. Nodes vote with their system clocks, never with the corrected time.
+//! Every heartbeat carries the sender's system time and echoes the receiver's monotonic time, as in NTP's
+//! symmetric mode (RFC 5905). A sample counts only if the round trip was short, because a heartbeat that was
+//! queued in a socket carries a stale time. Nodes vote with their system clocks, never with the corrected
+//! time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use crate::time::{ClockOrigin, Instant, MAX_CLOCK_SKEW, Now};
 
 /// A sample is wrong by at most half of its round trip.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
-/// How long a sample votes. In a large cluster, each peer's turn comes every few seconds.
+/// How long a sample stays valid. In a large cluster, heartbeats from a peer arrive only every few seconds.
 const MAX_AGE: Duration = Duration::from_mins(1);
 /// Smaller changes are noise.
 const RESOLUTION: Duration = Duration::from_millis(100);
@@ -21,71 +22,77 @@ const RESOLUTION: Duration = Duration::from_millis(100);
 /// The clocks of a heartbeat's sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockSample {
-    /// Its monotonic and its system time.
-    pub sent: Now,
+    /// The sender's monotonic and system time.
+    pub sent_at: Now,
     /// The receiver's monotonic time in its last heartbeat, plus the time since that arrived.
     pub echo: Option<Instant>,
 }
 
-/// What a node knows of its peers' clocks.
+/// A node's measurements of its peers' clocks.
 #[derive(Clone, Debug, Default)]
 pub struct Clocks {
     peers: BTreeMap<NodeId, PeerClock>,
     origin: Option<ClockOrigin>,
     has_had_majority: bool,
     has_majority: bool,
-    /// The measurements for the view, this node's too. They change only by more than [`RESOLUTION`].
+    /// The measurements published in the view, including this node's. Only updated for changes above
+    /// [`RESOLUTION`].
     published: Arc<BTreeMap<NodeId, ClockOrigin>>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct PeerClock {
-    /// When the peer sent its last heartbeat, by its clock, and when that arrived.
-    sent: Instant,
-    arrived: Instant,
+    /// When the peer sent its last heartbeat, by its own clock.
+    sent_at: Instant,
+    received_at: Instant,
     /// The peer's system clock, and when that was measured.
-    measured: Option<(ClockOrigin, Instant)>,
+    measurement: Option<(ClockOrigin, Instant)>,
 }
 
 impl Clocks {
     /// The sample for a heartbeat to a peer.
     pub fn sample_for(&self, peer: NodeId, system: Now) -> ClockSample {
-        let echo = |peer: &PeerClock| peer.sent.after(system.instant.since(peer.arrived));
-        let is_recent = |peer: &&PeerClock| system.instant.since(peer.arrived) <= MAX_AGE;
-        ClockSample { sent: system, echo: self.peers.get(&peer).filter(is_recent).map(echo) }
+        let echo = |peer: &PeerClock| peer.sent_at.after(system.instant.since(peer.received_at));
+        let is_recent = |peer: &&PeerClock| system.instant.since(peer.received_at) <= MAX_AGE;
+        ClockSample { sent_at: system, echo: self.peers.get(&peer).filter(is_recent).map(echo) }
     }
 
-    /// Takes the sample of a peer's heartbeat. Returns whether it shows something new about that clock.
-    pub fn take(&mut self, now: Instant, peer: NodeId, sample: ClockSample) -> bool {
-        let before = self.peers.get(&peer).and_then(|peer| peer.measured);
-        // An echo of an earlier process may be ahead. Drift makes one a little ahead.
+    /// Records the sample from a peer's heartbeat. Returns whether the measurement is new or has changed
+    /// noticeably.
+    pub fn record(&mut self, now: Instant, peer: NodeId, sample: ClockSample) -> bool {
+        let previous = self.peers.get(&peer).and_then(|peer| peer.measurement);
+        // Ignore an echo from the future, which belongs to an earlier process. Allow a small margin for
+        // drift.
         let echo = sample.echo.filter(|echo| *echo <= now.after(RESOLUTION));
-        let measured = echo.filter(|&echo| now.since(echo) <= MAX_ROUND_TRIP).map(|echo| {
+        let measurement = echo.filter(|&echo| now.since(echo) <= MAX_ROUND_TRIP).map(|echo| {
             let instant = echo.after(now.since(echo) / 2);
-            (ClockOrigin::of(Now { instant, wall: sample.sent.wall }), now)
+            (ClockOrigin::from_now(Now { instant, wall: sample.sent_at.wall }), now)
         });
-        let clock =
-            PeerClock { sent: sample.sent.instant, arrived: now, measured: measured.or(before) };
+        let clock = PeerClock {
+            sent_at: sample.sent_at.instant,
+            received_at: now,
+            measurement: measurement.or(previous),
+        };
         self.peers.insert(peer, clock);
-        measured
-            .is_some_and(|(new, _)| before.is_none_or(|(old, _)| old.distance(new) > RESOLUTION))
+        measurement
+            .is_some_and(|(new, _)| previous.is_none_or(|(old, _)| old.distance(new) > RESOLUTION))
     }
 
-    pub fn has_heard(&self, peer: NodeId) -> bool {
+    pub fn has_sample(&self, peer: NodeId) -> bool {
         self.peers.contains_key(&peer)
     }
 
     pub fn has_measured(&self, peer: NodeId) -> bool {
-        self.peers.get(&peer).is_some_and(|peer| peer.measured.is_some())
+        self.peers.get(&peer).is_some_and(|peer| peer.measurement.is_some())
     }
 
     /// Follows the majority of the members, or keeps the last time if there is none. `me` need not be a member.
     pub fn compare(&mut self, system: Now, me: NodeId, members: &[NodeId]) {
         // The safe time needs a member's last measurement for as long as it is down.
         self.peers.retain(|node, peer| {
-            system.instant.since(peer.arrived) <= MAX_AGE || members.contains(node)
+            system.instant.since(peer.received_at) <= MAX_AGE || members.contains(node)
         });
-        let own = ClockOrigin::of(system);
+        let own = ClockOrigin::from_now(system);
         self.publish(me, own);
         if members.iter().all(|&member| member == me) {
             self.origin = None;
@@ -96,7 +103,7 @@ impl Clocks {
             if *member == me {
                 return Some(own);
             }
-            let (origin, at) = self.peers.get(member)?.measured?;
+            let (origin, at) = self.peers.get(member)?.measurement?;
             (system.instant.since(at) <= MAX_AGE).then_some(origin)
         };
         let majority = majority_time(members.iter().filter_map(vote).collect(), members.len());
@@ -113,13 +120,13 @@ impl Clocks {
     }
 
     fn publish(&mut self, me: NodeId, own: ClockOrigin) {
-        let peers = self.peers.iter().filter_map(|(&node, peer)| Some((node, peer.measured?.0)));
-        let measured = peers.chain([(me, own)]);
-        let is_news = |(node, clock)| {
+        let peers = self.peers.iter().filter_map(|(&node, peer)| Some((node, peer.measurement?.0)));
+        let measurements = peers.chain([(me, own)]);
+        let has_changed = |(node, clock)| {
             self.published.get(&node).is_none_or(|old| old.distance(clock) > RESOLUTION)
         };
-        if measured.clone().any(is_news) {
-            self.published = Arc::new(measured.collect());
+        if measurements.clone().any(has_changed) {
+            self.published = Arc::new(measurements.collect());
         }
     }
 
@@ -146,7 +153,7 @@ impl Clocks {
     }
 }
 
-/// The median of the closest majority of clocks, if these agree.
+/// The median of the tightest majority of clocks, if they are within the allowed skew.
 fn majority_time(mut votes: Vec<ClockOrigin>, members: usize) -> Option<ClockOrigin> {
     votes.sort_unstable();
     let spread = |clocks: &&[ClockOrigin]| clocks[0].distance(clocks[clocks.len() - 1]);

@@ -4,15 +4,15 @@
 //! failure detection). Suspicion is a number that grows with silence (Hayashibara et al., "The φ Accrual
 //! Failure Detector", 2004): phi = -log10 of the probability that a living peer is silent for this long.
 //!
-//! Differences from that text, and why:
+//! Differences from Hayashibara et al.:
 //! - Intervals are assumed to be exponentially distributed, not normally (as in Cassandra): phi = silence /
 //!   mean · log10 e. Delays between machines have heavy tails, which cause false alarms in a normal model.
 //!   The price is a slow alarm (about 18 intervals at phi 8). It is small here, since a missed deadline or a
 //!   broken connection counts at once ([`Detector::suspect`]).
 //! - Only heartbeats are samples. Other messages come in bursts and would teach the model that milliseconds
 //!   of silence are suspicious. They only end the silence.
-//! - A second detector checks whether the peer hears this node. Its samples are the echoes in the peer's
-//!   heartbeats. So both ends notice a path that is broken in one direction.
+//! - A second detector checks whether the peer receives this node's messages. Its samples are the echoes in
+//!   the peer's heartbeats, so both ends notice a path that is broken in one direction.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -22,37 +22,37 @@ use crate::time::Instant;
 
 /// How many intervals are remembered.
 const WINDOW: usize = 100;
-/// An interval counts for at most this many expected ones. Otherwise one long outage would dull the detector
+/// Caps a sample at this many expected intervals. Otherwise one long outage would desensitise the detector
 /// for the next hundred heartbeats.
-const LONGEST_SAMPLE: u32 = 5;
+const MAX_SAMPLE_INTERVALS: u32 = 5;
 
-/// The silence in one direction.
+/// Heartbeat arrival statistics for one direction.
 #[derive(Clone, Debug)]
-struct Silence {
+struct ArrivalWindow {
     /// How long an interval should be. The estimate never falls below this, so that a burst of delayed
     /// heartbeats doesn't make the detector too sensitive.
     expected: Duration,
     samples: VecDeque<Duration>,
     sum: Duration,
-    last_beat: Option<Instant>,
-    last_sign: Instant,
+    last_heartbeat: Option<Instant>,
+    last_activity: Instant,
 }
 
-impl Silence {
+impl ArrivalWindow {
     fn new(expected: Duration, now: Instant) -> Self {
         let samples = VecDeque::with_capacity(WINDOW);
-        Self { expected, samples, sum: Duration::ZERO, last_beat: None, last_sign: now }
+        Self { expected, samples, sum: Duration::ZERO, last_heartbeat: None, last_activity: now }
     }
 
-    fn beat(&mut self, now: Instant) {
-        if let Some(last) = self.last_beat {
-            self.remember(now.since(last).min(self.expected * LONGEST_SAMPLE));
+    fn record_heartbeat(&mut self, now: Instant) {
+        if let Some(last) = self.last_heartbeat {
+            self.add_sample(now.since(last).min(self.expected * MAX_SAMPLE_INTERVALS));
         }
-        self.last_beat = Some(now);
-        self.sign(now);
+        self.last_heartbeat = Some(now);
+        self.record_activity(now);
     }
 
-    fn remember(&mut self, sample: Duration) {
+    fn add_sample(&mut self, sample: Duration) {
         if self.samples.len() == WINDOW
             && let Some(oldest) = self.samples.pop_front()
         {
@@ -62,25 +62,25 @@ impl Silence {
         self.sum += sample;
     }
 
-    fn sign(&mut self, now: Instant) {
-        self.last_sign = self.last_sign.max(now);
+    fn record_activity(&mut self, now: Instant) {
+        self.last_activity = self.last_activity.max(now);
     }
 
     /// After an interruption with a known cause, the time until the next heartbeat is not a sample.
     fn restart(&mut self, now: Instant) {
-        self.last_beat = None;
-        self.sign(now);
+        self.last_heartbeat = None;
+        self.record_activity(now);
     }
 
     /// Subtracts a pause of this node itself from the silence.
-    fn forgive(&mut self, now: Instant, pause: Duration) {
-        self.last_beat = None;
-        self.last_sign = self.last_sign.after(pause).min(now);
+    fn discount_pause(&mut self, now: Instant, pause: Duration) {
+        self.last_heartbeat = None;
+        self.last_activity = self.last_activity.after(pause).min(now);
     }
 
     /// Changes the expected interval. Old samples of shorter intervals do no harm, since the estimate never
     /// falls below the expected interval.
-    const fn expect_every(&mut self, interval: Duration) {
+    const fn set_interval(&mut self, interval: Duration) {
         self.expected = interval;
     }
 
@@ -92,96 +92,97 @@ impl Silence {
     }
 
     fn phi(&self, now: Instant) -> f64 {
-        let silence = now.since(self.last_sign).as_secs_f64();
+        let silence = now.since(self.last_activity).as_secs_f64();
         silence / self.mean().as_secs_f64() * std::f64::consts::LOG10_E
     }
 }
 
-/// One node's judgement of one peer.
+/// The failure detector for one peer.
 #[derive(Clone, Debug)]
 pub struct Detector {
-    /// How long the peer has not been heard.
-    heard: Silence,
-    /// How long the peer has not shown that it hears this node.
-    hears: Silence,
+    /// Tracks messages from the peer.
+    inbound: ArrivalWindow,
+    /// Tracks echoes, which prove that this node's heartbeats reach the peer.
+    outbound: ArrivalWindow,
     /// The peer's last sequence number, to be echoed to it.
     sequence: u64,
     /// The last of this node's sequence numbers that the peer has echoed.
     echo: u64,
-    /// If the peer is suspected for a reason other than silence: the sequence number that it must echo to end that.
+    /// Set if the peer is suspected for a reason other than silence. Echoing this sequence number clears the
+    /// suspicion.
     suspected_until_echo: Option<u64>,
-    last_heard: Option<Instant>,
+    last_seen: Option<Instant>,
 }
 
 impl Detector {
     /// A detector for a peer that sends a heartbeat every `interval`.
     pub fn new(interval: Duration, now: Instant) -> Self {
         Self {
-            heard: Silence::new(interval, now),
-            hears: Silence::new(interval, now),
+            inbound: ArrivalWindow::new(interval, now),
+            outbound: ArrivalWindow::new(interval, now),
             sequence: 0,
             echo: 0,
             suspected_until_echo: None,
-            last_heard: None,
+            last_seen: None,
         }
     }
 
-    /// The peer sends a heartbeat every `interval` from now on.
-    pub const fn expect_every(&mut self, interval: Duration) {
-        self.heard.expect_every(interval);
-        self.hears.expect_every(interval);
+    /// Sets the expected interval between the peer's heartbeats.
+    pub const fn set_interval(&mut self, interval: Duration) {
+        self.inbound.set_interval(interval);
+        self.outbound.set_interval(interval);
     }
 
     /// Handles a heartbeat. If a later one has overtaken it, it only proves that the peer is alive.
-    pub fn heartbeat(&mut self, now: Instant, sequence: u64, echo: u64) {
-        self.message(now);
+    pub fn on_heartbeat(&mut self, now: Instant, sequence: u64, echo: u64) {
+        self.on_message(now);
         if sequence > self.sequence {
             self.sequence = sequence;
-            self.heard.beat(now);
+            self.inbound.record_heartbeat(now);
         }
         if echo > self.echo {
             self.echo = echo;
-            self.hears.beat(now);
+            self.outbound.record_heartbeat(now);
         }
-        if self.suspected_until_echo.is_some_and(|wanted| self.echo >= wanted) {
+        if self.suspected_until_echo.is_some_and(|required| self.echo >= required) {
             self.suspected_until_echo = None;
         }
     }
 
-    pub fn message(&mut self, now: Instant) {
-        self.heard.sign(now);
-        self.last_heard = Some(now);
+    pub fn on_message(&mut self, now: Instant) {
+        self.inbound.record_activity(now);
+        self.last_seen = Some(now);
     }
 
     /// A handshake with the peer has succeeded, so both directions work.
-    pub fn handshake(&mut self, now: Instant) {
-        self.heard.restart(now);
-        self.hears.restart(now);
-        self.last_heard = Some(now);
+    pub fn on_handshake(&mut self, now: Instant) {
+        self.inbound.restart(now);
+        self.outbound.restart(now);
+        self.last_seen = Some(now);
         self.suspected_until_echo = None;
     }
 
-    /// The peer missed a deadline, or its connection broke. This counts at once, until the peer has echoed
-    /// `next_sequence`, the number of its next heartbeat from this node. A message from the peer alone would
-    /// not prove that requests reach it.
+    /// Suspects the peer immediately, after a missed deadline or a broken connection. The suspicion lasts
+    /// until the peer echoes `next_sequence`, the number of this node's next heartbeat. Any other message
+    /// would not prove that requests reach the peer.
     pub fn suspect(&mut self, next_sequence: u64) {
         self.suspected_until_echo.get_or_insert(next_sequence);
     }
 
-    /// This node itself was paused, and only that part of the silence is forgiven. So a peer that was
-    /// considered down before still is, and a node that is paused again and again still notices dead peers.
-    pub fn forgive(&mut self, now: Instant, pause: Duration) {
-        self.heard.forgive(now, pause);
-        self.hears.forgive(now, pause);
+    /// Subtracts a pause of this node from the peer's silence. Only the pause is subtracted, so a peer that
+    /// was down before stays down, and a node that is paused repeatedly still detects dead peers.
+    pub fn discount_pause(&mut self, now: Instant, pause: Duration) {
+        self.inbound.discount_pause(now, pause);
+        self.outbound.discount_pause(now, pause);
     }
 
     /// The suspicion of the peer: the higher phi of both directions. It grows without limit as long as the
     /// peer is silent.
     pub fn phi(&self, now: Instant) -> f64 {
-        self.heard.phi(now).max(self.hears.phi(now))
+        self.inbound.phi(now).max(self.outbound.phi(now))
     }
 
-    /// The judgement of the peer; `None` if it is trusted.
+    /// The suspicion level of the peer, or `None` if it is trusted.
     pub fn suspicion(&self, now: Instant, threshold: f64) -> Option<Suspicion> {
         if self.phi(now) > threshold {
             return Some(Suspicion::Down);
@@ -194,13 +195,13 @@ impl Detector {
         self.suspected_until_echo.is_some()
     }
 
-    /// Whether the peer was ever heard, even if only in a handshake.
-    pub const fn was_met(&self) -> bool {
-        self.last_heard.is_some()
+    /// Whether there has been any contact with the peer, including a handshake.
+    pub const fn was_seen(&self) -> bool {
+        self.last_seen.is_some()
     }
 
     /// Whether the peer has ever echoed a heartbeat.
-    pub const fn has_answered(&self) -> bool {
+    pub const fn has_echoed(&self) -> bool {
         self.echo > 0
     }
 
@@ -209,9 +210,9 @@ impl Detector {
         self.sequence
     }
 
-    /// When the peer was last heard; `None` if it never was.
-    pub const fn last_heard(&self) -> Option<Instant> {
-        self.last_heard
+    /// The time of the last contact with the peer, if any.
+    pub const fn last_seen(&self) -> Option<Instant> {
+        self.last_seen
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::identity::{BootNonce, BootNumber, ClusterId, NodeId};
-use crate::membership::admin::{AdminId, AdminReply, AdminRequest};
+use crate::membership::admin::{AdminId, AdminRequest, AdminResult};
 use crate::membership::facts::Facts;
 use crate::membership::message::MembershipMessage;
 use crate::membership::register::Votes;
@@ -21,7 +21,7 @@ pub enum MembershipInput {
     Admin {
         id: AdminId,
         request: AdminRequest,
-        /// After this, nobody waits for the reply.
+        /// When the caller stops waiting for the response.
         deadline: crate::time::Deadline,
     },
     /// A peer's message.
@@ -30,10 +30,10 @@ pub enum MembershipInput {
         from: NodeId,
         message: MembershipMessage,
     },
-    /// A connection to or from this peer was made. This is what its handshake said.
+    /// A connection to or from a peer has completed its handshake.
     Introduced(Introduction),
-    /// The same for a connection that [`MembershipEffect::Introduce`] asked for. A node that may found a
-    /// cluster must know that each address it was given has been reached (rule 14, planning).
+    /// Like [`Self::Introduced`], for a connection requested by [`MembershipEffect::Introduce`]. Before
+    /// founding a cluster, a node must know that it has reached each of its seeds (rule 14, planning).
     SeedReached {
         /// The address from the request.
         seed: String,
@@ -46,12 +46,12 @@ pub enum MembershipInput {
     /// A peer has refused this node because it was removed from the ring.
     Expelled,
     /// A peer knows a newer ring.
-    NewerRing { at: NodeId, version: RingVersion },
+    NewerRing { peer: NodeId, version: RingVersion },
     /// First writes have created these buckets with default properties.
     BucketsCreated(BTreeSet<(BucketName, Generation)>),
-    /// A shard has looked for keys in the database of a conversion.
+    /// A shard has checked whether the database being converted is empty.
     ShardInspected { shard: u8, conversion: u64, is_empty: bool },
-    /// Everything that a shard has confirmed and handed over so far, as far as it is on disk.
+    /// The partitions that a shard has durably confirmed and handed over so far.
     ShardMoved {
         shard: u8,
         /// The shard's part of this node's progress.
@@ -63,7 +63,7 @@ pub enum MembershipInput {
     Tick,
 }
 
-/// What a peer's handshake said about it.
+/// A peer's identity, from its handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Introduction {
     pub node: NodeId,
@@ -77,7 +77,7 @@ pub struct Introduction {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SaveId(pub u64);
 
-/// What the membership of a node stores in `identity/`.
+/// Membership state that is persisted in `identity/`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Save {
     /// The node's cluster, the newest ring, and all other facts.
@@ -86,7 +86,7 @@ pub enum Save {
         /// The facts, including the ring if there is one.
         facts: Box<Facts>,
     },
-    /// Votes given in registers.
+    /// This node's votes in the ring registers.
     Votes(Votes),
 }
 
@@ -98,11 +98,11 @@ pub enum MembershipEffect {
     /// Connect to this address (a seed) to learn which node is there, and report that with
     /// [`MembershipInput::SeedReached`]. Failures are not reported, since the request is repeated.
     Introduce(String),
-    /// Answer an operator's request.
+    /// Respond to an operator's request.
     Reply {
         /// The id of the request.
         id: AdminId,
-        reply: AdminReply,
+        result: AdminResult,
     },
     /// Write this atomically, sync it, and report that with [`MembershipInput::Saved`].
     Save {
@@ -125,7 +125,7 @@ pub enum MembershipEffect {
     Observe(MembershipObservation),
 }
 
-/// What membership reports for logs and metrics.
+/// Membership events for logs and metrics.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum MembershipObservation {
@@ -133,7 +133,7 @@ pub enum MembershipObservation {
     RingAdopted(RingVersion),
     /// A ring that no majority has chosen is in use: an operator forced it on this node.
     RingForced(RingVersion),
-    /// Everything that a ring moved is settled.
+    /// All partition moves of this ring are settled.
     RingSettled(RingVersion),
     /// A peer is considered down, or has missed a deadline.
     PeerDown(NodeId),
@@ -154,12 +154,12 @@ pub enum MembershipObservation {
     },
     Member,
     Removed,
-    /// A node runs a version that knows no users, although there are some.
+    /// Users exist, but this node runs a version without access control.
     UsersIgnored(NodeId),
     /// The system's clock is this far ahead of the cluster's time, which the node uses instead.
-    ClockWrong {
+    ClockSkewed {
         offset_millis: i64,
     },
     /// The system's clock agrees with the cluster's time again.
-    ClockRight,
+    ClockRecovered,
 }

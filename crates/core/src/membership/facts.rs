@@ -22,38 +22,38 @@ pub struct Addresses {
     pub resp: String,
 }
 
-/// The version of what a node says about itself. The highest one counts.
+/// The version of a [`NodeFact`]. The highest version wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FactVersion {
-    /// The start of the node in which it said this.
+    /// The boot in which the node published the fact.
     pub boot: BootNumber,
-    /// Counts the versions since that start.
+    /// Counts the versions within that boot.
     pub sequence: u64,
 }
 
-/// What a node says about itself.
+/// The state that a node publishes about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeFact {
     pub version: FactVersion,
     /// Distinguishes two processes that run on copies of one identity (rule 19, lost data).
     pub nonce: BootNonce,
     pub name: String,
-    /// The zone from the node's configuration. For a member, the ring's entry counts.
+    /// The zone from the node's configuration. For a member, the ring's entry takes precedence.
     pub zone: String,
     pub addresses: Addresses,
-    /// The node's number of shards, for plans. 0 if its release doesn't say.
+    /// The node's shard count, used for planning. 0 if its release doesn't report it.
     pub shards: u8,
     /// The newest ring that the node knows.
     pub ring: RingVersion,
-    /// How many votes the node has given in registers (a safeguard, rule 19).
+    /// How many votes the node has cast in registers (a safeguard, rule 19).
     pub votes: u64,
-    /// The node's part in a change of the ring that moves partitions (rule 17).
+    /// The node's progress in a ring change that moves partitions (rule 17).
     pub progress: MoveReport,
-    /// Its part in making Redis databases strong (rule 28).
+    /// The node's progress in making Redis databases strong (rule 28).
     pub conversion: ConversionFact,
 }
 
-/// What is staged for one node and slot. The latest stamp counts.
+/// The staged change for one node and slot. The latest stamp wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StagedFact {
     /// When and by which node this was staged or discarded.
@@ -62,7 +62,7 @@ pub struct StagedFact {
     pub change: Option<StagedChange>,
 }
 
-/// What is known of the change that led to the newest ring (rule 17).
+/// Facts about the change that led to the newest ring (rule 17).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangeFacts {
     /// The ring before the newest one; `None` if it is unknown.
@@ -75,15 +75,15 @@ pub struct ChangeFacts {
 
 impl ChangeFacts {
     pub fn digest(&self) -> ChangeDigest {
-        let mut dead = blake3::Hasher::new();
+        let mut hasher = blake3::Hasher::new();
         for node in &self.dead {
-            dead.update(&node.get().to_be_bytes());
+            hasher.update(&node.get().to_be_bytes());
         }
         let previous = self.previous.as_ref().map(|ring| ring.version);
-        ChangeDigest { previous, settled: self.settled, dead: first_bits(&dead) }
+        ChangeDigest { previous, settled: self.settled, dead: finalize_u64(&hasher) }
     }
 
-    /// Merges another node's facts, except for the ring before the newest one. Returns whether anything was new.
+    /// Merges another node's facts, except for `previous`. Returns whether anything changed.
     pub fn merge(&mut self, other: &Self) -> bool {
         let before = (self.settled, self.dead.len());
         self.settled = self.settled.max(other.settled);
@@ -92,7 +92,7 @@ impl ChangeFacts {
     }
 }
 
-/// A summary of what a node knows of the last change.
+/// A summary of a node's [`ChangeFacts`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ChangeDigest {
     /// The version of the ring before the newest one, if that is known.
@@ -103,9 +103,9 @@ pub struct ChangeDigest {
     pub dead: u64,
 }
 
-pub fn first_bits(hash: &blake3::Hasher) -> u64 {
+pub fn finalize_u64(hasher: &blake3::Hasher) -> u64 {
     let mut bits = [0; 8];
-    hash.finalize_xof().fill(&mut bits);
+    hasher.finalize_xof().fill(&mut bits);
     u64::from_be_bytes(bits)
 }
 
@@ -115,16 +115,16 @@ pub struct Facts {
     pub ring: Option<Arc<Ring>>,
     /// The change that led to the newest ring.
     pub change: ChangeFacts,
-    /// What nodes say about themselves.
+    /// Each node's own published state.
     pub nodes: BTreeMap<NodeId, NodeFact>,
     pub staged: BTreeMap<(NodeId, StageSlot), StagedFact>,
     pub buckets: BTreeMap<BucketName, BucketFact>,
-    /// Says which generation each of `buckets` belongs to, so the two always travel together (rule 27).
+    /// The generation of each entry in `buckets`. The two are always sent together (rule 27).
     pub generations: Generations,
     /// Redis databases that became strong after the founding (rule 28).
     pub strong_databases: Databases,
     pub access: Access,
-    /// Whether typed objects may exist, so that every member must know them (rule 24).
+    /// Whether typed objects may exist, in which case every member must support them (rule 24).
     pub uses_types: bool,
 }
 
@@ -138,7 +138,7 @@ impl Facts {
     }
 
     pub fn lifecycles(&self) -> Lifecycles {
-        let conversions = self.nodes.values().filter_map(|fact| fact.conversion.led).collect();
+        let conversions = self.nodes.values().filter_map(|fact| fact.conversion.leading).collect();
         Lifecycles {
             generations: self.generations.clone(),
             strong_databases: self.strong_databases,
@@ -146,8 +146,8 @@ impl Facts {
         }
     }
 
-    /// Facts that tell of some buckets in their present generations.
-    pub fn about(&self, buckets: BTreeMap<BucketName, BucketFact>) -> Self {
+    /// Returns facts with only `buckets` and their current generations.
+    pub fn for_buckets(&self, buckets: BTreeMap<BucketName, BucketFact>) -> Self {
         let generations =
             buckets.keys().filter_map(|name| Some((name.clone(), *self.generations.get(name)?)));
         Self { generations: generations.collect(), buckets, ..Self::default() }
@@ -156,53 +156,55 @@ impl Facts {
     /// Whether the change in progress removes this node from the ring. Until it is settled, the node still
     /// has a part in it.
     pub fn is_leaving(&self, node: NodeId) -> bool {
-        let Some((ring, left)) = self.change_under_way() else { return false };
-        left.members.contains_key(&node) && !ring.members.contains_key(&node)
+        let Some((ring, previous)) = self.active_change() else { return false };
+        previous.members.contains_key(&node) && !ring.members.contains_key(&node)
     }
 
     /// Whether the last change removed this node, and the node is not dead. It owns nothing but continues to
     /// coordinate requests, so others must be able to find it.
     pub fn has_just_left(&self, node: NodeId) -> bool {
-        let (Some(ring), Some(left)) = (&self.ring, &self.change.previous) else { return false };
-        left.members.contains_key(&node)
+        let (Some(ring), Some(previous)) = (&self.ring, &self.change.previous) else {
+            return false;
+        };
+        previous.members.contains_key(&node)
             && !ring.members.contains_key(&node)
             && !ring.dead.contains(&node)
             && !self.change.dead.contains(&node)
     }
 
     /// The newest ring and the one before it, unless the change is known to be settled.
-    pub fn change_under_way(&self) -> Option<(&Arc<Ring>, &Arc<Ring>)> {
-        let (ring, left) = (self.ring.as_ref()?, self.change.previous.as_ref()?);
-        (!self.is_settled(ring.version)).then_some((ring, left))
+    pub fn active_change(&self) -> Option<(&Arc<Ring>, &Arc<Ring>)> {
+        let (ring, previous) = (self.ring.as_ref()?, self.change.previous.as_ref()?);
+        (!self.is_settled(ring.version)).then_some((ring, previous))
     }
 
-    /// Whether everything that a ring moved is known to be settled: either this was reported, or some node
-    /// knows a later ring, which can only follow after that.
+    /// Whether all moves of a ring are known to be settled: either that was reported, or some node knows a
+    /// later ring, which implies it.
     pub fn is_settled(&self, version: RingVersion) -> bool {
         self.change.settled >= version || self.nodes.values().any(|fact| fact.ring > version)
     }
 
     /// All nodes that no move waits for: those that were removed as dead, and those declared dead since.
     pub fn dead(&self) -> BTreeSet<NodeId> {
-        let of_ring = self.ring.iter().flat_map(|ring| &ring.dead);
-        self.change.dead.iter().chain(of_ring).copied().collect()
+        let removed_as_dead = self.ring.iter().flat_map(|ring| &ring.dead);
+        self.change.dead.iter().chain(removed_as_dead).copied().collect()
     }
 }
 
-/// A summary of a node's facts, with which it begins an exchange.
+/// A summary of a node's facts, sent to start a gossip exchange.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FactsDigest {
     /// The node's newest ring; `None` if it knows none.
     pub ring: Option<RingVersion>,
-    /// What the node knows of the change that led to that ring.
+    /// A summary of the change that led to that ring.
     pub change: ChangeDigest,
-    /// The version of what it knows about each node.
+    /// The version of each known [`NodeFact`].
     pub nodes: BTreeMap<NodeId, FactVersion>,
     /// A hash of all staged changes. If it differs, all of them are sent.
     pub staged: u64,
     /// A hash of the facts about all buckets. If it differs, all of them are sent.
     pub buckets: u64,
-    /// The same for users and limits.
+    /// A hash of all users and limits. If it differs, all of them are sent.
     pub access: u64,
     pub uses_types: bool,
 }

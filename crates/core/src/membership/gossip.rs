@@ -1,11 +1,10 @@
-//! What a node knows about its cluster, and how two nodes bring each other up to date.
+//! A node's facts about its cluster, and how two nodes reconcile them.
 //!
-//! The paper, 4.8.1 and 4.8.2: every second, each node reconciles its view with a random peer. A round begins
-//! with a probe: one number that shows whether both nodes know the same. Mostly they do, and the round ends
-//! there, with as few bytes in a large cluster as in a small one. Otherwise they exchange their differences
-//! in three messages: a digest; what the sender of the digest lacks, with a request for what the other node
-//! lacks; and the answer to that request. (Nodes of versions without probes ignore them. Their own rounds
-//! begin with a digest.)
+//! The paper, 4.8.1 and 4.8.2: every second, each node reconciles its view with a random peer. A round starts
+//! with a probe, a single hash of all facts. Usually the hashes match and the round ends, so its cost doesn't
+//! depend on the cluster's size. Otherwise the nodes exchange three messages: a digest; the facts that the
+//! digest's sender is missing, with a request for those that its receiver is missing; and the response to
+//! that request. (Versions without probes ignore them, and start their own rounds with a digest.)
 //!
 //! The invariant: facts only grow. Merging any facts in any order, however often, gives the same result, so
 //! nodes that can reach each other converge. A node that was removed from the ring stays removed: the ring
@@ -18,7 +17,9 @@ use std::sync::Arc;
 
 use crate::bucket::BucketFact;
 use crate::identity::{ClusterId, NodeId};
-use crate::membership::facts::{FactVersion, Facts, FactsDigest, NodeFact, StagedFact, first_bits};
+use crate::membership::facts::{
+    FactVersion, Facts, FactsDigest, NodeFact, StagedFact, finalize_u64,
+};
 use crate::object::BucketName;
 use crate::ring::{Ring, RingVersion, StageSlot};
 use crate::time::Stamp;
@@ -27,7 +28,7 @@ use crate::time::Stamp;
 #[derive(Clone, Debug, Default)]
 pub struct FactBase {
     facts: Facts,
-    /// Kept until a bucket changes, since every probe needs it and clients decide how many buckets there are.
+    /// Cached until a bucket changes, because every probe needs it and clients can create many buckets.
     buckets_hash: OnceCell<u64>,
 }
 
@@ -39,11 +40,11 @@ impl PartialEq for FactBase {
 
 /// Why a merge was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RefusedFacts {
+pub enum InvalidFacts {
     /// The facts belong to another cluster.
     #[error("these facts are of cluster {0}, to which this node does not belong")]
     Foreign(ClusterId),
-    /// The ring contradicts itself.
+    /// The ring is inconsistent.
     #[error("ring {} does not give each partition replicas among its members", .0.0)]
     BrokenRing(RingVersion),
 }
@@ -64,27 +65,27 @@ impl FactBase {
     /// Merges facts of `cluster`: the newer ring wins, and so does the later version of every other fact. The
     /// operation is commutative, associative and idempotent. Returns whether anything was new. Facts that are
     /// refused change nothing.
-    pub fn merge(&mut self, cluster: ClusterId, other: &Facts) -> Result<bool, RefusedFacts> {
+    pub fn merge(&mut self, cluster: ClusterId, other: &Facts) -> Result<bool, InvalidFacts> {
         let mut changed = false;
         if let Some(ring) = &other.ring {
             check_ring(cluster, ring)?;
-            if let Some(left) = &other.change.previous {
-                check_ring(cluster, left)?;
+            if let Some(previous) = &other.change.previous {
+                check_ring(cluster, previous)?;
             }
             changed |= self.adopt(ring, other.change.previous.as_ref());
         }
         changed |= self.facts.change.merge(&other.change);
-        self.forget_the_gone();
+        self.prune_removed_nodes();
         for (&node, fact) in &other.nodes {
-            changed |= self.note(node, fact);
+            changed |= self.merge_node(node, fact);
         }
         for (&(node, slot), fact) in &other.staged {
-            changed |= self.stage(node, slot, fact);
+            changed |= self.merge_staged(node, slot, fact);
         }
         changed |= self.merge_lifecycles(other);
         for (bucket, fact) in &other.buckets {
             changed |= other.generation(bucket) == self.facts.generation(bucket)
-                && self.bucket(bucket, fact);
+                && self.merge_bucket(bucket, fact);
         }
         changed |= self.facts.access.merge(&other.access);
         changed |= other.uses_types && !std::mem::replace(&mut self.facts.uses_types, true);
@@ -92,18 +93,21 @@ impl FactBase {
     }
 
     /// Adopts a ring if it is newer, together with the ring before it if that is known.
-    fn adopt(&mut self, ring: &Arc<Ring>, left: Option<&Arc<Ring>>) -> bool {
-        let known = self.facts.ring.as_ref();
-        if known.is_some_and(|known| known.version > ring.version) {
+    fn adopt(&mut self, ring: &Arc<Ring>, previous: Option<&Arc<Ring>>) -> bool {
+        let current = self.facts.ring.as_ref();
+        if current.is_some_and(|current| current.version > ring.version) {
             return false;
         }
-        let before = |left: &&Arc<Ring>| left.version.next() == ring.version;
-        if known.is_some_and(|known| known.version == ring.version) {
-            let news = left.filter(before).filter(|_| self.facts.change.previous.is_none());
-            self.facts.change.previous = news.or(self.facts.change.previous.as_ref()).cloned();
-            return news.is_some();
+        let is_predecessor = |previous: &&Arc<Ring>| previous.version.next() == ring.version;
+        if current.is_some_and(|current| current.version == ring.version) {
+            let new_previous =
+                previous.filter(is_predecessor).filter(|_| self.facts.change.previous.is_none());
+            self.facts.change.previous =
+                new_previous.or(self.facts.change.previous.as_ref()).cloned();
+            return new_previous.is_some();
         }
-        self.facts.change.previous = left.filter(before).or_else(|| known.filter(before)).cloned();
+        self.facts.change.previous =
+            previous.filter(is_predecessor).or_else(|| current.filter(is_predecessor)).cloned();
         self.facts.staged.retain(|(node, _), _| !ring.removed.contains(node));
         self.facts.ring = Some(Arc::clone(ring));
         true
@@ -119,72 +123,75 @@ impl FactBase {
         self.is_removed(node) && !self.facts.has_just_left(node)
     }
 
-    fn forget_the_gone(&mut self) {
-        let gone: Vec<NodeId> =
+    fn prune_removed_nodes(&mut self) {
+        let removed: Vec<NodeId> =
             self.facts.nodes.keys().copied().filter(|&node| self.is_gone(node)).collect();
-        for node in gone {
+        for node in removed {
             self.facts.nodes.remove(&node);
         }
     }
 
-    /// Merges what a node says about itself.
-    pub fn note(&mut self, node: NodeId, fact: &NodeFact) -> bool {
-        let known = self.facts.nodes.get(&node).map(|known| known.version);
-        if self.is_gone(node) || known >= Some(fact.version) {
+    /// Merges the fact that a node has published about itself.
+    pub fn merge_node(&mut self, node: NodeId, fact: &NodeFact) -> bool {
+        let current = self.facts.nodes.get(&node).map(|current| current.version);
+        if self.is_gone(node) || current >= Some(fact.version) {
             return false;
         }
         self.facts.nodes.insert(node, fact.clone());
         true
     }
 
-    /// Merges what is staged for a node.
-    pub fn stage(&mut self, node: NodeId, slot: StageSlot, fact: &StagedFact) -> bool {
-        let known = self.facts.staged.get(&(node, slot)).map(|known| known.at);
-        if self.is_removed(node) || known >= Some(fact.at) {
+    /// Merges a staged change for a node.
+    pub fn merge_staged(&mut self, node: NodeId, slot: StageSlot, fact: &StagedFact) -> bool {
+        let current = self.facts.staged.get(&(node, slot)).map(|current| current.at);
+        if self.is_removed(node) || current >= Some(fact.at) {
             return false;
         }
         self.facts.staged.insert((node, slot), fact.clone());
         true
     }
 
-    /// Merges drops, each of which takes its bucket's properties with it, and strong databases.
+    /// Merges bucket drops and strong databases. A drop also removes the bucket's properties.
     fn merge_lifecycles(&mut self, other: &Facts) -> bool {
-        let mut is_news = other.strong_databases.0 & !self.facts.strong_databases.0 != 0;
+        let mut changed = other.strong_databases.0 & !self.facts.strong_databases.0 != 0;
         self.facts.strong_databases.0 |= other.strong_databases.0;
         for (bucket, &generation) in &other.generations {
             if generation > self.facts.generation(bucket) {
                 self.facts.generations.insert(bucket.detached(), generation);
                 self.facts.buckets.remove(bucket);
-                is_news = true;
+                changed = true;
             }
         }
-        if is_news {
+        if changed {
             self.buckets_hash.take();
         }
-        is_news
+        changed
     }
 
     /// Merges the properties of a bucket.
-    pub fn bucket(&mut self, bucket: &BucketName, fact: &BucketFact) -> bool {
-        let is_news = match self.facts.buckets.get_mut(bucket) {
-            Some(known) => known.merge(fact),
-            None => self.facts.buckets.insert(bucket.detached(), *fact).is_none(),
+    pub fn merge_bucket(&mut self, merge_bucket: &BucketName, fact: &BucketFact) -> bool {
+        let changed = match self.facts.buckets.get_mut(merge_bucket) {
+            Some(current) => current.merge(fact),
+            None => self.facts.buckets.insert(merge_bucket.detached(), *fact).is_none(),
         };
-        if is_news {
+        if changed {
             self.buckets_hash.take();
         }
-        is_news
+        changed
     }
 
-    /// All stamps that were seen. A new stamp must be above them.
+    /// All stamps in these facts. A new stamp must exceed them.
     pub fn stamps(&self) -> impl Iterator<Item = Stamp> {
         let staged = self.facts.staged.values().map(|fact| fact.at.0);
-        let buckets =
-            self.facts.buckets.values().map(|fact| fact.made.0.max(fact.changed.latest().0));
+        let buckets = self
+            .facts
+            .buckets
+            .values()
+            .map(|fact| fact.created_at.0.max(fact.last_changes.latest().0));
         staged.chain(buckets).chain(self.facts.access.stamps())
     }
 
-    /// A summary of what is known.
+    /// Summarises the facts.
     pub fn digest(&self) -> FactsDigest {
         FactsDigest {
             ring: self.facts.ring.as_ref().map(|ring| ring.version),
@@ -197,8 +204,8 @@ impl FactBase {
         }
     }
 
-    /// A hash of what is known. It is equal for two nodes that know the same, and differs (except in one case
-    /// of 2^64) if one node could send the other something new.
+    /// A hash of all facts. It is equal on two nodes with the same facts, and otherwise differs, except with
+    /// probability 2^-64.
     pub fn fingerprint(&self) -> u64 {
         let FactsDigest { ring, change, nodes, staged, buckets, access, uses_types } =
             self.digest();
@@ -212,47 +219,47 @@ impl FactBase {
             staged,
             buckets,
         ];
-        let mut hash = blake3::Hasher::new();
+        let mut hasher = blake3::Hasher::new();
         for number in numbers {
-            hash.update(&number.to_be_bytes());
+            hasher.update(&number.to_be_bytes());
         }
-        // Nodes of versions without users leave it out.
+        // Omitted when empty, to match versions without users.
         if access != 0 {
-            hash.update(&access.to_be_bytes());
+            hasher.update(&access.to_be_bytes());
         }
         if uses_types {
-            hash.update(&[1]);
+            hasher.update(&[1]);
         }
         for (node, FactVersion { boot, sequence }) in nodes {
             for number in [node.get(), boot.0, sequence] {
-                hash.update(&number.to_be_bytes());
+                hasher.update(&number.to_be_bytes());
             }
         }
-        first_bits(&hash)
+        finalize_u64(&hasher)
     }
 
-    /// The facts that the sender of a digest lacks.
+    /// The facts that the sender of `digest` is missing.
     pub fn delta_for(&self, digest: &FactsDigest) -> Facts {
-        let mine = self.facts.change.digest();
-        let known = |ring: &Arc<Ring>| {
-            // The previous ring tells nothing by itself, so the newest ring is sent along with it.
-            let lacks_previous = mine.previous.is_some() && digest.change.previous.is_none();
-            Some(ring.version) > digest.ring || Some(ring.version) == digest.ring && lacks_previous
+        let ours = self.facts.change.digest();
+        let needs_ring = |ring: &Arc<Ring>| {
+            // The previous ring is meaningless on its own, so the newest ring is sent with it.
+            let needs_previous = ours.previous.is_some() && digest.change.previous.is_none();
+            Some(ring.version) > digest.ring || Some(ring.version) == digest.ring && needs_previous
         };
-        let ring = self.facts.ring.clone().filter(known);
+        let ring = self.facts.ring.clone().filter(needs_ring);
         let uses_types = self.facts.uses_types && !digest.uses_types;
         let mut delta = Facts { ring, uses_types, ..Facts::default() };
         if delta.ring.is_some() {
             delta.change.previous.clone_from(&self.facts.change.previous);
         }
-        if (mine.settled, mine.dead) != (digest.change.settled, digest.change.dead) {
+        if (ours.settled, ours.dead) != (digest.change.settled, digest.change.dead) {
             delta.change.settled = self.facts.change.settled;
             delta.change.dead.clone_from(&self.facts.change.dead);
         }
-        let newer = |(node, fact): &(&NodeId, &NodeFact)| {
-            digest.nodes.get(*node).is_none_or(|known| fact.version > *known)
+        let is_newer = |(node, fact): &(&NodeId, &NodeFact)| {
+            digest.nodes.get(*node).is_none_or(|theirs| fact.version > *theirs)
         };
-        let nodes = self.facts.nodes.iter().filter(newer);
+        let nodes = self.facts.nodes.iter().filter(is_newer);
         delta.nodes = nodes.map(|(&node, fact)| (node, fact.clone())).collect();
         if digest.staged != self.staged_hash() {
             delta.staged = self.facts.staged.clone();
@@ -269,18 +276,18 @@ impl FactBase {
     }
 
     /// Whether the sender of a digest may know something that this node doesn't.
-    pub fn lacks(&self, digest: &FactsDigest) -> bool {
-        let newer = |(node, version): (&NodeId, &FactVersion)| {
-            let known = self.facts.nodes.get(node).map(|fact| fact.version);
-            !self.is_gone(*node) && known < Some(*version)
+    pub fn is_behind(&self, digest: &FactsDigest) -> bool {
+        let is_newer = |(node, version): (&NodeId, &FactVersion)| {
+            let current = self.facts.nodes.get(node).map(|fact| fact.version);
+            !self.is_gone(*node) && current < Some(*version)
         };
         let ring = self.facts.ring.as_ref().map(|ring| ring.version);
-        let (mine, theirs) = (self.facts.change.digest(), digest.change);
+        let (ours, theirs) = (self.facts.change.digest(), digest.change);
         digest.ring > ring
-            || digest.ring == ring && mine.previous.is_none() && theirs.previous.is_some()
-            || theirs.settled > mine.settled
-            || theirs.dead != mine.dead
-            || digest.nodes.iter().any(newer)
+            || digest.ring == ring && ours.previous.is_none() && theirs.previous.is_some()
+            || theirs.settled > ours.settled
+            || theirs.dead != ours.dead
+            || digest.nodes.iter().any(is_newer)
             || digest.staged != self.staged_hash()
             || digest.buckets != self.buckets_hash()
             || digest.access != self.facts.access.digest()
@@ -289,13 +296,13 @@ impl FactBase {
 
     /// The stamp identifies a staged fact, so its content need not be hashed.
     fn staged_hash(&self) -> u64 {
-        let mut hash = blake3::Hasher::new();
+        let mut hasher = blake3::Hasher::new();
         for ((node, slot), fact) in &self.facts.staged {
-            hash.update(&node.get().to_be_bytes());
-            hash.update(&[*slot as u8]);
-            hash_stamp(&mut hash, fact.at);
+            hasher.update(&node.get().to_be_bytes());
+            hasher.update(&[*slot as u8]);
+            hash_stamp(&mut hasher, fact.at);
         }
-        first_bits(&hash)
+        finalize_u64(&hasher)
     }
 
     fn buckets_hash(&self) -> u64 {
@@ -304,47 +311,50 @@ impl FactBase {
 
     /// The stamps of its creation and last changes identify a bucket's properties.
     fn hash_buckets(&self) -> u64 {
-        let mut hash = blake3::Hasher::new();
+        let mut hasher = blake3::Hasher::new();
         for (bucket, fact) in &self.facts.buckets {
             let name = bucket.as_bytes();
-            hash.update(&(name.len() as u64).to_be_bytes());
-            hash.update(name);
-            hash_stamp(&mut hash, fact.made);
-            match fact.changed.common() {
-                Some(changed) => hash_stamp(&mut hash, changed),
-                None => fact.changed.0.iter().for_each(|&changed| hash_stamp(&mut hash, changed)),
+            hasher.update(&(name.len() as u64).to_be_bytes());
+            hasher.update(name);
+            hash_stamp(&mut hasher, fact.created_at);
+            match fact.last_changes.common() {
+                Some(changed) => hash_stamp(&mut hasher, changed),
+                None => {
+                    fact.last_changes.0.iter().for_each(|&changed| hash_stamp(&mut hasher, changed))
+                }
             }
         }
         for (bucket, generation) in &self.facts.generations {
             let name = bucket.as_bytes();
-            hash.update(&(name.len() as u64).to_be_bytes())
+            hasher
+                .update(&(name.len() as u64).to_be_bytes())
                 .update(name)
                 .update(&generation.0.to_be_bytes());
         }
-        // Older releases leave it out.
+        // Omitted when empty, to match older releases.
         if self.facts.strong_databases.0 != 0 {
-            hash.update(&self.facts.strong_databases.0.to_be_bytes());
+            hasher.update(&self.facts.strong_databases.0.to_be_bytes());
         }
-        first_bits(&hash)
+        finalize_u64(&hasher)
     }
 }
 
-fn hash_stamp(hash: &mut blake3::Hasher, (stamp, node): (Stamp, NodeId)) {
-    hash.update(&stamp.to_bits().to_be_bytes());
-    hash.update(&node.get().to_be_bytes());
+fn hash_stamp(hasher: &mut blake3::Hasher, (stamp, node): (Stamp, NodeId)) {
+    hasher.update(&stamp.to_bits().to_be_bytes());
+    hasher.update(&node.get().to_be_bytes());
 }
 
-/// A ring from outside must belong to this cluster and must not contradict itself.
-pub(super) fn check_ring(cluster: ClusterId, ring: &Ring) -> Result<(), RefusedFacts> {
+/// Checks that a received ring belongs to this cluster and is consistent.
+pub(super) fn check_ring(cluster: ClusterId, ring: &Ring) -> Result<(), InvalidFacts> {
     if ring.cluster != cluster {
-        return Err(RefusedFacts::Foreign(ring.cluster));
+        return Err(InvalidFacts::Foreign(ring.cluster));
     }
-    let owned = |replicas: &Vec<NodeId>| {
+    let has_valid_owners = |replicas: &Vec<NodeId>| {
         !replicas.is_empty() && replicas.iter().all(|node| ring.members.contains_key(node))
     };
-    let complete = ring.table.len() == ring.partitions.get() as usize;
-    if !complete || !ring.table.iter().all(owned) {
-        return Err(RefusedFacts::BrokenRing(ring.version));
+    let is_complete = ring.table.len() == ring.partitions.get() as usize;
+    if !is_complete || !ring.table.iter().all(has_valid_owners) {
+        return Err(InvalidFacts::BrokenRing(ring.version));
     }
     Ok(())
 }

@@ -5,51 +5,51 @@ use crate::membership::facts::{Facts, FactsDigest};
 use crate::membership::register::RegisterMessage;
 use crate::ring::RingVersion;
 
-/// What this version supports, as its heartbeats say: 1 is users, 2 types, 3 probes and clocks, 4 dropped
-/// buckets and conversions, 5 changes of `replicas` and rebalancing. The first release says 0.
-pub const SUPPORTS: u32 = 5;
+/// This release's feature level, sent in heartbeats: 1 adds users, 2 types, 3 probes and clocks, 4 dropped
+/// buckets and conversions, 5 changes of `replicas` and rebalancing. The first release sends 0.
+pub const FEATURE_LEVEL: u32 = 5;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum MembershipMessage {
     /// Shows that the sender is alive. Every member gets one in each heartbeat interval, or every few
     /// intervals in a large cluster.
     Heartbeat {
-        /// Counts up as long as the sender lives.
+        /// Increases throughout the sender's lifetime.
         sequence: u64,
-        /// The last sequence number that the sender has heard from the receiver, which proves that the other
+        /// The last sequence number that the sender has received from the receiver. Proves that the reverse
         /// direction works too.
-        heard: u64,
-        /// The sender suspects the receiver and asks for a heartbeat at once.
-        wants_answer: bool,
-        /// See [`SUPPORTS`].
-        supports: u32,
+        echo: u64,
+        /// Requests an immediate heartbeat in return, for example because the sender suspects the receiver.
+        wants_response: bool,
+        /// See [`FEATURE_LEVEL`].
+        feature_level: u32,
         /// Older releases send none.
         clock: Option<ClockSample>,
     },
-    /// Everything that the sender knows, as one number. A receiver that knows something else answers with
+    /// A hash of all the sender's facts. If its own facts differ, the receiver responds with
     /// [`Self::Digest`].
     Probe {
         /// The hash from [`FactBase::fingerprint`](crate::membership::gossip::FactBase).
         fingerprint: u64,
     },
-    /// A summary of what the sender knows (answered by [`Self::Delta`]).
+    /// A summary of the sender's facts. The response is [`Self::Delta`].
     Digest(FactsDigest),
-    /// The facts that the receiver lacks. In an answer to a digest, the sender can also ask for facts
-    /// that it lacks itself.
+    /// The facts that the receiver is missing. In response to a digest, it can also request the facts that
+    /// the sender is missing.
     Delta {
         /// Facts that are new to the receiver, as far as the sender can tell.
         facts: Box<Facts>,
-        /// Present if the sender lacks something. The receiver then answers with a delta.
+        /// The sender's digest, if it is missing facts. The receiver then responds with a delta.
         wants: Option<FactsDigest>,
     },
-    /// Facts that the receiver must know now (answered by [`Self::Pushed`]).
+    /// Urgent facts, acknowledged with [`Self::PushAck`].
     Push {
-        /// A number that the sender has chosen.
+        /// Chosen by the sender to identify the push.
         number: u64,
         facts: Box<Facts>,
     },
     /// The facts of a push are merged and durable.
-    Pushed {
+    PushAck {
         /// The number of the push.
         number: u64,
     },

@@ -9,18 +9,17 @@
 //! acceptors                 <- Promise                    <- Accepted     of a majority: chosen
 //! ```
 //!
-//! Any two majorities have a member in common. It tells the later proposer what it has accepted, and that
-//! proposer then proposes the same ring instead of its own. So at most one ring is ever chosen. This relies
-//! on two facts that must survive a crash: what an acceptor has voted for, and that a proposer never uses a
-//! ballot twice. The second follows from the first, because a proposer waits for the promise of its own node,
-//! which is as durable as any other.
+//! Any two majorities share a member. That member reports its accepted ring to the later proposer, which then
+//! proposes that ring instead of its own. So at most one ring is ever chosen. This requires that, even across
+//! crashes, an acceptor remembers its votes and a proposer never reuses a ballot. The second follows from the
+//! first, because a proposer waits for the durable promise of its own node.
 
 mod acceptor;
 mod proposer;
 
 use std::sync::Arc;
 
-pub use acceptor::{Acceptor, AcceptorReply};
+pub use acceptor::{Acceptor, AcceptorResponse};
 pub use proposer::{Proposer, ProposerStep};
 
 use crate::ring::{Ring, RingVersion};
@@ -37,17 +36,17 @@ pub struct Ballot {
 /// The messages by which the members of a ring choose the next one.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RegisterMessage {
-    /// Asks for a promise to accept nothing below this ballot, and for what was already accepted.
+    /// Requests a promise to accept nothing below this ballot, and any ring that was already accepted.
     Prepare {
         /// The proposal's ballot.
         ballot: Ballot,
     },
     Promise {
         ballot: Ballot,
-        /// What was accepted last, and under which ballot.
+        /// The last accepted ring, with its ballot.
         accepted: Option<(Ballot, Arc<Ring>)>,
     },
-    /// Asks to accept this ring.
+    /// Requests that the acceptor accept this ring.
     Accept {
         /// The proposal's ballot.
         ballot: Ballot,
@@ -66,17 +65,17 @@ pub enum RegisterMessage {
     },
 }
 
-/// The votes that a node has given. They are durable before any of them is sent.
+/// The votes that a node has cast. They are durable before any of them is sent.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Votes {
     /// Counts the votes in all registers. Peers remember this number, as a safeguard against old copies of an
     /// identity (rule 19, lost data).
     pub sequence: u64,
-    /// The ring that the register below follows.
+    /// The ring whose successor the current register chooses.
     pub base: RingVersion,
     /// The highest ballot that was promised.
     pub promised: Ballot,
-    /// What was accepted last.
+    /// The last accepted ring, with its ballot.
     pub accepted: Option<(Ballot, Arc<Ring>)>,
 }
 

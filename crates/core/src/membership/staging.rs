@@ -1,4 +1,4 @@
-//! Staged changes: which of them still wait for a commit.
+//! Validates staged changes, and determines which still need a commit.
 //!
 //! The paper, 4.8.1: only an explicit act of the administrator adds or removes nodes. A change is staged,
 //! reviewed in a plan, and then committed. A change that the ring already contains needs no commit.
@@ -25,7 +25,7 @@ pub fn joining(facts: &Facts) -> impl Iterator<Item = NodeId> {
 }
 
 /// Facts that discard everything staged.
-pub fn withdrawn(facts: &Facts, at: (Stamp, NodeId)) -> Facts {
+pub fn discard_all(facts: &Facts, at: (Stamp, NodeId)) -> Facts {
     let withdraw = |key: &_| (*key, StagedFact { at, change: None });
     Facts { staged: facts.staged.keys().map(withdraw).collect(), ..Facts::default() }
 }
@@ -48,24 +48,24 @@ fn is_done(ring: &Ring, node: NodeId, change: &StagedChange) -> bool {
     }
 }
 
-/// Why a change can't be staged, as a text for the operator. `None` if it can.
-pub fn objection(facts: &Facts, node: NodeId, change: &StagedChange) -> Option<String> {
+/// Explains to the operator why a change can't be staged. Returns `None` if it is valid.
+pub fn validation_error(facts: &Facts, node: NodeId, change: &StagedChange) -> Option<String> {
     let ring = facts.ring.as_ref()?;
     if ring.removed.contains(&node) {
         return Some(format!("node {node} was removed and can't rejoin with the same id"));
     }
     match change {
-        // Plans and the status print it to terminals.
+        // Plans and the status print zone names to terminals.
         StagedChange::Zone(zone) | StagedChange::Join { zone, .. }
             if zone.contains(char::is_control) =>
         {
             Some("the zone's name has a control character: use printable text".to_owned())
         }
-        StagedChange::Join { name, .. } => joiner_objection(facts, ring, node, name),
+        StagedChange::Join { name, .. } => joiner_error(facts, ring, node, name),
         StagedChange::ReplaceBy(other) => {
-            let known = facts.nodes.contains_key(other);
-            member_objection(ring, node).or_else(|| {
-                (!known || ring.members.contains_key(other)).then(|| {
+            let is_known = facts.nodes.contains_key(other);
+            member_error(ring, node).or_else(|| {
+                (!is_known || ring.members.contains_key(other)).then(|| {
                     format!("node {other} can't replace one: start it with --join, then try again")
                 })
             })
@@ -76,7 +76,7 @@ pub fn objection(facts: &Facts, node: NodeId, change: &StagedChange) -> Option<S
         StagedChange::Replicas(replicas) if !(1..=MAX_REPLICAS).contains(replicas) => {
             Some(format!("replicas must be from 1 to {MAX_REPLICAS}"))
         }
-        // Staging the present number withdraws a staged one.
+        // Staging the current value is only allowed to cancel a staged change.
         StagedChange::Replicas(replicas)
             if *replicas == ring.replicas
                 && pending(facts).iter().all(|staged| staged.change.slot() != change.slot()) =>
@@ -85,16 +85,17 @@ pub fn objection(facts: &Facts, node: NodeId, change: &StagedChange) -> Option<S
         }
         StagedChange::Replicas(_) | StagedChange::Rebalance(_) => (node != WHOLE_RING)
             .then(|| "this change concerns the whole ring: name no node".to_owned()),
-        _ => member_objection(ring, node),
+        _ => member_error(ring, node),
     }
 }
 
-fn member_objection(ring: &Ring, node: NodeId) -> Option<String> {
-    let known = ring.members.contains_key(&node);
-    (!known).then(|| format!("node {node} is not a member: the cluster's status lists the members"))
+fn member_error(ring: &Ring, node: NodeId) -> Option<String> {
+    let is_member = ring.members.contains_key(&node);
+    (!is_member)
+        .then(|| format!("node {node} is not a member: the cluster's status lists the members"))
 }
 
-fn joiner_objection(facts: &Facts, ring: &Ring, node: NodeId, name: &str) -> Option<String> {
+fn joiner_error(facts: &Facts, ring: &Ring, node: NodeId, name: &str) -> Option<String> {
     if !facts.nodes.contains_key(&node) {
         return Some(format!("node {node} is unknown: start it with --join"));
     }
@@ -104,8 +105,8 @@ fn joiner_objection(facts: &Facts, ring: &Ring, node: NodeId, name: &str) -> Opt
     if ring.members.contains_key(&node) {
         return Some(format!("node {node} is already a member"));
     }
-    let taken = ring.members.values().any(|member| member.name == name);
-    taken.then(|| format!("a member is already called {name}: give this node another --name"))
+    let is_taken = ring.members.values().any(|member| member.name == name);
+    is_taken.then(|| format!("a member is already called {name}: give this node another --name"))
 }
 
 #[cfg(test)]
@@ -128,7 +129,7 @@ mod tests {
     fn facts(staged: &[(NodeId, StagedChange)]) -> Facts {
         let member = Member { name: "n1".into(), zone: "here".into(), weight: weight(3) };
         let partitions = PartitionCount::new(4).expect("a power of two");
-        let ring = Ring::found(ClusterId::new(7), partitions, 3, ME, member);
+        let ring = Ring::bootstrap(ClusterId::new(7), partitions, 3, ME, member);
         let at = (Stamp::at(WallTime::from_millis(1)), ME);
         let staged = staged.iter().map(|(node, change)| {
             ((*node, change.slot()), StagedFact { at, change: Some(change.clone()) })
@@ -137,19 +138,19 @@ mod tests {
     }
 
     #[test]
-    fn what_the_ring_shows_already_waits_for_no_commit() {
-        let done = [StagedChange::Weight(weight(3)), StagedChange::Zone("here".into())];
-        for change in done {
+    fn applied_changes_are_not_pending() {
+        let applied_changes = [StagedChange::Weight(weight(3)), StagedChange::Zone("here".into())];
+        for change in applied_changes {
             assert_eq!(pending(&facts(&[(ME, change)])), []);
         }
         for change in [StagedChange::Weight(weight(4)), StagedChange::Zone("there".into())] {
-            let waiting = Change { node: ME, change: change.clone() };
-            assert_eq!(pending(&facts(&[(ME, change)])), [waiting]);
+            let expected = Change { node: ME, change: change.clone() };
+            assert_eq!(pending(&facts(&[(ME, change)])), [expected]);
         }
     }
 
     #[test]
-    fn those_who_wait_to_join_are_named() {
+    fn joining_lists_staged_joins() {
         let join = |name: &str| StagedChange::Join {
             name: name.into(),
             zone: String::new(),
@@ -160,15 +161,15 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_is_printable_and_not_empty() {
-        let zone = |name: &str| objection(&facts(&[]), ME, &StagedChange::Zone(name.into()));
+    fn zone_must_be_printable_and_non_empty() {
+        let zone = |name: &str| validation_error(&facts(&[]), ME, &StagedChange::Zone(name.into()));
         assert_eq!(zone("rack 1"), None);
-        assert!(zone(" ").is_some_and(|why| why.contains("empty")));
+        assert!(zone(" ").is_some_and(|error| error.contains("empty")));
         for name in ["a\nb", "\x1b[2J", "\u{9b}2J"] {
             let join =
                 StagedChange::Join { name: "n2".into(), zone: name.into(), weight: weight(1) };
-            for why in [zone(name), objection(&facts(&[]), OTHER, &join)] {
-                assert!(why.is_some_and(|why| why.contains("control character")), "{name:?}");
+            for error in [zone(name), validation_error(&facts(&[]), OTHER, &join)] {
+                assert!(error.is_some_and(|error| error.contains("control character")), "{name:?}");
             }
         }
     }

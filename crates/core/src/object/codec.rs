@@ -16,7 +16,7 @@ use bytes::{Buf, BufMut, Bytes};
 
 use super::entry::Entry;
 use super::fields::{
-    DecodeError, Reader, put_number, put_value, put_vector, skip_value, take_value,
+    DecodeError, Reader, put_number, put_value, put_vector, read_value, skip_value,
 };
 use super::state::{ConflictRule, Content, ObjectState, Sibling};
 use super::strong::StrongState;
@@ -26,7 +26,7 @@ use crate::version::Dot;
 
 /// The format byte that begins every encoded state.
 pub const FORMAT: u8 = 1;
-/// That of a state with entries.
+/// The format byte of a state with entries.
 const TYPED_FORMAT: u8 = 3;
 
 impl ObjectState {
@@ -45,7 +45,7 @@ impl ObjectState {
         }
         if !self.entries.is_empty() {
             put_number(&mut out, self.entries.len() as u64);
-            self.entries.iter().for_each(|entry| entry.put(&mut out));
+            self.entries.iter().for_each(|entry| entry.encode(&mut out));
         }
         out.into()
     }
@@ -59,26 +59,27 @@ impl ObjectState {
         16 + self.vector.len() * 18 + entries + self.siblings.iter().map(value_size).sum::<usize>()
     }
 
-    /// Decodes a canonical encoding. The values share its memory. A strong key is shown as an ordinary object
-    /// ([`StrongState::as_object`]).
+    /// Decodes a canonical encoding without copying the values. A strong key is converted to an ordinary
+    /// object ([`StrongState::as_object`]).
     pub fn decode(encoded: &Bytes) -> Result<Self, DecodeError> {
         if StrongState::is_encoded(encoded) {
             return Ok(StrongState::decode(encoded)?.as_object());
         }
-        let value = |reader: &mut Reader<&[u8]>| Ok(Content::Value(take_value(reader, encoded)?));
+        let read_content =
+            |reader: &mut Reader<&[u8]>| Ok(Content::Value(read_value(reader, encoded)?));
         let mut reader = Reader::new(&encoded[..]);
-        let mut state = Self::decode_with(&mut reader, value)?;
+        let mut state = Self::decode_with(&mut reader, read_content)?;
         if encoded[0] == TYPED_FORMAT {
-            state.take_entries_from(Reader::new(reader.rest_of(encoded)))?;
+            state.read_entries(Reader::new(reader.rest_of(encoded)))?;
         } else {
             reader.end()?;
         }
         Ok(state)
     }
 
-    fn take_entries_from(&mut self, mut reader: Reader) -> Result<(), DecodeError> {
+    fn read_entries(&mut self, mut reader: Reader) -> Result<(), DecodeError> {
         for _ in 0..reader.count(27)? {
-            let entry = Entry::take(&mut reader)?;
+            let entry = Entry::decode(&mut reader)?;
             if self.entries.last().is_some_and(|last| last.dot >= entry.dot) {
                 return Err(DecodeError::NotCanonical("entries are out of order"));
             }
@@ -93,8 +94,8 @@ impl ObjectState {
         reader.end()
     }
 
-    /// Decodes only the [`Self::without_contents`] of an encoded state, and skips its values. Fails for a typed
-    /// object, whose versions alone decide nothing.
+    /// Like [`Self::decode`] followed by [`Self::without_contents`], but skips the values. Fails for a typed
+    /// object, whose versions alone don't determine a merge.
     pub fn decode_versions(encoded: &[u8]) -> Result<Self, DecodeError> {
         if StrongState::is_encoded(encoded) {
             let state = StrongState::decode(&Bytes::copy_from_slice(encoded))?;
@@ -109,16 +110,16 @@ impl ObjectState {
         Ok(state)
     }
 
-    /// How many different values an encoded state has, whether or not they have expired.
-    pub fn values_in(encoded: &[u8]) -> Result<u32, DecodeError> {
+    /// Counts the distinct values in an encoded state, including expired ones.
+    pub fn count_encoded_values(encoded: &[u8]) -> Result<u32, DecodeError> {
         if StrongState::is_encoded(encoded) {
-            return StrongState::values_in(encoded);
+            return StrongState::count_encoded_values(encoded);
         }
         let mut reader = Reader::new(encoded);
-        let decoded =
-            || Ok(Self::decode(&Bytes::copy_from_slice(encoded))?.count_different_values());
+        let decode_and_count =
+            || Ok(Self::decode(&Bytes::copy_from_slice(encoded))?.count_distinct_values());
         if reader.byte()? == TYPED_FORMAT {
-            return decoded();
+            return decode_and_count();
         }
         skip_rule_and_vector(&mut reader)?;
         match reader.count(18)? {
@@ -129,12 +130,12 @@ impl ObjectState {
                 // The expiry of a stripped value is encoded as 1.
                 Ok(u32::from(reader.byte()? == 1 && reader.number()? != 1))
             }
-            _ => decoded(),
+            _ => decode_and_count(),
         }
     }
 
-    /// Whether an encoded state is one value without an expiry, and its vector has at most `max_vector` entries. Most
-    /// states are, and this finds out without decoding them.
+    /// Whether an encoded state is a single value without an expiry, and has at most `max_vector` vector
+    /// entries. This detects the common case without decoding.
     #[inline]
     pub fn is_permanent(encoded: &[u8], max_vector: usize) -> Result<bool, DecodeError> {
         if StrongState::is_encoded(encoded) {
@@ -158,7 +159,7 @@ impl ObjectState {
 
     fn decode_with<B: Buf>(
         reader: &mut Reader<B>,
-        value: impl Fn(&mut Reader<B>) -> Result<Content, DecodeError>,
+        read_content: impl Fn(&mut Reader<B>) -> Result<Content, DecodeError>,
     ) -> Result<Self, DecodeError> {
         match reader.byte()? {
             FORMAT | TYPED_FORMAT => {}
@@ -173,7 +174,7 @@ impl ObjectState {
         let count = reader.count(18)?;
         let mut siblings: Vec<Sibling> = Vec::with_capacity(count);
         for _ in 0..count {
-            let sibling = take_sibling(reader, &value)?;
+            let sibling = read_sibling(reader, &read_content)?;
             if siblings.last().is_some_and(|last| last.dot >= sibling.dot) {
                 return Err(DecodeError::NotCanonical("siblings are out of order"));
             }
@@ -195,7 +196,7 @@ fn skip_rule_and_vector(reader: &mut Reader<&[u8]>) -> Result<usize, DecodeError
     reader.byte()?;
     let length = reader.count(9)?;
     for _ in 0..length {
-        reader.fixed()?;
+        reader.fixed_u64()?;
         reader.number()?;
     }
     Ok(length)
@@ -203,9 +204,9 @@ fn skip_rule_and_vector(reader: &mut Reader<&[u8]>) -> Result<usize, DecodeError
 
 #[inline]
 fn skip_dot_and_stamp(reader: &mut Reader<&[u8]>) -> Result<(), DecodeError> {
-    reader.fixed()?;
+    reader.fixed_u64()?;
     reader.number()?;
-    reader.fixed().map(drop)
+    reader.fixed_u64().map(drop)
 }
 
 fn put_sibling(out: &mut Vec<u8>, sibling: &Sibling) {
@@ -220,15 +221,15 @@ fn put_sibling(out: &mut Vec<u8>, sibling: &Sibling) {
     put_value(out, value);
 }
 
-fn take_sibling<B: Buf>(
+fn read_sibling<B: Buf>(
     reader: &mut Reader<B>,
-    value: impl Fn(&mut Reader<B>) -> Result<Content, DecodeError>,
+    read_content: impl Fn(&mut Reader<B>) -> Result<Content, DecodeError>,
 ) -> Result<Sibling, DecodeError> {
-    let dot = Dot { actor: ActorId::new(reader.fixed()?), counter: reader.number()? };
-    let stamp = Stamp::from_bits(reader.fixed()?);
+    let dot = Dot { actor: ActorId::new(reader.fixed_u64()?), counter: reader.number()? };
+    let stamp = Stamp::from_bits(reader.fixed_u64()?);
     let content = match reader.byte()? {
         0 => Content::Tombstone,
-        1 => value(reader)?,
+        1 => read_content(reader)?,
         _ => return Err(DecodeError::NotCanonical("an unknown kind of sibling")),
     };
     Ok(Sibling { dot, stamp, content })

@@ -11,12 +11,12 @@ use crate::object::ObjectState;
 use crate::time::Stamp;
 use crate::version::{Dot, VersionVector};
 
-/// What a writer had seen: the versions that its put replaces.
+/// The versions that a writer has seen, and that its put replaces.
 ///
-/// The context of a get is the vector of everything that was returned. The context of a *put* must not
-/// cover siblings that the writer was never shown. But a vector can't include the writer's own dot without
-/// all earlier dots of that actor. So if siblings remain beside the new version, the put returns the
-/// context that it was sent, plus its own dot ([`Self::after_put`]).
+/// The context of a get is the vector of everything that was returned. The context of a *put* must not cover
+/// siblings that the writer has never seen. But a vector can't include the writer's own dot without all
+/// earlier dots of that actor. So if other siblings remain, the put returns the context that it received,
+/// plus its own dot ([`Self::after_put`]).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Context {
     /// All writes up to these counters were seen. A write joins this vector into the object's.
@@ -27,22 +27,23 @@ pub struct Context {
     pub dots: Vec<Dot>,
     /// The newest stamp of all versions seen (rule 7, last write wins).
     pub stamp: Stamp,
-    /// Whether the object had entries. A replica that lacks them still marks its members as deleted (rule 24, types).
+    /// Whether the object had entries. This lets a replica that is missing them still mark the members as
+    /// deleted (rule 24, types).
     pub is_typed: bool,
 }
 
 impl Context {
-    /// The most single dots in a context. Beyond that the lowest is dropped, which at worst leaves an extra
+    /// The maximum number of single dots. Beyond that the lowest is dropped, which at worst leaves an extra
     /// sibling that the client's next merge removes.
     pub const MAX_DOTS: usize = 16;
 
     /// The context of a reader who has seen the whole `state`.
-    pub fn of(state: &ObjectState) -> Self {
+    pub fn from_state(state: &ObjectState) -> Self {
         let (stamp, is_typed) = (state.newest_stamp(), !state.entries().is_empty());
         Self { vector: state.vector().clone(), dots: Vec::new(), stamp, is_typed }
     }
 
-    /// Whether a write with this context replaces the sibling that `dot` made.
+    /// Whether a write with this context replaces the sibling with this dot.
     pub fn covers(&self, dot: Dot) -> bool {
         self.vector.covers(dot) || self.dots.binary_search(&dot).is_ok()
     }
@@ -55,25 +56,25 @@ impl Context {
 
     /// The context that a put returns, where `dot` is its write and `state` the result.
     pub fn after_put(mut self, dot: Dot, state: &ObjectState) -> Self {
-        if let [only] = state.siblings()
-            && only.dot == dot
+        if let [sibling] = state.siblings()
+            && sibling.dot == dot
             && state.entries().iter().all(|entry| entry.cell.is_marker())
         {
-            return Self::of(state);
+            return Self::from_state(state);
         }
         self.stamp = self.stamp.max(state.stamp_of(dot));
-        if let Err(at) = self.dots.binary_search(&dot) {
-            self.dots.insert(at, dot);
+        if let Err(index) = self.dots.binary_search(&dot) {
+            self.dots.insert(index, dot);
         }
         if self.dots.len() > Self::MAX_DOTS {
-            let forgotten = usize::from(self.dots[0] == dot);
-            self.dots.remove(forgotten);
+            let evict_index = usize::from(self.dots[0] == dot);
+            self.dots.remove(evict_index);
         }
         self
     }
 }
 
-/// Why a context was refused. Nothing is written then.
+/// Why a context was refused. Nothing is written in that case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ContextError {
     /// Truncated, or not a context at all.

@@ -1,12 +1,12 @@
-//! The digest of a state, by which replicas find out whether they have the same one (rules 10 and 12).
+//! The digest that replicas use to compare states (rules 10 and 12).
 //!
 //! ```text
 //! digest = BLAKE3(the canonical encoding, with XXH3-128(bytes) for each value's bytes), cut to 128 bits
 //! ```
 //!
-//! The dots are covered by the cryptographic hash, and a dot names one value for ever (rule 1, actor ids).
-//! So two different states never have the same digest, whatever clients write. The values' own hash only
-//! serves to find an error, one dot with two values. It is ten times as fast as BLAKE3.
+//! The cryptographic hash covers the dots, and a dot identifies one value forever (rule 1, actor ids). So
+//! clients can't craft two different states with the same digest. Hashing the values only serves to detect an
+//! error (one dot with two values), so it uses XXH3, which is ten times as fast as BLAKE3.
 
 use std::fmt;
 
@@ -20,9 +20,9 @@ use super::strong::StrongState;
 pub struct ObjectDigest([u8; 16]);
 
 impl ObjectDigest {
-    /// The digest of a canonical encoding. If the bytes are not one, BLAKE3 covers them all.
-    pub fn of_encoded(encoded: &[u8]) -> Self {
-        let hash = match condensed(encoded) {
+    /// Computes the digest of a canonical encoding. Malformed input is hashed entirely with BLAKE3.
+    pub fn from_encoded(encoded: &[u8]) -> Self {
+        let hash = match condense(encoded) {
             Some(condensed) => blake3::hash(&condensed),
             None => blake3::hash(encoded),
         };
@@ -31,8 +31,8 @@ impl ObjectDigest {
         Self(digest)
     }
 
-    /// The digest of data that follows from this state and `part`.
-    pub(super) fn of_part(&self, part: &[u8]) -> Self {
+    /// Derives a digest for data that is determined by this state and `part`.
+    pub(super) fn derive(&self, part: &[u8]) -> Self {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.0).update(part);
         let mut digest = [0; 16];
@@ -49,7 +49,7 @@ impl ObjectDigest {
     }
 }
 
-/// BLAKE3 over both parts of a name, each after its length, and then `rest`. With a key, this is a MAC.
+/// BLAKE3 over the two length-prefixed parts of `name`, followed by `rest`. With a key, this is a MAC.
 pub(crate) fn hash_with_name(
     key: Option<&[u8; 32]>,
     name: &ObjectKey,
@@ -59,66 +59,67 @@ pub(crate) fn hash_with_name(
         Some(key) => blake3::keyed_hash(key, input),
         None => blake3::hash(input),
     };
-    let (first, second) = name.spelling();
+    let (first, second) = name.encoded_parts();
     let [first_len, second_len] = [first, second].map(|part| (part.len() as u64).to_be_bytes());
     let parts: [&[u8]; 5] = [&first_len, first, &second_len, second, rest];
-    // For a short input, a `Hasher` costs as much again as the hash itself.
+    // For a short input, using a `Hasher` would double the cost.
     let (mut input, mut len) = ([0; 128], 0);
     for part in parts {
-        let Some(room) = input.get_mut(len..len + part.len()) else { return hash(&parts.concat()) };
-        room.copy_from_slice(part);
+        let Some(dest) = input.get_mut(len..len + part.len()) else { return hash(&parts.concat()) };
+        dest.copy_from_slice(part);
         len += part.len();
     }
     hash(&input[..len])
 }
 
-/// An encoding in which hashes replace the bytes of values. None if its structure is wrong, or that of a strong key.
-fn condensed(encoded: &[u8]) -> Option<Vec<u8>> {
+/// Returns the encoding with each value's bytes replaced by their hash, or `None` if it is malformed or
+/// belongs to a strong key.
+fn condense(encoded: &[u8]) -> Option<Vec<u8>> {
     if StrongState::is_encoded(encoded) {
         return None;
     }
-    let mut walk = Walk { rest: encoded };
-    // Everything but the bytes of values is copied. `from` starts where the next copy does.
-    let mut from = encoded;
+    let mut cursor = Cursor { rest: encoded };
+    // Copy everything except the values' bytes. `uncopied` starts where the next copy does.
+    let mut uncopied = encoded;
     let mut out = Vec::with_capacity(256);
-    walk.skip(2)?;
-    for _ in 0..walk.number()? {
-        walk.skip(8)?;
-        walk.number()?;
+    cursor.skip(2)?;
+    for _ in 0..cursor.number()? {
+        cursor.skip(8)?;
+        cursor.number()?;
     }
-    for _ in 0..walk.number()? {
-        walk.skip(8)?;
-        walk.number()?;
-        walk.skip(8)?;
-        if walk.skip(1)? == [0] {
+    for _ in 0..cursor.number()? {
+        cursor.skip(8)?;
+        cursor.number()?;
+        cursor.skip(8)?;
+        if cursor.skip(1)? == [0] {
             continue;
         }
-        walk.number()?;
-        walk.text()?;
-        for _ in 0..walk.number()? {
-            walk.text()?;
-            walk.text()?;
+        cursor.number()?;
+        cursor.text()?;
+        for _ in 0..cursor.number()? {
+            cursor.text()?;
+            cursor.text()?;
         }
-        let len = walk.number()?;
-        out.extend_from_slice(&from[..from.len() - walk.rest.len()]);
-        let bytes = walk.skip(len)?;
+        let len = cursor.number()?;
+        out.extend_from_slice(&uncopied[..uncopied.len() - cursor.rest.len()]);
+        let bytes = cursor.skip(len)?;
         out.extend_from_slice(&xxh3_128(bytes).to_be_bytes());
-        from = walk.rest;
+        uncopied = cursor.rest;
     }
-    out.extend_from_slice(from);
+    out.extend_from_slice(uncopied);
     Some(out)
 }
 
 /// Steps through an encoding ([`super::codec`]) without decoding it.
-struct Walk<'a> {
+struct Cursor<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Walk<'a> {
+impl<'a> Cursor<'a> {
     fn skip(&mut self, len: u64) -> Option<&'a [u8]> {
-        let (taken, rest) = self.rest.split_at_checked(usize::try_from(len).ok()?)?;
+        let (skipped, rest) = self.rest.split_at_checked(usize::try_from(len).ok()?)?;
         self.rest = rest;
-        Some(taken)
+        Some(skipped)
     }
 
     fn number(&mut self) -> Option<u64> {

@@ -1,5 +1,5 @@
-//! The entries of a typed object (rule 24, types). An entry has a dot and is merged like a sibling. [`crate::types`]
-//! says what the entries mean together.
+//! The entries of a typed object (rule 24, types). An entry has a dot and is merged like a sibling.
+//! [`crate::types`] defines how entries combine into a value.
 //!
 //! ```text
 //! entry = actor: 8 bytes, counter, stamp: 8 bytes, since: 8 bytes, slot, cell
@@ -15,14 +15,14 @@ use crate::identity::ActorId;
 use crate::time::{Stamp, WallTime};
 use crate::version::Dot;
 
-/// A place within a row: none for the row's own value, or the name of a member of a nested set or map.
+/// A position within a row: `None` for the row's own value, or the name of a member of a nested set or map.
 pub type Slot = Option<Bytes>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Entry {
     pub dot: Dot,
     pub stamp: Stamp,
-    /// In the row of a member: the stamp that the head got from the update which began this entry.
+    /// In a member's row, the head's stamp from the update that created this entry.
     pub since: Stamp,
     pub slot: Slot,
     pub cell: Cell,
@@ -30,8 +30,8 @@ pub struct Entry {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Cell {
-    /// What one writer has added to a counter.
-    Count(Step),
+    /// One writer's contribution to a counter.
+    Count(CounterStep),
     Register(Bytes),
     Flag(bool),
     Max(i64),
@@ -41,39 +41,40 @@ pub enum Cell {
     Member,
     /// The object is a set or a map, whose members have rows of their own.
     Head(Container),
-    /// When the object expires. Of several, the newest counts.
+    /// When the object expires. If there are several, the newest wins.
     Expiry(Option<WallTime>),
     /// The marker of a delete.
     Cleared {
         /// The newest stamp that the delete had seen.
-        upto: Stamp,
-        /// How far it had seen each run of increments, and when. A run that goes on counts from there.
-        steps: Vec<(Step, Stamp)>,
+        up_to: Stamp,
+        /// The last step of each run of increments that the delete had seen, with its stamp. A run that
+        /// continues counts from that step.
+        steps: Vec<(CounterStep, Stamp)>,
     },
 }
 
-/// How far a run of increments has come. The step with the highest sequence number includes all others.
+/// The progress of a run of increments. The step with the highest sequence number includes all earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Step {
+pub struct CounterStep {
     pub writer: Writer,
     pub run: u64,
     pub sequence: u64,
     pub total: Amount,
 }
 
-/// Who continues a run of increments.
+/// The kind of writer that continues a run of increments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Writer {
-    /// The actor that has minted its entry.
+    /// The actor that minted the entry.
     Node,
     /// A client, through any replica.
     Client,
-    /// Nobody: this is the sum of runs that have ended.
+    /// No writer: this is the sum of runs that have ended.
     Folded,
 }
 
 impl Cell {
-    /// Whether the cell is a part of a value, and not a note about one.
+    /// Whether the cell is part of a value, rather than an expiry or a delete marker.
     pub const fn is_value(&self) -> bool {
         !matches!(self, Self::Expiry(_) | Self::Cleared { .. })
     }
@@ -82,7 +83,7 @@ impl Cell {
         matches!(self, Self::Cleared { .. })
     }
 
-    /// The size of what a client has sent for it; at least 1 for a value.
+    /// The size of the client's payload, at least 1 for a value.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Register(bytes) => bytes.len().max(1),
@@ -91,11 +92,11 @@ impl Cell {
         }
     }
 
-    pub(crate) fn put(&self, out: &mut impl BufMut) {
+    pub(crate) fn encode(&self, out: &mut impl BufMut) {
         match self {
             Self::Count(step) => {
                 out.put_u8(0);
-                step.put(out);
+                step.encode(out);
             }
             Self::Register(bytes) => {
                 out.put_u8(1);
@@ -119,26 +120,26 @@ impl Cell {
                 out.put_u8(11);
                 put_number(out, at.as_millis());
             }
-            Self::Cleared { upto, steps } => {
+            Self::Cleared { up_to, steps } => {
                 out.put_u8(12);
-                out.put_u64(upto.to_bits());
+                out.put_u64(up_to.to_bits());
                 put_number(out, steps.len() as u64);
-                for (step, at) in steps {
-                    step.put(out);
-                    out.put_u64(at.to_bits());
+                for (step, stamp) in steps {
+                    step.encode(out);
+                    out.put_u64(stamp.to_bits());
                 }
             }
         }
     }
 
-    pub(crate) fn take(reader: &mut Reader) -> Result<Self, DecodeError> {
+    pub(crate) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         Ok(match reader.byte()? {
-            0 => Self::Count(Step::take(reader)?),
+            0 => Self::Count(CounterStep::decode(reader)?),
             1 => Self::Register(reader.bytes()?),
             2 => Self::Flag(false),
             3 => Self::Flag(true),
-            4 => Self::Max(reader.fixed()?.cast_signed()),
-            5 => Self::Min(reader.fixed()?.cast_signed()),
+            4 => Self::Max(reader.fixed_u64()?.cast_signed()),
+            5 => Self::Min(reader.fixed_u64()?.cast_signed()),
             6 => Self::Distinct(
                 Sketch::decode(reader.bytes()?).ok_or(DecodeError::NotCanonical("a sketch"))?,
             ),
@@ -148,10 +149,11 @@ impl Cell {
             10 => Self::Expiry(None),
             11 => Self::Expiry(Some(WallTime::from_millis(reader.number()?))),
             12 => {
-                let upto = Stamp::from_bits(reader.fixed()?);
-                let steps = (0..reader.count(34)?)
-                    .map(|_| Ok((Step::take(reader)?, Stamp::from_bits(reader.fixed()?))));
-                Self::Cleared { upto, steps: steps.collect::<Result<_, DecodeError>>()? }
+                let up_to = Stamp::from_bits(reader.fixed_u64()?);
+                let steps = (0..reader.count(34)?).map(|_| {
+                    Ok((CounterStep::decode(reader)?, Stamp::from_bits(reader.fixed_u64()?)))
+                });
+                Self::Cleared { up_to, steps: steps.collect::<Result<_, DecodeError>>()? }
             }
             13 => Self::Head(Container::Sorted),
             _ => return Err(DecodeError::NotCanonical("an unknown kind of entry")),
@@ -159,38 +161,39 @@ impl Cell {
     }
 }
 
-impl Step {
-    fn put(&self, out: &mut impl BufMut) {
+impl CounterStep {
+    fn encode(&self, out: &mut impl BufMut) {
         out.put_u8(self.writer as u8);
         out.put_u64(self.run);
         put_number(out, self.sequence);
         out.put_i128(self.total.0);
     }
 
-    fn take(reader: &mut Reader) -> Result<Self, DecodeError> {
+    fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
         let writers = [Writer::Node, Writer::Client, Writer::Folded];
         let writer = writers.get(usize::from(reader.byte()?));
         let writer = *writer.ok_or(DecodeError::NotCanonical("an unknown kind of writer"))?;
-        let (run, sequence) = (reader.fixed()?, reader.number()?);
-        let total = u128::from(reader.fixed()?) << 64 | u128::from(reader.fixed()?);
+        let (run, sequence) = (reader.fixed_u64()?, reader.number()?);
+        let total = u128::from(reader.fixed_u64()?) << 64 | u128::from(reader.fixed_u64()?);
         Ok(Self { writer, run, sequence, total: Amount(total.cast_signed()) })
     }
 }
 
 impl Entry {
-    pub(super) fn put(&self, out: &mut impl BufMut) {
+    pub(super) fn encode(&self, out: &mut impl BufMut) {
         out.put_u64(self.dot.actor.get());
         put_number(out, self.dot.counter);
         out.put_u64(self.stamp.to_bits());
         out.put_u64(self.since.to_bits());
         put_slot(out, self.slot.as_ref());
-        self.cell.put(out);
+        self.cell.encode(out);
     }
 
-    pub(super) fn take(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let dot = Dot { actor: ActorId::new(reader.fixed()?), counter: reader.number()? };
-        let (stamp, since) = (Stamp::from_bits(reader.fixed()?), Stamp::from_bits(reader.fixed()?));
-        Ok(Self { dot, stamp, since, slot: take_slot(reader)?, cell: Cell::take(reader)? })
+    pub(super) fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let dot = Dot { actor: ActorId::new(reader.fixed_u64()?), counter: reader.number()? };
+        let (stamp, since) =
+            (Stamp::from_bits(reader.fixed_u64()?), Stamp::from_bits(reader.fixed_u64()?));
+        Ok(Self { dot, stamp, since, slot: read_slot(reader)?, cell: Cell::decode(reader)? })
     }
 }
 
@@ -201,6 +204,6 @@ pub(crate) fn put_slot(out: &mut impl BufMut, slot: Option<&Bytes>) {
     }
 }
 
-pub(crate) fn take_slot(reader: &mut Reader) -> Result<Slot, DecodeError> {
+pub(crate) fn read_slot(reader: &mut Reader) -> Result<Slot, DecodeError> {
     reader.flag()?.then(|| reader.bytes()).transpose()
 }

@@ -10,8 +10,8 @@ use crate::version::{Entries, VersionVector};
 
 /// Why bytes are not the canonical encoding of a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-// Copies of a result would straddle a tag of one byte, and each would stall the processor: decoding would take half as
-// long again.
+// With a one-byte tag, each copy of a result would straddle the tag and stall the CPU, making decoding 50 %
+// slower.
 #[repr(u64)]
 pub enum DecodeError {
     /// The bytes end too early.
@@ -43,7 +43,7 @@ pub(crate) fn put_bytes(out: &mut impl BufMut, bytes: &[u8]) {
 }
 
 pub(crate) fn put_name(out: &mut impl BufMut, key: &ObjectKey) {
-    let (first, second) = key.spelling();
+    let (first, second) = key.encoded_parts();
     put_bytes(out, first);
     put_bytes(out, second);
 }
@@ -58,15 +58,15 @@ pub(crate) fn put_vector(out: &mut impl BufMut, vector: &VersionVector) {
 
 /// The number at the start of `bytes`, and its length.
 #[inline]
-fn long_number(bytes: &[u8]) -> Result<(u64, usize), DecodeError> {
+fn decode_varint(bytes: &[u8]) -> Result<(u64, usize), DecodeError> {
     const MAX_LEN: usize = 10;
     let mut number = 0;
-    for (at, &byte) in bytes.iter().take(MAX_LEN).enumerate() {
-        number |= u64::from(byte & 0x7f) << (7 * at);
+    for (index, &byte) in bytes.iter().take(MAX_LEN).enumerate() {
+        number |= u64::from(byte & 0x7f) << (7 * index);
         if byte >= 0x80 {
             continue;
         }
-        return match (at + 1, byte) {
+        return match (index + 1, byte) {
             (2.., 0) => Err(DecodeError::NotCanonical("a number is not in its shortest form")),
             (MAX_LEN, 2..) => Err(DecodeError::NotCanonical("a number is too large")),
             (len, _) => Ok((number, len)),
@@ -95,7 +95,7 @@ impl<B: Buf> Reader<B> {
     }
 
     #[inline]
-    pub(crate) fn fixed(&mut self) -> Result<u64, DecodeError> {
+    pub(crate) fn fixed_u64(&mut self) -> Result<u64, DecodeError> {
         self.0.try_get_u64().map_err(|_| DecodeError::Truncated)
     }
 
@@ -104,25 +104,25 @@ impl<B: Buf> Reader<B> {
     pub(crate) fn number(&mut self) -> Result<u64, DecodeError> {
         let (number, len) = match self.0.chunk() {
             &[byte, ..] if byte < 0x80 => (byte.into(), 1),
-            bytes => long_number(bytes)?,
+            bytes => decode_varint(bytes)?,
         };
         self.0.advance(len);
         Ok(number)
     }
 
-    /// The number of items that follow, each of at least `least` bytes. It is checked against the remaining
-    /// bytes, so that a declared length never causes an allocation larger than what was sent.
+    /// Reads the number of items that follow, each of at least `min_item_len` bytes. The count is checked
+    /// against the remaining bytes, so that it never causes an allocation larger than the input.
     #[expect(clippy::inline_always, reason = "a call costs more than the usual number of one byte")]
     #[inline(always)]
-    pub(crate) fn count(&mut self, least: usize) -> Result<usize, DecodeError> {
+    pub(crate) fn count(&mut self, min_item_len: usize) -> Result<usize, DecodeError> {
         let count = self.number()?;
-        if count.saturating_mul(least as u64) > self.0.remaining() as u64 {
+        if count.saturating_mul(min_item_len as u64) > self.0.remaining() as u64 {
             return Err(DecodeError::Truncated);
         }
         Ok(count as usize)
     }
 
-    /// Skips a text or bytes.
+    /// Skips a length-prefixed field.
     #[inline]
     fn skip(&mut self) -> Result<(), DecodeError> {
         let len = self.count(1)?;
@@ -145,7 +145,7 @@ impl<B: Buf> Reader<B> {
         let count = self.count(9)?;
         let (mut entries, mut last) = (Entries::with_capacity(count), None);
         for _ in 0..count {
-            let entry = (ActorId::new(self.fixed()?), self.number()?);
+            let entry = (ActorId::new(self.fixed_u64()?), self.number()?);
             if entry.1 == 0 || last.replace(entry.0) >= Some(entry.0) {
                 return Err(DecodeError::NotCanonical("a version vector is out of order"));
             }
@@ -164,7 +164,7 @@ impl Reader {
 
     /// The name of an object.
     pub(crate) fn name(&mut self) -> Result<ObjectKey, DecodeError> {
-        Ok(ObjectKey::spelled(self.bytes()?, self.bytes()?)?)
+        Ok(ObjectKey::from_encoded_parts(self.bytes()?, self.bytes()?)?)
     }
 
     /// The remaining bytes.
@@ -173,9 +173,9 @@ impl Reader {
     }
 }
 
-/// A slice is faster to advance than [`Bytes`]. `encoded` is the buffer of which the reader has the end.
+/// A slice is faster to advance than [`Bytes`]. The reader's remaining input must be a suffix of `encoded`.
 impl Reader<&[u8]> {
-    /// A text or bytes, which share the memory of `encoded`.
+    /// Reads a length-prefixed field as a zero-copy slice of `encoded`.
     #[inline]
     pub(super) fn bytes_of(&mut self, encoded: &Bytes) -> Result<Bytes, DecodeError> {
         let len = self.count(1)?;
@@ -206,19 +206,19 @@ pub(super) fn put_value(out: &mut impl BufMut, value: &Value) {
 
 #[expect(clippy::inline_always, reason = "returning a value costs as much as decoding it")]
 #[inline(always)]
-pub(super) fn take_value(
+pub(super) fn read_value(
     reader: &mut Reader<&[u8]>,
     encoded: &Bytes,
 ) -> Result<Value, DecodeError> {
     let expires_at = reader.number()?.checked_sub(1).map(WallTime::from_millis);
     let content_type = reader.bytes_of(encoded)?;
     let count = reader.count(2)?;
-    let user = if count == 0 { Vec::new() } else { take_user_metadata(reader, encoded, count)? };
+    let user = if count == 0 { Vec::new() } else { read_user_metadata(reader, encoded, count)? };
     let bytes = reader.bytes_of(encoded)?;
     Ok(Value { bytes, metadata: Metadata { content_type, user, expires_at } })
 }
 
-fn take_user_metadata(
+fn read_user_metadata(
     reader: &mut Reader<&[u8]>,
     encoded: &Bytes,
     count: usize,

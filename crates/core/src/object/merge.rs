@@ -15,10 +15,10 @@ impl ObjectState {
     pub fn write(&mut self, rule: ConflictRule, context: &Context, new: Sibling) {
         self.rule = self.rule.max(rule);
         self.entries.retain(|entry| !context.covers(entry.dot));
-        self.write_beside_entries(context, new);
+        self.write_keeping_entries(context, new);
     }
 
-    pub(crate) fn write_beside_entries(&mut self, context: &Context, new: Sibling) {
+    pub(crate) fn write_keeping_entries(&mut self, context: &Context, new: Sibling) {
         debug_assert!(!self.vector.covers(new.dot), "the dot {:?} is not fresh", new.dot);
         let is_outranked = |sibling: &Sibling| {
             self.rule == ConflictRule::LastWriteWins
@@ -26,53 +26,57 @@ impl ObjectState {
         };
         self.siblings.retain(|sibling| !is_outranked(sibling) && !context.covers(sibling.dot));
         self.vector.join(&context.vector);
-        self.vector.see(new.dot);
-        let at = self.siblings.partition_point(|sibling| sibling.dot < new.dot);
-        self.siblings.insert(at, new);
+        self.vector.observe(new.dot);
+        let index = self.siblings.partition_point(|sibling| sibling.dot < new.dot);
+        self.siblings.insert(index, new);
         self.drop_overwritten();
     }
 
-    /// Begins the write of a typed object with a fresh dot, which shows that the write was seen even if it only removes.
+    /// Starts a write to a typed object. The fresh dot records the write in the vector even if it only
+    /// removes entries.
     pub(crate) fn begin_typed_write(&mut self, rule: ConflictRule, dot: Dot) {
         self.rule = self.rule.max(rule);
-        self.vector.see(dot);
+        self.vector.observe(dot);
         self.drop_overwritten();
     }
 
     /// Adds an entry with a fresh dot.
     pub(crate) fn add_entry(&mut self, new: Entry) {
-        self.vector.see(new.dot);
-        let at = self.entries.partition_point(|entry| entry.dot < new.dot);
-        self.entries.insert(at, new);
+        self.vector.observe(new.dot);
+        let index = self.entries.partition_point(|entry| entry.dot < new.dot);
+        self.entries.insert(index, new);
     }
 
-    /// Removes some entries and returns them. The vector still covers them, so they don't come back.
-    pub(crate) fn take_entries(&mut self, goes: impl Fn(&Entry) -> bool) -> Vec<Entry> {
-        self.entries.extract_if(.., |entry| goes(entry)).collect()
+    /// Removes and returns the matching entries. The vector still covers them, so a merge won't restore them.
+    pub(crate) fn take_entries(&mut self, predicate: impl Fn(&Entry) -> bool) -> Vec<Entry> {
+        self.entries.extract_if(.., |entry| predicate(entry)).collect()
     }
 
-    /// Removes all other siblings. The vector still covers them, so they don't come back.
-    pub(crate) fn keep_siblings(&mut self, dots: &[Dot]) {
+    /// Keeps only the siblings with these dots. The vector still covers the others, so a merge won't restore
+    /// them.
+    pub(crate) fn retain_siblings(&mut self, dots: &[Dot]) {
         assert_eq!(self.rule, ConflictRule::Siblings, "last-write-wins ignores the vector");
         self.siblings.retain(|sibling| dots.contains(&sibling.dot));
     }
 
-    /// Removes tombstones that stand beside a typed value. Where the last write wins, the tombstone stays as its floor.
+    /// Removes the tombstones alongside a typed value. Under last-write-wins, the tombstone stays as the
+    /// lower bound for the entries' stamps.
     pub(crate) fn drop_tombstones(&mut self) {
         if self.rule == ConflictRule::Siblings {
             self.siblings.retain(|sibling| sibling.content != Content::Tombstone);
         }
     }
 
-    /// Where the last write wins, the stamp of the plain value or tombstone. It has replaced all entries up to there.
-    pub fn overwritten_upto(&self) -> Option<Stamp> {
+    /// Under last-write-wins, the stamp of the plain value or tombstone, which has replaced all entries up to
+    /// that stamp.
+    pub fn overwritten_up_to(&self) -> Option<Stamp> {
         self.siblings
             .first()
-            .map(|it| it.stamp)
+            .map(|sibling| sibling.stamp)
             .filter(|_| self.rule == ConflictRule::LastWriteWins)
     }
 
-    /// Merges what two replicas know (rule 5). A sibling stays if both have it, or if one has it and the
+    /// Merges two replicas' states (rule 5). A sibling is kept if both have it, or if one has it and the
     /// other has not seen it. Commutative, associative and idempotent.
     pub fn merge(self, other: Self) -> Self {
         let rule = self.rule.max(other.rule);
@@ -80,14 +84,20 @@ impl ObjectState {
         // Last-write-wins compares only (stamp, actor). If coverage counted as well, one
         // version could cover the other and be outranked by it, and both would vanish (rule 7).
         let keeps_all = rule == ConflictRule::LastWriteWins;
-        let siblings = joined(
+        let siblings = merge_by_dot(
             (self.siblings, other.siblings),
             vectors,
             keeps_all,
-            |it| it.dot,
+            |sibling| sibling.dot,
             Sibling::is_stripped,
         );
-        let entries = joined((self.entries, other.entries), vectors, false, |it| it.dot, |_| false);
+        let entries = merge_by_dot(
+            (self.entries, other.entries),
+            vectors,
+            false,
+            |entry| entry.dot,
+            |_| false,
+        );
         let mut vector = self.vector;
         vector.join(&other.vector);
         let mut merged = Self { rule, siblings, vector, entries };
@@ -108,12 +118,12 @@ impl ObjectState {
             let rank = |sibling: &Sibling| (sibling.stamp, sibling.dot);
             return other.siblings.iter().map(rank).max() <= self.siblings.iter().map(rank).max();
         }
-        let stays = |ours: &Sibling| {
-            let same = other.siblings.binary_search_by_key(&ours.dot, |theirs| theirs.dot);
-            same.is_ok() || !other.vector.covers(ours.dot)
+        let survives = |ours: &Sibling| {
+            let position = other.siblings.binary_search_by_key(&ours.dot, |theirs| theirs.dot);
+            position.is_ok() || !other.vector.covers(ours.dot)
         };
         // Any other sibling in `other` is covered by this state's vector, and a merge drops it.
-        self.siblings.iter().all(stays)
+        self.siblings.iter().all(survives)
     }
 
     /// In a last-write-wins object, keeps only the version with the highest (stamp, actor) (rule 7), and the entries
@@ -123,26 +133,26 @@ impl ObjectState {
             let newest = self.siblings.drain(..).max_by_key(|sibling| (sibling.stamp, sibling.dot));
             self.siblings.extend(newest);
         }
-        if let Some(upto) = self.overwritten_upto() {
-            self.entries.retain(|entry| entry.stamp > upto || entry.cell.is_marker());
+        if let Some(up_to) = self.overwritten_up_to() {
+            self.entries.retain(|entry| entry.stamp > up_to || entry.cell.is_marker());
         }
     }
 }
 
 /// Joins two lists that are sorted by dot. An item that only one has stays if the other's vector has not seen it. A
 /// value wins over its stripped copy, so that one wrong clock destroys nothing (rule 25).
-fn joined<T>(
+fn merge_by_dot<T>(
     (ours, theirs): (Vec<T>, Vec<T>),
     (our_vector, their_vector): (&VersionVector, &VersionVector),
     keeps_all: bool,
     dot: impl Fn(&T) -> Dot,
     is_stripped: impl Fn(&T) -> bool,
 ) -> Vec<T> {
-    let mut all = Vec::with_capacity(ours.len().max(theirs.len()));
+    let mut merged = Vec::with_capacity(ours.len().max(theirs.len()));
     let (mut ours, mut theirs) = (ours.into_iter().peekable(), theirs.into_iter().peekable());
     loop {
-        let (next, is_gone) = match (ours.peek().map(&dot), theirs.peek().map(&dot)) {
-            (None, None) => return all,
+        let (next, is_superseded) = match (ours.peek().map(&dot), theirs.peek().map(&dot)) {
+            (None, None) => return merged,
             (Some(a), Some(b)) if a == b => {
                 let (own, other) = (ours.next(), theirs.next());
                 (own.filter(|own| !is_stripped(own)).or(other), false)
@@ -151,6 +161,6 @@ fn joined<T>(
             (Some(a), None) => (ours.next(), their_vector.covers(a)),
             (_, Some(b)) => (theirs.next(), our_vector.covers(b)),
         };
-        all.extend(next.filter(|_| keeps_all || !is_gone));
+        merged.extend(next.filter(|_| keeps_all || !is_superseded));
     }
 }

@@ -11,16 +11,16 @@ use crate::token::Token;
 /// Why a name of a bucket or a key is not allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    #[error("the {what} is empty: it takes at least one byte")]
+    #[error("the {kind} is empty: it takes at least one byte")]
     Empty {
         /// `bucket` or `key`.
-        what: &'static str,
+        kind: &'static str,
     },
     /// Longer than `max`.
-    #[error("the {what} has {len} bytes: at most {max} are allowed")]
+    #[error("the {kind} has {len} bytes: at most {max} are allowed")]
     TooLong {
         /// `bucket` or `key`.
-        what: &'static str,
+        kind: &'static str,
         /// Its length in bytes.
         len: usize,
         max: usize,
@@ -28,18 +28,18 @@ pub enum NameError {
 }
 
 #[inline]
-fn check(what: &'static str, bytes: &[u8], max: usize) -> Result<(), NameError> {
+fn check_len(kind: &'static str, bytes: &[u8], max: usize) -> Result<(), NameError> {
     if bytes.is_empty() {
-        return Err(NameError::Empty { what });
+        return Err(NameError::Empty { kind });
     }
     if bytes.len() > max {
-        return Err(NameError::TooLong { what, len: bytes.len(), max });
+        return Err(NameError::TooLong { kind, len: bytes.len(), max });
     }
     Ok(())
 }
 
 /// Writes bytes as text and percent-encodes what is not printable ASCII.
-fn show(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
+fn write_escaped(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     for &byte in bytes {
         match byte {
             b'%' => f.write_str("%25")?,
@@ -55,12 +55,12 @@ fn show(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
 pub struct BucketName(Bytes);
 
 impl BucketName {
-    /// The longest name, in bytes.
+    /// The maximum length in bytes.
     pub const MAX_LEN: usize = 1024;
 
     #[inline]
     pub fn new(bytes: Bytes) -> Result<Self, NameError> {
-        check("bucket", &bytes, Self::MAX_LEN)?;
+        check_len("bucket", &bytes, Self::MAX_LEN)?;
         Ok(Self(bytes))
     }
 
@@ -68,7 +68,7 @@ impl BucketName {
         &self.0
     }
 
-    /// A copy to keep. The name itself may share the memory of a whole message or record.
+    /// Returns a copy for long-term storage. The original may keep a whole message or record in memory.
     pub fn detached(&self) -> Self {
         Self(Bytes::copy_from_slice(&self.0))
     }
@@ -80,7 +80,7 @@ impl BucketName {
     }
 
     /// The bucket of a Redis database that is not strong.
-    pub fn of_redis_database(number: u8) -> Self {
+    pub fn for_redis_database(number: u8) -> Self {
         Self(format!("redis.{number}").into())
     }
 
@@ -102,9 +102,9 @@ impl BucketName {
 impl fmt::Display for BucketName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // A slash in the name must not look like the one between bucket and key.
-        for (place, part) in self.0.split(|&byte| byte == b'/').enumerate() {
-            f.write_str(if place == 0 { "" } else { "%2F" })?;
-            show(part, f)?;
+        for (index, part) in self.0.split(|&byte| byte == b'/').enumerate() {
+            f.write_str(if index == 0 { "" } else { "%2F" })?;
+            write_escaped(part, f)?;
         }
         Ok(())
     }
@@ -121,12 +121,12 @@ impl fmt::Debug for BucketName {
 pub struct Key(Bytes);
 
 impl Key {
-    /// The longest key, in bytes. An API may be configured to accept less.
+    /// The maximum length in bytes. An API may be configured to accept less.
     pub const MAX_LEN: usize = 64 * 1024;
 
     #[inline]
     pub fn new(bytes: Bytes) -> Result<Self, NameError> {
-        check("key", &bytes, Self::MAX_LEN)?;
+        check_len("key", &bytes, Self::MAX_LEN)?;
         Ok(Self(bytes))
     }
 
@@ -137,7 +137,7 @@ impl Key {
 
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        show(&self.0, f)
+        write_escaped(&self.0, f)
     }
 }
 
@@ -147,17 +147,17 @@ impl fmt::Debug for Key {
     }
 }
 
-/// How often a bucket has been dropped. It is part of the stored name of each object, so the objects of a dropped bucket
-/// are never taken for those of a new one (rule 27, dropped buckets).
+/// How many times a bucket has been dropped. It is part of each object's stored name, so the objects of a
+/// dropped bucket are never mistaken for those of a new one (rule 27, dropped buckets).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Generation(pub u64);
 
 impl Generation {
-    /// That of a bucket that was never dropped, and of all names outside a shard.
+    /// The generation of a bucket that was never dropped, and of all names outside a shard.
     pub const FIRST: Self = Self(0);
 
-    /// The length of its prefix in a [spelling](ObjectKey::spelling).
-    const fn spelled_bytes(self) -> usize {
+    /// The length of the generation prefix in an [encoded name](ObjectKey::encoded_parts).
+    const fn prefix_len(self) -> usize {
         if self.0 == 0 { 0 } else { 12 }
     }
 
@@ -176,12 +176,12 @@ pub enum Container {
 }
 
 impl Container {
-    /// In the order of their numbers.
+    /// All variants, in discriminant order.
     pub const ALL: [Self; 3] = [Self::Set, Self::Map, Self::Sorted];
 }
 
-/// The full name of an object, or of the row of one of its members, with its token and its store key, which are computed only once.
-/// It is one pointer, since every request, message and observation has a clone.
+/// The full name of an object or of a member's row, with its precomputed token and store key. It is a single
+/// pointer, because every request, message and observation holds a clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectKey(Arc<Name>);
 
@@ -191,17 +191,17 @@ struct Name {
     bucket: BucketName,
     key: Key,
     generation: Generation,
-    /// The second part of the [spelling](ObjectKey::spelling), if the first is empty.
-    spelled: Option<Bytes>,
+    /// The second part of the [encoded name](ObjectKey::encoded_parts), if the first is empty.
+    encoded: Option<Bytes>,
     store_key: StoreKey,
 }
 
 impl ObjectKey {
     /// How many characters of the name appear in logs and traces.
-    const LOGGED: usize = 100;
+    const MAX_LOGGED_CHARS: usize = 100;
 
     pub fn new(bucket: BucketName, key: Key) -> Self {
-        let token = Token::of(bucket.as_bytes(), key.as_bytes());
+        let token = Token::for_key(bucket.as_bytes(), key.as_bytes());
         let store_key = StoreKey::new(token, bucket.as_bytes(), key.as_bytes());
         Self::plain(token, bucket, key, store_key)
     }
@@ -210,20 +210,21 @@ impl ObjectKey {
     #[inline]
     fn plain(token: Token, bucket: BucketName, key: Key, store_key: StoreKey) -> Self {
         let generation = Generation::FIRST;
-        Self(Arc::new(Name { token, bucket, key, generation, spelled: None, store_key }))
+        Self(Arc::new(Name { token, bucket, key, generation, encoded: None, store_key }))
     }
 
-    /// The name that a store key spells. Its token is trusted, so the key must come from a peer or from this node.
+    /// Decodes the name in a store key. The token is not verified, so the key must come from a peer or from
+    /// this node.
     pub fn from_store_key(store_key: StoreKey) -> Option<Self> {
-        let (token, (bucket, key)) = (store_key.token()?, store_key.spelling().ok()??);
+        let (token, (bucket, key)) = (store_key.token()?, store_key.encoded_parts().ok()??);
         if bucket.is_empty() || store_key.as_bytes().len() > StoreKey::MAX_LEN {
-            return Self::spelled(bucket, key).ok();
+            return Self::from_encoded_parts(bucket, key).ok();
         }
         let (bucket, key) = (BucketName::new(bucket).ok()?, Key::new(key).ok()?);
         Some(Self::plain(token, bucket, key, store_key))
     }
 
-    /// A copy to keep. The name itself may share the memory of a whole message.
+    /// Returns a copy for long-term storage. The original may keep a whole message in memory.
     pub fn detached(&self) -> Self {
         Self::from_store_key(self.store_key().detached()).unwrap_or_else(|| self.clone())
     }
@@ -232,12 +233,12 @@ impl ObjectKey {
         &self.0.store_key
     }
 
-    /// The name of the row of a member of this object.
-    pub fn of_member(&self, container: Container, name: &[u8]) -> Self {
-        self.with(self.0.generation, &[&[container as u8], name])
+    /// The key of the row for one of this object's members.
+    pub fn member_key(&self, container: Container, name: &[u8]) -> Self {
+        self.with_parts(self.0.generation, &[&[container as u8], name])
     }
 
-    /// The same row in another generation of its bucket. It has the same token.
+    /// This key in another generation of its bucket. The token stays the same.
     #[must_use]
     pub fn in_generation(&self, generation: Generation) -> Self {
         match self.member_part() {
@@ -245,79 +246,79 @@ impl ObjectKey {
             [] if generation == Generation::FIRST => {
                 Self::new(self.0.bucket.clone(), self.0.key.clone())
             }
-            member => self.with(generation, &[member]),
+            member => self.with_parts(generation, &[member]),
         }
     }
 
-    fn with(&self, generation: Generation, member: &[&[u8]]) -> Self {
+    fn with_parts(&self, generation: Generation, member: &[&[u8]]) -> Self {
         let (bucket, key) = (&self.0.bucket.0, &self.0.key.0);
         let length = member.iter().map(|part| part.len()).sum::<usize>() + bucket.len() + key.len();
-        let mut spelled = BytesMut::with_capacity(generation.spelled_bytes() + 8 + length);
+        let mut encoded = BytesMut::with_capacity(generation.prefix_len() + 8 + length);
         if generation != Generation::FIRST {
-            spelled.put_u32(0);
-            spelled.put_u64(generation.0);
+            encoded.put_u32(0);
+            encoded.put_u64(generation.0);
         }
         for part in [bucket, key] {
-            spelled.put_u32(part.len() as u32);
-            spelled.put_slice(part);
+            encoded.put_u32(part.len() as u32);
+            encoded.put_slice(part);
         }
         for part in member {
-            spelled.put_slice(part);
+            encoded.put_slice(part);
         }
-        self.spelled_as(generation, spelled.freeze())
+        self.with_encoded(generation, encoded.freeze())
     }
 
-    fn spelled_as(&self, generation: Generation, spelled: Bytes) -> Self {
+    fn with_encoded(&self, generation: Generation, encoded: Bytes) -> Self {
         let (bucket, key) = (self.0.bucket.clone(), self.0.key.clone());
-        let name = &spelled[generation.spelled_bytes()..];
+        let name = &encoded[generation.prefix_len()..];
         let is_member = name.len() > 8 + bucket.0.len() + key.0.len();
-        let token = if is_member { self.0.token.beside(name) } else { self.0.token };
-        let store_key = StoreKey::new(token, &[], &spelled);
-        Self(Arc::new(Name { token, bucket, key, generation, spelled: Some(spelled), store_key }))
+        let token = if is_member { self.0.token.for_member(name) } else { self.0.token };
+        let store_key = StoreKey::new(token, &[], &encoded);
+        Self(Arc::new(Name { token, bucket, key, generation, encoded: Some(encoded), store_key }))
     }
 
-    /// The two parts by which the name is stored, hashed and sent: bucket and key. For a member, and in a later generation,
-    /// the first is empty, as no bucket is. The second then is:
+    /// The two parts in which the name is stored, hashed and sent: normally bucket and key. For a member or a
+    /// later generation, the first part is empty, which no bucket name is, and the second is:
     ///
     /// ```text
     /// (0: 4 bytes, generation: 8 bytes)? length: 4 bytes, bucket, length: 4 bytes, key, (type: 1 byte, member)?
     /// ```
-    pub fn spelling(&self) -> (&Bytes, &Bytes) {
+    pub fn encoded_parts(&self) -> (&Bytes, &Bytes) {
         static EMPTY: Bytes = Bytes::new();
         self.0
-            .spelled
+            .encoded
             .as_ref()
-            .map_or((&self.0.bucket.0, &self.0.key.0), |spelled| (&EMPTY, spelled))
+            .map_or((&self.0.bucket.0, &self.0.key.0), |encoded| (&EMPTY, encoded))
     }
 
-    /// The name with this [spelling](Self::spelling).
-    pub fn spelled(first: Bytes, second: Bytes) -> Result<Self, NameError> {
+    /// The inverse of [`Self::encoded_parts`].
+    pub fn from_encoded_parts(first: Bytes, second: Bytes) -> Result<Self, NameError> {
         if !first.is_empty() {
-            return Self::named(first, second);
+            return Self::from_names(first, second);
         }
         let number = second.strip_prefix(&[0; 4]).and_then(<[u8]>::first_chunk);
         let generation = Generation(number.map_or(0, |number| u64::from_be_bytes(*number)));
-        let mut rest = second.slice(generation.spelled_bytes()..);
-        let mut part = || {
+        let mut rest = second.slice(generation.prefix_len()..);
+        let mut next_part = || {
             let length = rest.try_get_u32().ok()? as usize;
             (length <= rest.len()).then(|| rest.split_to(length))
         };
-        match part().zip(part()) {
+        match next_part().zip(next_part()) {
             Some((bucket, key))
                 if rest.first().map_or(generation != Generation::FIRST, |kind| *kind <= 2) =>
             {
-                Ok(Self::named(bucket, key)?.spelled_as(generation, second))
+                Ok(Self::from_names(bucket, key)?.with_encoded(generation, second))
             }
-            _ => Self::named(first, second),
+            _ => Self::from_names(first, second),
         }
     }
 
     /// The type and the name of a member; empty for a head.
     #[inline]
     fn member_part(&self) -> &[u8] {
-        let Name { bucket, key, generation, spelled, .. } = &*self.0;
-        spelled.as_ref().map_or(&[], |spelled| {
-            &spelled[generation.spelled_bytes() + 8 + bucket.0.len() + key.0.len()..]
+        let Name { bucket, key, generation, encoded, .. } = &*self.0;
+        encoded.as_ref().map_or(&[], |encoded| {
+            &encoded[generation.prefix_len() + 8 + bucket.0.len() + key.0.len()..]
         })
     }
 
@@ -332,16 +333,16 @@ impl ObjectKey {
                 == (head.key(), head.bucket(), head.generation())
     }
 
-    /// For a member, what it is a member of, and its name.
+    /// For a member's row, the container type and the member's name.
     pub fn member(&self) -> Option<(Container, Bytes)> {
         let (&container, name) = self.member_part().split_first()?;
         Some((
             *Container::ALL.get(usize::from(container))?,
-            self.0.spelled.as_ref()?.slice_ref(name),
+            self.0.encoded.as_ref()?.slice_ref(name),
         ))
     }
 
-    /// What the name adds to the size of its bucket: the key, and for a member also the member's name.
+    /// The bytes that count towards the bucket's size: the key, plus the member's name for a member.
     pub fn counted_bytes(&self) -> u64 {
         (self.0.key.0.len() + self.member_part().len().saturating_sub(1)) as u64
     }
@@ -355,15 +356,15 @@ impl ObjectKey {
         self.0.generation
     }
 
-    pub fn named(bucket: impl Into<Bytes>, key: impl Into<Bytes>) -> Result<Self, NameError> {
+    pub fn from_names(bucket: impl Into<Bytes>, key: impl Into<Bytes>) -> Result<Self, NameError> {
         Ok(Self::new(BucketName::new(bucket.into())?, Key::new(key.into())?))
     }
 
-    /// The name as text, cut for logs, since keys may be long.
+    /// The name as text, truncated for logs.
     pub fn for_logs(&self) -> String {
         let name = self.to_string();
-        match name.char_indices().nth(Self::LOGGED) {
-            Some((cut, _)) => format!("{}…", &name[..cut]),
+        match name.char_indices().nth(Self::MAX_LOGGED_CHARS) {
+            Some((end, _)) => format!("{}…", &name[..end]),
             None => name,
         }
     }
@@ -386,7 +387,7 @@ impl fmt::Display for ObjectKey {
         write!(f, "{}/{}", self.0.bucket, self.0.key)?;
         let Some((_, name)) = self.member() else { return Ok(()) };
         f.write_str(", member ")?;
-        show(&name, f)
+        write_escaped(&name, f)
     }
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::entry::{Cell, Entry};
-use super::shown::Versions;
+use super::visible::VersionCounts;
 use super::{Amount, Sketch};
 use crate::time::{Stamp, WallTime};
 use crate::version::{Dot, VersionVector};
@@ -33,10 +33,10 @@ impl ConflictRule {
     }
 }
 
-/// What a client stores with a value.
+/// The metadata that a client stores with a value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Metadata {
-    /// The `Content-Type`, as given; empty if none was.
+    /// The `Content-Type` that the client sent, or empty if there was none.
     pub content_type: Bytes,
     /// User metadata (`Stator-Meta-*`): names in lower case, sorted, without duplicates.
     pub user: Vec<(Bytes, Bytes)>,
@@ -52,7 +52,7 @@ pub struct Value {
     pub metadata: Metadata,
 }
 
-/// What a sibling has: a value, or a tombstone.
+/// A sibling's content: a value or a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Content {
     Value(Value),
@@ -83,8 +83,8 @@ impl Content {
 pub struct Sibling {
     /// The write that created this version.
     pub dot: Dot,
-    /// When it was written, by the hybrid clock of the minting replica. Last-write-wins buckets decide by
-    /// it; others only show it.
+    /// When the version was written, by the minting replica's hybrid clock. It resolves conflicts in
+    /// last-write-wins buckets, and is only informational in others.
     pub stamp: Stamp,
     pub content: Content,
 }
@@ -107,7 +107,7 @@ pub struct ObjectState {
     /// Sorted by dot, without duplicates, and every dot is covered by the vector.
     pub(super) siblings: Vec<Sibling>,
     pub(super) vector: VersionVector,
-    /// Those of a typed object, sorted and covered like siblings.
+    /// The entries of a typed object. Like siblings, they are sorted by dot and covered by the vector.
     pub(super) entries: Vec<Entry>,
 }
 
@@ -128,7 +128,7 @@ impl ObjectState {
         if self.siblings.len() <= 1 {
             return self.siblings.pop();
         }
-        let rank = |&at: &usize| (self.siblings[at].stamp, self.siblings[at].dot);
+        let rank = |&index: &usize| (self.siblings[index].stamp, self.siblings[index].dot);
         let newest = (0..self.siblings.len()).max_by_key(rank)?;
         Some(self.siblings.remove(newest))
     }
@@ -143,8 +143,8 @@ impl ObjectState {
             || self.entries.iter().any(|entry| entry.cell.is_value())
     }
 
-    /// The same vector with these siblings, and without entries.
-    pub(crate) fn with_only(&self, mut siblings: Vec<Sibling>) -> Self {
+    /// A state with this state's vector, the given siblings, and no entries.
+    pub(crate) fn with_siblings(&self, mut siblings: Vec<Sibling>) -> Self {
         siblings.sort_by_key(|sibling| sibling.dot);
         Self { rule: self.rule, siblings, vector: self.vector.clone(), entries: Vec::new() }
     }
@@ -163,24 +163,24 @@ impl ObjectState {
     pub fn stamp_of(&self, dot: Dot) -> Stamp {
         self.siblings
             .binary_search_by_key(&dot, |sibling| sibling.dot)
-            .map_or_else(|_| Stamp::default(), |at| self.siblings[at].stamp)
+            .map_or_else(|_| Stamp::default(), |index| self.siblings[index].stamp)
     }
 
-    /// The state without the bytes of its values, as listings need it. If there are several values, a hash
-    /// replaces each one, so that equal values can still be recognised. A counter keeps the number that it began with.
+    /// Removes the values' bytes, for listings. If there are several values, each is replaced by its hash, so
+    /// that equal values can still be recognised. A counter keeps its initial number.
     pub fn outline(mut self) -> Self {
         let has_several = self.count_values() > 1;
-        let is_kept = |bytes: &Bytes| Amount::parse(bytes).is_some();
+        let is_number = |bytes: &Bytes| Amount::parse(bytes).is_some();
         for entry in &mut self.entries {
             match &mut entry.cell {
-                Cell::Register(bytes) if !is_kept(bytes) => bytes.clear(),
+                Cell::Register(bytes) if !is_number(bytes) => bytes.clear(),
                 Cell::Distinct(sketch) => *sketch = Sketch::default(),
                 _ => {}
             }
         }
         for sibling in &mut self.siblings {
             if let Content::Value(value) = &mut sibling.content
-                && (self.entries.is_empty() || !is_kept(&value.bytes))
+                && (self.entries.is_empty() || !is_number(&value.bytes))
             {
                 value.bytes = if has_several {
                     Bytes::copy_from_slice(&xxh3_128(&value.bytes).to_be_bytes())
@@ -192,27 +192,28 @@ impl ObjectState {
         self
     }
 
-    /// How many versions of the object a reader would see. To be called on an [`Self::outline`].
-    pub fn outlined_versions(&self, at: WallTime) -> Versions {
-        let lacks_hash = |sibling: &Sibling| matches!(&sibling.content, Content::Value(value) if value.bytes.is_empty());
+    /// Counts the versions that a reader would see. Call this on an [`Self::outline`].
+    pub fn outlined_versions(&self, at: WallTime) -> VersionCounts {
+        let is_missing_hash = |sibling: &Sibling| matches!(&sibling.content, Content::Value(value) if value.bytes.is_empty());
         // Nodes of the first release send no hashes. Then all values are assumed to differ.
-        if self.count_values() > 1 && self.siblings.iter().any(lacks_hash) {
+        if self.count_values() > 1 && self.siblings.iter().any(is_missing_hash) {
             let values = self.siblings.iter().filter(|sibling| sibling.live(at).is_some()).count();
             let deletions = (self.siblings.len() - values) as u32;
-            return Versions { values: values as u32, deletions };
+            return VersionCounts { values: values as u32, deletions };
         }
-        self.count_shown(at)
+        self.count_visible(at)
     }
 
     fn count_values(&self) -> usize {
         self.siblings.iter().filter(|sibling| sibling.content != Content::Tombstone).count()
     }
 
-    /// The state without its contents: only dots, stamps and the vector. Rules 4 and 5 look at nothing
-    /// else, so a write or a merge has the same effect on the versions as on the whole state.
+    /// The state without its contents: only dots, stamps and the vector. Rules 4 and 5 depend on nothing
+    /// else, so a write or merge affects these versions exactly as it affects the whole state.
     pub fn without_contents(&self) -> Self {
-        let bare = |sibling: &Sibling| Sibling { content: Content::Tombstone, ..sibling.clone() };
-        let siblings = self.siblings.iter().map(bare).collect();
+        let without_content =
+            |sibling: &Sibling| Sibling { content: Content::Tombstone, ..sibling.clone() };
+        let siblings = self.siblings.iter().map(without_content).collect();
         Self {
             rule: self.rule,
             siblings,

@@ -14,9 +14,9 @@ use bytes::Bytes;
 use super::{DecodeError, ObjectKey};
 use crate::token::Token;
 
-const TOKEN: usize = 16;
-const HEAD: usize = TOKEN + 2;
-const HASHED: [u8; 2] = [0xff; 2];
+const TOKEN_LEN: usize = 16;
+const HEADER_LEN: usize = TOKEN_LEN + 2;
+const HASHED_MARKER: [u8; 2] = [0xff; 2];
 
 /// The key of an object in a store.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -31,27 +31,27 @@ impl fmt::Debug for StoreKey {
 }
 
 impl StoreKey {
-    /// The longest key, in bytes.
+    /// The maximum length in bytes.
     pub const MAX_LEN: usize = 2048;
 
-    pub fn of(key: &ObjectKey) -> Self {
+    pub fn for_object(key: &ObjectKey) -> Self {
         key.store_key().clone()
     }
 
-    /// The key for a token and a [spelling](ObjectKey::spelling).
+    /// Builds the key from a token and an [encoded name](ObjectKey::encoded_parts).
     pub(super) fn new(token: Token, first: &[u8], second: &[u8]) -> Self {
-        let mut head = [0; HEAD];
-        head[..TOKEN].copy_from_slice(&token.to_be_bytes());
-        let len = HEAD + first.len() + second.len();
+        let mut header = [0; HEADER_LEN];
+        header[..TOKEN_LEN].copy_from_slice(&token.to_be_bytes());
+        let len = HEADER_LEN + first.len() + second.len();
         if len > Self::MAX_LEN {
-            head[TOKEN..].copy_from_slice(&HASHED);
+            header[TOKEN_LEN..].copy_from_slice(&HASHED_MARKER);
             let mut hasher = blake3::Hasher::new();
             hasher.update(&(first.len() as u64).to_be_bytes()).update(first).update(second);
-            return Self([&head[..], hasher.finalize().as_bytes()].concat().into());
+            return Self([&header[..], hasher.finalize().as_bytes()].concat().into());
         }
-        head[TOKEN..].copy_from_slice(&(first.len() as u16).to_be_bytes());
+        header[TOKEN_LEN..].copy_from_slice(&(first.len() as u16).to_be_bytes());
         let mut out = Vec::with_capacity(len);
-        out.extend_from_slice(&head);
+        out.extend_from_slice(&header);
         out.extend_from_slice(first);
         out.extend_from_slice(second);
         Self(out.into_boxed_slice().into())
@@ -65,7 +65,7 @@ impl StoreKey {
         &self.0
     }
 
-    /// A copy to keep. The key itself may share the memory of a whole message.
+    /// Returns a copy for long-term storage. The original may keep a whole message in memory.
     pub fn detached(&self) -> Self {
         Self(Bytes::copy_from_slice(&self.0))
     }
@@ -79,22 +79,22 @@ impl StoreKey {
     /// Whether the key has only a hash of the object's name.
     #[inline]
     pub fn is_hashed(&self) -> bool {
-        self.0.get(TOKEN..HEAD) == Some(&HASHED)
+        self.0.get(TOKEN_LEN..HEADER_LEN) == Some(&HASHED_MARKER)
     }
 
-    /// The [spelling](ObjectKey::spelling) of the object's name, unless the key has only its hash.
+    /// The object's [encoded name](ObjectKey::encoded_parts), or `None` if the key has only its hash.
     #[inline]
-    pub(crate) fn spelling(&self) -> Result<Option<(Bytes, Bytes)>, DecodeError> {
-        let Some(&[.., high, low]) = self.0.first_chunk::<HEAD>() else {
+    pub(crate) fn encoded_parts(&self) -> Result<Option<(Bytes, Bytes)>, DecodeError> {
+        let Some(&[.., high, low]) = self.0.first_chunk::<HEADER_LEN>() else {
             return Err(DecodeError::Truncated);
         };
-        if [high, low] == HASHED {
+        if [high, low] == HASHED_MARKER {
             return Ok(None);
         }
-        let end = HEAD + usize::from(u16::from_be_bytes([high, low]));
+        let end = HEADER_LEN + usize::from(u16::from_be_bytes([high, low]));
         if end > self.0.len() {
             return Err(DecodeError::Truncated);
         }
-        Ok(Some((self.0.slice(HEAD..end), self.0.slice(end..))))
+        Ok(Some((self.0.slice(HEADER_LEN..end), self.0.slice(end..))))
     }
 }

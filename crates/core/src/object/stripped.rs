@@ -1,7 +1,8 @@
 //! Expired values without their bytes (rule 25, garbage).
 //!
-//! A replica *strips* an expired value by itself. The sibling keeps its dot and stamp, so it still replaces older versions.
-//! Its expiry becomes 0, so that a reader whose clock is behind does not see an empty value.
+//! Each replica *strips* expired values independently. The sibling keeps its dot and stamp, so it still
+//! replaces older versions. Its expiry becomes 0, so that a reader whose clock is behind does not see an
+//! empty value.
 
 use bytes::Bytes;
 
@@ -29,7 +30,7 @@ impl Sibling {
 }
 
 impl ObjectState {
-    /// When the last plain value expires; none if one never does, and 0 if there is none.
+    /// When the last plain value expires. `None` if any value never expires, and 0 if there are no values.
     pub fn last_expiry(&self) -> Option<WallTime> {
         self.siblings.iter().try_fold(WallTime::default(), |last, sibling| match &sibling.content {
             Content::Value(value) => Some(last.max(value.metadata.expires_at?)),

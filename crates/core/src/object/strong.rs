@@ -4,7 +4,7 @@
 //! state = format (1 byte, 2) round draw: 8 bytes, version fence time, forgotten forgotten,
 //!         count, count × write, content
 //! content = 0 (a tombstone) | 1 value | 2 the encoded state of a legacy object
-//! write = id: 16 bytes, kind (1 byte: 1 has a sum, 2 is named, 4 was refused), asked version, sum: 8 bytes?
+//! write = id: 16 bytes, kind (1 byte: 1 has a sum, 2 is retryable, 4 was refused), time version, sum: 8 bytes?
 //! ```
 //!
 //! Numbers, kinds and values are encoded as in other states ([`super::codec`]).
@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::fields::{DecodeError, Reader, put_number, put_value, take_value};
+use super::fields::{DecodeError, Reader, put_number, put_value, read_value};
 use super::state::{ConflictRule, Content, ObjectState, Sibling, Value};
 use crate::identity::ActorId;
 use crate::time::{Stamp, WallTime};
@@ -25,8 +25,8 @@ use crate::version::{Dot, VersionVector};
 /// The format byte that begins the encoded state of a strong key.
 pub const STRONG_FORMAT: u8 = 2;
 
-/// The order of proposals. The random bits are drawn for each attempt, so no ballot ever stands for two states,
-/// whatever a node has forgotten.
+/// Orders proposals. Each attempt draws new random bits, so a ballot is never used for two states, even if a
+/// node has lost its data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ballot {
     /// Counts up from 1. Round 0 is below every proposal.
@@ -41,59 +41,63 @@ impl Ballot {
     }
 }
 
-/// The id of a write, by which a repeated one is recognised. 0 stands for an id that has yet to be drawn.
+/// Identifies a write, so that retries are recognised. 0 means that no id is assigned yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteId(pub u128);
 
 impl WriteId {
-    /// The id of a request with these parts, from the key that the client has chosen for it. The lower half tells
-    /// requests apart for which a client uses the same key.
-    pub fn of_request(chosen: u128, parts: &[&[u8]]) -> Self {
-        let mut contents = Xxh3::new();
+    /// Derives an id from the client's idempotency key and the request's `parts`. The lower half
+    /// distinguishes different requests that use the same key.
+    pub fn for_request(idempotency_key: u128, parts: &[&[u8]]) -> Self {
+        let mut hasher = Xxh3::new();
         for part in parts {
-            contents.update(&(part.len() as u64).to_be_bytes());
-            contents.update(part);
+            hasher.update(&(part.len() as u64).to_be_bytes());
+            hasher.update(part);
         }
-        Self(u128::from(xxh3_64(&chosen.to_be_bytes())) << 64 | u128::from(contents.digest()))
+        Self(
+            u128::from(xxh3_64(&idempotency_key.to_be_bytes())) << 64 | u128::from(hasher.digest()),
+        )
     }
 
-    /// Whether another request has the same key.
+    /// Whether `other` is a different request with the same idempotency key.
     pub(crate) const fn is_reused_by(self, other: Self) -> bool {
         self.0 != other.0 && self.0 >> 64 == other.0 >> 64
     }
 }
 
-/// The state of a strong key. The default is that of a key that was never written.
+/// The state of a strong key. The default represents a key that was never written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StrongState {
-    /// Under which this state was last proposed.
+    /// The ballot under which this state was last proposed.
     pub ballot: Ballot,
-    /// Grows with each change of the value, also across deletions. It is the entity tag, and the fencing token.
+    /// Increases with each change of the value, even across deletions. Serves as the entity tag and the
+    /// fencing token.
     pub version: u64,
     pub content: Content,
     /// The siblings that the key had as an ordinary object, until a write replaces them. `content` is one of them.
     pub legacy: Option<Box<ObjectState>>,
-    /// The highest fencing token that a write has named.
+    /// The highest fencing token of any write so far.
     pub fence: u64,
     /// When the value was last changed, by the proposer's clock.
-    pub written: WallTime,
+    pub written_at: WallTime,
     /// The last writes, oldest first.
-    pub recent: Vec<Remembered>,
-    /// Of the writes that are no longer remembered, when the last one was asked for: those with ids of clients, and all
-    /// others.
-    pub forgotten: [WallTime; 2],
+    pub recent: Vec<WriteRecord>,
+    /// The latest request time among the writes dropped from `recent`: first for retryable writes, then for
+    /// all others.
+    pub forgotten_until: [WallTime; 2],
 }
 
-/// A write that was decided.
+/// The record of a decided write, used to recognise retries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Remembered {
+pub struct WriteRecord {
     pub id: WriteId,
-    /// Whether a client has chosen the id, and may repeat the write at any time.
-    pub is_named: bool,
-    /// Whether it was refused when it was repeated. An earlier attempt may still arrive, and must not succeed.
+    /// Whether another attempt may arrive at any time, because the client chose the id or the write was
+    /// already retried.
+    pub is_retryable: bool,
+    /// Whether a retry of the write was refused. An earlier attempt may still arrive, and must not succeed.
     pub is_refused: bool,
-    /// When it was first asked for. All repetitions of a write name the same time, so no clocks are compared.
-    pub asked: WallTime,
+    /// When the write was first requested. All retries carry the same time, so no clocks are compared.
+    pub requested_at: WallTime,
     /// The key's version after the write; 0 if it deleted the key.
     pub version: u64,
     /// The sum, if it was an addition.
@@ -108,27 +112,27 @@ impl Default for StrongState {
             content: Content::Tombstone,
             legacy: None,
             fence: 0,
-            written: WallTime::default(),
+            written_at: WallTime::default(),
             recent: Vec::new(),
-            forgotten: Default::default(),
+            forgotten_until: Default::default(),
         }
     }
 }
 
 impl StrongState {
-    /// How many writes are remembered whose ids nodes have drawn. Those are repeated at once, if at all.
-    pub const MOST_RECENT: usize = 16;
-    /// How many are remembered whose ids clients have chosen, and for how long. While a client waits for a node that
-    /// died, others go on.
-    pub const MOST_NAMED: usize = 1024;
-    const LONGEST: Duration = Duration::from_mins(1);
+    /// How many writes with node-generated ids are remembered. These are retried immediately, if at all.
+    pub const MAX_RECENT_WRITES: usize = 16;
+    /// How many retryable writes are remembered, such as those with client-chosen ids. The limit is high
+    /// because other clients keep writing while one waits for a dead node.
+    pub const MAX_RETRYABLE_WRITES: usize = 1024;
+    const MAX_RECORD_AGE: Duration = Duration::from_mins(1);
 
     /// Whether these bytes are the encoded state of a strong key.
     pub fn is_encoded(encoded: &[u8]) -> bool {
         encoded.first() == Some(&STRONG_FORMAT)
     }
 
-    /// The value, whether or not it has expired: nobody considers it absent by his own clock.
+    /// The value, even if it has expired. No node may treat it as absent based on its own clock alone.
     pub fn value(&self) -> Option<&Value> {
         match &self.content {
             Content::Value(value) => Some(value),
@@ -141,7 +145,8 @@ impl StrongState {
         (self.content, self.legacy) = (content, None);
     }
 
-    /// Drops what the sender of a put that has just succeeded has no use for: the bytes that it has sent, and earlier writes.
+    /// Trims the response to a successful put, by dropping the bytes that the writer sent and the records of
+    /// earlier writes.
     pub(crate) fn trim_for_writer(&mut self) {
         if let Content::Value(value) = &mut self.content {
             value.bytes.clear();
@@ -157,8 +162,8 @@ impl StrongState {
         }
     }
 
-    /// The version that conditions name; 0 if the key has no value.
-    pub fn shown_version(&self) -> u64 {
+    /// The version that clients see and use in conditions, or 0 if the key has no value.
+    pub fn visible_version(&self) -> u64 {
         if self.value().is_some() { self.version } else { 0 }
     }
 
@@ -168,30 +173,33 @@ impl StrongState {
         expiry.is_some_and(|expiry| expiry <= now)
     }
 
-    /// Remembers a write. Those of its kind that are too many or too old are forgotten.
-    pub(crate) fn remember(&mut self, write: Remembered) {
-        let most = if write.is_named { Self::MOST_NAMED } else { Self::MOST_RECENT };
-        let alike = self.recent.iter().filter(|other| other.is_named == write.is_named).count();
-        let mut excess = (alike + 1).saturating_sub(most);
-        let forgotten = &mut self.forgotten[usize::from(!write.is_named)];
+    /// Records a write, and evicts records of the same kind that exceed the count or age limit.
+    pub(crate) fn remember(&mut self, write: WriteRecord) {
+        let max_records =
+            if write.is_retryable { Self::MAX_RETRYABLE_WRITES } else { Self::MAX_RECENT_WRITES };
+        let count =
+            self.recent.iter().filter(|other| other.is_retryable == write.is_retryable).count();
+        let mut excess = (count + 1).saturating_sub(max_records);
+        let forgotten_until = &mut self.forgotten_until[usize::from(!write.is_retryable)];
         self.recent.retain(|other| {
-            let is_old = other.asked.after(Self::LONGEST) < write.asked;
-            let goes = other.is_named == write.is_named && (excess > 0 || is_old);
-            if goes {
+            let is_old = other.requested_at.after(Self::MAX_RECORD_AGE) < write.requested_at;
+            let should_evict = other.is_retryable == write.is_retryable && (excess > 0 || is_old);
+            if should_evict {
                 excess = excess.saturating_sub(1);
-                *forgotten = (*forgotten).max(other.asked);
+                *forgotten_until = (*forgotten_until).max(other.requested_at);
             }
-            !goes
+            !should_evict
         });
         self.recent.push(write);
     }
 
-    /// Whether a write that was asked for at this time may have been carried out and forgotten.
-    pub(crate) fn may_have_forgotten(&self, is_named: bool, asked: WallTime) -> bool {
-        asked <= self.forgotten[usize::from(!is_named)]
+    /// Whether the record of a write requested at this time may already have been evicted.
+    pub(crate) fn may_have_forgotten(&self, is_retryable: bool, requested_at: WallTime) -> bool {
+        requested_at <= self.forgotten_until[usize::from(!is_retryable)]
     }
 
-    /// The same as an ordinary object, for replies and listings. Unless it has siblings, the last write wins.
+    /// Converts the state to an ordinary object, for responses and listings. It is last-write-wins unless it
+    /// has legacy siblings.
     pub fn as_object(&self) -> ObjectState {
         if let Some(object) = &self.legacy {
             return ObjectState::clone(object);
@@ -206,7 +214,7 @@ impl StrongState {
             entries: Vec::new(),
             siblings: vec![Sibling {
                 dot,
-                stamp: Stamp::at(self.written),
+                stamp: Stamp::at(self.written_at),
                 content: self.content.clone(),
             }],
             vector: VersionVector::from_entries([(dot.actor, dot.counter)]),
@@ -218,7 +226,7 @@ impl StrongState {
         self.encode_with(self.legacy.as_deref())
     }
 
-    /// The encoding without siblings, which nodes that know no legacy objects can decode too.
+    /// Encodes the state without its siblings, for nodes that don't support legacy objects.
     pub fn encode_without_legacy(&self) -> Bytes {
         self.encode_with(None)
     }
@@ -231,15 +239,15 @@ impl StrongState {
         out.put_u64(self.ballot.draw);
         put_number(&mut out, self.version);
         put_number(&mut out, self.fence);
-        for time in [self.written].iter().chain(&self.forgotten) {
+        for time in [self.written_at].iter().chain(&self.forgotten_until) {
             put_number(&mut out, time.as_millis());
         }
         put_number(&mut out, self.recent.len() as u64);
         for write in &self.recent {
             out.put_u128(write.id.0);
-            let kinds = [write.sum.is_some(), write.is_named, write.is_refused];
-            out.put_u8((0..3).map(|bit| u8::from(kinds[bit]) << bit).sum());
-            put_number(&mut out, write.asked.as_millis());
+            let flags = [write.sum.is_some(), write.is_retryable, write.is_refused];
+            out.put_u8((0..3).map(|bit| u8::from(flags[bit]) << bit).sum());
+            put_number(&mut out, write.requested_at.as_millis());
             put_number(&mut out, write.version);
             if let Some(sum) = write.sum {
                 out.put_i64(sum);
@@ -263,15 +271,15 @@ impl StrongState {
         let mut reader = Reader::new(encoded);
         // The format.
         reader.byte()?;
-        Ok((Ballot { round: reader.number()?, draw: reader.fixed()? }, reader.number()?))
+        Ok((Ballot { round: reader.number()?, draw: reader.fixed_u64()? }, reader.number()?))
     }
 
-    /// How many different values an encoded state has. A single one is not decoded.
-    pub(super) fn values_in(encoded: &[u8]) -> Result<u32, DecodeError> {
+    /// Counts the distinct values in an encoded state. Only a legacy object has to be decoded.
+    pub(super) fn count_encoded_values(encoded: &[u8]) -> Result<u32, DecodeError> {
         match skip_to_content(encoded)?.byte()? {
             2 => Ok(Self::decode(&Bytes::copy_from_slice(encoded))?
                 .as_object()
-                .count_different_values()),
+                .count_distinct_values()),
             kind => Ok(u32::from(kind == 1)),
         }
     }
@@ -282,29 +290,30 @@ impl StrongState {
         Ok(reader.byte()? == 1 && reader.number()? == 0)
     }
 
-    /// Decodes a canonical encoding. The value shares its memory.
+    /// Decodes a canonical encoding without copying the value.
     pub fn decode(encoded: &Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(&encoded[..]);
         let format = reader.byte()?;
         if format != STRONG_FORMAT {
             return Err(DecodeError::UnknownFormat(format));
         }
-        let ballot = Ballot { round: reader.number()?, draw: reader.fixed()? };
+        let ballot = Ballot { round: reader.number()?, draw: reader.fixed_u64()? };
         let (version, fence) = (reader.number()?, reader.number()?);
-        let written = take_time(&mut reader)?;
-        let forgotten = [take_time(&mut reader)?, take_time(&mut reader)?];
+        let written_at = read_time(&mut reader)?;
+        let forgotten_until = [read_time(&mut reader)?, read_time(&mut reader)?];
         let count = reader.count(19)?;
-        if count > Self::MOST_RECENT + Self::MOST_NAMED {
+        if count > Self::MAX_RECENT_WRITES + Self::MAX_RETRYABLE_WRITES {
             return Err(DecodeError::NotCanonical("a strong key remembers too many writes"));
         }
         let mut recent = Vec::with_capacity(count);
         for _ in 0..count {
-            recent.push(take_remembered(&mut reader)?);
+            recent.push(read_write_record(&mut reader)?);
         }
-        let state = Self { ballot, version, fence, written, recent, forgotten, ..Self::default() };
+        let state =
+            Self { ballot, version, fence, written_at, recent, forgotten_until, ..Self::default() };
         let content = match reader.byte()? {
             0 => Content::Tombstone,
-            1 => Content::Value(take_value(&mut reader, encoded)?),
+            1 => Content::Value(read_value(&mut reader, encoded)?),
             2 => {
                 let object = reader.rest_of(encoded);
                 if Self::is_encoded(&object) {
@@ -324,31 +333,31 @@ fn skip_to_content(encoded: &[u8]) -> Result<Reader<&[u8]>, DecodeError> {
     // The format and the ballot.
     reader.byte()?;
     reader.number()?;
-    reader.fixed()?;
+    reader.fixed_u64()?;
     // The version, the fence and three times.
     for _ in 0..5 {
         reader.number()?;
     }
     for _ in 0..reader.count(19)? {
-        take_remembered(&mut reader)?;
+        read_write_record(&mut reader)?;
     }
     Ok(reader)
 }
 
 #[inline]
-fn take_time(reader: &mut Reader<impl Buf>) -> Result<WallTime, DecodeError> {
+fn read_time(reader: &mut Reader<impl Buf>) -> Result<WallTime, DecodeError> {
     reader.number().map(WallTime::from_millis)
 }
 
 #[inline]
-fn take_remembered(reader: &mut Reader<impl Buf>) -> Result<Remembered, DecodeError> {
-    let id = WriteId(u128::from(reader.fixed()?) << 64 | u128::from(reader.fixed()?));
-    let kind = reader.byte()?;
-    if kind > 7 {
+fn read_write_record(reader: &mut Reader<impl Buf>) -> Result<WriteRecord, DecodeError> {
+    let id = WriteId(u128::from(reader.fixed_u64()?) << 64 | u128::from(reader.fixed_u64()?));
+    let flags = reader.byte()?;
+    if flags > 7 {
         return Err(DecodeError::NotCanonical("an unknown kind of write"));
     }
-    let (asked, version) = (take_time(reader)?, reader.number()?);
-    let sum = if kind & 1 == 1 { Some(reader.fixed()?.cast_signed()) } else { None };
-    let (is_named, is_refused) = (kind & 2 == 2, kind & 4 == 4);
-    Ok(Remembered { id, is_named, is_refused, asked, version, sum })
+    let (requested_at, version) = (read_time(reader)?, reader.number()?);
+    let sum = if flags & 1 == 1 { Some(reader.fixed_u64()?.cast_signed()) } else { None };
+    let (is_retryable, is_refused) = (flags & 2 == 2, flags & 4 == 4);
+    Ok(WriteRecord { id, is_retryable, is_refused, requested_at, version, sum })
 }

@@ -1,7 +1,7 @@
-//! The round trip to a peer, learned from its answers to any kind of request.
+//! Estimates the round-trip time to a peer from its responses to any kind of request.
 //!
-//! As in TCP, one request at a time is timed, even if its answer comes after the client's reply. The estimate is the
-//! shortest recent sample, since queues and disks only ever add to the distance.
+//! As in TCP, one request is timed at a time, even if its response arrives after the client has been served.
+//! The estimate is the minimum of the recent samples, since queues and disks only ever add delay.
 
 use std::time::Duration;
 
@@ -9,59 +9,60 @@ use crate::protocol::message::RequestId;
 use crate::time::Instant;
 
 const SAMPLES: usize = 8;
-/// A timed request that is still unanswered after this time makes way for another.
+/// If the timed request gets no response within this time, another one is timed instead.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Limits on work in flight suit round trips up to this, and grow in proportion beyond it.
-const NEAR: Duration = Duration::from_millis(2);
-/// The most by which they grow.
+/// In-flight limits are sized for round trips up to this, and grow proportionally beyond it.
+const NEAR_ROUND_TRIP: Duration = Duration::from_millis(2);
+/// The maximum factor by which in-flight limits grow.
 pub const MAX_SCALE: usize = 32;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct RoundTrip {
-    timed: Option<(RequestId, Instant)>,
+    timed_request: Option<(RequestId, Instant)>,
     /// In microseconds, newest first.
     samples: Option<[u32; SAMPLES]>,
-    shortest: u32,
+    min_micros: u32,
 }
 
 impl RoundTrip {
-    /// A request was sent that the peer answers without asking other nodes.
-    pub(super) fn sent(&mut self, now: Instant, request: RequestId) {
-        if self.timed.is_none_or(|(_, at)| now >= at.after(TIMEOUT)) {
-            self.timed = Some((request, now));
+    /// Records a request that the peer serves without contacting other nodes.
+    pub(super) fn on_request(&mut self, now: Instant, request: RequestId) {
+        if self.timed_request.is_none_or(|(_, at)| now >= at.after(TIMEOUT)) {
+            self.timed_request = Some((request, now));
         }
     }
 
-    /// Returns how long the request took, if it was timed. `held` is the time that the peer waited for its disk.
-    pub(super) fn answered(
+    /// Returns the request's latency, if it was timed. `service_time` is how long the peer waited for its
+    /// disk.
+    pub(super) fn on_response(
         &mut self,
         now: Instant,
         request: RequestId,
-        held: Duration,
+        service_time: Duration,
     ) -> Option<Duration> {
-        let (_, sent) = self.timed.take_if(|(timed, _)| *timed == request)?;
-        let took = now.since(sent);
-        self.observe(took.saturating_sub(held));
-        Some(took)
+        let (_, sent_at) = self.timed_request.take_if(|(id, _)| *id == request)?;
+        let elapsed = now.since(sent_at);
+        self.observe(elapsed.saturating_sub(service_time));
+        Some(elapsed)
     }
 
-    pub(super) fn observe(&mut self, took: Duration) {
-        let micros = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
+    pub(super) fn observe(&mut self, elapsed: Duration) {
+        let micros = u32::try_from(elapsed.as_micros()).unwrap_or(u32::MAX);
         let samples = self.samples.get_or_insert([micros; SAMPLES]);
         samples.copy_within(..SAMPLES - 1, 1);
         samples[0] = micros;
-        self.shortest = samples.iter().copied().min().unwrap_or(micros);
+        self.min_micros = samples.iter().copied().min().unwrap_or(micros);
     }
 
-    /// 0 while it is unknown.
+    /// The estimate, or 0 if there are no samples yet.
     pub(super) const fn micros(&self) -> u64 {
-        self.shortest as u64
+        self.min_micros as u64
     }
 }
 
 /// The factor by which work in flight to a peer at this distance may exceed the limit for a near one.
 pub(super) fn scale(round_trip: Duration) -> usize {
-    ((round_trip.as_micros() / NEAR.as_micros()) as usize).clamp(1, MAX_SCALE)
+    ((round_trip.as_micros() / NEAR_ROUND_TRIP.as_micros()) as usize).clamp(1, MAX_SCALE)
 }
 
 #[cfg(test)]
@@ -72,21 +73,21 @@ mod tests {
         Instant::from_micros(millis * 1_000)
     }
 
-    /// Times one request that is sent at `from` and answered at `to`, in milliseconds.
-    fn time(round_trip: &mut RoundTrip, (from, to): (u64, u64), held: u64) {
+    /// Times one request that is sent at `from` and completes at `to`, in milliseconds.
+    fn time_request(round_trip: &mut RoundTrip, (from, to): (u64, u64), service_time: u64) {
         let request = RequestId::new(0, from);
-        round_trip.sent(at(from), request);
-        round_trip.answered(at(to), request, Duration::from_millis(held));
+        round_trip.on_request(at(from), request);
+        round_trip.on_response(at(to), request, Duration::from_millis(service_time));
     }
 
     #[test]
-    fn a_stall_is_no_distance_and_a_longer_route_is() {
+    fn estimate_ignores_stalls_but_follows_route_change() {
         let mut round_trip = RoundTrip::default();
-        time(&mut round_trip, (0, 11), 10);
+        time_request(&mut round_trip, (0, 11), 10);
         assert_eq!(round_trip.micros(), 1_000, "the peer's disk does not count");
         for sample in 1..=SAMPLES as u64 {
             assert_eq!(round_trip.micros(), 1_000);
-            time(&mut round_trip, (100 * sample, 100 * sample + 70), 0);
+            time_request(&mut round_trip, (100 * sample, 100 * sample + 70), 0);
         }
         assert_eq!(round_trip.micros(), 70_000);
         assert_eq!(
@@ -96,12 +97,12 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_request_does_not_end_the_timing() {
+    fn timing_resumes_after_lost_request() {
         let mut round_trip = RoundTrip::default();
-        round_trip.sent(at(0), RequestId::new(0, 0));
-        time(&mut round_trip, (100, 105), 0);
+        round_trip.on_request(at(0), RequestId::new(0, 0));
+        time_request(&mut round_trip, (100, 105), 0);
         assert_eq!(round_trip.micros(), 0, "one request at a time");
-        time(&mut round_trip, (2_000, 2_005), 0);
+        time_request(&mut round_trip, (2_000, 2_005), 0);
         assert_eq!(round_trip.micros(), 5_000);
     }
 }

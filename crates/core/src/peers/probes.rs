@@ -1,11 +1,12 @@
-//! Judges peers by how they answer (rule 18, failure detection). Heartbeats don't show a disk that hangs, or a link that
-//! loses packets.
+//! Probes peers to check their responsiveness (rule 18, failure detection). Heartbeats don't reveal a hung
+//! disk or a lossy link.
 //!
-//! A peer that leaves requests unanswered for a moment is probed. If the probe is late, the peer is *slow* and is asked
-//! last, until it has answered several probes in a row in time. If it answers nothing at all, it is *silent*. So clients'
-//! requests never serve as probes.
+//! A peer is probed when its responses are briefly overdue. If the probe is late, the peer is *slow*, and is
+//! tried last until several consecutive probes succeed in time. If it doesn't respond at all, it is *silent*.
+//! Client requests thus never serve as probes.
 //!
-//! Answers also show the peer's monotonic clock, on which forwarded writes name their deadline (rule 2, minted once).
+//! Probe responses also carry the peer's monotonic clock, which is used for the deadlines of forwarded writes
+//! (rule 2, minted once).
 
 use std::time::Duration;
 
@@ -16,15 +17,16 @@ use crate::protocol::message::ShardMessage;
 use crate::protocol::probe::ProcessTime;
 use crate::time::{Deadline, Instant};
 
-/// How often peers with unanswered requests are looked at, and slow ones probed.
+/// How often peers with outstanding requests are checked, and slow ones probed.
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// A probe is late after four round trips, but within these bounds.
 const MIN_TIMEOUT: Duration = Duration::from_millis(250);
 const MAX_TIMEOUT: Duration = Duration::from_secs(1);
 const RESEND_AFTER: Duration = Duration::from_millis(500);
 const SILENT_AFTER: Duration = Duration::from_millis(1_500);
-/// How many probes in a row a slow peer must answer in time. With 20 % packet loss, one attempt in a hundred succeeds.
-const PROBATION: u8 = 10;
+/// How many consecutive probes of a slow peer must succeed in time. With 20 % packet loss, one such series in
+/// a hundred succeeds.
+const PROBATION_PROBES: u8 = 10;
 /// How often a peer's clock is read again.
 const CLOCK_REFRESH: Duration = Duration::from_mins(1);
 /// Two monotonic clocks drift apart by at most one part in this many. NTP slews each by at most one in 2,000.
@@ -32,18 +34,18 @@ const MAX_DRIFT: u32 = 1_000;
 
 /// The probes of one shard.
 #[derive(Clone, Debug, Default)]
-pub struct Probes(NodeMap<Probed>);
+pub struct Probes(NodeMap<ProbeState>);
 
 #[derive(Clone, Debug, Default)]
-struct Probed {
-    /// Since when requests have waited without any answer.
-    awaited_since: Option<Instant>,
-    last_answer: Instant,
+struct ProbeState {
+    /// Since when requests have been waiting without any response.
+    waiting_since: Option<Instant>,
+    last_response_at: Instant,
     in_flight: Option<InFlight>,
-    /// How many more probes the peer must answer in time. It is slow until then.
+    /// How many more probes must succeed in time. The peer is slow until then.
     probation: u8,
     is_silent: bool,
-    /// The shortest recent probe. It rises slowly, so that a peer can't excuse late probes with earlier late ones.
+    /// The minimum recent probe latency. It rises slowly, so that late probes don't extend their own timeout.
     probe_time: Option<Duration>,
     round_trip: RoundTrip,
     clock: Option<ClockReading>,
@@ -55,145 +57,149 @@ struct InFlight {
     last_sent: Instant,
 }
 
-/// When the reading arrived, the peer's clock showed `time` or more.
+/// A lower bound: at `received_at`, the peer's clock was at least `time`.
 #[derive(Clone, Copy, Debug)]
 struct ClockReading {
     time: ProcessTime,
-    arrived: Instant,
+    received_at: Instant,
 }
 
 impl ClockReading {
-    /// A time that the peer's clock will have reached when this node's shows `at`.
-    fn at_least(self, at: Instant) -> ProcessTime {
-        let elapsed = at.since(self.arrived);
+    /// A lower bound on the peer's clock at local time `at`.
+    fn lower_bound(self, at: Instant) -> ProcessTime {
+        let elapsed = at.since(self.received_at);
         let instant = self.time.instant.after(elapsed.saturating_sub(elapsed / MAX_DRIFT));
         ProcessTime { instant, ..self.time }
     }
 }
 
-impl Probed {
+impl ProbeState {
     fn timeout(&self) -> Duration {
         (self.probe_time.unwrap_or_default() * 4).clamp(MIN_TIMEOUT, MAX_TIMEOUT)
     }
 
-    fn lacks_clock(&self, now: Instant) -> bool {
-        self.clock.is_none_or(|clock| now.since(clock.arrived) >= CLOCK_REFRESH)
+    fn needs_clock(&self, now: Instant) -> bool {
+        self.clock.is_none_or(|clock| now.since(clock.received_at) >= CLOCK_REFRESH)
     }
 
-    /// A late reading replaces only a worse one: it may have waited in a socket.
-    fn read_clock(&mut self, reading: ClockReading, is_late: bool) {
+    /// Stores a clock reading. A late one may have been queued in a socket, so it is used only if it improves
+    /// the bound.
+    fn update_clock(&mut self, reading: ClockReading, is_late: bool) {
         let order = |time: ProcessTime| (time.boot, time.instant);
-        let known = self.clock.map(|known| order(known.at_least(reading.arrived)));
-        if !is_late || known < Some(order(reading.time)) {
+        let current = self.clock.map(|current| order(current.lower_bound(reading.received_at)));
+        if !is_late || current < Some(order(reading.time)) {
             self.clock = Some(reading);
         }
     }
 }
 
 impl Probes {
-    /// A new connection may lead to a new process, about which nothing is known.
-    pub fn connected(&mut self, peer: NodeId) {
-        self.0.insert(peer, Probed::default());
+    /// Resets a peer's state, since a new connection may lead to a new process.
+    pub fn on_connected(&mut self, peer: NodeId) {
+        self.0.insert(peer, ProbeState::default());
     }
 
-    /// A request was sent to a peer.
-    pub fn asked(&mut self, now: Instant, peer: NodeId, request: &ShardMessage) {
-        let Some(probed) = self.0.get_mut(peer) else { return };
-        probed.awaited_since.get_or_insert(now);
-        // Forwarded requests take further round trips, and probes are timed by themselves.
+    /// Records that a request was sent to a peer.
+    pub fn on_request(&mut self, now: Instant, peer: NodeId, request: &ShardMessage) {
+        let Some(state) = self.0.get_mut(peer) else { return };
+        state.waiting_since.get_or_insert(now);
+        // Forwarded requests need extra round trips, and probes are timed separately.
         if let ShardMessage::Replicate { request, .. }
         | ShardMessage::Read { request, .. }
-        | ShardMessage::AskStrong { request, .. }
+        | ShardMessage::Paxos { request, .. }
         | ShardMessage::List { request, .. }
         | ShardMessage::Exchange { request, .. } = request
         {
-            probed.round_trip.sent(now, *request);
+            state.round_trip.on_request(now, *request);
         }
     }
 
-    /// A peer has answered some request. Returns how long that took, if it was timed.
-    pub fn answered(
+    /// Records a response from a peer. Returns the request's latency, if it was timed.
+    pub fn on_response(
         &mut self,
         now: Instant,
         peer: NodeId,
-        answer: &ShardMessage,
+        response: &ShardMessage,
     ) -> Option<Duration> {
-        let probed = self.0.get_mut(peer)?;
-        (probed.awaited_since, probed.last_answer, probed.is_silent) = (None, now, false);
-        let held = match answer {
-            ShardMessage::Replicated { held: Some(held), .. } => *held,
+        let state = self.0.get_mut(peer)?;
+        (state.waiting_since, state.last_response_at, state.is_silent) = (None, now, false);
+        let service_time = match response {
+            ShardMessage::Replicated { service_time: Some(service_time), .. } => *service_time,
             _ => Duration::ZERO,
         };
-        probed.round_trip.answered(now, answer.request(), held)
+        state.round_trip.on_response(now, response.request_id(), service_time)
     }
 
     /// Whether a peer is slow, and its round trip in microseconds; 0 if that is unknown.
-    pub(super) fn standing(&self, peer: NodeId) -> (bool, u64) {
+    pub(super) fn status(&self, peer: NodeId) -> (bool, u64) {
         self.0
             .get(peer)
-            .map_or((false, 0), |probed| (probed.probation > 0, probed.round_trip.micros()))
+            .map_or((false, 0), |state| (state.probation > 0, state.round_trip.micros()))
     }
 
-    pub fn probe_sent(&mut self, now: Instant, peer: NodeId) {
-        if let Some(probed) = self.0.get_mut(peer) {
-            let since = probed.in_flight.map_or(now, |probe| probe.since);
-            probed.in_flight = Some(InFlight { since, last_sent: now });
+    pub fn on_probe_sent(&mut self, now: Instant, peer: NodeId) {
+        if let Some(state) = self.0.get_mut(peer) {
+            let since = state.in_flight.map_or(now, |probe| probe.since);
+            state.in_flight = Some(InFlight { since, last_sent: now });
         }
     }
 
-    pub fn probe_answered(&mut self, now: Instant, peer: NodeId, time: ProcessTime) {
-        let Some(probed) = self.0.get_mut(peer) else { return };
-        let took = probed.in_flight.take().map(|probe| now.since(probe.since));
-        let is_late = took.is_none_or(|took| took > probed.timeout());
+    pub fn on_probe_response(&mut self, now: Instant, peer: NodeId, time: ProcessTime) {
+        let Some(state) = self.0.get_mut(peer) else { return };
+        let elapsed = state.in_flight.take().map(|probe| now.since(probe.since));
+        let is_late = elapsed.is_none_or(|elapsed| elapsed > state.timeout());
         if !is_late {
-            probed.probation = probed.probation.saturating_sub(1);
+            state.probation = state.probation.saturating_sub(1);
         }
-        if let Some(took) = took {
-            probed.probe_time = Some(probed.probe_time.map_or(took, |it| took.min(it + it / 8)));
-            probed.round_trip.observe(took);
+        if let Some(elapsed) = elapsed {
+            state.probe_time = Some(
+                state.probe_time.map_or(elapsed, |previous| elapsed.min(previous + previous / 8)),
+            );
+            state.round_trip.observe(elapsed);
         }
-        probed.read_clock(ClockReading { time, arrived: now }, is_late);
+        state.update_clock(ClockReading { time, received_at: now }, is_late);
     }
 
-    /// Asks a peer last until it has answered probes in time.
+    /// Marks a peer as slow until enough probes have succeeded in time.
     pub fn demote(&mut self, peer: NodeId) {
-        if let Some(probed) = self.0.get_mut(peer) {
-            probed.probation = PROBATION;
+        if let Some(state) = self.0.get_mut(peer) {
+            state.probation = PROBATION_PROBES;
         }
     }
 
-    /// This node itself stood still, so the time since its probes says nothing about its peers.
-    pub fn forgive(&mut self, now: Instant) {
-        for probe in self.0.values_mut().filter_map(|probed| probed.in_flight.as_mut()) {
+    /// Restarts the probe timers after this node has stalled, since the delay was not the peers' fault.
+    pub fn discount_pause(&mut self, now: Instant) {
+        for probe in self.0.values_mut().filter_map(|state| state.in_flight.as_mut()) {
             probe.since = now;
         }
     }
 
-    /// Judges a peer by its unanswered probe. Returns whether to send one now; `is_wanted` if the caller has its own reason.
-    pub fn review(&mut self, now: Instant, peer: NodeId, is_wanted: bool) -> bool {
-        let Some(probed) = self.0.get_mut(peer) else { return false };
-        let Some(probe) = probed.in_flight else {
-            let is_overdue = probed.awaited_since.is_some_and(|at| now.since(at) >= PROBE_INTERVAL);
-            return is_wanted || is_overdue || probed.probation > 0 || probed.lacks_clock(now);
+    /// Updates a peer's status from its outstanding probe. Returns whether to send a probe now. Set
+    /// `is_wanted` if the caller needs one for its own reasons.
+    pub fn poll(&mut self, now: Instant, peer: NodeId, is_wanted: bool) -> bool {
+        let Some(state) = self.0.get_mut(peer) else { return false };
+        let Some(probe) = state.in_flight else {
+            let is_overdue = state.waiting_since.is_some_and(|at| now.since(at) >= PROBE_INTERVAL);
+            return is_wanted || is_overdue || state.probation > 0 || state.needs_clock(now);
         };
-        if now.since(probe.since) > probed.timeout() {
-            probed.probation = PROBATION;
+        if now.since(probe.since) > state.timeout() {
+            state.probation = PROBATION_PROBES;
         }
-        probed.is_silent = now.since(probe.since.max(probed.last_answer)) >= SILENT_AFTER;
+        state.is_silent = now.since(probe.since.max(state.last_response_at)) >= SILENT_AFTER;
         now.since(probe.last_sent) >= RESEND_AFTER
     }
 
-    /// Whether a later [`Self::review`] of a peer may have something to do.
-    pub fn needs_review(&self, now: Instant, peer: NodeId) -> bool {
-        self.0.get(peer).is_some_and(|probed| {
-            probed.in_flight.is_some()
-                || probed.awaited_since.is_some()
-                || probed.probation > 0
-                || probed.lacks_clock(now)
+    /// Whether a later [`Self::poll`] of a peer may have something to do.
+    pub fn needs_poll(&self, now: Instant, peer: NodeId) -> bool {
+        self.0.get(peer).is_some_and(|state| {
+            state.in_flight.is_some()
+                || state.waiting_since.is_some()
+                || state.probation > 0
+                || state.needs_clock(now)
         })
     }
 
-    /// Stops judging a peer whose release answers no probes.
+    /// Stops tracking a peer whose release doesn't support probes.
     pub fn exempt(&mut self, peer: NodeId) {
         self.0.remove(peer);
     }
@@ -203,23 +209,23 @@ impl Probes {
     }
 
     pub fn is_slow(&self, peer: NodeId) -> bool {
-        self.0.get(peer).is_some_and(|probed| probed.probation > 0)
+        self.0.get(peer).is_some_and(|state| state.probation > 0)
     }
 
     pub fn is_silent(&self, peer: NodeId) -> bool {
-        self.0.get(peer).is_some_and(|probed| probed.is_silent)
+        self.0.get(peer).is_some_and(|state| state.is_silent)
     }
 
-    /// How long a healthy peer takes at most for a few round trips.
+    /// The time allowed for a few round trips to a healthy peer.
     pub fn timeout(&self, peer: NodeId) -> Duration {
-        self.0.get(peer).map_or(MIN_TIMEOUT, Probed::timeout)
+        self.0.get(peer).map_or(MIN_TIMEOUT, ProbeState::timeout)
     }
 
-    /// A deadline on a peer's clock, rather too early than too late. While that clock is unknown, it has passed.
-    /// None for a peer that is not probed.
+    /// Converts a deadline to a peer's clock, erring on the early side. If that clock is unknown, the result
+    /// is already expired. Returns `None` for a peer that is not probed.
     pub fn deadline_at(&self, peer: NodeId, deadline: Deadline) -> Option<ProcessTime> {
         let clock = self.0.get(peer)?.clock;
-        Some(clock.map(|clock| clock.at_least(deadline.at())).unwrap_or_default())
+        Some(clock.map(|clock| clock.lower_bound(deadline.at())).unwrap_or_default())
     }
 }
 

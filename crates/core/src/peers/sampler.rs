@@ -1,5 +1,5 @@
-//! Measures a sample of a shard's puts: how long this node's own sync takes, and how long each replica's
-//! acknowledgement takes, even if it comes long after the put was answered.
+//! Samples a shard's puts to measure the latency of the local sync and of each replica's acknowledgement,
+//! including those that arrive long after the put has completed.
 
 use std::fmt;
 use std::time::Duration;
@@ -9,34 +9,34 @@ use crate::protocol::message::{AckStage, ReplicateRefusal, RequestId};
 use crate::staleness::WriteDelays;
 use crate::time::{Deadline, Instant};
 
-/// How many puts can be measured at once. A put whose place is taken is not measured.
-const PLACES: usize = 64;
-/// The shortest time between two measured puts. With it, the samples of a busy shard cover the last half
-/// minute rather than the last second.
-const APART: Duration = Duration::from_millis(2);
-/// How long an acknowledgement is waited for. This is as long as the longest deadline, so that slow
-/// acknowledgements are included.
-const PATIENCE: Duration = Deadline::MAX_TIMEOUT;
+/// How many puts can be measured at once. A put whose slot is occupied is skipped.
+const SLOTS: usize = 64;
+/// The minimum time between two samples, so that those of a busy shard cover the last half minute rather than
+/// the last second.
+const MIN_SAMPLE_INTERVAL: Duration = Duration::from_millis(2);
+/// How long to wait for an acknowledgement. Equals the maximum deadline, so that slow acknowledgements are
+/// included.
+const ACK_TIMEOUT: Duration = Deadline::MAX_TIMEOUT;
 
 /// A put that is being measured.
 #[derive(Clone, Copy, Debug)]
-struct Watched {
+struct SampledPut {
     request: RequestId,
-    began: Instant,
-    /// How many answers are missing: those of the replicas, and this node's own sync.
-    awaited: u8,
+    started_at: Instant,
+    /// The outstanding acknowledgements, counting the replicas and the local sync.
+    pending_acks: u8,
 }
 
 /// The puts being measured, and the results so far.
 #[derive(Clone)]
 pub struct DelaySampler {
-    places: [Option<Watched>; PLACES],
-    next: Instant,
-    seen: WriteDelays,
+    slots: [Option<SampledPut>; SLOTS],
+    next_sample_at: Instant,
+    delays: WriteDelays,
 }
 
-/// Prints no fields. The simulator's exploration recognises equal states by their debug texts, and
-/// measurements must make no difference there, since they never affect a request.
+/// Prints no fields. The simulator's state exploration compares states by their `Debug` output, and should
+/// ignore measurements, which never affect a request.
 impl fmt::Debug for DelaySampler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("DelaySampler").finish_non_exhaustive()
@@ -45,78 +45,82 @@ impl fmt::Debug for DelaySampler {
 
 impl Default for DelaySampler {
     fn default() -> Self {
-        Self { places: [None; PLACES], next: Instant::default(), seen: WriteDelays::default() }
+        Self {
+            slots: [None; SLOTS],
+            next_sample_at: Instant::default(),
+            delays: WriteDelays::default(),
+        }
     }
 }
 
 impl DelaySampler {
-    /// A put begins and is sent to this many replicas.
-    pub fn begin(&mut self, now: Instant, request: RequestId, replicas: usize) {
-        if now < self.next || replicas == 0 {
+    /// Starts measuring a put that is sent to this many replicas, if a sample is due.
+    pub fn start(&mut self, now: Instant, request: RequestId, replicas: usize) {
+        if now < self.next_sample_at || replicas == 0 {
             return;
         }
-        let place = &mut self.places[place_of(request)];
-        if place.is_some_and(|watched| now.since(watched.began) < PATIENCE) {
+        let slot = &mut self.slots[slot_of(request)];
+        if slot.is_some_and(|put| now.since(put.started_at) < ACK_TIMEOUT) {
             return;
         }
-        let awaited = u8::try_from(replicas + 1).unwrap_or(u8::MAX);
-        *place = Some(Watched { request, began: now, awaited });
-        self.next = now.after(APART);
+        let pending_acks = u8::try_from(replicas + 1).unwrap_or(u8::MAX);
+        *slot = Some(SampledPut { request, started_at: now, pending_acks });
+        self.next_sample_at = now.after(MIN_SAMPLE_INTERVAL);
     }
 
-    pub fn synced(&mut self, now: Instant, request: RequestId) {
-        if let Some(took) = self.take(now, request) {
-            self.seen.own_syncs.add(took);
+    pub fn on_synced(&mut self, now: Instant, request: RequestId) {
+        if let Some(elapsed) = self.record_ack(now, request) {
+            self.delays.own_syncs.record(elapsed);
         }
     }
 
-    /// A replica has answered. `held` is the time that the replica needed itself. A put that a replica
-    /// refuses is not typical and is no longer measured.
-    pub fn answered(
+    /// Records a replica's response. `service_time` is the time that the replica itself needed. A refused put
+    /// is not representative, so it is no longer measured.
+    pub fn on_response(
         &mut self,
         now: Instant,
         (from, request): (NodeId, RequestId),
-        (stage, held): (Result<AckStage, ReplicateRefusal>, Option<Duration>),
+        (stage, service_time): (Result<AckStage, ReplicateRefusal>, Option<Duration>),
     ) {
-        let held = match (stage, held) {
+        let service_time = match (stage, service_time) {
             (Ok(AckStage::Received), _) => return,
-            (Ok(AckStage::Durable), Some(held)) => held,
+            (Ok(AckStage::Durable), Some(service_time)) => service_time,
             (Ok(AckStage::Durable), None) | (Err(_), _) => return self.forget(request),
         };
-        if let Some(took) = self.take(now, request) {
-            let replica = self.seen.replicas.entry(from).or_default();
-            replica.trips.add(took.saturating_sub(held));
-            replica.syncs.add(held);
+        if let Some(elapsed) = self.record_ack(now, request) {
+            let replica = self.delays.replicas.entry(from).or_default();
+            replica.round_trips.record(elapsed.saturating_sub(service_time));
+            replica.syncs.record(service_time);
         }
     }
 
     fn forget(&mut self, request: RequestId) {
-        self.places[place_of(request)].take_if(|watched| watched.request == request);
+        self.slots[slot_of(request)].take_if(|put| put.request == request);
     }
 
-    /// Drops the results of all nodes for which `so` is false.
-    pub fn keep(&mut self, so: impl Fn(NodeId) -> bool) {
-        self.seen.replicas.retain(|&node, _| so(node));
+    /// Keeps only the results of the nodes for which `keep` is true.
+    pub fn retain(&mut self, keep: impl Fn(NodeId) -> bool) {
+        self.delays.replicas.retain(|&node, _| keep(node));
     }
 
-    pub const fn seen(&self) -> &WriteDelays {
-        &self.seen
+    pub const fn delays(&self) -> &WriteDelays {
+        &self.delays
     }
 
-    /// The time since the put began, if this answer is expected.
-    fn take(&mut self, now: Instant, request: RequestId) -> Option<Duration> {
-        let place = &mut self.places[place_of(request)];
-        let watched = place.as_mut().filter(|watched| watched.request == request)?;
-        let took = now.since(watched.began);
-        watched.awaited -= 1;
-        if watched.awaited == 0 {
-            *place = None;
+    /// Counts an acknowledgement. Returns the time since the put started, if it is being measured.
+    fn record_ack(&mut self, now: Instant, request: RequestId) -> Option<Duration> {
+        let slot = &mut self.slots[slot_of(request)];
+        let put = slot.as_mut().filter(|put| put.request == request)?;
+        let elapsed = now.since(put.started_at);
+        put.pending_acks -= 1;
+        if put.pending_acks == 0 {
+            *slot = None;
         }
-        Some(took)
+        Some(elapsed)
     }
 }
 
-/// Works as a hash, since requests are numbered consecutively.
-const fn place_of(request: RequestId) -> usize {
-    request.to_bits() as usize % PLACES
+/// Request ids are consecutive, so the remainder is a good enough hash.
+const fn slot_of(request: RequestId) -> usize {
+    request.to_bits() as usize % SLOTS
 }

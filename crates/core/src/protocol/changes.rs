@@ -1,4 +1,4 @@
-//! What a reader of the change feed asks a shard about its change log (rule 23, the change feed).
+//! Requests and responses for reading a shard's change log (rule 23, the change feed).
 
 use std::time::Duration;
 
@@ -10,16 +10,16 @@ use crate::object::{BucketName, Content, Key, ObjectState};
 use crate::time::WallTime;
 use crate::token::Partition;
 
-/// How long a real node keeps the entries of a change log by default.
+/// Default retention of change log entries in production.
 pub const CHANGE_RETENTION: Duration = Duration::from_hours(24);
 
-/// A place in a change log. The shards of a node derive their offsets from one clock, so the lowest of them can stand
-/// for all, and a reader's position needs only one for each node.
+/// A position in a change log. All shards of a node derive their offsets from one clock, so a reader only
+/// needs to store the lowest offset per node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Offset {
-    /// The number of the node's start.
+    /// The node's boot number.
     pub boot: u64,
-    /// About the time since that start.
+    /// Approximate time since that boot.
     pub micros: u64,
 }
 
@@ -33,38 +33,40 @@ impl Offset {
     }
 }
 
-/// Names the newest entry that a log had on disk when it was read. A log without that entry was restored from an older
-/// copy. An [`Offset`] can't show that: it advances without entries, and boot numbers repeat after a restore.
+/// Identifies the newest durable entry of a log at the time of a read. A log without that entry was restored
+/// from an older copy. An [`Offset`] can't detect this: it advances without entries, and boot numbers repeat
+/// after a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     pub offset: Offset,
     /// When the entry was written. Another entry may get the same offset after a restore.
-    pub written: WallTime,
+    pub written_at: WallTime,
 }
 
-/// Stands for the versions of an object. Unlike a digest, it stays the same when the version vector is pruned. Its
-/// lowest bit says whether there is a value.
+/// A hash of an object's versions. Unlike a digest, it is unaffected by version vector pruning. The lowest
+/// bit is set if the object has a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fingerprint(pub u64);
 
 impl Fingerprint {
-    /// Of an object that has not even a tombstone.
+    /// The fingerprint of an object with neither a value nor a tombstone.
     pub const ABSENT: Self = Self(0);
 
-    /// Says that a member of a set or a map has changed, which the head does not show. No state has it.
+    /// Marks a change to a set or map member, which leaves the head unchanged. No state has this fingerprint.
     pub const MEMBER: Self = Self(u64::MAX);
 
-    pub fn of(state: &ObjectState) -> Self {
+    pub fn from_state(state: &ObjectState) -> Self {
         let dots = state.siblings().iter().map(|sibling| sibling.dot);
         let dots =
-            dots.chain(state.entries().iter().map(|entry| entry.dot)).fold(0, |so_far, dot| {
-                xxh3_64_with_seed(&dot.counter.to_be_bytes(), so_far ^ dot.actor.get())
+            dots.chain(state.entries().iter().map(|entry| entry.dot)).fold(0, |hash, dot| {
+                xxh3_64_with_seed(&dot.counter.to_be_bytes(), hash ^ dot.actor.get())
             });
         let is_typed = state.entries().iter().any(|entry| entry.cell.is_value());
         Self(Self::with_version(state, dots).0 | u64::from(is_typed))
     }
 
-    /// For a strong key, whose dot also changes with writes that are refused. A new expiry leaves its version as it is.
+    /// Fingerprints a strong key by its version, because refused writes also change its dot. The expiry is
+    /// hashed too, since it can change without a new version.
     pub fn with_version(state: &ObjectState, version: u64) -> Self {
         let expiry = state.siblings().iter().find_map(|sibling| match &sibling.content {
             Content::Value(value) if !sibling.is_stripped() => {
@@ -73,7 +75,9 @@ impl Fingerprint {
             _ => None,
         });
         match expiry {
-            Some(at) => Self(xxh3_64_with_seed(&at.as_millis().to_be_bytes(), version) | 1),
+            Some(expires_at) => {
+                Self(xxh3_64_with_seed(&expires_at.as_millis().to_be_bytes(), version) | 1)
+            }
             None => Self(version << 1),
         }
     }
@@ -82,8 +86,8 @@ impl Fingerprint {
         self.0 & 1 == 0
     }
 
-    /// Whether this says nothing new to somebody who has the `known` state.
-    pub fn follows_from(self, known: Option<Self>) -> bool {
+    /// Whether this change is redundant for a reader that has the `known` state.
+    pub fn is_implied_by(self, known: Option<Self>) -> bool {
         known.is_some_and(|known| self == known || self == Self::ABSENT && known.is_deleted())
     }
 }
@@ -94,11 +98,11 @@ pub struct ChangesRequest {
     pub node: NodeId,
     pub shard: u8,
     pub bucket: BucketName,
-    /// Keys that don't begin like this are left out.
+    /// Only keys with this prefix are returned.
     pub prefix: Bytes,
-    /// How far the reader has read this log; none if it has not begun.
+    /// The last offset read from this log; `None` on the first request.
     pub after: Option<Offset>,
-    /// That of the reader's last page of this log, if it still knows it.
+    /// The checkpoint from the previous page of this log, if the reader still has it.
     pub checkpoint: Option<Checkpoint>,
     /// Whether the reader may return later. Otherwise the log ends soon after its last request.
     pub may_resume: bool,
@@ -118,13 +122,14 @@ pub struct ChangesPage {
     pub entries: Vec<ChangeEntry>,
     /// Partitions in which any key may have changed.
     pub partitions: Vec<Partition>,
-    /// Where the next page begins.
-    pub reached: Offset,
+    /// The offset to resume from.
+    pub end_offset: Offset,
     pub has_more: bool,
     /// Whether the reader has missed a part of the log, and tombstones may have been collected in that time.
-    pub may_lack_deletions: bool,
+    pub may_miss_deletions: bool,
     pub checkpoint: Option<Checkpoint>,
-    /// Whether the log lacks the reader's checkpoint. Keys that the reader has got may then be gone without a tombstone.
+    /// Whether the reader's checkpoint is missing from the log. If so, keys already delivered may have
+    /// vanished without a tombstone.
     pub is_rolled_back: bool,
 }
 
@@ -134,8 +139,8 @@ pub struct ChangeEntry {
     pub offset: Offset,
     pub key: Key,
     pub fingerprint: Fingerprint,
-    /// Whether gets are sure to return this state soon, unless the log gets a later entry for the key.
+    /// Whether gets are guaranteed to return this state soon, unless a later entry supersedes it.
     pub is_current: bool,
-    /// If nothing but some members of a collection has changed, their names.
+    /// The names of the changed members, if the change affected only members of a collection.
     pub members: Option<Vec<Bytes>>,
 }

@@ -2,24 +2,24 @@
 //! every owner is known to have the same state on disk and no hint is left anywhere, never because of age
 //! alone.
 //!
-//! Each partition numbers its collection **rounds**. Every message that carries a state names the round at
-//! which its sender read the state. A node at a later round refuses the message and answers with its own
-//! round. The sender then advances to that round, reads the state again and sends it again. So a round is a
-//! line in time that no state crosses without being read again.
+//! Each partition numbers its collection **rounds**. Every message that carries a state includes the round at
+//! which the sender read it. A node at a later round refuses the message and responds with its own round. The
+//! sender then advances to that round, rereads the state and resends it. A round therefore acts as a fence
+//! against states that were read earlier.
 //!
 //! ```text
 //! first owner             other owners, and all nodes that may have hints
-//! Agree(R, candidates) -> owners: which of these candidates do I have on disk, in exactly this state?
-//!                         all: I have no hint for the partition, and I am at round R from now on.
-//!                         (This is on disk before I answer.) I refuse whatever was read before R.
-//! Confirm(R)           -> it was I who agreed, and I have not lost my store since
-//! Drop(R, what all agreed to)
+//! Agree(R, candidates) -> owners: report the candidates that are on disk in exactly this state
+//!                         all: check that the partition has no hints, persist round R before
+//!                         responding, and from then on refuse states read before R
+//! Confirm(R)           -> confirm that the store has not been lost since agreeing
+//! Drop(R, agreed candidates)
 //! ```
 //!
-//! Why no deleted object returns: whoever could have an older version of a candidate had the agreed state,
-//! or nothing, when it advanced to R. Afterwards it accepts nothing older, and it reads everything that it
-//! sends anew. So no message of round R or later contains an older version, and messages of earlier rounds
-//! are refused.
+//! Deleted objects can't be resurrected: every node that could hold an older version of a candidate had
+//! either the agreed state or nothing when it advanced to R. From then on it accepts nothing older, and
+//! rereads every state before sending it. So no message of round R or later contains an older version, and
+//! messages of earlier rounds are refused.
 //!
 //! It does not matter when an owner drops the object, or whether it does. An owner that missed the message
 //! brings the tombstone back to the others, and a later round drops it again.
@@ -38,47 +38,47 @@ use crate::identity::ActorId;
 use crate::merkle::TreeSum;
 use crate::token::Token;
 
-/// The number of a partition's collection round. It counts up; 0 is before the first round.
+/// A partition's collection round number. It increases monotonically; 0 means that no round has run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CollectRound(pub u64);
 
 impl CollectRound {
-    /// The highest round that a request may name, so that there are always later ones.
-    pub const HIGHEST_REQUESTED: Self = Self(1 << 62);
+    /// The highest round that a request may specify. Leaves headroom for later rounds.
+    pub const MAX_REQUESTED: Self = Self(1 << 62);
 
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
     }
 }
 
-/// How long garbage waits for a round on a real node. Each round retires actor ids, so more of them would lengthen vectors.
-pub const COLLECT_EVERY: Duration = Duration::from_secs(30);
-/// The most objects in one round. The next round continues after them.
+/// The interval between rounds in production. Each round retires actor ids, so more frequent rounds would
+/// lengthen version vectors.
+pub const COLLECT_INTERVAL: Duration = Duration::from_secs(30);
+/// Maximum number of objects per round. The next round resumes after them.
 pub const MAX_CANDIDATES: usize = 1024;
-/// Version vectors with at most this many entries are not pruned, since a round would cost more than they
-/// do.
-pub const LONG_VECTOR: usize = 4;
+/// Version vectors with at most this many entries are not worth a round, and are not pruned.
+pub const PRUNE_THRESHOLD: usize = 4;
 
 /// An object that may be collected, as long as it is in exactly this state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidate {
     /// An object that shares its token with another one is never a candidate.
     pub token: Token,
-    /// What the object adds to its Merkle tree. This identifies its name and its state.
+    /// The object's contribution to the Merkle tree, which identifies its key and state.
     pub sum: TreeSum,
 }
 
-/// A question in a collection round.
+/// A request in a collection round.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CollectAsk {
-    /// At which round are you?
+pub enum CollectRequest {
+    /// Requests the receiver's current round.
     Round,
-    /// Advance to this round, and say which of these candidates you have. Nodes that are not owners are
-    /// sent no candidates.
+    /// Advances the receiver to this round and asks which of the candidates it has. The list is empty for
+    /// non-owners.
     Agree(Vec<Candidate>),
-    /// Was it you who agreed to this round, with the store that you have now?
+    /// Verifies that the receiver still has the store with which it agreed to this round.
     Confirm,
-    /// All have agreed: drop or prune these objects.
+    /// Drops or prunes these objects, after all nodes have agreed.
     Drop {
         candidates: Vec<Candidate>,
         /// The actor ids under which owners still mint. Their entries stay in version vectors.
@@ -86,23 +86,24 @@ pub enum CollectAsk {
     },
 }
 
-/// The answer to a question in a collection round.
+/// The response to a [`CollectRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CollectAnswer {
-    /// No. The round is not above mine, I have hints, or I can't tell what I have.
+pub enum CollectResponse {
+    /// The round is not above the node's own, the node holds hints, or its data is incomplete.
     Declined,
-    /// This is my round, and I am sure of it.
+    /// The node knows its round, which the enclosing message carries.
     Round,
-    /// I am at the round now, and this is on disk.
+    /// The node has durably advanced to the round.
     Agreed {
-        /// For each candidate, whether I have it on disk in the same state.
-        same: Vec<bool>,
+        /// For each candidate, whether the node has the same state on disk.
+        matches: Vec<bool>,
         /// The actor id under which this replica mints, if it has minted anything.
         live: Option<ActorId>,
-        /// The earlier ids under which it still mints some of the same candidates, by their index.
+        /// Earlier actor ids under which the replica still mints some matching candidates, by candidate
+        /// index.
         pinned: BTreeMap<u32, ActorId>,
     },
-    /// Yes, it was I.
+    /// The node still has the store with which it agreed.
     Confirmed,
     /// The collected objects are being deleted on disk.
     Dropped,
@@ -110,7 +111,7 @@ pub enum CollectAnswer {
 
 /// The result of dropping the candidates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Dropped {
+pub struct DropCounts {
     pub tombstones: u32,
     pub pruned: u32,
 }

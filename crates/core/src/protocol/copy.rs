@@ -1,4 +1,4 @@
-//! What a backup asks a node about its own replica of a partition.
+//! Requests with which a backup reads a node's replica of a partition.
 //!
 //! A backup is like one more replica that only pulls: it compares the leaves of the owners' Merkle trees with its own, and
 //! reads the objects of those that differ (the paper, 4.7).
@@ -15,16 +15,16 @@ use crate::protocol::collect::CollectRound;
 use crate::ring::transfer::Epoch;
 use crate::token::Partition;
 
-/// The most leaves in one [`CopyAsk::Objects`].
+/// Maximum number of leaves in one [`CopyAsk::Objects`].
 pub const MAX_LEAVES_COPIED: usize = 512;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopyRequest {
     pub partition: Partition,
-    /// A collection round at which another owner has answered. This node advances to it first (rule 13, collection).
+    /// A collection round reported by another owner. This node advances to it first (rule 13, collection).
     pub round: CollectRound,
     pub ask: CopyAsk,
-    /// A page is full with this many bytes. Requests wait while the shard reads it.
+    /// Page size limit in bytes. Client requests wait while the shard reads a page.
     pub page_bytes: usize,
 }
 
@@ -36,33 +36,33 @@ impl CopyRequest {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CopyAsk {
-    /// Which sums do the leaves of your tree have?
+    /// Requests the sums of all Merkle leaves.
     Leaves,
-    /// What is in these leaves, from this position on? At most [`MAX_LEAVES_COPIED`].
+    /// Requests the objects in up to [`MAX_LEAVES_COPIED`] leaves, starting at `from`.
     Objects { leaves: BTreeSet<LeafIndex>, from: Option<Bytes> },
 }
 
-/// A node's answer.
+/// The response to a [`CopyRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Copied {
-    /// The node's ring, and how far it is with the partition's move.
+    /// The node's ring version and its progress in moving the partition.
     pub epoch: Epoch,
-    /// The collection round at which the answer was read.
+    /// The collection round at which the data was read.
     pub round: CollectRound,
     pub answer: CopyAnswer,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CopyAnswer {
-    /// The node is no owner of the partition, lacks some of its data, or is still building the tree.
+    /// The node does not own the partition, is missing some of its data, or is still building the tree.
     Unready,
-    /// Background work has used up its budget (rule 20): ask again shortly.
+    /// The background budget is exhausted (rule 20). Retry shortly.
     Busy,
     Leaves(CopiedLeaves),
-    /// Whole states, in the order of their tokens.
+    /// Full states, in token order.
     Objects {
         objects: Vec<(ObjectKey, EncodedState)>,
-        /// Where to go on; none after the last object.
+        /// The position to resume from; `None` after the last object.
         next: Option<Bytes>,
     },
 }

@@ -9,15 +9,15 @@ use crate::object::{BucketName, Generation};
 use crate::protocol::mark::Mark;
 use crate::protocol::message::{Purpose, RequestId, ShardMessage};
 use crate::protocol::observe::Observation;
-use crate::protocol::query::{Answer, Query, QueryId};
-use crate::protocol::request::{ClientReply, ClientRequest, ClientRequestId, Operation};
+use crate::protocol::query::{Query, QueryId, QueryResponse};
+use crate::protocol::request::{ClientRequest, ClientRequestId, ClientResult, Operation};
 use crate::protocol::store::{Batch, NextPage};
 use crate::ring::RingVersion;
 use crate::ring::transfer::MoveReport;
 use crate::ring::view::View;
 use crate::time::Instant;
 
-/// The position of a batch in the order of a shard's writes. Syncing one batch also syncs all earlier ones.
+/// The sequence number of a shard's write batch. Syncing one batch also syncs all earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
@@ -43,30 +43,30 @@ pub enum Input {
     },
     /// The connection to a peer is up.
     LinkUp(NodeId),
-    /// The connection to a peer is lost. What was sent may or may not have arrived. The node dials the peer
-    /// again, and [`Self::LinkUp`] or [`Self::Unreachable`] follows.
+    /// The connection to a peer was lost, and in-flight messages may or may not have arrived. The node
+    /// redials, and [`Self::LinkUp`] or [`Self::Unreachable`] follows.
     LinkDown(NodeId),
-    /// A peer without a connection was dialled, and did not answer.
+    /// An attempt to connect to a peer failed.
     Unreachable(NodeId),
     /// All batches up to this ticket are on disk, and so is this mark.
     Synced(Ticket, Mark),
-    /// The page of [`Effect::ReadAhead`] was read, or can't be.
+    /// An [`Effect::ReadAhead`] has completed or failed.
     ReadAhead(Scan),
     /// A timer has fired.
     Timer(Timer),
-    /// The view of the cluster has changed to this one.
+    /// The cluster view has changed.
     View(Arc<View>),
-    /// The free space of the disk has changed to this.
-    Disk(DiskRoom),
-    /// The time that the shard's thread has to spare has changed to this.
+    /// The level of free disk space has changed.
+    Disk(DiskLevel),
+    /// The spare capacity of the shard's thread has changed.
     Headroom(Headroom),
-    /// A query of this node. Answered by [`Effect::Answered`] with the same id.
+    /// A local query. The shard responds with an [`Effect::QueryResponse`] with the same id.
     Query { id: QueryId, query: Query },
-    /// The node stops in an orderly way. No new work begins afterwards, but other inputs may still arrive.
+    /// The node is shutting down gracefully. No new work starts, but other inputs may still arrive.
     Stopping,
 }
 
-/// How much time a shard's thread has to spare: all if it is idle, none if it is busy half of the time.
+/// Spare capacity of a shard's thread: 100% when idle, 0% when busy at least half of the time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Headroom {
     percent: u8,
@@ -76,20 +76,21 @@ impl Headroom {
     pub const NONE: Self = Self { percent: 0 };
     pub const FULL: Self = Self { percent: 100 };
 
-    pub fn after(busy: Duration, elapsed: Duration) -> Self {
+    pub fn from_busy_time(busy: Duration, elapsed: Duration) -> Self {
         let used = (200 * busy.as_micros()).checked_div(elapsed.as_micros()).unwrap_or(100);
         Self { percent: 100 - used.min(100) as u8 }
     }
 
-    /// This fraction of an amount.
-    pub const fn of(self, amount: u64) -> u64 {
+    /// Scales `amount` by this fraction.
+    pub const fn scale(self, amount: u64) -> u64 {
         (amount as u128 * self.percent as u128 / 100) as u64
     }
 }
 
 impl Input {
-    /// Whether it asks for work that a client waits for. Readers of the change feed don't count: they ask all the time.
-    pub const fn is_for_a_client(&self) -> bool {
+    /// Whether a client is waiting on this input. Change feed requests are excluded, because readers poll
+    /// continuously.
+    pub const fn is_foreground(&self) -> bool {
         match self {
             Self::Client(request) => !matches!(request.operation, Operation::Changes(_)),
             Self::Peer { message, .. } => matches!(
@@ -97,7 +98,7 @@ impl Input {
                 ShardMessage::Read { .. }
                     | ShardMessage::Replicate { purpose: Purpose::Write, .. }
                     | ShardMessage::ForwardPut { .. }
-                    | ShardMessage::AskStrong { .. }
+                    | ShardMessage::Paxos { .. }
             ),
             _ => false,
         }
@@ -108,60 +109,60 @@ impl Input {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Scan {
     Scrub,
-    /// The search for what can be collected.
+    /// The scan for collection candidates.
     Search,
-    /// The search for values that have expired.
+    /// The scan for expired values.
     Expiry,
 }
 
 /// How much free space a disk has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum DiskRoom {
+pub enum DiskLevel {
     #[default]
     Enough,
     /// Only the reserve is left. New values are refused; reads, deletes and repairs continue.
     Reserve,
-    /// Only what the engine needs to free space is left. Repairs that bring values are refused too.
-    Upkeep,
+    /// Only the space needed for compaction is left. Repairs that add values are refused too.
+    Critical,
 }
 
-/// Something that the shell must do for a shard.
+/// An action that the shell must perform for a shard.
 #[derive(Clone, Debug)]
 pub enum Effect {
     /// Send a message. If that is impossible, return it with [`Input::NotSent`].
     Send { to: NodeId, message: ShardMessage },
     /// Reply to an API.
     Reply {
-        /// The request that this answers.
+        /// The request being replied to.
         request: ClientRequestId,
-        reply: ClientReply,
+        reply: ClientResult,
     },
     /// Write a batch and sync it, in the order of tickets. Then report [`Input::Synced`].
     Write {
         batch: Batch,
-        /// The batch's position in the order.
+        /// The batch's sequence number.
         ticket: Ticket,
     },
     /// Read a page on another thread, so that the shard finds it in memory. Then report [`Input::ReadAhead`].
     ReadAhead { scan: Scan, page: Box<NextPage> },
-    /// Return this timer at this time with [`Input::Timer`]. A timer can't be cancelled: a shard ignores
-    /// the ones that it no longer needs.
+    /// Deliver [`Input::Timer`] at the given time. Timers can't be cancelled; the shard ignores stale ones.
     SetTimer { at: Instant, timer: Timer },
-    /// Tell membership that a peer did not answer in time.
+    /// Notify membership that a peer timed out.
     Suspect(NodeId),
-    /// This peer has seen the store further on than it is. Stop the node, and start it again with an empty store (rule 19).
+    /// The witness has seen a later mark than the store has. Restart the node with an empty store (rule 19).
     RolledBack { witness: NodeId },
-    /// Tell membership that a peer knows a newer ring.
-    NewerRing { at: NodeId, version: RingVersion },
-    /// Tell membership that a first write has created a bucket with default properties.
+    /// Notify membership that a peer has a newer ring.
+    NewerRing { peer: NodeId, version: RingVersion },
+    /// Notify membership that a first write has created a bucket with default properties.
     BucketCreated(BucketName, Generation),
-    /// Tell membership whether this shard has found the database of a conversion empty. It is repeated with each tick.
+    /// Report to membership whether the database being converted is empty on this shard. Repeated on every
+    /// tick.
     Inspected { conversion: u64, is_empty: bool },
-    /// Tell membership which moving partitions this shard has confirmed and handed over. The list is always
-    /// complete and already on disk.
+    /// Report to membership which moving partitions this shard has confirmed and handed over. The list is
+    /// always complete and already on disk.
     Moved(MoveReport),
-    /// The answer to [`Input::Query`].
-    Answered { id: QueryId, answer: Answer },
+    /// The response to [`Input::Query`].
+    QueryResponse { id: QueryId, response: QueryResponse },
     /// Report an event to the logs, the metrics, the console and the simulator's trace.
     Observe(Observation),
 }
@@ -170,19 +171,19 @@ pub enum Effect {
 pub enum Timer {
     /// The deadline of a request has passed.
     Deadline(RequestId),
-    /// The replicas of a request are slower than usual: ask another one.
+    /// A request's replicas are slow: send a hedged request to another one.
     Hedge(RequestId),
-    /// A request met a temporary obstacle: try again.
-    Again(RequestId),
-    /// Do what is not urgent: hints, exchanges, trees, scrubbing and collection.
+    /// Retry a request after a transient failure.
+    Retry(RequestId),
+    /// Run periodic work: hints, exchanges, tree building, scrubbing and collection.
     Tick,
-    /// Continue with the partitions that move.
+    /// Advance partition transfers.
     Move,
     /// The budget allows background work again.
     Budget,
-    /// Probe the peers that are slow to answer, or lack this store's mark.
+    /// Probe peers that are slow to respond or have not seen this store's mark.
     Probe,
-    /// Forget forwarded puts that can no longer be repeated.
+    /// Drop the deduplication records of forwarded puts that can no longer be resent.
     ForgetForwarded,
 }
 
@@ -215,5 +216,5 @@ impl Effects {
     }
 }
 
-// Each is moved several times for a request, and larger moves call `memcpy`. So large variants are boxed.
+// Both are moved several times per request, and larger moves call `memcpy`, so large variants are boxed.
 const _: () = assert!(size_of::<Input>() <= 128 && size_of::<Effect>() <= 128);

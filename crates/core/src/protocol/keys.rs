@@ -1,4 +1,4 @@
-//! A listing in key order: what it asks each shard of each node (rule 26, indexes).
+//! Per-shard requests and responses for listing in key order (rule 26, indexes).
 
 use bytes::Bytes;
 
@@ -8,7 +8,7 @@ use crate::protocol::request::{Evidence, ListEntry};
 use crate::ring::RingVersion;
 use crate::token::Partition;
 
-/// A request for the next keys that one shard has of a bucket.
+/// A request for a shard's next page of keys in a bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeysRequest {
     pub node: NodeId,
@@ -16,13 +16,13 @@ pub struct KeysRequest {
     pub bucket: BucketName,
     pub prefix: Bytes,
     pub after: Option<Key>,
-    /// How many keys the reader wants of the whole ring. The shard returns its share of them.
+    /// The page size across the whole ring. The shard returns its share.
     pub limit: u32,
     /// The newest ring that the reader knows.
     pub ring: RingVersion,
-    /// The partitions for which the reader asks this node.
+    /// The partitions requested from this node.
     pub partitions: Vec<Partition>,
-    /// Those of them that move, and that the reader still reads from their old owners (rule 17).
+    /// The subset of `partitions` that is moving and is still read from the old owners (rule 17).
     pub unmoved: Vec<Partition>,
 }
 
@@ -37,15 +37,15 @@ impl KeysRequest {
 pub struct KeysPage {
     /// How many shards the node has.
     pub shards: u8,
-    /// That of the bucket, as the node knows it.
+    /// The bucket's generation on this node.
     pub generation: Generation,
-    /// Whether the shard has only taken a step of building its index. The reader asks again.
+    /// Whether the shard is still building its index, in which case the reader retries.
     pub is_building: bool,
-    /// The requested partitions for which this page counts.
+    /// The requested partitions that this page covers.
     pub partitions: Vec<Partition>,
-    /// In key order, with deleted keys, and without positions.
+    /// Entries in key order. They include deleted keys and have no positions.
     pub entries: Vec<ListEntry>,
-    /// The page has every key up to this one; none if it has all.
-    pub reached: Option<Key>,
+    /// The page is complete up to this key; `None` on the last page.
+    pub end_key: Option<Key>,
     pub evidence: Option<Evidence>,
 }

@@ -1,7 +1,8 @@
-//! Questions to a replica's index of a collection, and its answers (rule 26, indexes).
+//! Queries and responses for a replica's collection index (rule 26, indexes).
 //!
-//! An answer has a [`Filter`] of all members. Two filters show exactly which members differ between two replicas, however
-//! many are equal. It is an invertible Bloom lookup table (Eppstein et al., "What's the Difference?", SIGCOMM 2011).
+//! A response includes a [`Filter`] of all members. Comparing two filters yields exactly the members that
+//! differ between two replicas, regardless of how many are equal. The filter is an invertible Bloom lookup
+//! table (Eppstein et al., "What's the Difference?", SIGCOMM 2011).
 
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_128;
@@ -10,8 +11,8 @@ use crate::object::Container;
 use crate::time::Stamp;
 use crate::types::{Rank, ScoreRange};
 
-/// The most members in one answer.
-pub const MAX_RANKED: u32 = 8192;
+/// Maximum number of members in one response.
+pub const MAX_RANKED_MEMBERS: u32 = 8192;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndexQuery {
@@ -20,20 +21,20 @@ pub struct IndexQuery {
     pub floor: Stamp,
     /// The width of the filter: a power of two, at most [`Filter::MAX_WIDTH`].
     pub width: u32,
-    /// For a sorted set, the members to return, and how many at most.
+    /// For a sorted set, the score range to return and the member limit.
     pub range: Option<(ScoreRange, u32)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum IndexAnswer {
-    /// The replica has indexed some more members. The reader asks again.
+pub enum IndexResponse {
+    /// The index is still being built. The reader retries.
     Building,
-    /// The reader must list the members: the index has no room for them, for example.
+    /// The reader must list the members instead, for example because the index is full.
     Unavailable,
     Ready(IndexPage),
 }
 
-/// A replica's members at one moment.
+/// A snapshot of a replica's members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndexPage {
     pub count: u64,
@@ -58,11 +59,11 @@ impl Item {
     }
 }
 
-/// The sum of some items. With only one of them, it can be read back.
+/// The sum of a set of items. A cell with exactly one item can be decoded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Cell {
     item: Item,
-    check: u32,
+    checksum: u32,
     count: i32,
 }
 
@@ -74,13 +75,13 @@ impl Cell {
             token: self.item.token ^ other.item.token,
             hash: self.item.hash ^ other.item.hash,
         };
-        self.check ^= other.check;
+        self.checksum ^= other.checksum;
         self.count = self.count.wrapping_add(other.count.wrapping_mul(sign));
     }
 }
 
-/// Each item is in one cell of each row. Two filters can be compared if they differ in up to about twice as many items as a
-/// row has cells.
+/// An invertible Bloom lookup table. Each item is added to one cell per row. The difference of two filters
+/// can be decoded if it has up to about twice as many items as a row has cells.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Filter(Box<[Cell]>);
 
@@ -94,7 +95,7 @@ pub struct Difference {
 impl Filter {
     const ROWS: usize = 3;
     pub const MAX_WIDTH: u32 = 1024;
-    /// The memory of the widest filter.
+    /// Size of the widest filter.
     pub const MAX_BYTES: usize = Self::ROWS * Self::MAX_WIDTH as usize * Cell::BYTES;
 
     pub fn new(width: u32) -> Self {
@@ -107,15 +108,15 @@ impl Filter {
 
     /// Adds an item, or removes it if `sign` is -1. Returns its cells.
     pub fn add(&mut self, item: Item, sign: i32) -> [usize; Self::ROWS] {
-        let ((check, bits), width) = (item.hashes(), self.width());
+        let ((checksum, bits), width) = (item.hashes(), self.width());
         std::array::from_fn(|row| {
-            let place = row * width + (bits >> (32 * row)) as usize % width;
-            self.0[place].add(Cell { item, check, count: 1 }, sign);
-            place
+            let index = row * width + (bits >> (32 * row)) as usize % width;
+            self.0[index].add(Cell { item, checksum, count: 1 }, sign);
+            index
         })
     }
 
-    /// The same items in a narrower filter.
+    /// Returns a narrower filter with the same items.
     #[must_use]
     pub fn folded(&self, width: u32) -> Self {
         let mut folded = Self::new(width);
@@ -127,24 +128,25 @@ impl Filter {
         folded
     }
 
-    /// None if the filters are too narrow for their difference.
+    /// Decodes the difference, or returns `None` if the filters are too narrow for it.
     pub fn difference(&self, other: &Self) -> Option<Difference> {
-        let (mut rest, mut found) = (self.clone(), Difference::default());
-        rest.0.iter_mut().zip(&other.0).for_each(|(ours, theirs)| ours.add(*theirs, -1));
-        let mut places: Vec<usize> = (0..rest.0.len()).collect();
-        // Each item empties a cell for good, unless a peer has sent nonsense.
-        while let Some(place) =
-            places.pop().filter(|_| found.ours.len() + found.theirs.len() < self.0.len())
+        let (mut residue, mut difference) = (self.clone(), Difference::default());
+        residue.0.iter_mut().zip(&other.0).for_each(|(ours, theirs)| ours.add(*theirs, -1));
+        let mut pending: Vec<usize> = (0..residue.0.len()).collect();
+        // Each decoded item permanently empties a cell. The bound guards against a malformed filter from a
+        // peer.
+        while let Some(index) =
+            pending.pop().filter(|_| difference.ours.len() + difference.theirs.len() < self.0.len())
         {
-            let Cell { item, check, count } = rest.0[place];
-            if count.unsigned_abs() == 1 && check == item.hashes().0 {
-                if count > 0 { &mut found.ours } else { &mut found.theirs }.push(item);
-                places.extend(rest.add(item, -count));
+            let Cell { item, checksum, count } = residue.0[index];
+            if count.unsigned_abs() == 1 && checksum == item.hashes().0 {
+                if count > 0 { &mut difference.ours } else { &mut difference.theirs }.push(item);
+                pending.extend(residue.add(item, -count));
             }
         }
-        let is_whole =
-            self.width() == other.width() && rest.0.iter().all(|cell| *cell == Cell::default());
-        is_whole.then_some(found)
+        let is_complete =
+            self.width() == other.width() && residue.0.iter().all(|cell| *cell == Cell::default());
+        is_complete.then_some(difference)
     }
 
     pub fn encode(&self) -> Bytes {
@@ -152,7 +154,7 @@ impl Filter {
         for cell in &self.0 {
             out.put_u64(cell.item.token);
             out.put_u64(cell.item.hash);
-            out.put_u32(cell.check);
+            out.put_u32(cell.checksum);
             out.put_i32(cell.count);
         }
         out.into()
@@ -161,10 +163,11 @@ impl Filter {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let cell = |mut bytes: &[u8]| {
             let item = Item { token: bytes.get_u64(), hash: bytes.get_u64() };
-            Cell { item, check: bytes.get_u32(), count: bytes.get_i32() }
+            Cell { item, checksum: bytes.get_u32(), count: bytes.get_i32() }
         };
-        let is_whole = !bytes.is_empty() && bytes.len().is_multiple_of(Self::ROWS * Cell::BYTES);
-        is_whole.then(|| Self(bytes.chunks(Cell::BYTES).map(cell).collect()))
+        let has_valid_len =
+            !bytes.is_empty() && bytes.len().is_multiple_of(Self::ROWS * Cell::BYTES);
+        has_valid_len.then(|| Self(bytes.chunks(Cell::BYTES).map(cell).collect()))
     }
 }
 
@@ -181,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_show_their_exact_difference_or_nothing() {
+    fn difference_is_exact_or_none() {
         let tokens = |items: Vec<Item>| {
             let mut tokens: Vec<u64> = items.iter().map(|item| item.token).collect();
             tokens.sort_unstable();
@@ -190,11 +193,11 @@ mod tests {
         for (differing, width, fits) in
             [(0, 16, true), (4, 16, true), (100, 16, false), (800, 1024, true)]
         {
-            let found =
+            let actual =
                 filter(0..10_000, width).difference(&filter(differing..10_000 + differing, width));
             let expected = ((0..differing).collect(), (10_000..10_000 + differing).collect());
             assert_eq!(
-                found.map(|it| (tokens(it.ours), tokens(it.theirs))),
+                actual.map(|diff| (tokens(diff.ours), tokens(diff.theirs))),
                 fits.then_some(expected)
             );
         }

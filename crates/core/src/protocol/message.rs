@@ -5,18 +5,18 @@
 
 use std::time::Duration;
 
-use crate::collections::Spread;
+use crate::collections::TableKey;
 use crate::encoded::EncodedState;
 use crate::identity::{BootNumber, NodeId};
 use crate::merkle::{BranchSet, LeafIndex, TreeSum};
 use crate::object::{ObjectDigest, ObjectKey};
 use crate::protocol::changes::{ChangesPage, ChangesRequest};
-use crate::protocol::collect::{CollectAnswer, CollectAsk, CollectRound};
+use crate::protocol::collect::{CollectRequest, CollectResponse, CollectRound};
 use crate::protocol::keys::{KeysPage, KeysRequest};
 use crate::protocol::mark::Mark;
-use crate::protocol::probe::{ProbeAnswer, ProcessTime};
+use crate::protocol::probe::{ProbeResponse, ProcessTime};
 use crate::protocol::request::{
-    ListPage, ListRequest, PutReply, PutRequest, RequestError, StrongReply, StrongRequest,
+    ListPage, ListRequest, PutRequest, PutResponse, RequestError, StrongOutcome, StrongRequest,
 };
 use crate::ring::RingVersion;
 use crate::ring::transfer::Epoch;
@@ -31,17 +31,17 @@ pub struct RequestId(u64);
 impl RequestId {
     const SHARD_SHIFT: u32 = 56;
 
-    /// The request `number` of a shard. Only the lower 56 bits of the number are used.
+    /// Creates an id from a shard and the lower 56 bits of `number`.
     pub const fn new(shard: u8, number: u64) -> Self {
         Self((shard as u64) << Self::SHARD_SHIFT | number & ((1 << Self::SHARD_SHIFT) - 1))
     }
 
-    /// The shard that waits for the answer.
+    /// The shard that is waiting for the response.
     pub const fn shard(self) -> u8 {
         (self.0 >> Self::SHARD_SHIFT) as u8
     }
 
-    /// The id with these bits, as sent.
+    /// Creates an id from its wire representation.
     pub const fn from_bits(bits: u64) -> Self {
         Self(bits)
     }
@@ -51,19 +51,19 @@ impl RequestId {
     }
 }
 
-impl Spread for RequestId {
+impl TableKey for RequestId {
     fn bits(&self) -> u64 {
         self.0
     }
 }
 
-impl Spread for (NodeId, RequestId) {
+impl TableKey for (NodeId, RequestId) {
     fn bits(&self) -> u64 {
         self.0.get() ^ self.1.0
     }
 }
 
-/// Generates the ids of a shard's requests. None repeats.
+/// Generates unique request ids for a shard.
 #[derive(Clone, Debug)]
 pub struct RequestIds {
     shard: u8,
@@ -71,7 +71,7 @@ pub struct RequestIds {
 }
 
 impl RequestIds {
-    /// `start` is random, so that a late answer to a request from before a restart matches no new request.
+    /// `start` is random, so that a late response from before a restart can't match a new request.
     pub const fn new(shard: u8, start: u64) -> Self {
         Self { shard, last: start }
     }
@@ -91,7 +91,7 @@ pub enum AckMode {
     ReceivedAndDurable,
 }
 
-/// How far a replica has processed a state.
+/// The stage that a write has reached on a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AckStage {
     /// Merged in memory.
@@ -100,7 +100,7 @@ pub enum AckStage {
     Durable,
 }
 
-/// What a reader requests from a replica.
+/// Whether a read requests the full state or only its digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadKind {
     /// The whole state.
@@ -108,37 +108,37 @@ pub enum ReadKind {
     Digest,
 }
 
-/// What a replica answers to a read.
+/// A replica's response to a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ReadAnswer {
-    /// The whole state; none if the replica has never seen the object.
+pub enum ReadResponse {
+    /// The full state; `None` if the replica has never seen the object.
     State(Option<EncodedState>),
-    /// The state's digest; none if the replica has never seen the object.
+    /// The state's digest; `None` if the replica has never seen the object.
     Digest(Option<ObjectDigest>),
-    /// The replica can't tell, because the object is damaged or its store was lost. Such an answer never
-    /// counts towards R.
+    /// The object is damaged or the replica's store was lost. Never counts towards R.
     Unknown,
-    /// The partition moves, and the reader's epoch is too old for the replica (rule 17). The reader asks
-    /// again at this one.
+    /// The partition is moving and the reader's epoch is stale (rule 17). The reader retries at the given
+    /// epoch.
     Behind(Epoch),
 }
 
 /// Whether a replica has everything that it has acknowledged (rule 19, lost data).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Completeness {
-    Whole,
-    /// It has set objects aside as damaged, and its answers leave them out.
+    Complete,
+    /// The replica has quarantined damaged objects, and omits them from its responses.
     Damaged,
-    /// It has lost its store, and is not readable until it is in sync again. The start that found the loss tells it from
-    /// later ones; older releases send 0.
+    /// The replica lost its store, and is not readable until it is back in sync. The boot that detected the
+    /// loss distinguishes it from later losses; older releases send 0.
     Lost(BootNumber),
-    /// It is whole, but began anew after all owners had lost their data, the asking one at this start.
+    /// The replica is complete, but was reset after all owners lost their data. Holds the boot at which the
+    /// requester detected its own loss.
     Reset(BootNumber),
 }
 
 impl Completeness {
-    pub const fn is_whole(self) -> bool {
-        matches!(self, Self::Whole | Self::Reset(_))
+    pub const fn is_complete(self) -> bool {
+        matches!(self, Self::Complete | Self::Reset(_))
     }
 }
 
@@ -154,36 +154,35 @@ pub enum Purpose {
     Repair,
 }
 
-/// What one replica asks another during an exchange (rule 12, Merkle trees).
+/// A request in an anti-entropy exchange (rule 12, Merkle trees).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ExchangeAsk {
-    /// Is the sum of your tree the same as this one of mine? Answered by `Same` or `Branches`.
+pub enum ExchangeRequest {
+    /// Compares the sender's root sum with the receiver's. The response is `Same` or `Branches`.
     Root(TreeSum),
-    /// Which sums do the leaves of these branches have? Answered by `Leaves`.
+    /// Requests the leaf sums of these branches. The response is `Leaves`.
     Leaves(BranchSet),
-    /// What is in these leaves? At most [`MAX_LEAVES_ASKED`]. Answered by `Items`.
+    /// Requests the contents of up to [`MAX_LEAVES_PER_REQUEST`] leaves. The response is `Items`.
     Items(Vec<LeafIndex>),
-    /// Which states do the objects with these tokens have? At most [`MAX_STATES_ASKED`]. Answered by
-    /// `States`.
+    /// Requests the states for up to [`MAX_STATES_PER_REQUEST`] tokens. The response is `States`.
     States(Vec<Token>),
-    /// Which objects are in these ranges? At most [`MAX_RANGES_ASKED`], ascending. Answered by `Page`, with about
-    /// `page_bytes`. Releases without probes don't know this.
+    /// Requests the objects in up to [`MAX_RANGES_PER_REQUEST`] ascending ranges. The response is a `Page` of
+    /// about `page_bytes`. Not supported by releases that predate probes.
     Ranges { ranges: Vec<TokenRange>, page_bytes: u32 },
 }
 
 /// The first and the last token of a range.
 pub type TokenRange = (Token, Token);
 
-/// The most ranges in one [`ExchangeAsk::Ranges`].
-pub const MAX_RANGES_ASKED: usize = 128;
-/// The most leaves in one [`ExchangeAsk::Items`].
-pub const MAX_LEAVES_ASKED: usize = 64;
-/// The most tokens in one [`ExchangeAsk::States`].
-pub const MAX_STATES_ASKED: usize = 1024;
+/// Maximum number of ranges in one [`ExchangeRequest::Ranges`].
+pub const MAX_RANGES_PER_REQUEST: usize = 128;
+/// Maximum number of leaves in one [`ExchangeRequest::Items`].
+pub const MAX_LEAVES_PER_REQUEST: usize = 64;
+/// Maximum number of tokens in one [`ExchangeRequest::States`].
+pub const MAX_STATES_PER_REQUEST: usize = 1024;
 
-/// What the other replica answers.
+/// The response to an [`ExchangeRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ExchangeAnswer {
+pub enum ExchangeResponse {
     /// The node is not a replica of the partition, is still building its tree, or is overloaded.
     NotReady,
     /// The trees are the same.
@@ -194,23 +193,23 @@ pub enum ExchangeAnswer {
     Leaves(Vec<TreeSum>),
     /// The contents of the requested leaves, in token order.
     Items(Vec<LeafItem>),
-    /// Whole states, in token order.
+    /// Full states, in token order.
     States {
-        /// How many of the requested tokens are answered, counted from the first. The states of the others
-        /// would have made the answer too large.
-        answered: u32,
+        /// Number of leading requested tokens that this response covers. The rest would exceed the size
+        /// limit.
+        token_count: u32,
         states: Vec<(ObjectKey, EncodedState)>,
     },
-    /// Whole states from the beginning of the requested ranges, in token order.
+    /// Full states from the start of the requested ranges, in token order.
     Page {
         states: Vec<(ObjectKey, EncodedState)>,
-        /// The token with which the next page begins; none after the last one.
+        /// The first token of the next page; `None` on the last page.
         next: Option<Token>,
     },
 }
 
-impl ExchangeAnswer {
-    /// The states that the answer carries.
+impl ExchangeResponse {
+    /// The states in this response.
     pub fn states(&self) -> &[(ObjectKey, EncodedState)] {
         match self {
             Self::States { states, .. } | Self::Page { states, .. } => states,
@@ -230,24 +229,25 @@ pub struct LeafItem {
 /// Why a replica refused a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicateRefusal {
-    /// The sender knows only an older ring, and in the newer one the receiver is not a replica. Also the answer to a
-    /// sender that was declared dead, which learns that with the ring.
+    /// The sender's ring is stale, and the receiver is not a replica in the newer one. Also returned to a
+    /// sender that was declared dead, which finds out when it fetches the ring.
     StaleRing,
-    /// The partition moves, and the sender's epoch is too old for the receiver (rule 17). The sender
-    /// continues at this one.
+    /// The partition is moving and the sender's epoch is stale (rule 17). The sender continues at the given
+    /// epoch.
     Behind(Epoch),
-    /// The state can't be merged: it is malformed, or its key is strong. Older nodes know no other refusal for that.
+    /// The state can't be merged, because it is malformed or its key is strong. Older nodes have no separate
+    /// refusal for strong keys.
     Undecodable,
     /// The receiver's own copy of the object is damaged, so it can neither keep nor replace it.
     Damaged,
-    /// The receiver has reached its limit of work.
+    /// The receiver has reached its load limit.
     Overloaded,
     /// Only the reserve of the receiver's disk is left. It accepts only repairs and deletes.
     DiskReserve,
     /// The receiver's space for hints is used up.
     HintsFull,
-    /// The state was read at an earlier collection round than the receiver's (rule 13). The sender reads it
-    /// again, at the round of the answer, and sends the result.
+    /// The state was read at an earlier collection round than the receiver's (rule 13). The sender rereads it
+    /// at the round in the response, and resends it.
     EarlierRound,
 }
 
@@ -257,7 +257,7 @@ pub enum ShardMessage {
     /// Merge this state and acknowledge it. Answered by [`Self::Replicated`].
     Replicate {
         request: RequestId,
-        /// The sender's epoch: its ring, and how far it is with the partition's move.
+        /// The sender's ring version and its progress in moving the partition.
         epoch: Epoch,
         /// The collection round at which the state was read.
         round: CollectRound,
@@ -272,84 +272,81 @@ pub enum ShardMessage {
         request: RequestId,
         /// The replica's collection round for the partition.
         round: CollectRound,
-        /// If the copy is a hint, the node that the hint is for. One fallback may keep hints for two
-        /// owners, and each of them is acknowledged separately. None for the replica's own copy, and for a
-        /// refusal.
-        kept_for: Option<NodeId>,
-        /// How long the replica had the state before it sent this answer; none if it does not say.
-        held: Option<Duration>,
-        /// How far the replica has processed the state, or why it refused it.
+        /// For a hint, its intended owner. One fallback may store hints for two owners, and acknowledges each
+        /// separately. `None` for the replica's own copy and for a refusal.
+        hint_owner: Option<NodeId>,
+        /// Time between the replica receiving the state and sending this response, if reported.
+        service_time: Option<Duration>,
+        /// The stage that the write has reached, or the reason for the refusal.
         stage: Result<AckStage, ReplicateRefusal>,
-        /// How far the replica's store has synced (rule 19).
+        /// The sync mark of the replica's store (rule 19).
         mark: Mark,
     },
-    /// Return what you have of an object. Answered by [`Self::ReadAnswered`].
+    /// Read an object from a replica. Answered by [`Self::ReadResponse`].
     Read {
         request: RequestId,
-        /// The coordinator's epoch: its ring, and how far it is with the partition's move.
+        /// The coordinator's ring version and its progress in moving the partition.
         epoch: Epoch,
-        /// A collection round at which another replica has answered. The replica advances to it before it
-        /// reads.
+        /// A collection round reported by another replica. The receiver advances to it before reading.
         round: CollectRound,
         key: ObjectKey,
         kind: ReadKind,
     },
-    /// What a replica has of an object.
-    ReadAnswered {
+    /// The response to [`Self::Read`].
+    ReadResponse {
         request: RequestId,
-        /// The collection round at which the answer was read.
+        /// The collection round at which the object was read.
         round: CollectRound,
-        answer: ReadAnswer,
+        response: ReadResponse,
     },
-    /// Coordinate this put as one of its replicas. Answered by [`Self::PutAnswered`].
+    /// Coordinate this put as one of its replicas. Answered by [`Self::PutResponse`].
     ForwardPut {
-        /// Chosen by the node that the client is connected to. A repeated message is ignored: the
-        /// put is minted and answered once.
+        /// Chosen by the forwarding node. Duplicates are ignored, so the put is minted and acknowledged once.
         request: RequestId,
-        /// That node's ring.
+        /// The forwarding node's ring version.
         ring: RingVersion,
-        asked: Box<PutRequest>,
-        /// The time that was left until the deadline when the message was sent.
+        body: Box<PutRequest>,
+        /// Time remaining until the deadline when the message was sent.
         remaining: Duration,
         /// The deadline on the receiver's clock, after which the put is not minted (rule 2). Older releases send none.
         expires: Option<ProcessTime>,
     },
     /// The outcome of a forwarded put.
-    PutAnswered {
+    PutResponse {
         /// From [`Self::ForwardPut`].
         request: RequestId,
-        result: Result<PutReply, RequestError>,
+        result: Result<PutResponse, RequestError>,
     },
-    /// List the keys that you have. Answered by [`Self::Listed`].
+    /// List a replica's keys. Answered by [`Self::ListResponse`].
     List {
         request: RequestId,
-        /// The coordinator's epoch. Its level counts only for members.
+        /// The coordinator's epoch. Its level only matters when listing a collection's members.
         epoch: Epoch,
-        asked: Box<ListRequest>,
+        body: Box<ListRequest>,
     },
-    /// The keys that a replica has.
-    Listed {
+    /// The response to [`Self::List`].
+    ListResponse {
         request: RequestId,
-        /// One page; none if the replica can't tell.
+        /// `None` if the replica can't serve the listing.
         page: Option<ListPage>,
     },
-    /// List your keys in key order. Answered by [`Self::KeysAnswered`]; older releases ignore it.
-    Keys { request: RequestId, asked: Box<KeysRequest> },
-    /// The keys that a shard has.
-    KeysAnswered {
+    /// List a shard's keys in key order. Answered by [`Self::KeysResponse`]; older releases ignore it.
+    Keys { request: RequestId, body: Box<KeysRequest> },
+    /// The response to [`Self::Keys`].
+    KeysResponse {
         request: RequestId,
-        /// None if the shard can't tell.
+        /// `None` if the shard can't serve the listing.
         page: Option<Box<KeysPage>>,
     },
-    /// Read your change log. Answered by [`Self::ChangesAnswered`].
-    Changes { request: RequestId, asked: Box<ChangesRequest> },
+    /// Read a shard's change log. Answered by [`Self::ChangesResponse`].
+    Changes { request: RequestId, body: Box<ChangesRequest> },
     /// A page of a change log.
-    ChangesAnswered {
+    ChangesResponse {
         request: RequestId,
-        /// None if the shard can't keep or read the log now.
+        /// `None` if the shard currently can't maintain or read the log.
         page: Option<Box<ChangesPage>>,
     },
-    /// One step of an exchange. Answered by [`Self::ExchangeAnswered`].
+    /// One step of an exchange. Answered by [`Self::ExchangeResponse`].
     Exchange {
         request: RequestId,
         ring: RingVersion,
@@ -357,88 +354,89 @@ pub enum ShardMessage {
         partition: Partition,
         /// The sender's collection round for the partition.
         round: CollectRound,
-        ask: ExchangeAsk,
+        body: ExchangeRequest,
     },
-    /// The answer to one step of an exchange.
-    ExchangeAnswered {
+    /// The response to one step of an exchange.
+    ExchangeResponse {
         request: RequestId,
-        /// The collection round of the replica that answers.
+        /// The responder's collection round.
         round: CollectRound,
-        /// Whether that replica has everything that it has acknowledged, as far as this step is concerned.
-        has: Completeness,
-        answer: ExchangeAnswer,
+        /// Whether the responder has all of its acknowledged data that is relevant to this step.
+        completeness: Completeness,
+        response: ExchangeResponse,
     },
-    /// One step of a collection round (rule 13). Answered by [`Self::Collected`].
+    /// One step of a collection round (rule 13). Answered by [`Self::CollectResponse`].
     Collect {
         request: RequestId,
         /// The sender's ring.
         ring: RingVersion,
         partition: Partition,
-        /// The round that the sender starts, or is at.
+        /// The round being started, or the sender's current round.
         round: CollectRound,
-        ask: CollectAsk,
+        body: CollectRequest,
     },
-    /// A proposer's question about a strong key. Answered by [`Self::StrongAnswered`].
-    AskStrong {
-        /// The proposer.
+    /// A proposer's Paxos request for a strong key. Answered by [`Self::PaxosResponse`].
+    Paxos {
+        /// Identifies the proposer.
         request: RequestId,
-        /// The number of the question at the proposer.
+        /// The proposer's sequence number for this request.
         number: u64,
         epoch: Epoch,
         /// The sender's collection round for the partition.
         round: CollectRound,
         key: ObjectKey,
-        question: Box<strong::Question>,
+        body: Box<strong::PaxosRequest>,
     },
-    /// An owner's answer to a proposer.
-    StrongAnswered {
-        /// From [`Self::AskStrong`].
+    /// An owner's response to a proposer.
+    PaxosResponse {
+        /// From [`Self::Paxos`].
         request: RequestId,
-        /// From [`Self::AskStrong`].
+        /// From [`Self::Paxos`].
         number: u64,
-        /// The answer, or the epoch that the owner requires, if the proposer's is too old.
-        answer: Box<Result<strong::Answer, Epoch>>,
-        /// How far the owner's store has synced (rule 19).
+        /// The response, or the required epoch if the proposer's is stale.
+        response: Box<Result<strong::PaxosResponse, Epoch>>,
+        /// The sync mark of the owner's store (rule 19).
         mark: Mark,
     },
-    /// Propose this for a client. Answered by [`Self::StrongReplied`].
+    /// Act as the proposer for a client's request. Answered by [`Self::StrongResponse`].
     ForwardStrong {
         request: RequestId,
         /// The sender's ring.
         ring: RingVersion,
-        asked: Box<StrongRequest>,
+        body: Box<StrongRequest>,
         /// As in [`Self::ForwardPut`].
         remaining: Duration,
         expires: Option<ProcessTime>,
-        /// Whether the sender keeps the value of its put, so that the reply may leave it out.
+        /// Whether the sender retains the value of its put, so that the response can omit it.
         keeps_value: bool,
     },
     /// The outcome of a forwarded request for a strong key.
-    StrongReplied {
+    StrongResponse {
         /// From [`Self::ForwardStrong`].
         request: RequestId,
-        result: Box<Result<StrongReply, RequestError>>,
+        result: Box<Result<StrongOutcome, RequestError>>,
     },
-    /// The answer to one step of a collection round.
-    Collected {
+    /// The response to one step of a collection round.
+    CollectResponse {
         request: RequestId,
         partition: Partition,
-        /// The collection round of the node that answers.
+        /// The responder's collection round.
         round: CollectRound,
-        answer: CollectAnswer,
+        response: CollectResponse,
     },
-    /// Answer at once, and remember my mark. Answered by [`Self::ProbeAnswered`]; older releases ignore it.
+    /// Record the sender's mark and respond immediately with [`Self::ProbeResponse`]. Older releases ignore
+    /// it.
     Probe {
         request: RequestId,
-        /// The shard that is asked, modulo the receiver's number of shards.
+        /// The target shard, modulo the receiver's shard count.
         shard: u8,
         mark: Mark,
     },
-    /// The answer to a probe.
-    ProbeAnswered { request: RequestId, answer: ProbeAnswer },
+    /// The response to a probe.
+    ProbeResponse { request: RequestId, response: ProbeResponse },
 }
 
-/// What decides which shard of a node gets a message or a query.
+/// Selects the shard that receives a message or query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route<'a> {
     /// The shard of the key's partition.
@@ -448,90 +446,90 @@ pub enum Route<'a> {
     /// This shard, modulo the receiver's number of shards.
     Shard(u8),
     /// The shard that sent this request.
-    Answer(RequestId),
+    Response(RequestId),
 }
 
 impl ShardMessage {
-    /// The request that this message makes or answers.
-    pub const fn request(&self) -> RequestId {
+    /// The id of this request, or of the request that this message responds to.
+    pub const fn request_id(&self) -> RequestId {
         match self {
             Self::Replicate { request, .. }
             | Self::Replicated { request, .. }
             | Self::Read { request, .. }
-            | Self::ReadAnswered { request, .. }
+            | Self::ReadResponse { request, .. }
             | Self::ForwardPut { request, .. }
-            | Self::PutAnswered { request, .. }
+            | Self::PutResponse { request, .. }
             | Self::List { request, .. }
-            | Self::Listed { request, .. }
+            | Self::ListResponse { request, .. }
             | Self::Keys { request, .. }
-            | Self::KeysAnswered { request, .. }
+            | Self::KeysResponse { request, .. }
             | Self::Changes { request, .. }
-            | Self::ChangesAnswered { request, .. }
+            | Self::ChangesResponse { request, .. }
             | Self::Exchange { request, .. }
-            | Self::ExchangeAnswered { request, .. }
+            | Self::ExchangeResponse { request, .. }
             | Self::Collect { request, .. }
-            | Self::Collected { request, .. }
-            | Self::AskStrong { request, .. }
-            | Self::StrongAnswered { request, .. }
+            | Self::CollectResponse { request, .. }
+            | Self::Paxos { request, .. }
+            | Self::PaxosResponse { request, .. }
             | Self::ForwardStrong { request, .. }
-            | Self::StrongReplied { request, .. }
+            | Self::StrongResponse { request, .. }
             | Self::Probe { request, .. }
-            | Self::ProbeAnswered { request, .. } => *request,
+            | Self::ProbeResponse { request, .. } => *request,
         }
     }
 
-    /// Requests go to the shard of their data, answers to the shard that asked.
+    /// Routes a request to the shard that holds its data, and a response to the requesting shard.
     pub const fn route(&self) -> Route<'_> {
         match self {
-            Self::Replicate { key, .. } | Self::Read { key, .. } | Self::AskStrong { key, .. } => {
+            Self::Replicate { key, .. } | Self::Read { key, .. } | Self::Paxos { key, .. } => {
                 Route::Key(key)
             }
-            Self::ForwardPut { asked, .. } => Route::Key(&asked.key),
-            Self::ForwardStrong { asked, .. } => Route::Key(&asked.key),
-            Self::List { asked, .. } => Route::Partition(asked.partition),
+            Self::ForwardPut { body, .. } => Route::Key(&body.key),
+            Self::ForwardStrong { body, .. } => Route::Key(&body.key),
+            Self::List { body, .. } => Route::Partition(body.partition),
             Self::Exchange { partition, .. } | Self::Collect { partition, .. } => {
                 Route::Partition(*partition)
             }
-            Self::Keys { asked, .. } => Route::Shard(asked.shard),
-            Self::Changes { asked, .. } => Route::Shard(asked.shard),
+            Self::Keys { body, .. } => Route::Shard(body.shard),
+            Self::Changes { body, .. } => Route::Shard(body.shard),
             Self::Probe { shard, .. } => Route::Shard(*shard),
             Self::Replicated { request, .. }
-            | Self::ReadAnswered { request, .. }
-            | Self::PutAnswered { request, .. }
-            | Self::Listed { request, .. }
-            | Self::KeysAnswered { request, .. }
-            | Self::ChangesAnswered { request, .. }
-            | Self::ExchangeAnswered { request, .. }
-            | Self::Collected { request, .. }
-            | Self::StrongAnswered { request, .. }
-            | Self::StrongReplied { request, .. }
-            | Self::ProbeAnswered { request, .. } => Route::Answer(*request),
+            | Self::ReadResponse { request, .. }
+            | Self::PutResponse { request, .. }
+            | Self::ListResponse { request, .. }
+            | Self::KeysResponse { request, .. }
+            | Self::ChangesResponse { request, .. }
+            | Self::ExchangeResponse { request, .. }
+            | Self::CollectResponse { request, .. }
+            | Self::PaxosResponse { request, .. }
+            | Self::StrongResponse { request, .. }
+            | Self::ProbeResponse { request, .. } => Route::Response(*request),
         }
     }
 
-    /// Whether this answers a request of the receiver.
-    pub const fn is_answer(&self) -> bool {
-        matches!(self.route(), Route::Answer(_))
+    /// Whether this message is a response.
+    pub const fn is_response(&self) -> bool {
+        matches!(self.route(), Route::Response(_))
     }
 
     /// The newest ring that the sender of a request knows (rule 16).
-    pub const fn senders_ring(&self) -> Option<RingVersion> {
+    pub const fn sender_ring(&self) -> Option<RingVersion> {
         match self {
             Self::Replicate { epoch, .. }
             | Self::Read { epoch, .. }
             | Self::List { epoch, .. }
-            | Self::AskStrong { epoch, .. } => Some(epoch.ring),
+            | Self::Paxos { epoch, .. } => Some(epoch.ring),
             Self::ForwardPut { ring, .. }
             | Self::ForwardStrong { ring, .. }
             | Self::Exchange { ring, .. }
             | Self::Collect { ring, .. } => Some(*ring),
-            Self::Keys { asked, .. } => Some(asked.ring),
+            Self::Keys { body, .. } => Some(body.ring),
             _ => None,
         }
     }
 
-    /// Whether this is a probe or its answer.
+    /// Whether this is a probe or a probe response.
     pub const fn is_probe(&self) -> bool {
-        matches!(self, Self::Probe { .. } | Self::ProbeAnswered { .. })
+        matches!(self, Self::Probe { .. } | Self::ProbeResponse { .. })
     }
 }

@@ -7,7 +7,7 @@ use crate::identity::NodeId;
 use crate::object::ObjectKey;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::message::RequestId;
-use crate::protocol::request::{Answered, RequestError};
+use crate::protocol::request::{ReplicaCounts, RequestError};
 use crate::time::BytesPerSecond;
 use crate::token::Partition;
 use crate::version::Dot;
@@ -18,18 +18,18 @@ pub enum Observation {
     /// A coordinator has finished a get.
     GetFinished {
         key: ObjectKey,
-        /// Time since it began at this coordinator.
-        took: Duration,
+        /// Time spent at this coordinator.
+        elapsed: Duration,
         /// How many siblings were returned, or why the get failed.
         result: Result<u32, RequestError>,
     },
     /// A coordinator has finished a put.
     PutFinished {
         key: ObjectKey,
-        /// Time since it began at this coordinator.
-        took: Duration,
+        /// Time spent at this coordinator.
+        elapsed: Duration,
         /// Which replicas have the write, or why the put failed.
-        result: Result<Answered, RequestError>,
+        result: Result<ReplicaCounts, RequestError>,
     },
     /// A write was minted here.
     Minted {
@@ -44,20 +44,20 @@ pub enum Observation {
         /// How many siblings the object has now.
         siblings: u32,
     },
-    /// A peer did not answer in time, and is avoided from now on.
+    /// A peer timed out, and is avoided from now on.
     PeerSuspected(NodeId),
-    /// The starting shard has asked the peers that it can reach, and none has seen its store further on (rule 19).
+    /// The startup rollback check passed: no reachable peer has seen a later mark from this store (rule 19).
     StoreAccepted,
-    /// A read asked one more replica because another was slow.
+    /// A read was sent to an additional replica because another was slow.
     Hedged {
         request: RequestId,
         /// The additional replica.
         to: NodeId,
     },
-    /// Stored bytes were found whose checksum is wrong or that can't be decoded. They are not served.
+    /// Stored data failed its checksum or could not be decoded, and will not be served.
     Damaged {
-        /// The object or hint that is damaged.
-        what: String,
+        /// Describes the damaged object or hint.
+        description: String,
     },
     /// A hint for a primary was stored here.
     HintStored { key: ObjectKey, owner: NodeId },
@@ -69,11 +69,11 @@ pub enum Observation {
     Exchanged {
         peer: NodeId,
         partition: Partition,
-        /// How many objects were transferred in either direction, if the replicas are now known to be
-        /// equal; none if the exchange was aborted.
+        /// Number of objects transferred in either direction to make the replicas equal; `None` if the
+        /// exchange was aborted.
         transferred: Option<u64>,
     },
-    /// Requests are slower than usual, so background work is slowed down (rule 20, background budget).
+    /// Request latency is above its baseline, so background work is throttled (rule 20, background budget).
     BudgetCut {
         /// The new limit.
         allowance: BytesPerSecond,
@@ -82,11 +82,11 @@ pub enum Observation {
     BudgetRestored,
     /// A partition's replica is readable again: its lost data is restored (rule 19, lost data).
     Refilled(Partition),
-    /// The states of peers have replaced a damaged object.
+    /// A damaged object was replaced with its state from peers.
     DamageHealed { key: ObjectKey },
     /// A scrub found that a partition's tree did not match its objects, and corrected the tree.
     TreeDrifted(Partition),
-    /// This node ran a collection round to its end.
+    /// This node completed a collection round.
     Collected {
         partition: Partition,
         round: CollectRound,

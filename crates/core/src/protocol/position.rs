@@ -1,7 +1,7 @@
-//! Positions in a listing that clients may see.
+//! Listing positions that are safe to expose to clients.
 //!
-//! A page can end at any row: at a key that the client may not list, or at one of another bucket. That row's position
-//! spells its name, and even its token would confirm a guess of the name.
+//! A page can end at any row, including a key that the client may not list or one in another bucket. That
+//! row's position contains its key, and even the token alone would let a client confirm a guess.
 
 use bytes::Bytes;
 
@@ -14,15 +14,15 @@ impl ListPosition {
         Self(Bytes::copy_from_slice(&token.to_be_bytes()))
     }
 
-    /// A position after `passed`, and no later than this one, that says as little of this one as possible: the token
-    /// with the fewest significant bits. `passed` is the last row that the client has got, or where the page began.
-    pub fn concealed(&self, passed: &Self) -> Self {
-        if self == passed {
+    /// Returns the position in `(previous, self]` that reveals the least about `self`: the token with the
+    /// fewest significant bits. `previous` is the last row returned to the client, or the start of the page.
+    pub fn concealed(&self, previous: &Self) -> Self {
+        if self == previous {
             return self.clone();
         }
-        let (low, high) = (passed.token_bits(), self.token_bits());
-        let dropped = (low ^ high).checked_ilog2().filter(|_| low < high).unwrap_or(0);
-        Self::before(Token::new(high >> dropped << dropped))
+        let (low, high) = (previous.token_bits(), self.token_bits());
+        let shift = (low ^ high).checked_ilog2().filter(|_| low < high).unwrap_or(0);
+        Self::before(Token::new(high >> shift << shift))
     }
 
     fn token_bits(&self) -> u128 {
@@ -37,21 +37,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_concealed_position_has_neither_the_name_nor_the_token_of_its_row() {
+    fn concealed_position_hides_key_and_token() {
         let token: u128 = 0x4a7f_1234_5678_9abc_def0_1234_5678_9abc;
         let row = ListPosition([&token.to_be_bytes()[..], b"theirs/customer"].concat().into());
-        let passed = ListPosition::before(Token::new(0x41 << 120));
-        assert_eq!(row.concealed(&passed), ListPosition::before(Token::new(0x48 << 120)));
+        let previous = ListPosition::before(Token::new(0x41 << 120));
+        assert_eq!(row.concealed(&previous), ListPosition::before(Token::new(0x48 << 120)));
     }
 
     proptest! {
         #[test]
-        fn a_concealed_position_skips_nothing_and_repeats_nothing(one: u128, other: u128) {
-            prop_assume!(one != other);
+        fn concealed_position_neither_skips_nor_repeats(a: u128, b: u128) {
+            prop_assume!(a != b);
             let row = |token: u128| ListPosition([&token.to_be_bytes()[..], b"name"].concat().into());
-            let (passed, end) = (row(one.min(other)), row(one.max(other)));
-            let concealed = end.concealed(&passed);
-            prop_assert!(passed < concealed && concealed < end);
+            let (previous, end) = (row(a.min(b)), row(a.max(b)));
+            let concealed = end.concealed(&previous);
+            prop_assert!(previous < concealed && concealed < end);
             prop_assert_eq!(end.concealed(&end), end);
         }
     }

@@ -1,4 +1,4 @@
-//! What a shard learns by probing a peer: that it answers, what its clock shows, and which mark it remembers.
+//! Probe responses, which show that a peer is alive and report its clock and witnessed mark.
 
 use crate::identity::BootNumber;
 use crate::protocol::mark::Mark;
@@ -12,20 +12,21 @@ pub struct ProcessTime {
 }
 
 impl ProcessTime {
-    /// The time on the clock of the process `boot`. A time of any other process has passed.
-    pub fn on_clock_of(self, boot: BootNumber) -> Instant {
+    /// Converts to an instant on the clock of process `boot`. Times from any other process are treated as
+    /// past.
+    pub fn to_instant(self, boot: BootNumber) -> Instant {
         if self.boot == boot { self.instant } else { Instant::default() }
     }
 }
 
-/// The answer to a probe.
+/// The response to a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ProbeAnswer {
-    /// The shard that answers, and how many its node has.
+pub struct ProbeResponse {
+    /// The responding shard, and its node's shard count.
     pub shard: u8,
     pub shards: u8,
-    /// When it answered.
+    /// When the response was sent.
     pub time: ProcessTime,
-    /// The highest mark that this shard has seen of the asker's other runs (rule 19, lost data).
+    /// The highest mark that this shard has seen from the requester's other runs (rule 19, lost data).
     pub witnessed: Mark,
 }

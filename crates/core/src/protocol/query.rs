@@ -1,6 +1,7 @@
-//! Queries: what a node asks its own shards for operators and backups. Unlike requests, they involve no other node.
+//! Queries that a node sends to its own shards on behalf of operators and backups. Unlike requests, they
+//! involve no other node.
 //!
-//! A new query is a variant here, an arm in `shard::query`, and the right that the server requires for it.
+//! To add a query, add a variant here, an arm in `shard::query`, and its required permission in the server.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,13 +12,13 @@ use crate::protocol::collect::CollectRound;
 use crate::protocol::copy::{Copied, CopyRequest};
 use crate::protocol::message::Route;
 use crate::protocol::status::{NodeStatus, OwnCopy, ShardStatus};
-use crate::protocol::stored::StoredPart;
+use crate::protocol::stored::PartialUsage;
 use crate::time::Deadline;
 
-/// How long to wait for an answer that needs no sync. Only an overloaded or hanging shard takes longer.
+/// Timeout for queries that need no sync. Only an overloaded or stalled shard exceeds it.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Matches an answer to its query.
+/// Matches a response to its query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueryId(pub u64);
 
@@ -26,10 +27,10 @@ pub enum Query {
     Status,
     /// This node's own copy of an object.
     OwnCopy(ObjectKey),
-    /// This node's part in what is stored.
+    /// This node's share of the storage statistics.
     Stored {
-        /// Nodes that don't answer. The next primary counts each of their partitions.
-        without: BTreeSet<NodeId>,
+        /// Unresponsive nodes. Their partitions are counted by the next primary.
+        excluded: BTreeSet<NodeId>,
     },
     /// A page of this node's replica of a partition, for a backup.
     Copy(Box<CopyRequest>),
@@ -38,7 +39,7 @@ pub enum Query {
 }
 
 impl Query {
-    /// The shard that answers; `None` if every shard does.
+    /// The target shard, or `None` for all shards.
     pub fn route(&self) -> Option<Route<'_>> {
         match self {
             Self::OwnCopy(key) => Some(Route::Key(key)),
@@ -56,31 +57,31 @@ impl Query {
     }
 }
 
-/// A shard's answer to the [`Query`] of the same name.
+/// A shard's response to the [`Query`] of the same name.
 #[derive(Clone, Debug)]
-pub enum Answer {
+pub enum QueryResponse {
     Status(Box<ShardStatus>),
-    /// `None` if the shard knows no ring.
+    /// `None` if the shard has no ring yet.
     OwnCopy(Option<Box<OwnCopy>>),
-    Stored(StoredPart),
+    Stored(PartialUsage),
     Copy(Box<Copied>),
     /// The rounds are on disk.
     RaiseRounds,
 }
 
-/// A node's answers to one query. The default has none, as for a query that was refused.
+/// The responses of a node's shards to one query. The default is empty, which represents a refused query.
 #[derive(Clone, Debug, Default)]
-pub struct Answers {
-    /// How many shards should have answered.
+pub struct QueryResponses {
+    /// Number of shards that were queried.
     pub expected: u8,
-    /// The answers that arrived in time.
-    pub received: Vec<Answer>,
+    /// The responses that arrived in time.
+    pub received: Vec<QueryResponse>,
 }
 
-impl Answers {
+impl QueryResponses {
     /// The result of a query for one shard.
-    pub fn one(answer: Option<Answer>) -> Self {
-        Self { expected: 1, received: answer.into_iter().collect() }
+    pub fn single(response: Option<QueryResponse>) -> Self {
+        Self { expected: 1, received: response.into_iter().collect() }
     }
 
     /// Whether the query was executed by all of its shards.
@@ -88,37 +89,37 @@ impl Answers {
         self.expected > 0 && self.received.len() == self.expected as usize
     }
 
-    /// Adds up the answers to [`Query::Status`]. Missing shards count as silent, so that an overloaded node still
-    /// reports what it can.
+    /// Aggregates the responses to [`Query::Status`]. Missing shards count as silent, so that an overloaded
+    /// node still reports a partial status.
     pub fn into_status(self) -> NodeStatus {
-        let shards = self.received.into_iter().filter_map(|answer| match answer {
-            Answer::Status(status) => Some(*status),
+        let shards = self.received.into_iter().filter_map(|response| match response {
+            QueryResponse::Status(status) => Some(*status),
             _ => None,
         });
-        NodeStatus::of(self.expected, shards)
+        NodeStatus::from_shards(self.expected, shards)
     }
 
-    /// Adds up the answers to [`Query::Stored`].
-    pub fn into_stored(self) -> StoredPart {
-        let mut total = StoredPart::default();
-        for answer in self.received {
-            if let Answer::Stored(part) = answer {
-                total.absorb(&part);
+    /// Aggregates the responses to [`Query::Stored`].
+    pub fn into_stored(self) -> PartialUsage {
+        let mut total = PartialUsage::default();
+        for response in self.received {
+            if let QueryResponse::Stored(part) = response {
+                total.merge(&part);
             }
         }
         total
     }
 
-    /// The answer to [`Query::OwnCopy`]; `None` if the node knows no ring or was too busy.
+    /// The response to [`Query::OwnCopy`]; `None` if the node has no ring or was too busy.
     pub fn into_own_copy(mut self) -> Option<OwnCopy> {
-        let Answer::OwnCopy(copy) = self.received.pop()? else { return None };
+        let QueryResponse::OwnCopy(copy) = self.received.pop()? else { return None };
         copy.map(|copy| *copy)
     }
 
-    /// The answer to [`Query::Copy`]; `None` if the node was too busy.
+    /// The response to [`Query::Copy`]; `None` if the node was too busy.
     pub fn into_copied(mut self) -> Option<Copied> {
-        let Answer::Copy(copied) = self.received.pop()? else { return None };
-        Some(*copied)
+        let QueryResponse::Copy(response) = self.received.pop()? else { return None };
+        Some(*response)
     }
 }
 

@@ -9,16 +9,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::access::Denied;
-use crate::lifecycle::Inactive;
+use crate::lifecycle::InactiveReason;
 use crate::object::context::{ContextError, SealedContext};
 use crate::object::{
     BucketName, Content, Generation, Key, ObjectDigest, ObjectKey, ObjectState, StrongState, Value,
-    Versions,
+    VersionCounts,
 };
 use crate::protocol::changes::{ChangesPage, ChangesRequest};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::keys::{KeysPage, KeysRequest};
-use crate::protocol::members::{IndexAnswer, IndexQuery};
+use crate::protocol::members::{IndexQuery, IndexResponse};
 use crate::quorum::{ImpossibleQuorum, QuorumOptions};
 use crate::strong::{Refusal, Work};
 use crate::time::Deadline;
@@ -35,11 +35,11 @@ pub struct ClientRequestId(pub u64);
 pub struct ClientRequest {
     pub id: ClientRequestId,
     pub operation: Operation,
-    /// When nobody waits for the answer any more.
+    /// When the client stops waiting for the reply.
     pub deadline: Deadline,
 }
 
-/// What a shard can do for a client.
+/// A client operation that a shard executes.
 #[derive(Clone, Debug)]
 pub enum Operation {
     /// Read an object.
@@ -47,7 +47,7 @@ pub enum Operation {
         key: ObjectKey,
         /// `r`, `pr` and the mode.
         quorum: QuorumOptions,
-        /// Whether the reply must have a context. A client that will not write back needs none.
+        /// Whether to include a context in the reply. Only needed if the client will write back.
         with_context: bool,
     },
     /// Store a value, or a tombstone.
@@ -60,7 +60,7 @@ pub enum Operation {
     },
     /// List a bucket's keys in one partition, in token order.
     List(Box<ListRequest>),
-    /// List the keys that one shard of any node has of a bucket, in key order.
+    /// List a bucket's keys on one shard of any node, in key order.
     Keys(Box<KeysRequest>),
     /// Read a page of one shard's change log, on any node.
     Changes(Box<ChangesRequest>),
@@ -69,7 +69,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// The partition by which it is routed to a shard.
+    /// The partition that routes this operation to a shard.
     #[inline]
     pub fn partition(&self, partitions: PartitionCount) -> Partition {
         let key = match self {
@@ -83,7 +83,7 @@ impl Operation {
         partitions.partition_of(key.token())
     }
 
-    /// The object that it is about; none for a listing.
+    /// The operation's key; `None` for a listing.
     #[inline]
     pub fn key_mut(&mut self) -> Option<&mut ObjectKey> {
         match self {
@@ -95,41 +95,42 @@ impl Operation {
     }
 }
 
-/// A request for a strong key, which any of the key's owners can carry out.
+/// A request for a strong key, which any of the key's owners can execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StrongRequest {
     pub key: ObjectKey,
     pub work: Work,
-    /// The sealed context of an earlier reply. A write with it requires that the key has not changed since.
+    /// The sealed context from an earlier reply. If set, a write succeeds only if the key is unchanged since
+    /// then.
     pub context: Option<SealedContext>,
 }
 
-/// The answer of a shard to a request for a strong key.
+/// A shard's response to a [`StrongRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StrongDone {
-    pub reply: StrongReply,
+pub struct StrongResponse {
+    pub outcome: StrongOutcome,
     /// The context to send back with the next write.
     pub context: SealedContext,
-    pub answered: Answered,
+    pub replicas: ReplicaCounts,
 }
 
-/// What became of a request for a strong key.
+/// The outcome of a request for a strong key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StrongReply {
-    /// The key's state. After a write, this is its result.
+pub enum StrongOutcome {
+    /// The key's state, including the effect of the write, if any.
     State(StrongState),
-    /// The write was carried out before, by a request with the same id.
-    Before {
-        /// The key's version after it; 0 if it deleted the key.
+    /// A request with the same id has already applied this write.
+    Duplicate {
+        /// The key's version after that write; 0 if it deleted the key.
         version: u64,
-        /// The sum, if it was an addition.
+        /// The resulting sum, if the write was an increment.
         sum: Option<i64>,
     },
-    /// The write changed nothing, for this reason.
+    /// The write was refused and changed nothing.
     Refused(Refusal, StrongState),
 }
 
-/// A put, as the coordinator that mints it receives it. It is also forwarded in this form.
+/// A put request, as received by its coordinator or forwarded to one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PutRequest {
     pub key: ObjectKey,
@@ -138,11 +139,11 @@ pub struct PutRequest {
     pub value: NewValue,
     /// `w`, `pw`, `dw`, `node_confirms` and the mode.
     pub quorum: QuorumOptions,
-    /// Which other writes this one outranks.
+    /// The write's rank under last-write-wins.
     pub precedence: Precedence,
 }
 
-/// What a put writes.
+/// The payload of a put.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NewValue {
     Value(Value),
@@ -153,7 +154,7 @@ pub enum NewValue {
 }
 
 impl NewValue {
-    /// The size of what is stored.
+    /// The payload size in bytes.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Value(value) => value.bytes.len(),
@@ -162,14 +163,15 @@ impl NewValue {
         }
     }
 
-    /// Whether it is a typed change that rests on a read from before this collection round. An unknown round may be any.
+    /// Whether this is a typed change based on a read from before `round`. An unknown round counts as later
+    /// than any read.
     pub fn was_read_before(&self, round: Option<CollectRound>) -> bool {
         let Self::Typed(change) = self else { return false };
         change.seen.as_ref().is_some_and(|seen| round.is_none_or(|round| seen.round < round.0))
     }
 
-    /// Whether it stores something, and does not only delete.
-    pub fn needs_room(&self) -> bool {
+    /// Whether the write adds data, as opposed to only deleting it.
+    pub fn needs_space(&self) -> bool {
         matches!(self, Self::Value(_)) || self.bytes() > 0
     }
 }
@@ -183,14 +185,14 @@ impl From<Content> for NewValue {
     }
 }
 
-/// The stamp of a write, which decides in last-write-wins buckets (rule 7).
+/// How a write is stamped, which determines the winner in last-write-wins buckets (rule 7).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Precedence {
-    /// Above everything that the minting replica and the writer have seen: for a new value.
+    /// Later than every stamp that the minting replica and the writer have seen. Used for new values.
     #[default]
     Newest,
-    /// Just above what the writer has seen: for a change of the metadata alone, such as the expiry. It does
-    /// not replace a value that somebody else has stored meanwhile.
+    /// Just after the stamps that the writer has seen. Used for metadata-only changes, such as the expiry, so
+    /// that they don't overwrite a concurrently written value.
     AboveSeen,
 }
 
@@ -201,20 +203,20 @@ pub struct ListRequest {
     pub partition: Partition,
     /// Start after this position; at the beginning of the partition if absent.
     pub after: Option<ListPosition>,
-    /// The most keys to return, at least 1.
+    /// Maximum number of keys to return; at least 1.
     pub limit: u32,
-    /// `r`: how many replicas are asked.
+    /// `r`: the number of replicas to query.
     pub quorum: QuorumOptions,
-    /// Lists the rows of an object's members, with their whole states, and no keys.
-    pub members: Option<MembersOf>,
+    /// If set, lists an object's member rows with their full states instead of keys.
+    pub members: Option<MemberListing>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MembersOf {
+pub struct MemberListing {
     pub key: Key,
     /// Replicas advance to this collection round before they read.
     pub round: CollectRound,
-    /// Asks the replicas' indexes instead. Older releases ignore this, and list rows.
+    /// Queries the replicas' indexes instead of listing rows. Older releases ignore this and list rows.
     pub query: Option<IndexQuery>,
 }
 
@@ -227,93 +229,93 @@ impl ListPosition {
         self.0.first_chunk().map(|token| Token::new(u128::from_be_bytes(*token)))
     }
 
-    /// Whether a page that begins or ends here may lack some rows of this object's members.
+    /// Whether a page boundary here may fall within this object's member rows.
     pub fn splits(&self, key: &ObjectKey) -> bool {
-        self.token().is_some_and(|token| token.members() == key.token().members())
+        self.token().is_some_and(|token| token.member_range() == key.token().member_range())
     }
 }
 
-/// The answer of a shard.
-pub type ClientReply = Result<Done, RequestError>;
+/// The result of a client request.
+pub type ClientResult = Result<Response, RequestError>;
 
-/// The result of a request that was carried out.
+/// The response to a successful request.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Done {
-    /// The answer to a get.
-    Got(Box<GetReply>),
-    /// The answer to a put or a delete.
-    Written(PutReply),
-    /// The answer to a listing.
-    Listed(ListPage),
-    /// The answer to [`Operation::Keys`].
+pub enum Response {
+    /// The response to a get.
+    Get(Box<GetResponse>),
+    /// The response to a put or a delete.
+    Put(PutResponse),
+    /// The response to a listing.
+    List(ListPage),
+    /// The response to [`Operation::Keys`].
     Keys(Box<KeysPage>),
-    /// The answer to [`Operation::Changes`].
+    /// The response to [`Operation::Changes`].
     Changes(Box<ChangesPage>),
-    /// The answer to [`Operation::Strong`].
-    Strong(Box<StrongDone>),
+    /// The response to [`Operation::Strong`].
+    Strong(Box<StrongResponse>),
 }
 
-/// What a get has found.
+/// The result of a get.
 #[derive(Clone, Debug, PartialEq)]
-pub struct GetReply {
-    /// The merged state of all replicas that answered; unwritten if none has the object.
+pub struct GetResponse {
+    /// The merged state of all responding replicas; unwritten if none has the object.
     pub state: ObjectState,
     /// The context to send back with a put; absent if the object was never written, or if none was requested.
     pub context: Option<SealedContext>,
     /// The digest of the state. The HTTP API derives the `ETag` from it.
     pub digest: ObjectDigest,
-    pub answered: Answered,
-    /// The earliest collection round at which an answer was read.
+    pub replicas: ReplicaCounts,
+    /// The earliest collection round among the responses.
     pub round: CollectRound,
-    /// That of the bucket at the time of the read; none if nothing was read.
+    /// The bucket's generation at the time of the read; `None` if nothing was read.
     pub generation: Option<Generation>,
 }
 
-impl GetReply {
-    /// The reply for an object that no replica has.
+impl GetResponse {
+    /// The response for an object that no replica has.
     pub fn unwritten() -> Self {
         Self {
             state: ObjectState::default(),
             context: None,
             digest: ObjectDigest::new([0; 16]),
-            answered: Answered::default(),
+            replicas: ReplicaCounts::default(),
             round: CollectRound::default(),
             generation: None,
         }
     }
 
-    /// What a change of this row has seen.
+    /// The read state on which a typed change to this row is based.
     pub fn seen(&self) -> Seen {
         Seen { round: self.round.0, generation: self.generation, state: self.state.clone() }
     }
 }
 
-/// Which replicas answered a request.
+/// Counts of the replicas that responded to a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Answered {
+pub struct ReplicaCounts {
     pub primaries: u8,
     pub fallbacks: u8,
-    /// How many of them have the write on disk; 0 for reads.
+    /// Number of replicas with the write on disk; 0 for reads.
     pub durable: u8,
     /// The bucket's `n`.
-    pub wanted: u8,
-    /// How many replicas there are: fewer than `wanted` if the ring has too few nodes.
+    pub configured: u8,
+    /// The actual number of replicas, which is below `n` if the ring has too few nodes.
     pub existing: u8,
 }
 
-impl Answered {
+impl ReplicaCounts {
     pub const fn total(self) -> u8 {
         self.primaries + self.fallbacks
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PutReply {
+pub struct PutResponse {
     pub context: SealedContext,
-    pub answered: Answered,
+    pub replicas: ReplicaCounts,
     /// How many versions the object has now, if the minting node knows of more than one. Nodes of the first
     /// release never send this.
-    pub versions: Option<Versions>,
+    pub versions: Option<VersionCounts>,
     /// After a typed change, the encoded row at the minting replica.
     pub row: Option<Bytes>,
 }
@@ -322,15 +324,15 @@ pub struct PutReply {
 pub struct ListPage {
     /// The keys found, in token order.
     pub entries: Vec<ListEntry>,
-    /// Where the next page starts; none if the partition has no more keys.
+    /// The start of the next page; `None` if the partition has no more keys.
     pub next: Option<ListPosition>,
     /// For members, the collection round at which they were read.
     pub round: CollectRound,
-    /// That of the bucket, as the replica knows it.
+    /// The bucket's generation on the replica.
     pub generation: Generation,
-    /// After an [`IndexQuery`], the answer of each replica.
-    pub answers: Vec<IndexAnswer>,
-    /// Only for keys.
+    /// Each replica's response to an [`IndexQuery`].
+    pub index_responses: Vec<IndexResponse>,
+    /// Only set for key listings.
     pub evidence: Option<Box<Evidence>>,
 }
 
@@ -340,15 +342,15 @@ impl ListPage {
     }
 }
 
-/// Lets a coordinator tell whether replicas' outlines decide a key as a get would. Older releases send none, which only
-/// leaves more keys to gets.
+/// Lets a coordinator check whether the replicas' outlines resolve a key the same way as a get. Older
+/// releases don't send it, so more keys need a get.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Evidence {
     /// The collection round of each listed partition.
     pub rounds: BTreeMap<Partition, CollectRound>,
     /// For each listed collection in which the replica has found a member, a hash of the first member's row.
     pub first_members: BTreeMap<Key, u64>,
-    /// The result, in a merged page: the keys of which only a get can tell whether they exist.
+    /// In a merged page, the keys whose existence only a get can determine.
     pub disputed: BTreeSet<Key>,
 }
 
@@ -359,21 +361,21 @@ pub struct ListEntry {
     pub key: ObjectKey,
     /// The object's state without the bytes of its values.
     pub outline: ObjectState,
-    /// The size of the whole state; 0 if the replica did not say it, as the first release does. It includes the object's
-    /// members with their names, unless an end of the page [splits](ListPosition::splits) them.
+    /// The size of the full state, or 0 if not reported (as by the first release). Includes the object's
+    /// members and their names, unless a page boundary [splits](ListPosition::splits) them.
     pub bytes: u64,
     /// Whether this is a set or a map that has no members.
     pub is_emptied: bool,
 }
 
-/// Why a request was not carried out. For a write, [`Self::outcome`] says whether it may still appear.
+/// The reason a request failed. For a write, [`Self::outcome`] indicates whether it may still appear.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
-    /// The context can't be opened.
+    /// The context can't be unsealed.
     #[error(transparent)]
     Context(#[from] ContextError),
-    /// No number of answers could meet the quorum.
+    /// The requested quorum can never be met.
     #[error(transparent)]
     Quorum(#[from] ImpossibleQuorum),
     /// There are fewer healthy nodes than the quorum needs. Nothing was sent.
@@ -381,7 +383,7 @@ pub enum RequestError {
         "{reachable} of {needed} replicas that are needed can be reached: try again, or ask for fewer (a strong key always needs a majority)"
     )]
     NotEnoughReplicas {
-        /// How many the quorum needs.
+        /// The quorum size.
         needed: u8,
         reachable: u8,
     },
@@ -390,15 +392,15 @@ pub enum RequestError {
         "the object would have {siblings} siblings, and may have {max}: read it, merge them, and put the result with its context"
     )]
     TooManySiblings {
-        /// How many there would be after the put.
+        /// The sibling count after the put.
         siblings: u32,
-        /// How many there may be: the bucket's `max_siblings`, or fewer large ones.
+        /// The limit: the bucket's `max_siblings`, or less if the siblings are large.
         max: u32,
     },
     /// The node has reached its limit of concurrent requests. Nothing was sent.
     #[error("the node has reached its limit of concurrent requests: try again shortly")]
     Overloaded,
-    /// An API has no memory for the answer. Nothing was written. Shards never answer this.
+    /// An API has no memory left for the response. Nothing was written. Never returned by shards.
     #[error("the values of other requests use all the memory reserved for them: try again shortly")]
     NoMemory,
     /// The partition is about to change owners. Nothing was sent.
@@ -409,7 +411,7 @@ pub enum RequestError {
         "the disk of the node is nearly full: new values are refused until there is more space; reads and deletes still work"
     )]
     DiskReserve,
-    /// The node knows no ring yet, or has left the cluster.
+    /// The node has no ring yet, or has left the cluster.
     #[error("this node is not a member of its cluster (its /readyz says why): ask another node")]
     NotMember,
     /// The deadline passed before anything was sent.
@@ -418,23 +420,24 @@ pub enum RequestError {
     /// A write was sent, and too few acknowledgements came in time. It may appear later.
     #[error("{acked} of {needed} acknowledgements came in time: the write may appear later")]
     Indeterminate {
-        /// How many the quorum needs.
+        /// The quorum size.
         needed: u8,
         acked: u8,
     },
-    /// A strong write was repeated after too many others, or too long. Nothing was written now.
+    /// A strong write was retried too late, or after too many other writes, to be deduplicated. The retry
+    /// wrote nothing.
     #[error(
         "this write may have been carried out before, and nobody can tell any more: nothing was written now, and repeating it won't help. Read the object to see"
     )]
     Forgotten,
-    /// A read got too few answers in time.
-    #[error("{answered} of {needed} replicas answered in time")]
+    /// A read received too few responses before its deadline.
+    #[error("{received} of {needed} replicas answered in time")]
     ReadTimeout {
-        /// How many the quorum needs.
+        /// The quorum size.
         needed: u8,
-        answered: u8,
+        received: u8,
     },
-    /// A strong key has changed since the version that the context names. Nothing was written.
+    /// A strong key has changed since the version in the context. Nothing was written.
     #[error(
         "the object has changed since it was read: its version is {version} now. Read it again, and put the result with its context"
     )]
@@ -442,32 +445,32 @@ pub enum RequestError {
         /// 0 if the object does not exist.
         version: u64,
     },
-    /// The request names a quorum for a strong key. Nothing was sent.
+    /// The request specifies a quorum for a strong key. Nothing was sent.
     #[error(
         "a strong key always requires a majority of its owners: leave out r, pr, w, pw, dw, node_confirms and quorum"
     )]
     MajorityOnly,
-    /// The client has no right to this, or has used up what it may use. Nothing was sent. It never crosses the network
+    /// The client lacks permission or has exceeded a quota. Nothing was sent. This error is never sent
     /// between nodes.
     #[error(transparent)]
     Denied(#[from] Box<Denied>),
     #[error(transparent)]
     Type(#[from] TypeError),
-    /// What was read of a typed object is from before this collection round. Nothing was written.
+    /// A typed change is based on a read from before this collection round. Nothing was written.
     #[error("the replicas were collecting deleted data at this moment: try again")]
     LaterRound(CollectRound),
     /// Some members of an update were written, and another was refused for this reason.
     #[error("only some of the members or keys were written: {0}")]
-    Partly(Box<RequestError>),
-    /// Nothing was written.
+    Partial(Box<RequestError>),
+    /// The bucket was dropped during the request. Nothing was written.
     #[error(
         "the bucket was dropped during this request: send it again to use a new bucket of that name"
     )]
     BucketDropped,
-    /// Nothing was written.
+    /// The database is being converted to a strong one. Nothing was written.
     #[error("this Redis database is being made strong, which takes a moment: try again")]
     Converting,
-    /// Nothing was written.
+    /// The database has been converted to a strong one. Nothing was written.
     #[error(
         "this Redis database is strong now: use the bucket with strong. before its name, or repeat the Redis command"
     )]
@@ -482,37 +485,37 @@ pub enum RequestError {
     Damaged(String),
 }
 
-/// What is known of a write that was not acknowledged (rule 9, three outcomes).
+/// The outcome of an unacknowledged write (rule 9, three outcomes).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
     /// No replica has the write, and none will.
     Refused,
-    /// The write may appear later, as a whole, or not at all.
+    /// The write may or may not appear later, but never partially.
     Indeterminate,
 }
 
-impl From<Inactive> for RequestError {
-    fn from(inactive: Inactive) -> Self {
+impl From<InactiveReason> for RequestError {
+    fn from(inactive: InactiveReason) -> Self {
         match inactive {
-            Inactive::Dropped => Self::BucketDropped,
-            // Another replica may know more.
-            Inactive::Unknown => Self::Overloaded,
-            Inactive::Converting => Self::Converting,
-            Inactive::Converted => Self::Converted,
+            InactiveReason::Dropped => Self::BucketDropped,
+            // Retryable, since another replica may have newer bucket metadata.
+            InactiveReason::Unknown => Self::Overloaded,
+            InactiveReason::Converting => Self::Converting,
+            InactiveReason::Converted => Self::Converted,
         }
     }
 }
 
 impl RequestError {
-    /// Whether the request was started and failed because answers came too late.
-    pub const fn came_too_late(&self) -> bool {
+    /// Whether the request was started and then timed out waiting for replicas.
+    pub const fn is_timeout(&self) -> bool {
         matches!(self, Self::Indeterminate { .. } | Self::ReadTimeout { .. })
     }
 
-    /// What this error says about a write.
+    /// The outcome of a write that failed with this error.
     pub const fn outcome(&self) -> Outcome {
         match self {
-            Self::Indeterminate { .. } | Self::Forgotten | Self::Partly(_) => {
+            Self::Indeterminate { .. } | Self::Forgotten | Self::Partial(_) => {
                 Outcome::Indeterminate
             }
             _ => Outcome::Refused,

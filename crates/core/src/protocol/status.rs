@@ -16,54 +16,54 @@ use crate::token::Partition;
 pub struct ShardStatus {
     /// The replicas that this shard keeps.
     pub partitions: BTreeMap<Partition, PartitionStatus>,
-    /// For each of these partitions, the other owners that may lack writes: those that can't be reached,
-    /// and those that were away and have not been compared successfully with this node since.
-    pub behind: BTreeMap<Partition, BTreeSet<NodeId>>,
-    /// The hints that this shard keeps, by the node that they are for.
-    pub hints: BTreeMap<NodeId, HeldHints>,
+    /// For each partition, the other owners that may be missing writes: those that are unreachable, or have
+    /// not completed an exchange with this node since they returned.
+    pub lagging_owners: BTreeMap<Partition, BTreeSet<NodeId>>,
+    /// The hints stored on this shard, by owner.
+    pub hints: BTreeMap<NodeId, HintStats>,
     /// Whether the shard is still counting the hints that it had when it started. Until then, `hints` is
     /// incomplete.
     pub counting_hints: bool,
     /// Whether the shard may have hints that belong on other nodes, as after a change of the ring.
     pub misplaced_hints: bool,
-    pub upkeep: BackgroundCounts,
-    /// How many tombstones, stripped values and removed members wait for collection.
+    pub background: BackgroundCounts,
+    /// Number of tombstones, stripped values and removed members awaiting collection.
     pub garbage: u64,
-    /// How much background work is allowed at present, in bytes per second (rule 20, background budget).
+    /// The current rate limit for background work, in bytes per second (rule 20, background budget).
     pub budget: u64,
     /// Whether new values are refused because only the disk's reserve is left.
     pub disk_reserved: bool,
-    /// How long the steps of this shard's puts took, as far as they were measured.
+    /// Sampled stage latencies of this shard's puts.
     pub writes: WriteDelays,
     pub cache: CacheCounts,
-    /// This node's part of each bucket whose size is limited.
+    /// This node's usage of each bucket that has a size limit.
     pub stored: BTreeMap<BucketName, BucketPart>,
 }
 
 impl ShardStatus {
     /// Adds the status of another shard of the same node.
-    pub fn absorb(&mut self, other: Self) {
+    pub fn merge(&mut self, other: Self) {
         self.partitions.extend(other.partitions);
-        self.behind.extend(other.behind);
-        for (owner, held) in other.hints {
-            self.hints.entry(owner).or_default().absorb(held);
+        self.lagging_owners.extend(other.lagging_owners);
+        for (owner, stats) in other.hints {
+            self.hints.entry(owner).or_default().merge(stats);
         }
         self.counting_hints |= other.counting_hints;
         self.misplaced_hints |= other.misplaced_hints;
-        self.upkeep.absorb(other.upkeep);
+        self.background.merge(other.background);
         self.garbage += other.garbage;
         self.budget += other.budget;
         self.disk_reserved |= other.disk_reserved;
-        self.writes.absorb(&other.writes);
-        self.cache.absorb(other.cache);
+        self.writes.merge(&other.writes);
+        self.cache.merge(other.cache);
         for (bucket, part) in other.stored {
-            let all = self.stored.entry(bucket).or_default();
-            *all = all.plus(part);
+            let total = self.stored.entry(bucket).or_default();
+            *total = total.plus(part);
         }
     }
 }
 
-/// One node's own copy of an object. No other node is asked, so that copies can be compared side by side.
+/// One node's local copy of an object, read without contacting peers so that copies can be compared.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnCopy {
     pub partition: Partition,
@@ -73,28 +73,28 @@ pub struct OwnCopy {
     pub is_readable: bool,
     /// The node's collection round for the partition.
     pub round: CollectRound,
-    /// The whole state, or why it can't be read; none if the node has never seen the object.
+    /// The full state, or the read error; `None` if the node has never seen the object.
     pub state: Result<Option<EncodedState>, String>,
-    /// Hints for the object, by the node that they are for, or why they can't be read.
+    /// Hints for the object by owner, or the read error.
     pub hints: Result<BTreeMap<NodeId, EncodedState>, String>,
 }
 
-/// The status of a node: that of its shards, added up.
+/// The aggregated status of a node's shards.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeStatus {
     pub shards: u8,
-    /// How many shards have not answered. `whole` does not include them.
+    /// Number of shards that did not respond. They are not included in `total`.
     pub silent_shards: u8,
-    pub whole: ShardStatus,
+    pub total: ShardStatus,
 }
 
 impl NodeStatus {
-    /// The status of a node with this many shards, from the answers of some or all of them.
-    pub fn of(shards: u8, answered: impl IntoIterator<Item = ShardStatus>) -> Self {
-        let mut node = Self { shards, silent_shards: shards, whole: ShardStatus::default() };
-        for shard in answered {
+    /// Aggregates the statuses reported by some or all of a node's `shards`.
+    pub fn from_shards(shards: u8, statuses: impl IntoIterator<Item = ShardStatus>) -> Self {
+        let mut node = Self { shards, silent_shards: shards, total: ShardStatus::default() };
+        for shard in statuses {
             node.silent_shards = node.silent_shards.saturating_sub(1);
-            node.whole.absorb(shard);
+            node.total.merge(shard);
         }
         node
     }
@@ -104,27 +104,26 @@ impl NodeStatus {
 pub struct PartitionStatus {
     /// The root of the Merkle tree; none while the tree is being built.
     pub root: Option<TreeSum>,
-    /// Whether the replica is readable. After the loss of a store, it is not until its data is restored
-    /// (rule 19).
+    /// False from the loss of a store until the replica's data is restored (rule 19).
     pub is_readable: bool,
     /// The actor id under which the replica mints; none if it has minted nothing since the node started.
     pub actor: Option<ActorId>,
-    /// How many objects are set aside as damaged, until peers' states replace them.
+    /// Number of damaged objects awaiting replacement from peers.
     pub quarantined: u32,
-    /// The size of all states, as far as the tree knows them.
+    /// Total size of the states tracked by the tree.
     pub bytes: u64,
     pub round: CollectRound,
-    /// What the last scrub of the partition found.
-    pub found: Found,
-    /// When that scrub ended; none if there was none since the node started.
-    pub scrubbed: Option<Instant>,
+    /// Statistics from the partition's last scrub.
+    pub scrub_stats: ScrubStats,
+    /// When the last scrub ended; `None` if there has been none since startup.
+    pub scrubbed_at: Option<Instant>,
     /// When the replica was last known to be equal to the other owners' replicas.
-    pub compared: Compared,
+    pub last_comparison: LastComparison,
 }
 
-/// What a scrub has found for collection.
+/// Garbage statistics gathered by a scrub.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct ScrubStats {
     /// How many objects consisted only of tombstones and expired values when they were read.
     pub tombstones: u64,
     /// When the oldest of them was written, by the wall clock of its coordinator. None if there are none,
@@ -134,20 +133,20 @@ pub struct Found {
     pub longest_vector: u32,
 }
 
-/// When a replica was last known to be equal to those of the other owners. Of two owners, always the same
-/// one begins their exchanges ([`crate::repair::exchange::begins`]), and only that one knows the result.
+/// When a replica was last known to match the other owners. In each pair of owners the same one always
+/// initiates exchanges ([`crate::repair::exchange::begins`]), and only that one learns the result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Compared {
-    /// The other owners begin all exchanges, or there are no other owners.
+pub enum LastComparison {
+    /// The other owners initiate all exchanges, or there are no other owners.
     #[default]
-    ByOthers,
+    ByPeers,
     /// An exchange with some owner has not yet succeeded since the node started.
-    NotYet,
-    /// Every owner has been compared. Of the last exchange with each of them, the oldest began then.
-    Last(Instant),
+    Pending,
+    /// Every owner has been compared. Holds the earliest start time among the latest exchanges with each.
+    At(Instant),
 }
 
-/// The size of an object cache and its hits, since the node started.
+/// Object cache size, and hit counts since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CacheCounts {
     pub bytes: u64,
@@ -159,16 +158,16 @@ pub struct CacheCounts {
 
 impl CacheCounts {
     /// Adds the counts of another shard.
-    pub const fn absorb(&mut self, other: Self) {
+    pub const fn merge(&mut self, other: Self) {
         self.bytes += other.bytes;
         self.hits += other.hits;
         self.misses += other.misses;
     }
 }
 
-/// The hints that are kept for one node.
+/// Statistics of the hints stored for one owner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HeldHints {
+pub struct HintStats {
     pub objects: u64,
     /// The size of all states.
     pub bytes: u64,
@@ -176,8 +175,8 @@ pub struct HeldHints {
     pub oldest: Option<WallTime>,
 }
 
-impl HeldHints {
-    pub(crate) fn absorb(&mut self, other: Self) {
+impl HintStats {
+    pub(crate) fn merge(&mut self, other: Self) {
         self.objects += other.objects;
         self.bytes += other.bytes;
         self.oldest = self.oldest.into_iter().chain(other.oldest).min();
@@ -205,7 +204,7 @@ pub struct BackgroundCounts {
     pub exchanged_bytes: u64,
     /// Objects found damaged.
     pub damaged: u64,
-    /// Damaged objects that the states of peers have replaced.
+    /// Damaged objects healed from peers.
     pub refilled_objects: u64,
     /// Scrubs that found a tree that did not match its objects.
     pub tree_drifts: u64,
@@ -215,8 +214,8 @@ pub struct BackgroundCounts {
     pub pruned: u64,
     /// Bytes read and sent in the background, as the budget counts them (rule 20).
     pub budgeted_bytes: u64,
-    /// Encoded bytes of exchange messages sent, both questions and answers. The shell counts this and
-    /// `repair_bytes_sent`, since only the shell encodes messages.
+    /// Encoded bytes of exchange requests and responses sent. The shell counts this and `repair_bytes_sent`,
+    /// since only the shell encodes messages.
     pub exchange_bytes_sent: u64,
     /// Encoded bytes of states sent to replicas that lacked them, by exchanges, read repair and delivered
     /// hints.
@@ -224,7 +223,7 @@ pub struct BackgroundCounts {
 }
 
 impl BackgroundCounts {
-    fn absorb(&mut self, other: Self) {
+    fn merge(&mut self, other: Self) {
         // Destructured, so that the compiler reports any new counter that is missing here.
         let Self {
             hints_stored,

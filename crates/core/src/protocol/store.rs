@@ -1,8 +1,8 @@
-//! What the core requires of a local persistence engine (the paper, 5).
+//! The core's interface to a local persistence engine (the paper, 5).
 //!
-//! The core itself only reads from the store ([`ReadStore`]). Its writes leave as effects, one [`Batch`]
-//! for each change, so that the change and the marks that belong to it are recorded together or not at all.
-//! The shell has a single store writer, which commits and syncs the batches with [`Store`].
+//! The core only reads from the store ([`ReadStore`]). Writes are emitted as effects, one [`Batch`] per
+//! change, so that a change and its metadata are recorded atomically. The shell has a single store writer,
+//! which commits and syncs the batches through [`Store`].
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use smallvec::SmallVec;
 pub enum Keyspace {
     /// The objects of partitions that the node is a replica of. Keys begin with the token.
     Objects,
-    /// Whole object states that are kept for other nodes.
+    /// Full object states stored on behalf of other nodes.
     Hints,
-    /// The node's own records: in which start the store was last used, collection rounds, saved trees,
-    /// damaged objects and the progress of moves.
+    /// Node metadata: the store's last boot number, collection rounds, saved trees, damaged objects and
+    /// transfer progress.
     Meta,
 }
 
@@ -52,28 +52,28 @@ pub enum WriteOp {
     Delete { keyspace: Keyspace, key: Bytes },
 }
 
-/// Changes that are recorded together or not at all, in order.
+/// An ordered list of changes that are applied atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
-    /// Most have one.
+    /// Most batches have a single operation.
     ops: SmallVec<[WriteOp; 1]>,
-    /// By how many bytes the stored data shrinks, as far as the writer knows. An engine can't tell without reading.
-    pub freed: u64,
+    /// The caller's estimate of the bytes that this batch frees. An engine would need reads to compute it.
+    pub freed_bytes: u64,
 }
 
 impl FromIterator<WriteOp> for Batch {
     fn from_iter<I: IntoIterator<Item = WriteOp>>(ops: I) -> Self {
-        Self { ops: ops.into_iter().collect(), freed: 0 }
+        Self { ops: ops.into_iter().collect(), freed_bytes: 0 }
     }
 }
 
 impl Batch {
     pub const fn new() -> Self {
-        Self { ops: SmallVec::new_const(), freed: 0 }
+        Self { ops: SmallVec::new_const(), freed_bytes: 0 }
     }
 
     pub fn with_capacity(ops: usize) -> Self {
-        Self { ops: SmallVec::with_capacity(ops), freed: 0 }
+        Self { ops: SmallVec::with_capacity(ops), freed_bytes: 0 }
     }
 
     pub fn put(&mut self, keyspace: Keyspace, key: Bytes, value: Bytes) {
@@ -95,7 +95,7 @@ impl Batch {
 
     pub fn append(&mut self, mut other: Self) {
         self.ops.append(&mut other.ops);
-        self.freed += other.freed;
+        self.freed_bytes += other.freed_bytes;
     }
 
     pub fn is_empty(&self) -> bool {
@@ -106,7 +106,7 @@ impl Batch {
         self.ops.len()
     }
 
-    /// How many bytes its keys and values have.
+    /// Total size of the keys and values.
     #[inline]
     pub fn bytes(&self) -> usize {
         let lengths = self.ops.iter().map(|op| match op {
@@ -129,7 +129,7 @@ pub struct KeyRange {
 
 impl KeyRange {
     /// All keys that begin with this prefix.
-    pub const fn of_prefix(prefix: &'static [u8]) -> Self {
+    pub const fn for_prefix(prefix: &'static [u8]) -> Self {
         Self { from: Bytes::from_static(prefix), to: Bytes::from_static(prefix) }
     }
 
@@ -166,18 +166,18 @@ pub struct SizedKey {
     pub bytes: u64,
 }
 
-/// Figures about a store.
+/// Store statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreStats {
     /// Bytes on disk, or in memory for the memory engine.
     pub disk_bytes: u64,
     pub approximate_objects: u64,
-    /// How many syncs there were since the store was opened.
+    /// Number of syncs since the store was opened.
     pub syncs: u64,
-    /// How much free disk space the engine may need to go on, in bytes.
-    pub upkeep_bytes: u64,
-    /// How much of a store of an older engine was copied to this one, in percent; none if there is none.
-    pub moved_percent: Option<u8>,
+    /// Free disk space that the engine may need for compaction, in bytes.
+    pub compaction_bytes: u64,
+    /// Progress of the migration from an older engine's store, in percent; `None` if there is no such store.
+    pub migrated_percent: Option<u8>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -190,15 +190,15 @@ pub enum StoreError {
         /// The key, in hex.
         key: String,
     },
-    /// Part of the store is damaged, beyond a single value. Nothing is written any more, and whatever can
-    /// still be read is salvaged before the store is used again.
+    /// The damage extends beyond a single value. Writes stop, and all readable data is salvaged before the
+    /// store is used again.
     #[error("part of the store can't be read (is the disk damaged?): {0}")]
     Damaged(String),
     /// The engine failed to read or write. After a failed write or sync the store accepts no more writes:
     /// the node must stop and recover from the log.
     #[error("the storage engine failed: {0}")]
     Engine(String),
-    /// There is no room for a write. A part of it may be written; all of it can be tried again.
+    /// The disk is full. The write may be partly applied, and can be retried in full.
     #[error("there is no room on the disk: {0}")]
     Full(String),
     /// An earlier write or sync failed, and the store accepts no more writes.
@@ -227,48 +227,48 @@ pub trait ReadStore {
         range: &KeyRange,
         limit: usize,
     ) -> Result<(Vec<SizedKey>, bool), StoreError> {
-        let (items, has_more) = scan_within(self, keyspace, range, (limit, PAGE_BYTES))?;
-        let sized = |item: ScanItem| SizedKey { bytes: item.bytes() as u64, key: item.key };
-        Ok((items.into_iter().map(sized).collect(), has_more))
+        let (items, has_more) = scan_bounded(self, keyspace, range, (limit, PAGE_BYTES))?;
+        let to_sized_key = |item: ScanItem| SizedKey { bytes: item.bytes() as u64, key: item.key };
+        Ok((items.into_iter().map(to_sized_key).collect(), has_more))
     }
 }
 
-/// About how many bytes [`scan_page`] reads.
+/// Approximate byte limit of [`scan_page`].
 pub(crate) const PAGE_BYTES: usize = 4 << 20;
-/// It first reads one entry for each so many bytes of the page, to learn how large they are.
-const BYTES_PER_FIRST_ENTRY: usize = 1 << 20;
+/// Entry size assumed for a page's first read, before actual sizes are known.
+const ASSUMED_ENTRY_BYTES: usize = 1 << 20;
 
-/// The next entries of a range, at most `limit` and not much more than a few MiB, and whether there may be more.
-/// Values have any size, so a number of entries alone bounds neither memory nor time.
+/// Returns up to `limit` entries of a range, capped at a few MiB, and whether there may be more. Values can
+/// have any size, so an entry limit alone bounds neither memory nor time.
 pub fn scan_page(
     store: &dyn ReadStore,
     keyspace: Keyspace,
     range: &KeyRange,
     limit: usize,
 ) -> Result<(Vec<ScanItem>, bool), StoreError> {
-    scan_within(store, keyspace, range, (limit, PAGE_BYTES))
+    scan_bounded(store, keyspace, range, (limit, PAGE_BYTES))
 }
 
-/// The same, of at most so many entries and about so many bytes.
-pub(crate) fn scan_within(
+/// Like [`scan_page`], but with an explicit, approximate byte limit.
+pub(crate) fn scan_bounded(
     store: &(impl ReadStore + ?Sized),
     keyspace: Keyspace,
     range: &KeyRange,
-    (limit, most_bytes): (usize, usize),
+    (limit, max_bytes): (usize, usize),
 ) -> Result<(Vec<ScanItem>, bool), StoreError> {
-    let (mut found, mut range) = (Vec::new(), range.clone());
-    let (mut bytes, mut count) = (0, (most_bytes / BYTES_PER_FIRST_ENTRY).clamp(1, 4).min(limit));
+    let (mut items, mut range) = (Vec::new(), range.clone());
+    let (mut bytes, mut count) = (0, (max_bytes / ASSUMED_ENTRY_BYTES).clamp(1, 4).min(limit));
     loop {
         let page = store.scan(keyspace, &range, count)?;
         let has_more = page.len() == count;
         bytes += page.iter().map(ScanItem::bytes).sum::<usize>();
-        found.extend(page);
-        let Some(last) = found.last().filter(|_| has_more) else { return Ok((found, false)) };
-        let mean = (bytes / found.len()).max(1);
-        let fitting = most_bytes.saturating_sub(bytes) / mean;
-        count = fitting.min(8 * count).min(limit - found.len());
+        items.extend(page);
+        let Some(last) = items.last().filter(|_| has_more) else { return Ok((items, false)) };
+        let mean_bytes = (bytes / items.len()).max(1);
+        let capacity = max_bytes.saturating_sub(bytes) / mean_bytes;
+        count = capacity.min(8 * count).min(limit - items.len());
         if count == 0 {
-            return Ok((found, true));
+            return Ok((items, true));
         }
         range.from = [&last.key[..], &[0]].concat().into();
     }
@@ -278,23 +278,25 @@ pub(crate) fn scan_within(
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NextPage {
     pub(crate) range: KeyRange,
-    /// Further ranges, which are read while the page has room.
-    pub(crate) following: Vec<KeyRange>,
-    /// The most objects in it.
+    /// Further ranges to read until the page is full.
+    pub(crate) extra_ranges: Vec<KeyRange>,
+    /// Maximum number of objects in the page.
     pub(crate) limit: usize,
 }
 
 impl NextPage {
-    /// Reads the page and drops it. Done on another thread, this spares the shard the wait for the disk.
+    /// Reads and discards the page. Runs on another thread to warm the cache, so that the shard doesn't block
+    /// on the disk.
     pub fn read_ahead(&self, store: &dyn ReadStore) {
         let (mut rows, mut bytes) = (self.limit, PAGE_BYTES);
-        for range in std::iter::once(&self.range).chain(&self.following) {
-            // The shard meets the same error, and reports it.
-            let Ok((found, _)) = scan_within(store, Keyspace::Objects, range, (rows, bytes)) else {
+        for range in std::iter::once(&self.range).chain(&self.extra_ranges) {
+            // The shard will hit the same error and report it.
+            let Ok((items, _)) = scan_bounded(store, Keyspace::Objects, range, (rows, bytes))
+            else {
                 return;
             };
-            rows -= found.len();
-            bytes = bytes.saturating_sub(found.iter().map(ScanItem::bytes).sum());
+            rows -= items.len();
+            bytes = bytes.saturating_sub(items.iter().map(ScanItem::bytes).sum());
             if rows == 0 || bytes == 0 {
                 return;
             }
@@ -305,8 +307,8 @@ impl NextPage {
 /// A local persistence engine. All threads of a node share it, but only the store writer calls `write`,
 /// `sync` and `drop_range`.
 pub trait Store: ReadStore + Send + Sync {
-    /// Applies all batches. Reads see them at once, and after a crash each batch is there as a whole or not
-    /// at all. They may not be durable yet.
+    /// Applies all batches. They are visible to reads immediately, but may not be durable yet. Each batch is
+    /// atomic across a crash.
     fn write(&self, batches: &[Batch]) -> Result<(), StoreError>;
 
     /// Makes everything that was written before this call durable (fsync). After an error the store accepts
@@ -321,13 +323,14 @@ pub trait Store: ReadStore + Send + Sync {
 
     fn stats(&self) -> StoreStats;
 
-    /// How long the last [`Self::write`] synced. Some engines do that at once, and leave nothing to [`Self::sync`].
+    /// Time that the last [`Self::write`] spent syncing. Some engines sync there instead of in
+    /// [`Self::sync`].
     fn synced_for(&self) -> Duration {
         Duration::ZERO
     }
 
-    /// Begins to free the space of deleted and replaced values, in the background. Called now and then while
-    /// the disk is nearly full.
+    /// Starts reclaiming the space of deleted and replaced values in the background. Called periodically
+    /// while the disk is nearly full.
     fn reclaim(&self) {}
 }
 
@@ -364,7 +367,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_ends_with_its_limit_or_with_a_few_large_values() {
+    fn scan_page_stops_at_entry_or_byte_limit() {
         let mut disk = Disk::default();
         let mut batch = Batch::new();
         for key in 0..200_u8 {
@@ -374,9 +377,9 @@ mod tests {
         disk.write_now(batch);
         let page = |from: u8, limit| {
             let range = KeyRange { from: vec![from].into(), to: Bytes::new() };
-            let (found, has_more) =
+            let (items, has_more) =
                 scan_page(&disk, Keyspace::Objects, &range, limit).expect("readable");
-            (found.first().map(|item| item.key[0]), found.len(), has_more)
+            (items.first().map(|item| item.key[0]), items.len(), has_more)
         };
         assert_eq!(page(0, 90), (Some(0), 90, true));
         assert_eq!(page(0, 3), (Some(0), 3, true));

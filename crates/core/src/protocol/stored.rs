@@ -1,27 +1,26 @@
-//! What is stored in buckets: how many objects, and how large they are. Each object counts once, and not once for each
-//! replica.
+//! Bucket usage: object counts and sizes. Each object counts once, regardless of its number of replicas.
 //!
-//! A node counts its part of the partitions ([`StoredPart`]). The parts of several nodes are added up, and where some
-//! are missing, the whole is estimated: keys are spread evenly over the partitions.
+//! Each node counts its share of the partitions ([`PartialUsage`]), and the shares are summed. If some are
+//! missing, the total is extrapolated, since keys are spread evenly over the partitions.
 
 use std::collections::BTreeMap;
 
 use crate::object::BucketName;
 
-/// Objects, and their size.
+/// Object counts and their total size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stored {
+pub struct StorageUsage {
     /// Objects with a value. A value that has expired counts until it is collected.
     pub objects: u64,
-    /// Those of them with several values.
+    /// Objects with more than one value.
     pub conflicts: u64,
     /// Deleted objects, whose tombstones are not collected yet.
     pub deletions: u64,
-    /// The size of all of them: keys, values, metadata and members. A tombstone counts too, since it keeps its key.
+    /// Total size of keys, values, metadata and members. Includes tombstones, since they keep their keys.
     pub bytes: u64,
 }
 
-impl Stored {
+impl StorageUsage {
     /// One object with `values` different values and a size of `bytes`.
     pub fn object(values: u32, bytes: u64) -> Self {
         Self {
@@ -41,7 +40,7 @@ impl Stored {
         }
     }
 
-    /// The rest without `other`; never below zero.
+    /// Subtracts `other`, saturating at zero.
     pub const fn minus(self, other: Self) -> Self {
         Self {
             objects: self.objects.saturating_sub(other.objects),
@@ -51,10 +50,10 @@ impl Stored {
         }
     }
 
-    /// The whole, if this is `part` out of `whole`.
-    pub fn scaled(self, part: u64, whole: u64) -> Self {
+    /// Extrapolates from a sample that covers `part` out of `total`.
+    pub fn scaled(self, part: u64, total: u64) -> Self {
         let scale = |count: u64| {
-            let scaled = u128::from(count) * u128::from(whole) / u128::from(part.max(1));
+            let scaled = u128::from(count) * u128::from(total) / u128::from(part.max(1));
             scaled.try_into().unwrap_or(u64::MAX)
         };
         Self {
@@ -66,54 +65,51 @@ impl Stored {
     }
 }
 
-/// What a node has of a bucket, and how many partitions that is.
+/// A bucket's usage in a subset of the partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BucketPart {
-    pub stored: Stored,
+    pub usage: StorageUsage,
     pub partitions: u64,
 }
 
 impl BucketPart {
     pub const fn plus(self, other: Self) -> Self {
-        Self {
-            stored: self.stored.plus(other.stored),
-            partitions: self.partitions + other.partitions,
-        }
+        Self { usage: self.usage.plus(other.usage), partitions: self.partitions + other.partitions }
     }
 
-    /// The whole bucket, if its objects are spread evenly over a ring with so many partitions; none if no partition
-    /// was counted.
-    pub fn estimate(self, partitions: u64) -> Option<Stored> {
-        let whole = || self.stored.scaled(self.partitions, partitions);
-        (self.partitions > 0).then(whole)
+    /// Extrapolates to a ring of `partitions`, assuming an even spread. Returns `None` if no partition was
+    /// counted.
+    pub fn estimate(self, partitions: u64) -> Option<StorageUsage> {
+        let extrapolate = || self.usage.scaled(self.partitions, partitions);
+        (self.partitions > 0).then(extrapolate)
     }
 }
 
-/// The part of a shard, a node or several nodes in what is stored.
+/// Bucket usage in the partitions counted by a shard, a node or several nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StoredPart {
+pub struct PartialUsage {
     pub buckets: BTreeMap<BucketName, BucketPart>,
-    /// In how many partitions all other buckets are known to be empty.
-    pub others_empty: u64,
+    /// Number of partitions in which all unlisted buckets are known to be empty.
+    pub complete_partitions: u64,
 }
 
-impl StoredPart {
-    pub fn of(&self, bucket: &BucketName) -> BucketPart {
-        let empty = BucketPart { partitions: self.others_empty, ..BucketPart::default() };
+impl PartialUsage {
+    pub fn get(&self, bucket: &BucketName) -> BucketPart {
+        let empty = BucketPart { partitions: self.complete_partitions, ..BucketPart::default() };
         self.buckets.get(bucket).copied().unwrap_or(empty)
     }
 
-    /// Adds another part, which is about other partitions.
-    pub fn absorb(&mut self, other: &Self) {
+    /// Adds the usage of a disjoint set of partitions.
+    pub fn merge(&mut self, other: &Self) {
         for (bucket, part) in &mut self.buckets {
-            *part = part.plus(other.of(bucket));
+            *part = part.plus(other.get(bucket));
         }
         for (bucket, part) in &other.buckets {
             if !self.buckets.contains_key(bucket) {
-                self.buckets.insert(bucket.clone(), self.of(bucket).plus(*part));
+                self.buckets.insert(bucket.clone(), self.get(bucket).plus(*part));
             }
         }
-        self.others_empty += other.others_empty;
+        self.complete_partitions += other.complete_partitions;
     }
 }
 

@@ -21,60 +21,64 @@ prop_compose! {
 
 proptest! {
     #[test]
-    fn parts_never_exceed_the_whole_nor_the_whole_n(
-        wanted in 1_u8..6, missing in 0_u8..6, asked in options(), bucket in options(),
+    fn resolved_quorums_are_within_bounds(
+        configured in 1_u8..6, missing in 0_u8..6, requested in options(), bucket in options(),
     ) {
-        let count = ReplicaCount { wanted, existing: wanted.saturating_sub(missing).max(1) };
-        if let Ok(quorum) = WriteQuorum::resolve(count, &asked, &bucket) {
-            prop_assert!(quorum.w() >= 1 && quorum.w() <= wanted);
+        let count = ReplicaCount { configured, existing: configured.saturating_sub(missing).max(1) };
+        if let Ok(quorum) = WriteQuorum::resolve(count, &requested, &bucket) {
+            prop_assert!(quorum.w() >= 1 && quorum.w() <= configured);
             prop_assert!(quorum.pw() <= quorum.w());
             prop_assert!(quorum.dw() <= quorum.w());
             prop_assert!(quorum.node_confirms() <= quorum.w());
         }
-        if let Ok(quorum) = ReadQuorum::resolve(count, &asked, &bucket) {
-            prop_assert!(quorum.r() >= 1 && quorum.r() <= wanted);
+        if let Ok(quorum) = ReadQuorum::resolve(count, &requested, &bucket) {
+            prop_assert!(quorum.r() >= 1 && quorum.r() <= configured);
             prop_assert!(quorum.pr() <= quorum.r());
         }
     }
 
     /// Defaults are lowered to the replicas that exist: a single node uses 1/1/1.
     #[test]
-    fn defaults_always_resolve(wanted in 1_u8..6, missing in 0_u8..6) {
-        let existing = wanted.saturating_sub(missing).max(1);
-        let none = QuorumOptions::default();
-        let count = ReplicaCount { wanted, existing };
-        let write = WriteQuorum::resolve(count, &none, &none).expect("defaults are possible");
-        let read = ReadQuorum::resolve(count, &none, &none).expect("defaults are possible");
+    fn defaults_always_resolve(configured in 1_u8..6, missing in 0_u8..6) {
+        let existing = configured.saturating_sub(missing).max(1);
+        let defaults = QuorumOptions::default();
+        let count = ReplicaCount { configured, existing };
+        let write = WriteQuorum::resolve(count, &defaults, &defaults).expect("defaults are possible");
+        let read = ReadQuorum::resolve(count, &defaults, &defaults).expect("defaults are possible");
         prop_assert_eq!((write.w(), write.dw(), read.r()), (existing.min(2), existing.min(2), existing.min(2)));
     }
 }
 
-const THREE: ReplicaCount = ReplicaCount { wanted: 3, existing: 3 };
+const THREE_REPLICAS: ReplicaCount = ReplicaCount { configured: 3, existing: 3 };
 
 #[test]
-fn impossible_quorums_say_which_number_is_wrong() {
-    let none = QuorumOptions::default();
-    let asked = QuorumOptions { w: Some(Level::Count(4)), ..none };
-    let error = WriteQuorum::resolve(THREE, &asked, &none).expect_err("w is more than n");
+fn error_names_impossible_option() {
+    let defaults = QuorumOptions::default();
+    let requested = QuorumOptions { w: Some(Level::Count(4)), ..defaults };
+    let error =
+        WriteQuorum::resolve(THREE_REPLICAS, &requested, &defaults).expect_err("w is more than n");
     assert_eq!(error.to_string(), "w=4 can't be met: the bucket keeps n=3 replicas");
-    let asked = QuorumOptions { w: Some(Level::One), dw: Some(Level::Count(2)), ..none };
-    let error = WriteQuorum::resolve(THREE, &asked, &none).expect_err("dw is more than w");
+    let requested = QuorumOptions { w: Some(Level::One), dw: Some(Level::Count(2)), ..defaults };
+    let error =
+        WriteQuorum::resolve(THREE_REPLICAS, &requested, &defaults).expect_err("dw is more than w");
     assert_eq!(error.to_string(), "dw=2 can't be met: the request waits for only w=1 answers");
-    let asked = QuorumOptions { r: Some(Level::Count(0)), ..none };
-    let error = ReadQuorum::resolve(THREE, &asked, &none).expect_err("r is nothing");
+    let requested = QuorumOptions { r: Some(Level::Count(0)), ..defaults };
+    let error =
+        ReadQuorum::resolve(THREE_REPLICAS, &requested, &defaults).expect_err("r is nothing");
     assert_eq!(error.to_string(), "r=0 waits for no replica: use at least 1");
 }
 
 #[test]
-fn an_explicit_part_raises_a_default_whole() {
-    let none = QuorumOptions::default();
-    let asked = QuorumOptions { pw: Some(Level::All), ..none };
-    let quorum = WriteQuorum::resolve(THREE, &asked, &none).expect("pw=3 of n=3 is possible");
+fn explicit_sub_quorum_raises_default_total() {
+    let defaults = QuorumOptions::default();
+    let requested = QuorumOptions { pw: Some(Level::All), ..defaults };
+    let quorum = WriteQuorum::resolve(THREE_REPLICAS, &requested, &defaults)
+        .expect("pw=3 of n=3 is possible");
     assert_eq!((quorum.w(), quorum.pw(), quorum.dw()), (3, 3, 2));
 }
 
 #[test]
-fn levels_are_written_as_numbers_or_words() {
+fn levels_parse_from_numbers_and_keywords() {
     let words = [("one", Level::One), ("quorum", Level::Quorum), ("all", Level::All)];
     for (text, level) in words.into_iter().chain([("2", Level::Count(2))]) {
         assert_eq!(text.parse(), Ok(level));
@@ -86,11 +90,13 @@ fn levels_are_written_as_numbers_or_words() {
 }
 
 #[test]
-fn a_smaller_ring_needs_no_more_copies_than_it_has() {
-    let none = QuorumOptions::default();
-    let asked = QuorumOptions { w: Some(Level::Count(3)), r: Some(Level::Count(3)), ..none };
-    let count = ReplicaCount { wanted: 3, existing: 1 };
-    let quorum = WriteQuorum::resolve(count, &asked.lowered_to(1), &none).expect("it has one");
+fn write_quorum_is_capped_for_smaller_ring() {
+    let defaults = QuorumOptions::default();
+    let requested =
+        QuorumOptions { w: Some(Level::Count(3)), r: Some(Level::Count(3)), ..defaults };
+    let count = ReplicaCount { configured: 3, existing: 1 };
+    let quorum =
+        WriteQuorum::resolve(count, &requested.capped_to(1), &defaults).expect("it has one");
     assert_eq!((quorum.w(), quorum.dw()), (1, 1));
-    assert_eq!(asked.lowered_to(1).r, asked.r, "reads are another matter");
+    assert_eq!(requested.capped_to(1).r, requested.r, "reads are another matter");
 }

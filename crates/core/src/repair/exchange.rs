@@ -1,9 +1,9 @@
-//! Anti-entropy: two owners of a partition compare their trees and send each other what is missing.
+//! Anti-entropy: two owners of a partition compare their trees and send each other the missing states.
 //!
-//! The paper, 4.7; rule 12 (Merkle trees). One side begins, asks, pulls and pushes. The other one only
-//! answers ([`answer()`]) and remembers nothing, so either may die at any point, and the next exchange simply
-//! starts over. Only whole states are moved, and they are merged (rules 3 and 5), so lost, late or repeated
-//! messages do no harm.
+//! The paper, 4.7; rule 12 (Merkle trees). The initiator sends all requests, and pulls and pushes. The peer
+//! only responds ([`respond()`]) and keeps no state, so either side may crash at any point, and the next
+//! exchange simply starts over. Only whole states are sent, and they are merged (rules 3 and 5), so lost,
+//! late or duplicate messages do no harm.
 //!
 //! ```text
 //! Root(sum)          -> Same                                          both are equal: one message each way
@@ -21,9 +21,9 @@
 //! Several requests are in flight, and a distant peer gets larger ones. Memory is limited: leaves are compared a few at a
 //! time, and nothing more is requested while the disk is behind.
 
-mod answer;
 mod compare;
 pub mod heal;
+mod responder;
 mod schedule;
 mod states;
 mod streams;
@@ -31,8 +31,10 @@ mod streams;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-pub use answer::{answer, completeness};
-pub use schedule::{EXCHANGE_EVERY, MOST_EXCHANGES, Pair, Schedule, TRY_AGAIN, begins, pairs};
+pub use responder::{completeness, respond};
+pub use schedule::{
+    EXCHANGE_INTERVAL, MAX_EXCHANGES, Pair, RETRY_INTERVAL, Schedule, is_initiator, pairs,
+};
 
 use crate::encoded::EncodedState;
 use crate::identity::NodeId;
@@ -41,42 +43,42 @@ use crate::object::ObjectKey;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::message::{
-    Completeness, ExchangeAnswer, ExchangeAsk, LeafItem, MAX_LEAVES_ASKED, RequestId, ShardMessage,
-    TokenRange,
+    Completeness, ExchangeRequest, ExchangeResponse, LeafItem, MAX_LEAVES_PER_REQUEST, RequestId,
+    ShardMessage, TokenRange,
 };
 use crate::protocol::observe::Observation;
-use crate::replica::PAGE_OBJECTS;
+use crate::replica::MAX_STREAM_OBJECTS;
 use crate::ring::Ring;
+use crate::step::{Event, StepContext, TaskStep};
 use crate::time::Instant;
 use crate::token::{Partition, Token};
-use crate::turn::{Event, TaskStep, Turn};
 
 use states::StateTransfer;
 use streams::Streams;
 
 /// How long an exchange waits for one step before it is aborted.
-pub const PATIENCE: Duration = Duration::from_secs(5);
-/// An answer with this many bytes of states takes no more. The limit is low, since requests wait while an
-/// answer is read or merged.
+pub const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The size limit for the states in one response. It is low because client requests wait while a response is
+/// read or merged.
 pub const MAX_STATES_BYTES: usize = 128 << 10;
-/// An answer with this many items begins no further leaf, since each item is an object that has to be read.
+/// No further leaf is added to a response with this many items, since each item requires reading an object.
 pub const MAX_ITEMS: usize = 256;
-/// How many leaves the first request for items names. Later requests depend on how many items there were.
-const FIRST_LEAVES: usize = 16;
-/// The most leaves in one request to a near peer. Each takes a search in the store on both sides, while requests wait.
-const MOST_LEAVES: usize = 24;
-/// If an answer has more items than this, the next request names fewer leaves.
-const MANY_ITEMS: usize = 64;
+/// The number of leaves in the first request for items. Later requests adapt to the number of items returned.
+const INITIAL_LEAVES_PER_REQUEST: usize = 16;
+/// The maximum number of leaves in one request to a nearby peer. Each costs a store seek on both sides, which
+/// delays client requests.
+const MAX_LEAVES_NEAR_PEER: usize = 24;
+/// If a response has more items than this, the next request has fewer leaves.
+const TARGET_ITEMS: usize = 64;
 /// How many requests of one exchange may be in flight.
 const MAX_IN_FLIGHT: usize = 4;
 
 /// The purpose of an exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Aim {
-    /// Both sides get everything.
+pub enum ExchangeMode {
+    /// Pushes and pulls, so that both sides get all data.
     Sync,
-    /// The peer gets everything that is here. What else it has doesn't matter to this node, which leaves
-    /// the partition.
+    /// Only pushes, because this node is leaving the partition.
     HandOver,
 }
 
@@ -85,19 +87,19 @@ pub struct Exchange {
     id: RequestId,
     peer: NodeId,
     partition: Partition,
-    aim: Aim,
-    began: Instant,
-    /// The requests in flight, each with an id of its own, so that a repeated answer is recognised.
-    asked: Vec<(RequestId, ExchangeAsk)>,
-    /// When the exchange is aborted unless something happens before.
-    until: Instant,
-    /// Whether every answer so far came from a readable copy without damage.
-    counts: bool,
-    /// The peer's completeness at its last answer.
+    mode: ExchangeMode,
+    started_at: Instant,
+    /// The requests in flight. Each has its own id, so that duplicate responses are recognised.
+    in_flight: Vec<(RequestId, ExchangeRequest)>,
+    /// When the exchange is aborted unless it makes progress.
+    deadline: Instant,
+    /// Whether every response so far came from a readable, undamaged replica.
+    is_authoritative: bool,
+    /// The peer's completeness in its last response.
     completeness: Completeness,
     /// Leaves that differ and have not been compared in detail.
     leaves: VecDeque<LeafIndex>,
-    leaves_at_once: usize,
+    leaves_per_request: usize,
     streams: Streams,
     /// Whether the peer has run out of budget. No page is requested before this node's next slice.
     is_throttled: bool,
@@ -105,81 +107,81 @@ pub struct Exchange {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ExchangeEnded {
+pub struct ExchangeOutcome {
     pub peer: NodeId,
     pub partition: Partition,
-    pub began: Instant,
-    /// Whether the peer's copy was readable and without damage all the time (rule 19, lost data).
-    pub counts: bool,
-    /// The peer's completeness at its last answer.
+    pub started_at: Instant,
+    /// Whether the peer's replica was readable and undamaged throughout (rule 19, lost data).
+    pub is_authoritative: bool,
+    /// The peer's completeness in its last response.
     pub completeness: Completeness,
-    /// Whether everything that only the peer had, or had in another version, is on disk here.
-    pub pulled: bool,
+    /// Whether all the peer's states that were missing or different locally are now on disk.
+    pub pulled_all: bool,
     /// How many objects were moved in either direction, all of them durably. `None` if the exchange was
     /// aborted or an object did not arrive.
     pub transferred: Option<u64>,
 }
 
-impl ExchangeEnded {
+impl ExchangeOutcome {
     /// Whether this node now has everything that the peer had acknowledged before `since` (rule 19).
     pub fn covers_all_before(&self, since: Instant) -> bool {
-        self.pulled && self.counts && self.began >= since
+        self.pulled_all && self.is_authoritative && self.started_at >= since
     }
 }
 
-pub fn bytes_of(states: &[(ObjectKey, EncodedState)]) -> u64 {
+pub fn total_bytes(states: &[(ObjectKey, EncodedState)]) -> u64 {
     states.iter().map(|(_, state)| state.as_bytes().len() as u64).sum()
 }
 
 /// How much of a partition has been compared.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Compared {
-    Wholly,
-    InPart,
+enum Comparison {
+    Complete,
+    Partial,
     /// The comparison is left to the peer.
-    NotAtAll,
+    Skipped,
 }
 
-/// How an exchange goes on.
-enum Course {
-    /// The exchange waits for an answer, the disk, or an acknowledgement.
+/// The state of an exchange after an event.
+enum Progress {
+    /// Waiting for a response, a sync or an acknowledgement.
     Waiting,
     /// Both sides are equal, as far as they were compared.
     Done,
     /// The exchange can't continue.
-    Broken,
-    /// The peer is being refilled, and pulls by exchanges of its own what this node would push.
+    Aborted,
+    /// The peer is being refilled, and will pull the data with its own exchanges.
     LeftToPeer,
 }
 
 impl Exchange {
-    /// Begins to compare a partition with a peer. `None` if this node's own tree is not ready.
-    pub fn begin(
+    /// Starts comparing a partition with a peer. Returns `None` if this node's tree is not ready.
+    pub fn start(
         id: RequestId,
         (partition, peer): Pair,
-        aim: Aim,
-        turn: &mut Turn<'_>,
+        mode: ExchangeMode,
+        cx: &mut StepContext<'_>,
     ) -> Option<Self> {
-        let root = turn.replica.tree(partition)?.root();
-        let began = turn.now.instant;
+        let root = cx.replica.tree(partition)?.root();
+        let started_at = cx.now.instant;
         let mut exchange = Self {
             id,
             peer,
             partition,
-            aim,
-            began,
-            asked: Vec::new(),
-            until: began,
-            counts: true,
-            completeness: Completeness::Whole,
+            mode,
+            started_at,
+            in_flight: Vec::new(),
+            deadline: started_at,
+            is_authoritative: true,
+            completeness: Completeness::Complete,
             leaves: VecDeque::new(),
-            leaves_at_once: FIRST_LEAVES,
+            leaves_per_request: INITIAL_LEAVES_PER_REQUEST,
             streams: Streams::default(),
             is_throttled: false,
             transfer: StateTransfer::new(id, partition, peer),
         };
-        exchange.ask(ExchangeAsk::Root(root), turn);
-        turn.set_timer(exchange.until, Timer::Deadline(id));
+        exchange.send_request(ExchangeRequest::Root(root), cx);
+        cx.set_timer(exchange.deadline, Timer::Deadline(id));
         Some(exchange)
     }
 
@@ -191,136 +193,149 @@ impl Exchange {
         self.partition
     }
 
-    /// Whether the peer has not answered yet.
+    /// Whether the peer has not responded yet.
     pub fn is_first_step(&self) -> bool {
-        matches!(self.asked[..], [(_, ExchangeAsk::Root(_))])
+        matches!(self.in_flight[..], [(_, ExchangeRequest::Root(_))])
     }
 
-    /// Whether the exchange waits for the answer to this request.
-    pub fn asked(&self, request: RequestId) -> bool {
-        self.asked.iter().any(|(asked, _)| *asked == request)
+    /// Whether the exchange is waiting for the response to this request.
+    pub fn is_awaiting(&self, request: RequestId) -> bool {
+        self.in_flight.iter().any(|(id, _)| *id == request)
     }
 
-    pub fn on(&mut self, event: Event, turn: &mut Turn<'_>) -> TaskStep<ExchangeEnded> {
-        let course = match event {
-            Event::Answered(from, message) if from == self.peer => self.on_answer(message, turn),
-            Event::NotSent(peer) | Event::LinkDown(peer) if peer == self.peer => Course::Broken,
+    pub fn on_event(
+        &mut self,
+        event: Event,
+        cx: &mut StepContext<'_>,
+    ) -> TaskStep<ExchangeOutcome> {
+        let progress = match event {
+            Event::Response(from, message) if from == self.peer => self.on_response(message, cx),
+            Event::NotSent(peer) | Event::LinkDown(peer) if peer == self.peer => Progress::Aborted,
             Event::Synced => {
-                self.transfer.synced();
-                self.made_progress(turn)
+                self.transfer.on_synced();
+                self.on_progress(cx)
             }
             Event::Delivered => {
-                self.transfer.delivered(turn);
-                self.made_progress(turn)
+                self.transfer.on_delivered(cx);
+                self.on_progress(cx)
             }
             Event::Undelivered => {
-                self.transfer.not_delivered();
-                self.made_progress(turn)
+                self.transfer.on_delivery_failed();
+                self.on_progress(cx)
             }
             Event::Decided(by_majority) => {
-                self.transfer.decided(by_majority);
-                self.made_progress(turn)
+                self.transfer.on_decided(by_majority);
+                self.on_progress(cx)
             }
-            Event::Room => {
+            Event::CapacityAvailable => {
                 self.is_throttled = false;
-                self.go_on(turn)
+                self.advance(cx)
             }
-            Event::Deadline => self.on_deadline(turn),
-            _ => Course::Waiting,
+            Event::Deadline => self.on_deadline(cx),
+            _ => Progress::Waiting,
         };
-        match course {
-            Course::Waiting => TaskStep::Waiting,
-            Course::Done => self.end(Compared::Wholly, turn),
-            Course::Broken => self.end(Compared::InPart, turn),
-            Course::LeftToPeer => self.end(Compared::NotAtAll, turn),
+        match progress {
+            Progress::Waiting => TaskStep::Waiting,
+            Progress::Done => self.end(Comparison::Complete, cx),
+            Progress::Aborted => self.end(Comparison::Partial, cx),
+            Progress::LeftToPeer => self.end(Comparison::Skipped, cx),
         }
     }
 
-    fn on_answer(&mut self, message: ShardMessage, turn: &mut Turn<'_>) -> Course {
-        let ShardMessage::ExchangeAnswered { request, round, has, answer } = message else {
-            return Course::Waiting;
+    fn on_response(&mut self, message: ShardMessage, cx: &mut StepContext<'_>) -> Progress {
+        let ShardMessage::ExchangeResponse { request, round, completeness, response } = message
+        else {
+            return Progress::Waiting;
         };
-        let Some(at) = self.asked.iter().position(|(asked, _)| *asked == request) else {
-            return Course::Waiting;
+        let Some(index) = self.in_flight.iter().position(|(id, _)| *id == request) else {
+            return Progress::Waiting;
         };
-        let (_, ask) = self.asked.swap_remove(at);
-        let bytes = bytes_of(answer.states());
-        if matches!(ask, ExchangeAsk::States(_) | ExchangeAsk::Ranges { .. }) {
-            turn.budget.pulls.answered(request, bytes);
+        let (_, body) = self.in_flight.swap_remove(index);
+        let bytes = total_bytes(response.states());
+        if matches!(body, ExchangeRequest::States(_) | ExchangeRequest::Ranges { .. }) {
+            cx.budget.pulls.on_response(request, bytes);
         }
-        self.until = turn.now.instant.after(PATIENCE);
-        let Some(ring) = turn.view.ring.clone() else { return Course::Broken };
-        // After a drop, the round is all that is left of the versions of strong keys, so it moves with the data (rule 27).
-        if turn.view.is_moving(self.partition) || !turn.readable.contains(self.partition) {
-            turn.replica.advance_round(self.partition, round, turn.out);
-            for (key, state) in answer.states() {
-                turn.replica.retire_dropped_version(key, state, self.partition, turn.out);
+        self.deadline = cx.now.instant.after(STEP_TIMEOUT);
+        let Some(ring) = cx.view.ring.clone() else { return Progress::Aborted };
+        // After a bucket drop, the round is the only remaining record of its strong keys' versions, so it
+        // must move with the data (rule 27).
+        if cx.view.is_moving(self.partition) || !cx.readable.contains(self.partition) {
+            cx.replica.advance_round(self.partition, round, cx.out);
+            for (key, state) in response.states() {
+                cx.replica.retire_dropped_version(key, state, self.partition, cx.out);
             }
         }
-        self.counts &= has.is_whole();
-        self.completeness = has;
-        match (ask, answer) {
-            (ExchangeAsk::Root(_), ExchangeAnswer::Same) => Course::Done,
-            (ExchangeAsk::Root(_), ExchangeAnswer::Branches(_))
-                if matches!(has, Completeness::Lost(_))
-                    && turn.readable.contains(self.partition) =>
+        self.is_authoritative &= completeness.is_complete();
+        self.completeness = completeness;
+        match (body, response) {
+            (ExchangeRequest::Root(_), ExchangeResponse::Same) => Progress::Done,
+            (ExchangeRequest::Root(_), ExchangeResponse::Branches(_))
+                if matches!(completeness, Completeness::Lost(_))
+                    && cx.readable.contains(self.partition) =>
             {
-                Course::LeftToPeer
+                Progress::LeftToPeer
             }
-            (ExchangeAsk::Root(_), ExchangeAnswer::Branches(theirs)) => {
-                self.ask_for_leaves(&theirs, &ring, turn)
+            (ExchangeRequest::Root(_), ExchangeResponse::Branches(theirs)) => {
+                self.request_leaves(&theirs, &ring, cx)
             }
-            (ExchangeAsk::Leaves(branches), ExchangeAnswer::Leaves(theirs)) => {
-                let Some(tree) = turn.replica.tree(self.partition) else { return Course::Broken };
+            (ExchangeRequest::Leaves(branches), ExchangeResponse::Leaves(theirs)) => {
+                let Some(tree) = cx.replica.tree(self.partition) else { return Progress::Aborted };
                 let Some(mut differing) = compare::differing_leaves(tree, branches, &theirs) else {
-                    return Course::Broken;
+                    return Progress::Aborted;
                 };
-                if self.may_stream(turn) {
-                    self.streams =
-                        Streams::of_leaves((ring.partitions, self.partition), tree, &mut differing);
+                if self.may_stream(cx) {
+                    self.streams = Streams::for_empty_leaves(
+                        (ring.partitions, self.partition),
+                        tree,
+                        &mut differing,
+                    );
                 }
                 self.leaves = differing.into();
-                self.go_on(turn)
+                self.advance(cx)
             }
-            (ExchangeAsk::Items(leaves), ExchangeAnswer::Items(theirs)) => {
-                self.look_into(&leaves, &theirs, &ring, turn)
+            (ExchangeRequest::Items(leaves), ExchangeResponse::Items(theirs)) => {
+                self.compare_items(&leaves, &theirs, &ring, cx)
             }
-            (ExchangeAsk::Items(leaves), ExchangeAnswer::NotReady) if leaves.len() > 1 => {
-                self.leaves_at_once = (leaves.len() / 4).max(1);
+            (ExchangeRequest::Items(leaves), ExchangeResponse::NotReady) if leaves.len() > 1 => {
+                self.leaves_per_request = (leaves.len() / 4).max(1);
                 leaves.into_iter().rev().for_each(|leaf| self.leaves.push_front(leaf));
-                self.go_on(turn)
+                self.advance(cx)
             }
-            (ExchangeAsk::States(tokens), ExchangeAnswer::States { answered, states }) => {
-                turn.budget.spend(turn.now.instant, bytes);
-                match self.transfer.take(&tokens, answered, states, round, turn) {
-                    Ok(()) => self.go_on(turn),
-                    Err(states::ProtocolError) => Course::Broken,
+            (ExchangeRequest::States(tokens), ExchangeResponse::States { token_count, states }) => {
+                cx.budget.spend(cx.now.instant, bytes);
+                match self.transfer.on_states(&tokens, token_count, states, round, cx) {
+                    Ok(()) => self.advance(cx),
+                    Err(states::ProtocolError) => Progress::Aborted,
                 }
             }
-            (ExchangeAsk::Ranges { ranges, page_bytes }, ExchangeAnswer::Page { states, next }) => {
-                turn.budget.spend_on_refill(turn.now.instant, bytes);
-                let is_short = 2 * bytes < u64::from(page_bytes) && 2 * states.len() < PAGE_OBJECTS;
+            (
+                ExchangeRequest::Ranges { ranges, page_bytes },
+                ExchangeResponse::Page { states, next },
+            ) => {
+                cx.budget.spend_on_refill(cx.now.instant, bytes);
+                let is_short =
+                    2 * bytes < u64::from(page_bytes) && 2 * states.len() < MAX_STREAM_OBJECTS;
                 if is_short && next.is_some() {
                     self.is_throttled = true;
-                    turn.budget.wait();
+                    cx.budget.request_wake();
                 }
-                self.take_page(ranges, (states, next), round, turn)
+                self.on_page(ranges, (states, next), round, cx)
             }
-            _ => Course::Broken,
+            _ => Progress::Aborted,
         }
     }
 
-    fn may_stream(&self, turn: &Turn<'_>) -> bool {
-        self.aim == Aim::Sync && !turn.view.outdated.contains(&self.peer)
+    fn may_stream(&self, cx: &StepContext<'_>) -> bool {
+        self.mode == ExchangeMode::Sync && !cx.view.outdated.contains(&self.peer)
     }
 
-    fn take_page(
+    fn on_page(
         &mut self,
         ranges: Vec<TokenRange>,
         (states, next): (Vec<(ObjectKey, EncodedState)>, Option<Token>),
         round: CollectRound,
-        turn: &mut Turn<'_>,
-    ) -> Course {
+        cx: &mut StepContext<'_>,
+    ) -> Progress {
         let mut tokens = states.iter().map(|(key, _)| key.token());
         let advances = |next| {
             ranges.first().is_some_and(|&(first, _)| first < next)
@@ -328,172 +343,193 @@ impl Exchange {
         };
         let is_valid =
             tokens.all(|token| streams::contains(&ranges, token)) && next.is_none_or(advances);
-        // After an earlier round, the rest would be transferred in vain too.
-        if !is_valid || round < turn.replica.rounds.of(self.partition) {
-            return Course::Broken;
+        // If the page is from an earlier round, the remaining pages would be rejected too.
+        if !is_valid || round < cx.replica.rounds.get(self.partition) {
+            return Progress::Aborted;
         }
-        self.transfer.take_all(states, round, turn);
+        self.transfer.merge_all(states, round, cx);
         if let Some(next) = next {
             let split =
-                self.asked.len() + self.streams.len() + 1 < MAX_IN_FLIGHT && !self.is_throttled;
+                self.in_flight.len() + self.streams.len() + 1 < MAX_IN_FLIGHT && !self.is_throttled;
             self.streams.resume(ranges, next, split);
         }
-        self.go_on(turn)
+        self.advance(cx)
     }
 
-    fn ask_for_leaves(&mut self, theirs: &[TreeSum], ring: &Ring, turn: &mut Turn<'_>) -> Course {
-        let tree = turn.replica.tree(self.partition);
+    fn request_leaves(
+        &mut self,
+        theirs: &[TreeSum],
+        ring: &Ring,
+        cx: &mut StepContext<'_>,
+    ) -> Progress {
+        let tree = cx.replica.tree(self.partition);
         let is_empty = tree.is_some_and(|tree| tree.root() == TreeSum::default());
         match tree.and_then(|tree| compare::differing_branches(tree, theirs)) {
-            None => Course::Broken,
-            // The missing writes have arrived in another way in the meantime.
-            Some(branches) if branches.is_empty() => Course::Done,
-            Some(_) if is_empty && self.may_stream(turn) => {
-                self.streams = Streams::of_partition(ring.partitions, self.partition);
-                self.go_on(turn)
+            None => Progress::Aborted,
+            // The missing writes have arrived by another route since the roots were compared.
+            Some(branches) if branches.is_empty() => Progress::Done,
+            Some(_) if is_empty && self.may_stream(cx) => {
+                self.streams = Streams::for_partition(ring.partitions, self.partition);
+                self.advance(cx)
             }
             Some(branches) => {
-                self.ask(ExchangeAsk::Leaves(branches), turn);
-                Course::Waiting
+                self.send_request(ExchangeRequest::Leaves(branches), cx);
+                Progress::Waiting
             }
         }
     }
 
-    /// Compares the items of some leaves on both sides.
-    fn look_into(
+    /// Compares the local items of `leaves` with the peer's.
+    fn compare_items(
         &mut self,
         leaves: &[LeafIndex],
         theirs: &[LeafItem],
         ring: &Ring,
-        turn: &mut Turn<'_>,
-    ) -> Course {
-        let belongs = |item: &LeafItem| {
+        cx: &mut StepContext<'_>,
+    ) -> Progress {
+        let is_requested = |item: &LeafItem| {
             ring.partition_of(item.token) == self.partition
-                && leaves.contains(&LeafIndex::of(ring.partitions, item.token))
+                && leaves.contains(&LeafIndex::for_token(ring.partitions, item.token))
         };
-        if !theirs.iter().all(belongs) {
-            return Course::Broken;
+        if !theirs.iter().all(is_requested) {
+            return Progress::Aborted;
         }
         let mut ours = Vec::new();
         for &leaf in leaves {
-            match turn.replica.items(ring.partitions, self.partition, leaf, turn.store) {
+            match cx.replica.leaf_items(ring.partitions, self.partition, leaf, cx.store) {
                 Ok(items) => ours.extend(items),
-                Err(_) => return Course::Broken,
+                Err(_) => return Progress::Aborted,
             }
         }
-        let scale = turn.peers.scale(self.peer);
-        self.leaves_at_once =
-            if ours.len().max(theirs.len()) > (MANY_ITEMS * scale).min(MAX_ITEMS / 2) {
+        let scale = cx.peers.scale(self.peer);
+        self.leaves_per_request =
+            if ours.len().max(theirs.len()) > (TARGET_ITEMS * scale).min(MAX_ITEMS / 2) {
                 (leaves.len() / 2).max(1)
             } else {
-                (self.leaves_at_once * 2).min(MOST_LEAVES * scale).min(MAX_LEAVES_ASKED)
+                (self.leaves_per_request * 2)
+                    .min(MAX_LEAVES_NEAR_PEER * scale)
+                    .min(MAX_LEAVES_PER_REQUEST)
             };
-        let found = compare::differences(&ours, theirs);
-        self.transfer.add(match self.aim {
-            Aim::Sync => found,
-            Aim::HandOver => found.one_way(),
+        let diff = compare::differences(&ours, theirs);
+        self.transfer.add(match self.mode {
+            ExchangeMode::Sync => diff,
+            ExchangeMode::HandOver => diff.into_push_only(),
         });
-        self.go_on(turn)
+        self.advance(cx)
     }
 
-    /// An expected event has happened, so the exchange gets more time.
-    fn made_progress(&mut self, turn: &mut Turn<'_>) -> Course {
-        self.until = turn.now.instant.after(PATIENCE);
-        self.go_on(turn)
+    /// Extends the deadline and continues.
+    fn on_progress(&mut self, cx: &mut StepContext<'_>) -> Progress {
+        self.deadline = cx.now.instant.after(STEP_TIMEOUT);
+        self.advance(cx)
     }
 
-    /// Does what is possible now: sends what there is room for, and requests the next part.
-    fn go_on(&mut self, turn: &mut Turn<'_>) -> Course {
-        if self.transfer.push(self.aim, turn) > 0 {
-            self.until = turn.now.instant.after(PATIENCE);
+    /// Pushes states and sends further requests, as far as the limits allow.
+    fn advance(&mut self, cx: &mut StepContext<'_>) -> Progress {
+        if self.transfer.push(self.mode, cx) > 0 {
+            self.deadline = cx.now.instant.after(STEP_TIMEOUT);
         }
-        // Older releases defer only one answer for each exchange.
-        let window = if turn.view.outdated.contains(&self.peer) { 1 } else { MAX_IN_FLIGHT };
-        while self.asked.len() < window && self.transfer.keeps_up(turn) {
-            let Some(ask) = self.next_ask(turn) else { break };
-            self.ask(ask, turn);
+        // Older releases can defer only one response per exchange.
+        let window = if cx.view.outdated.contains(&self.peer) { 1 } else { MAX_IN_FLIGHT };
+        while self.in_flight.len() < window && self.transfer.is_keeping_up(cx) {
+            let Some(body) = self.next_request(cx) else { break };
+            self.send_request(body, cx);
         }
         let is_compared =
-            self.asked.is_empty() && self.leaves.is_empty() && self.streams.is_empty();
-        if is_compared && self.transfer.is_over() { Course::Done } else { Course::Waiting }
+            self.in_flight.is_empty() && self.leaves.is_empty() && self.streams.is_empty();
+        if is_compared && self.transfer.is_finished() { Progress::Done } else { Progress::Waiting }
     }
 
     /// The next request, if there is one that the budget allows.
-    fn next_ask(&mut self, turn: &mut Turn<'_>) -> Option<ExchangeAsk> {
-        let (now, scale) = (turn.now.instant, turn.peers.scale(self.peer));
+    fn next_request(&mut self, cx: &mut StepContext<'_>) -> Option<ExchangeRequest> {
+        let (now, scale) = (cx.now.instant, cx.peers.scale(self.peer));
         if !self.leaves.is_empty() && self.transfer.wants_more(scale) {
-            let count = self.leaves.len().min(self.leaves_at_once);
-            return Some(ExchangeAsk::Items(self.leaves.drain(..count).collect()));
+            let count = self.leaves.len().min(self.leaves_per_request);
+            return Some(ExchangeRequest::Items(self.leaves.drain(..count).collect()));
         }
         let may_stream = !self.streams.is_empty() && !self.is_throttled;
         if !may_stream && !self.transfer.has_tokens_to_pull() {
             return None;
         }
-        if !turn.budget.pulls.has_room(turn.budget.pull_rate(), turn.peers.round_trip(self.peer)) {
-            turn.budget.wait();
+        if !cx.budget.pulls.has_capacity(cx.budget.pull_rate(), cx.peers.round_trip(self.peer)) {
+            cx.budget.request_wake();
             return None;
         }
-        if self.transfer.has_tokens_to_pull() && turn.budget.allows(now) {
-            return Some(ExchangeAsk::States(self.transfer.next_to_pull(scale)));
+        if self.transfer.has_tokens_to_pull() && cx.budget.allows(now) {
+            return Some(ExchangeRequest::States(self.transfer.next_to_pull(scale)));
         }
-        if may_stream && turn.budget.allows_refill(now) {
-            return Some(ExchangeAsk::Ranges {
+        if may_stream && cx.budget.allows_refill(now) {
+            return Some(ExchangeRequest::Ranges {
                 ranges: self.streams.pop()?,
-                page_bytes: turn.budget.page_bytes(),
+                page_bytes: cx.budget.page_bytes(),
             });
         }
         None
     }
 
-    fn ask(&mut self, ask: ExchangeAsk, turn: &mut Turn<'_>) {
-        self.until = turn.now.instant.after(PATIENCE);
-        let request = turn.ask_owner(self.peer, self.partition, ask.clone());
-        if matches!(ask, ExchangeAsk::States(_) | ExchangeAsk::Ranges { .. }) {
-            turn.budget.pulls.begin(request, self.until);
+    fn send_request(&mut self, send_request: ExchangeRequest, cx: &mut StepContext<'_>) {
+        self.deadline = cx.now.instant.after(STEP_TIMEOUT);
+        let request = cx.send_exchange_request(self.peer, self.partition, send_request.clone());
+        if matches!(send_request, ExchangeRequest::States(_) | ExchangeRequest::Ranges { .. }) {
+            cx.budget.pulls.start(request, self.deadline);
         }
-        self.asked.push((request, ask));
+        self.in_flight.push((request, send_request));
     }
 
-    /// The timer has expired. If something has happened since it was set, it is set again.
-    fn on_deadline(&mut self, turn: &mut Turn<'_>) -> Course {
-        if turn.now.instant < self.until {
-            turn.set_timer(self.until, Timer::Deadline(self.id));
-            return Course::Waiting;
+    /// Handles the timer, and sets it again if the deadline has been extended.
+    fn on_deadline(&mut self, cx: &mut StepContext<'_>) -> Progress {
+        if cx.now.instant < self.deadline {
+            cx.set_timer(self.deadline, Timer::Deadline(self.id));
+            return Progress::Waiting;
         }
-        if !self.asked.is_empty() || self.transfer.is_waiting() || self.transfer.under_way() > 0 {
-            return Course::Broken;
+        if !self.in_flight.is_empty() || self.transfer.is_waiting() || self.transfer.in_flight() > 0
+        {
+            return Progress::Aborted;
         }
-        // The exchange only waits for the budget, or for room to send more, since others send to the same peer.
-        let course = self.made_progress(turn);
-        turn.set_timer(self.until, Timer::Deadline(self.id));
-        course
+        // The exchange is not stuck. It is only waiting for budget, or for delivery capacity that other tasks
+        // are using.
+        let progress = self.on_progress(cx);
+        cx.set_timer(self.deadline, Timer::Deadline(self.id));
+        progress
     }
 
-    fn end(&self, compared: Compared, turn: &mut Turn<'_>) -> TaskStep<ExchangeEnded> {
-        self.asked.iter().for_each(|(request, _)| turn.budget.pulls.cancel(*request));
-        let pulled = compared == Compared::Wholly && self.transfer.pulled_all();
+    fn end(&self, comparison: Comparison, cx: &mut StepContext<'_>) -> TaskStep<ExchangeOutcome> {
+        self.in_flight.iter().for_each(|(request, _)| cx.budget.pulls.cancel(*request));
+        let pulled_all = comparison == Comparison::Complete && self.transfer.pulled_all();
         let transferred =
-            (pulled && self.transfer.pushed_all()).then(|| self.transfer.transferred());
-        match (compared, transferred) {
-            (Compared::NotAtAll, _) => {}
-            (_, Some(_)) => turn.counts.exchanges += 1,
-            (_, None) => turn.counts.exchanges_failed += 1,
+            (pulled_all && self.transfer.pushed_all()).then(|| self.transfer.transferred());
+        match (comparison, transferred) {
+            (Comparison::Skipped, _) => {}
+            (_, Some(_)) => cx.counts.exchanges += 1,
+            (_, None) => cx.counts.exchanges_failed += 1,
         }
         let (peer, partition) = (self.peer, self.partition);
-        turn.out.push(Effect::Observe(Observation::Exchanged { peer, partition, transferred }));
-        let Self { began, counts, completeness, .. } = *self;
-        let ended =
-            ExchangeEnded { peer, partition, began, counts, completeness, pulled, transferred };
-        TaskStep::Ended(ended)
+        cx.out.push(Effect::Observe(Observation::Exchanged { peer, partition, transferred }));
+        let Self { started_at, is_authoritative, completeness, .. } = *self;
+        let outcome = ExchangeOutcome {
+            peer,
+            partition,
+            started_at,
+            is_authoritative,
+            completeness,
+            pulled_all,
+            transferred,
+        };
+        TaskStep::Finished(outcome)
     }
 }
 
-impl Turn<'_> {
-    /// Asks another owner of a partition something about its data. Returns the id of the request.
-    fn ask_owner(&mut self, owner: NodeId, partition: Partition, ask: ExchangeAsk) -> RequestId {
+impl StepContext<'_> {
+    /// Sends an exchange request to another owner of the partition. Returns the request id.
+    fn send_exchange_request(
+        &mut self,
+        owner: NodeId,
+        partition: Partition,
+        body: ExchangeRequest,
+    ) -> RequestId {
         let ring = self.view.ring_version();
-        let (request, round) = (self.ids.next(), self.replica.rounds.of(partition));
-        self.send(owner, ShardMessage::Exchange { request, ring, partition, round, ask });
+        let (request, round) = (self.ids.next(), self.replica.rounds.get(partition));
+        self.send(owner, ShardMessage::Exchange { request, ring, partition, round, body });
         request
     }
 }

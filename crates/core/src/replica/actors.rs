@@ -1,8 +1,8 @@
 //! The actor ids under which this shard mints, one for each partition and one for each hint (rule 1, actor ids).
 //!
-//! Each round that drops a row gives its partition a new id. A row that is written without pause is never the same on all
-//! owners, so no round prunes it, and it would gain these ids for ever. Therefore a row with a long vector is *pinned* to
-//! its id, which stays safe for every row that was not dropped.
+//! Each round that drops a row gives its partition a new id. A continuously written row is never identical on
+//! all owners, so it is never pruned and would accumulate these ids forever. A row with a long vector is
+//! therefore *pinned* to its id, which remains safe for any row that was not dropped.
 
 use std::collections::BTreeMap;
 
@@ -11,21 +11,21 @@ use crate::random::Random;
 use crate::token::Token;
 use crate::version::Dot;
 
-/// The most pinned rows of a partition.
+/// Maximum number of pinned rows per partition.
 const MAX_PINS: usize = 256;
 
-/// Draws an actor id for a place (a partition or a hint) when it is first minted there, and counts the dots. None
-/// of this is stored. After a restart all ids are new, so no dot that a crash has lost is minted again.
+/// Generates an actor id for each scope (a partition or a hint) on its first write, and numbers its dots.
+/// Nothing is persisted: all ids are new after a restart, so a dot lost in a crash is never minted again.
 #[derive(Clone, Debug)]
-pub(crate) struct Actors<Place> {
+pub(crate) struct Actors<Scope> {
     random: Random,
-    minting: BTreeMap<Place, Minting>,
+    scopes: BTreeMap<Scope, ActorState>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Minting {
+struct ActorState {
     actor: Option<ActorId>,
-    /// The counter of the last dot, under whichever id.
+    /// The counter of the last dot, shared by all of the scope's ids.
     counter: u64,
     pins: BTreeMap<Token, Pin>,
 }
@@ -37,18 +37,18 @@ struct Pin {
     is_used: bool,
 }
 
-impl<Place: Clone + Ord> Actors<Place> {
+impl<Scope: Clone + Ord> Actors<Scope> {
     pub(crate) fn new(random: Random) -> Self {
-        Self { random, minting: BTreeMap::new() }
+        Self { random, scopes: BTreeMap::new() }
     }
 
-    pub(crate) fn mint(&mut self, place: &Place) -> Dot {
-        self.mint_for(place, None)
+    pub(crate) fn mint(&mut self, scope: &Scope) -> Dot {
+        self.mint_for(scope, None)
     }
 
     /// Mints a dot. A `long_row` is pinned to its id.
-    pub(crate) fn mint_for(&mut self, place: &Place, long_row: Option<Token>) -> Dot {
-        let Minting { actor, counter, pins } = self.minting.entry(place.clone()).or_default();
+    pub(crate) fn mint_for(&mut self, scope: &Scope, long_row: Option<Token>) -> Dot {
+        let ActorState { actor, counter, pins } = self.scopes.entry(scope.clone()).or_default();
         let mut actor = *actor.get_or_insert_with(|| ActorId::new(self.random.bits()));
         if let Some(row) = long_row.filter(|row| pins.len() < MAX_PINS || pins.contains_key(row)) {
             let pin = pins.entry(row).or_insert(Pin { actor, is_used: true });
@@ -58,31 +58,32 @@ impl<Place: Clone + Ord> Actors<Place> {
         Dot { actor, counter: *counter }
     }
 
-    /// The present actor id of a place; none if nothing was minted there yet.
-    pub(crate) fn of(&self, place: &Place) -> Option<ActorId> {
-        self.minting.get(place)?.actor
+    /// The current actor id of a scope; `None` if it has minted nothing yet.
+    pub(crate) fn get(&self, scope: &Scope) -> Option<ActorId> {
+        self.scopes.get(scope)?.actor
     }
 
-    /// The earlier id of a place under which this row is still minted, if any.
-    pub(crate) fn pinned(&self, place: &Place, row: Token) -> Option<ActorId> {
-        let minting = self.minting.get(place)?;
-        Some(minting.pins.get(&row)?.actor).filter(|&actor| Some(actor) != minting.actor)
+    /// The earlier id to which this row is pinned, if any.
+    pub(crate) fn pinned(&self, scope: &Scope, row: Token) -> Option<ActorId> {
+        let state = self.scopes.get(scope)?;
+        Some(state.pins.get(&row)?.actor).filter(|&actor| Some(actor) != state.actor)
     }
 
-    /// Retires the ids of a place after a round has dropped rows. Other pinned rows keep theirs while they are written.
-    pub(crate) fn rotate(&mut self, place: &Place, dropped: &[Token]) {
-        let Some(Minting { actor, pins, .. }) = self.minting.get_mut(place) else { return };
+    /// Retires a scope's ids after a round has dropped rows. Surviving rows stay pinned as long as they keep
+    /// being written.
+    pub(crate) fn rotate(&mut self, scope: &Scope, dropped: &[Token]) {
+        let Some(ActorState { actor, pins, .. }) = self.scopes.get_mut(scope) else { return };
         *actor = None;
         pins.retain(|row, pin| std::mem::take(&mut pin.is_used) && !dropped.contains(row));
         if pins.is_empty() {
-            self.retire(place);
+            self.retire(scope);
         }
     }
 
-    /// Retires all actor ids of a place for good, because something minted under them was dropped, damaged or
-    /// lost. The next write draws a new id.
-    pub(crate) fn retire(&mut self, place: &Place) {
-        self.minting.remove(place);
+    /// Permanently retires all of a scope's actor ids, because data minted under them was dropped, damaged or
+    /// lost. The next write generates a new id.
+    pub(crate) fn retire(&mut self, scope: &Scope) {
+        self.scopes.remove(scope);
     }
 }
 
@@ -92,36 +93,36 @@ mod tests {
     use crate::token::Partition;
 
     #[test]
-    fn dots_of_one_partition_count_up_and_ids_differ_between_partitions_and_starts() {
-        let mut first = Actors::new(Random::from_seed([1; 32]));
-        let a = first.mint(&Partition::new(0));
-        let b = first.mint(&Partition::new(0));
-        let other = first.mint(&Partition::new(1));
+    fn actor_ids_are_unique_per_partition_and_boot() {
+        let mut actors = Actors::new(Random::from_seed([1; 32]));
+        let a = actors.mint(&Partition::new(0));
+        let b = actors.mint(&Partition::new(0));
+        let other = actors.mint(&Partition::new(1));
         assert_eq!((a.actor, a.counter + 1), (b.actor, b.counter));
         assert_ne!(a.actor, other.actor);
-        let mut next_start = Actors::new(Random::from_seed([2; 32]));
-        assert_ne!(next_start.mint(&Partition::new(0)).actor, a.actor);
+        let mut restarted = Actors::new(Random::from_seed([2; 32]));
+        assert_ne!(restarted.mint(&Partition::new(0)).actor, a.actor);
     }
 
     #[test]
-    fn a_long_row_keeps_its_id_until_it_is_dropped_or_idle() {
-        let (mut actors, place) = (Actors::new(Random::from_seed([4; 32])), Partition::new(0));
+    fn pinned_row_keeps_id_until_dropped_or_idle() {
+        let (mut actors, scope) = (Actors::new(Random::from_seed([4; 32])), Partition::new(0));
         let [hot, idle, dropped] = [1, 2, 3].map(Token::new);
-        let first = [hot, idle, dropped].map(|row| actors.mint_for(&place, Some(row)))[0];
-        actors.rotate(&place, &[dropped]);
-        assert_eq!(actors.mint_for(&place, Some(hot)), Dot { counter: 4, ..first });
-        assert_ne!(actors.mint_for(&place, Some(dropped)).actor, first.actor);
-        actors.rotate(&place, &[]);
-        assert_eq!([hot, idle].map(|row| actors.pinned(&place, row)), [Some(first.actor), None]);
-        actors.retire(&place);
-        assert_ne!(actors.mint_for(&place, Some(hot)).actor, first.actor);
+        let first = [hot, idle, dropped].map(|row| actors.mint_for(&scope, Some(row)))[0];
+        actors.rotate(&scope, &[dropped]);
+        assert_eq!(actors.mint_for(&scope, Some(hot)), Dot { counter: 4, ..first });
+        assert_ne!(actors.mint_for(&scope, Some(dropped)).actor, first.actor);
+        actors.rotate(&scope, &[]);
+        assert_eq!([hot, idle].map(|row| actors.pinned(&scope, row)), [Some(first.actor), None]);
+        actors.retire(&scope);
+        assert_ne!(actors.mint_for(&scope, Some(hot)).actor, first.actor);
     }
 
     #[test]
-    fn a_retired_id_never_mints_again() {
+    fn retired_id_is_not_reused() {
         let mut actors = Actors::new(Random::from_seed([3; 32]));
         let before = actors.mint(&Partition::new(7));
-        assert_eq!(actors.of(&Partition::new(7)), Some(before.actor));
+        assert_eq!(actors.get(&Partition::new(7)), Some(before.actor));
         actors.retire(&Partition::new(7));
         let after = actors.mint(&Partition::new(7));
         assert_ne!(before.actor, after.actor);

@@ -1,8 +1,9 @@
-//! The change logs of a shard: for each bucket that somebody watches, the keys that have changed here, in order
-//! (rule 23, the change feed).
+//! A shard's change logs: for each watched bucket, an ordered list of the keys that changed locally (rule 23,
+//! the change feed).
 //!
-//! An entry is written in the same batch as its object, and is shown to readers once both are on disk. A log starts
-//! with its first reader, and ends when nobody has read it for as long as entries are kept. Other buckets cost nothing.
+//! An entry is written in the same batch as its object, and becomes visible once that batch is on disk. A log
+//! starts with its first reader, and ends when it has gone unread for the retention period. Unwatched buckets
+//! cost nothing.
 
 mod reading;
 mod rows;
@@ -10,9 +11,9 @@ mod rows;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use self::rows::{Entry, Head, LogId, Subject};
+use self::rows::{Entry, EntryKind, LogHead, LogId};
 use super::CommitQueue;
-use super::trees::Before;
+use super::trees::OldState;
 use crate::access::Denied;
 use crate::encoded::EncodedState;
 use crate::identity::BootNumber;
@@ -26,29 +27,30 @@ use crate::types;
 
 pub use rows::change_log_rows;
 
-/// The most buckets that can be watched at a time. Those that don't exist yet are counted apart, up to the same number.
+/// Maximum number of watched buckets. Buckets that don't exist yet have a separate limit of the same size.
 const MAX_LOGS: usize = 1024;
-/// The most entries that a node keeps for one bucket, in all of its shards.
-const MOST_ENTRIES: u64 = 10_000_000;
+/// Maximum number of entries per bucket, across all shards of a node.
+const MAX_ENTRIES: u64 = 10_000_000;
 /// A member with a longer name is logged as a change of its whole collection.
 const MAX_MEMBER_NAME_BYTES: usize = 1024;
 
-/// How many entries one step deletes.
-const TRIMMED_AT_ONCE: usize = 1024;
-/// How long a log outlives a reader that won't resume, and how often reading writes a log's head.
+/// Maximum number of entries deleted in one step.
+const MAX_TRIMS_PER_STEP: usize = 1024;
+/// How long a log outlives a reader that won't resume. Also the interval at which reads persist the log's
+/// head.
 const LEASE: Duration = Duration::from_mins(1);
 
 /// Why a state is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Cause {
+pub(super) enum WriteCause {
     Changed,
     /// Another node has sent an object that this one did not have.
     Copied,
-    /// The values stay as they are.
-    Upkeep,
+    /// An internal rewrite that leaves the values unchanged.
+    Maintenance,
 }
 
-/// Whose logs these are, and for how long they keep entries.
+/// The owning shard and the retention period of the logs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogSettings {
     pub shard: u8,
@@ -60,15 +62,15 @@ pub struct LogSettings {
 #[derive(Clone, Debug, Default)]
 pub struct ChangeLogs {
     settings: LogSettings,
-    /// The time of the present step.
+    /// The time of the current step.
     pub now: Now,
-    /// Whether the logs of earlier starts are known.
+    /// Whether the logs from earlier boots have been loaded.
     is_loaded: bool,
-    logs: BTreeMap<BucketName, Head>,
-    /// Logs that have ended, and how far their entries are deleted.
+    logs: BTreeMap<BucketName, LogHead>,
+    /// Logs that have ended, each with the offset of its last deleted entry.
     ended: Vec<(LogId, Offset)>,
     /// All future entries have a higher offset.
-    last: Offset,
+    last_offset: Offset,
     /// The first entry of each batch that is not on disk yet.
     unsynced: VecDeque<(Ticket, Offset)>,
     /// Whether this shard may ever have collected a tombstone.
@@ -78,8 +80,8 @@ pub struct ChangeLogs {
 impl ChangeLogs {
     pub fn new(settings: LogSettings) -> Self {
         let BootNumber(boot) = settings.boot;
-        let last = Offset { boot, micros: 0 };
-        Self { settings, last, may_have_collected: boot > 1, ..Self::default() }
+        let last_offset = Offset { boot, micros: 0 };
+        Self { settings, last_offset, may_have_collected: boot > 1, ..Self::default() }
     }
 
     /// Whether there is nothing to maintain.
@@ -91,23 +93,23 @@ impl ChangeLogs {
         self.logs.contains_key(bucket)
     }
 
-    /// Continues the logs of earlier starts. They end if the number of shards has changed, or if objects may have been
-    /// written without them, which is so unless this is the shard's first step.
+    /// Resumes the logs from earlier boots. Ends them instead if the shard count has changed, or if this
+    /// isn't the shard's first step, because writes may then have gone unlogged.
     pub fn load(
         &mut self,
         is_first_step: bool,
         store: &dyn ReadStore,
         (commits, out): (&mut CommitQueue, &mut Effects),
     ) {
-        let Ok(heads) = rows::heads(store) else { return };
+        let Ok(heads) = rows::load_heads(store) else { return };
         let LogSettings { shard, shards, .. } = self.settings;
-        let (mut batch, mut first) = (Batch::new(), None);
+        let (mut batch, mut first_offset) = (Batch::new(), None);
         for (id, head) in heads.into_iter().filter(|(id, _)| id.shard % shards == shard) {
             match head.filter(|head| is_first_step && head.shards == shards) {
                 Some(mut head) => {
-                    self.last = advanced(self.last.next(), self.now);
-                    first.get_or_insert(self.last);
-                    head.append(self.last, self.now.wall, Subject::Boot, &mut batch);
+                    self.last_offset = offset_at(self.last_offset.next(), self.now);
+                    first_offset.get_or_insert(self.last_offset);
+                    head.append(self.last_offset, self.now.wall, EntryKind::Boot, &mut batch);
                     self.logs.insert(head.bucket.clone(), head);
                 }
                 None => self.end(id, &mut batch),
@@ -115,25 +117,26 @@ impl ChangeLogs {
         }
         self.is_loaded = true;
         if !batch.is_empty() {
-            self.written(commits.write(batch, out), first);
+            self.on_written(commits.write(batch, out), first_offset);
         }
     }
 
     /// Adds an entry to the batch that writes an object, if its bucket is watched. The caller passes the entry's offset
-    /// to [`Self::written`].
+    /// to [`Self::on_written`].
     pub(super) fn append(
         &mut self,
         (key, partition): (&ObjectKey, Option<Partition>),
-        before: &Before,
+        before: &OldState,
         after: Option<(&EncodedState, &ObjectState)>,
-        cause: Cause,
+        cause: WriteCause,
         batch: &mut Batch,
     ) -> Option<Offset> {
         self.may_have_collected |= after.is_none();
         let head = self.logs.get_mut(key.bucket())?;
         // A partition that is being filled gets one entry when it is complete.
-        let is_being_filled = || !partition.is_some_and(|it| head.covered.contains(&it));
-        if cause == Cause::Upkeep || cause == Cause::Copied && is_being_filled() {
+        let is_being_filled =
+            || !partition.is_some_and(|partition| head.covered.contains(&partition));
+        if cause == WriteCause::Maintenance || cause == WriteCause::Copied && is_being_filled() {
             return None;
         }
         let fingerprint = match after {
@@ -142,30 +145,32 @@ impl ChangeLogs {
             Some((encoded, state)) => fingerprint(encoded, state),
             None => Fingerprint::ABSENT,
         };
-        // Bounds the recent entries while nobody reads.
-        head.advance_checkpoint(self.unsynced.front().map_or(self.last, |(_, it)| it.previous()));
-        self.last = advanced(self.last.next(), self.now);
-        let subject = match key.member() {
+        // Keeps `recent` bounded when there are no readers.
+        head.advance_checkpoint(
+            self.unsynced.front().map_or(self.last_offset, |(_, offset)| offset.previous()),
+        );
+        self.last_offset = offset_at(self.last_offset.next(), self.now);
+        let kind = match key.member() {
             Some((_, name)) if name.len() <= MAX_MEMBER_NAME_BYTES => {
-                Subject::Member(key.key().clone(), name)
+                EntryKind::Member(key.key().clone(), name)
             }
             None if after.is_some_and(|(_, after)| is_same_collection(before, after)) => {
-                Subject::Touched(key.key().clone(), fingerprint)
+                EntryKind::Touched(key.key().clone(), fingerprint)
             }
-            _ => Subject::Key(key.key().clone(), fingerprint),
+            _ => EntryKind::Key(key.key().clone(), fingerprint),
         };
-        head.append(self.last, self.now.wall, subject, batch);
-        Some(self.last)
+        head.append(self.last_offset, self.now.wall, kind, batch);
+        Some(self.last_offset)
     }
 
-    pub(super) fn written(&mut self, ticket: Ticket, first: Option<Offset>) {
-        if let Some(first) = first {
-            self.unsynced.push_back((ticket, first));
+    pub(super) fn on_written(&mut self, ticket: Ticket, first_offset: Option<Offset>) {
+        if let Some(first_offset) = first_offset {
+            self.unsynced.push_back((ticket, first_offset));
         }
     }
 
-    pub(super) fn synced(&mut self, ticket: Ticket) {
-        while self.unsynced.pop_front_if(|(of, _)| *of <= ticket).is_some() {}
+    pub(super) fn on_synced(&mut self, ticket: Ticket) {
+        while self.unsynced.pop_front_if(|(pending, _)| *pending <= ticket).is_some() {}
     }
 
     pub(super) fn is_logged(&self, bucket: &BucketName) -> bool {
@@ -173,13 +178,13 @@ impl ChangeLogs {
     }
 
     /// All entries up to this offset are on disk, and future ones get a higher offset.
-    fn durable(&mut self) -> Offset {
-        self.last = advanced(self.last, self.now);
-        self.unsynced.front().map_or(self.last, |(_, first)| first.previous())
+    fn durable_offset(&mut self) -> Offset {
+        self.last_offset = offset_at(self.last_offset, self.now);
+        self.unsynced.front().map_or(self.last_offset, |(_, first_offset)| first_offset.previous())
     }
 
-    /// Starts a bucket's log, unless those of earlier starts are still unknown. `complete` are the partitions that this
-    /// node has as a whole.
+    /// Starts a bucket's log, unless the logs from earlier boots haven't been loaded yet. `complete` lists
+    /// the partitions for which this node has all data.
     pub fn start(
         &mut self,
         bucket: &BucketName,
@@ -187,7 +192,7 @@ impl ChangeLogs {
         complete: BTreeSet<Partition>,
         (commits, out): (&mut CommitQueue, &mut Effects),
     ) -> Result<(), Denied> {
-        if let Some(head) = self.make_room(bucket, exists)? {
+        if let Some(head) = self.evict_if_full(bucket, exists)? {
             let mut batch = Batch::new();
             self.end(head.id, &mut batch);
             commits.write(batch, out);
@@ -195,67 +200,67 @@ impl ChangeLogs {
         if !self.is_loaded {
             return Ok(());
         }
-        self.last = advanced(self.last.next(), self.now);
-        let head = Head {
-            id: LogId { shard: self.settings.shard, started: self.last },
+        self.last_offset = offset_at(self.last_offset.next(), self.now);
+        let head = LogHead {
+            id: LogId { shard: self.settings.shard, started: self.last_offset },
             shards: self.settings.shards,
             bucket: bucket.clone(),
-            trimmed: self.last,
-            until: self.now.wall,
+            trimmed: self.last_offset,
+            expires_at: self.now.wall,
             read_at: self.now.wall,
             appended: 0,
             saved: 0,
             covered: complete,
-            recent: [Checkpoint { offset: self.last, written: self.now.wall }].into(),
+            recent: [Checkpoint { offset: self.last_offset, written_at: self.now.wall }].into(),
         };
         self.logs.insert(bucket.clone(), head);
         Ok(())
     }
 
-    /// At the limit, removes the log whose reader has been away for longest. Anybody can think up names, so buckets that
-    /// don't exist compete only with each other.
-    fn make_room(
+    /// At the limit, evicts the log that has been idle longest. Clients can invent any number of names, so
+    /// nonexistent buckets only compete with each other.
+    fn evict_if_full(
         &mut self,
         bucket: &BucketName,
         exists: impl Fn(&BucketName) -> bool,
-    ) -> Result<Option<Head>, Denied> {
+    ) -> Result<Option<LogHead>, Denied> {
         if self.logs.len() < MAX_LOGS {
             return Ok(None);
         }
-        let is_known = exists(bucket);
-        let rivals: Vec<&Head> =
-            self.logs.values().filter(|head| exists(&head.bucket) == is_known).collect();
-        // Buckets that are created while they are watched must not let the logs grow without end.
-        if rivals.len() < MAX_LOGS && self.logs.len() < 2 * MAX_LOGS {
+        let bucket_exists = exists(bucket);
+        let candidates: Vec<&LogHead> =
+            self.logs.values().filter(|head| exists(&head.bucket) == bucket_exists).collect();
+        // Cap the total too, since watched buckets change groups when they are created.
+        if candidates.len() < MAX_LOGS && self.logs.len() < 2 * MAX_LOGS {
             return Ok(None);
         }
-        let idle = rivals.into_iter().filter(|head| head.read_at.after(LEASE) < self.now.wall);
-        let oldest = idle.min_by_key(|head| head.until).map(|head| head.bucket.clone());
-        let oldest = oldest.ok_or(Denied::TooManyFeeds { max: MAX_LOGS, exists: is_known })?;
+        let idle = candidates.into_iter().filter(|head| head.read_at.after(LEASE) < self.now.wall);
+        let oldest = idle.min_by_key(|head| head.expires_at).map(|head| head.bucket.clone());
+        let oldest = oldest.ok_or(Denied::TooManyFeeds { max: MAX_LOGS, exists: bucket_exists })?;
         Ok(self.logs.remove(&oldest))
     }
 
-    /// Follows the partitions of this node: those that it `keeps` stay covered, and those that have become `complete`
-    /// get an entry, so that readers scan them.
-    pub fn cover(
+    /// Updates the covered partitions. Those still `owned` stay covered, and newly `complete` ones get an
+    /// entry so that readers scan them.
+    pub fn update_coverage(
         &mut self,
-        (keeps, complete): (&BTreeSet<Partition>, &BTreeSet<Partition>),
+        (owned, complete): (&BTreeSet<Partition>, &BTreeSet<Partition>),
         (commits, out): (&mut CommitQueue, &mut Effects),
     ) {
-        let (mut batch, mut first) = (Batch::new(), None);
+        let (mut batch, mut first_offset) = (Batch::new(), None);
         for head in self.logs.values_mut() {
-            if head.covered.is_subset(keeps) && complete.is_subset(&head.covered) {
+            if head.covered.is_subset(owned) && complete.is_subset(&head.covered) {
                 continue;
             }
-            head.covered.retain(|partition| keeps.contains(partition));
+            head.covered.retain(|partition| owned.contains(partition));
             for &partition in complete {
                 if head.covered.insert(partition) {
-                    self.last = advanced(self.last.next(), self.now);
-                    first.get_or_insert(self.last);
+                    self.last_offset = offset_at(self.last_offset.next(), self.now);
+                    first_offset.get_or_insert(self.last_offset);
                     head.append(
-                        self.last,
+                        self.last_offset,
                         self.now.wall,
-                        Subject::Partition(partition),
+                        EntryKind::Partition(partition),
                         &mut batch,
                     );
                 }
@@ -263,11 +268,11 @@ impl ChangeLogs {
             head.save(&mut batch);
         }
         if !batch.is_empty() {
-            self.written(commits.write(batch, out), first);
+            self.on_written(commits.write(batch, out), first_offset);
         }
     }
 
-    /// Ends the logs that nobody reads, and deletes some old entries. Returns whether there are more to delete.
+    /// Ends expired logs and deletes a batch of old entries. Returns whether there are more to delete.
     pub fn trim(
         &mut self,
         store: &dyn ReadStore,
@@ -278,19 +283,20 @@ impl ChangeLogs {
             return false;
         }
         let (wall, mut batch) = (self.now.wall, Batch::new());
-        // What can't be read now is deleted by a later step.
+        // On a read error, a later step retries the deletion.
         let _ = self.delete_ended(store, &mut batch);
-        let unread: Vec<_> = self.logs.extract_if(.., |_, head| head.until < wall).collect();
-        for (_, head) in unread {
+        let expired: Vec<_> = self.logs.extract_if(.., |_, head| head.expires_at < wall).collect();
+        for (_, head) in expired {
             self.end(head.id, &mut batch);
         }
         let LogSettings { shards, retention, .. } = self.settings;
         for head in self.logs.values_mut() {
-            let oldest = head.appended.saturating_sub(MOST_ENTRIES / u64::from(shards));
-            let is_old = |entry: &Entry| entry.number < oldest || entry.at.after(retention) < wall;
+            let oldest = head.appended.saturating_sub(MAX_ENTRIES / u64::from(shards));
+            let is_old =
+                |entry: &Entry| entry.number < oldest || entry.written_at.after(retention) < wall;
             let _ = trim(head, is_old, store, &mut batch);
         }
-        let has_more = batch.len() >= TRIMMED_AT_ONCE;
+        let has_more = batch.len() >= MAX_TRIMS_PER_STEP;
         if !batch.is_empty() {
             commits.write(batch, out);
         }
@@ -304,11 +310,11 @@ impl ChangeLogs {
 
     fn delete_ended(&mut self, store: &dyn ReadStore, batch: &mut Batch) -> Result<(), StoreError> {
         let Some((id, deleted)) = self.ended.last_mut() else { return Ok(()) };
-        // The store shows all entries of a log once it shows the mark that was written after them.
+        // The end marker is written last, so once it is visible in the store, all entries are too.
         if !id.is_marked_ended(store)? {
             return Ok(());
         }
-        let (entries, has_more) = id.entries(*deleted, TRIMMED_AT_ONCE, store)?;
+        let (entries, has_more) = id.entries(*deleted, MAX_TRIMS_PER_STEP, store)?;
         for (offset, _) in entries {
             batch.delete(Keyspace::Meta, id.entry_key(offset));
             *deleted = offset;
@@ -321,47 +327,51 @@ impl ChangeLogs {
     }
 }
 
-/// Deletes the first entries of a log as long as they are old or damaged.
+/// Deletes old or damaged entries from the front of a log.
 fn trim(
-    head: &mut Head,
+    head: &mut LogHead,
     is_old: impl Fn(&Entry) -> bool,
     store: &dyn ReadStore,
     batch: &mut Batch,
 ) -> Result<(), StoreError> {
-    let goes = |(_, entry): &(Offset, Option<Entry>)| entry.as_ref().is_none_or(&is_old);
-    let (before, room) = (head.trimmed, TRIMMED_AT_ONCE.saturating_sub(batch.len()));
-    if room > 0 && head.id.entries(before, 1, store)?.0.iter().any(goes) {
-        for (offset, _) in head.id.entries(before, room, store)?.0.into_iter().take_while(goes) {
+    let should_trim = |(_, entry): &(Offset, Option<Entry>)| entry.as_ref().is_none_or(&is_old);
+    let (old_trimmed, limit) = (head.trimmed, MAX_TRIMS_PER_STEP.saturating_sub(batch.len()));
+    if limit > 0 && head.id.entries(old_trimmed, 1, store)?.0.iter().any(should_trim) {
+        for (offset, _) in
+            head.id.entries(old_trimmed, limit, store)?.0.into_iter().take_while(should_trim)
+        {
             batch.delete(Keyspace::Meta, head.id.entry_key(offset));
             head.trimmed = offset;
         }
     }
-    // The next start continues to count where the saved head does.
-    if head.trimmed != before || head.appended - head.saved >= TRIMMED_AT_ONCE as u64 {
+    // Save periodically, because the next boot resumes counting from the saved head.
+    if head.trimmed != old_trimmed || head.appended - head.saved >= MAX_TRIMS_PER_STEP as u64 {
         head.save(batch);
     }
     Ok(())
 }
 
-/// The offset of the present time, or `least` if that is higher.
-fn advanced(least: Offset, now: Now) -> Offset {
-    Offset { micros: least.micros.max(now.instant.as_micros()), ..least }
+/// The offset for the current time, or `min` if that is higher.
+fn offset_at(min: Offset, now: Now) -> Offset {
+    Offset { micros: min.micros.max(now.instant.as_micros()), ..min }
 }
 
 /// Whether a head has the same type, expiry, floor and plain siblings as before.
-fn is_same_collection(before: &Before, after: &ObjectState) -> bool {
-    let (Before::State(before), false) = (before, after.entries().is_empty()) else { return false };
-    let head = types::Head::of(after);
+fn is_same_collection(before: &OldState, after: &ObjectState) -> bool {
+    let (OldState::State(before), false) = (before, after.entries().is_empty()) else {
+        return false;
+    };
+    let head = types::Head::from_state(after);
     head.value.as_ref().is_some_and(|value| value.kind().container().is_some())
         && before.decode().is_ok_and(|before| {
-            types::Head::of(&before) == head && before.siblings() == after.siblings()
+            types::Head::from_state(&before) == head && before.siblings() == after.siblings()
         })
 }
 
 fn fingerprint(encoded: &EncodedState, state: &ObjectState) -> Fingerprint {
     match encoded.is_strong().then(|| StrongState::decode(encoded.as_bytes())) {
         Some(Ok(strong)) => Fingerprint::with_version(state, strong.version),
-        _ => Fingerprint::of(state),
+        _ => Fingerprint::from_state(state),
     }
 }
 

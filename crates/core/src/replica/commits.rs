@@ -1,4 +1,4 @@
-//! The order in which a shard's batches are written, and who waits for which of them.
+//! Orders a shard's write batches and tracks their waiters.
 
 use std::collections::VecDeque;
 
@@ -10,30 +10,30 @@ use crate::ring::transfer::Epoch;
 use crate::time::Instant;
 use crate::token::Partition;
 
-/// Who waits until a batch is on disk.
+/// A request waiting for a batch to become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Waiter {
     /// A request or a background task of this shard.
     Coordinator(RequestId),
-    /// A request of another node.
+    /// A request from another node.
     Peer {
         node: NodeId,
         request: RequestId,
-        /// The partition of the key, whose collection round the acknowledgement names.
+        /// The key's partition, whose collection round is included in the acknowledgement.
         partition: Partition,
         /// If the state is kept as a hint, the owner of the hint.
-        kept_for: Option<NodeId>,
+        hint_owner: Option<NodeId>,
         /// When the state arrived.
-        since: Instant,
+        received_at: Instant,
     },
     /// The proposer of a strong key, which may be this node.
     Proposer {
         node: NodeId,
         request: RequestId,
-        /// The number of its question.
+        /// The sequence number of the Paxos request.
         number: u64,
         partition: Partition,
-        /// The epoch of the question.
+        /// The epoch of the Paxos request.
         epoch: Epoch,
     },
 }
@@ -42,8 +42,8 @@ pub enum Waiter {
 #[derive(Clone, Debug, Default)]
 pub struct CommitQueue {
     last: Ticket,
-    /// By ticket, and then in the order of arrival.
-    waiting: VecDeque<(Ticket, Waiter)>,
+    /// Sorted by ticket, then by arrival.
+    waiters: VecDeque<(Ticket, Waiter)>,
 }
 
 impl CommitQueue {
@@ -59,19 +59,19 @@ impl CommitQueue {
         self.last
     }
 
-    /// Registers a waiter for the moment when `ticket` is on disk.
+    /// Registers a waiter to be notified when `ticket` is on disk.
     pub fn wait(&mut self, ticket: Ticket, waiter: Waiter) {
-        if self.waiting.back().is_none_or(|(last, _)| *last <= ticket) {
-            return self.waiting.push_back((ticket, waiter));
+        if self.waiters.back().is_none_or(|(last, _)| *last <= ticket) {
+            return self.waiters.push_back((ticket, waiter));
         }
-        let earlier = self.waiting.iter().rposition(|(other, _)| *other <= ticket);
-        self.waiting.insert(earlier.map_or(0, |at| at + 1), (ticket, waiter));
+        let earlier = self.waiters.iter().rposition(|(other, _)| *other <= ticket);
+        self.waiters.insert(earlier.map_or(0, |index| index + 1), (ticket, waiter));
     }
 
     /// Returns the waiters of all batches up to `ticket`, which are now on disk.
-    pub fn synced(&mut self, ticket: Ticket) -> Vec<Waiter> {
-        let count = self.waiting.partition_point(|(other, _)| *other <= ticket);
-        self.waiting.drain(..count).map(|(_, waiter)| waiter).collect()
+    pub fn on_synced(&mut self, ticket: Ticket) -> Vec<Waiter> {
+        let count = self.waiters.partition_point(|(other, _)| *other <= ticket);
+        self.waiters.drain(..count).map(|(_, waiter)| waiter).collect()
     }
 }
 

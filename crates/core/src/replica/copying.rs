@@ -9,15 +9,15 @@ use crate::encoded::EncodedState;
 use crate::merkle::LeafIndex;
 use crate::object::ObjectKey;
 use crate::protocol::copy::{CopyAsk, CopyRequest};
-use crate::protocol::store::{KeyRange, Keyspace, ReadStore, ScanItem, scan_within};
+use crate::protocol::store::{KeyRange, Keyspace, ReadStore, ScanItem, scan_bounded};
 use crate::token::{Partition, PartitionCount};
 
-/// The most objects in a page.
-const MOST_OBJECTS: usize = 256;
+/// Maximum number of objects per page.
+const MAX_PAGE_OBJECTS: usize = 256;
 
-/// Some of the requested objects.
+/// One page of the requested objects.
 #[derive(Debug, Default)]
-pub struct CopiedPage {
+pub struct CopyPage {
     pub objects: Vec<(ObjectKey, EncodedState)>,
     pub bytes: usize,
     /// Where the next page begins.
@@ -25,29 +25,31 @@ pub struct CopiedPage {
 }
 
 impl Replica {
-    /// The objects of these leaves from a position on. A damaged object is an error: the copy would lack it.
+    /// Reads the objects in `leaves`, starting at `from`. Fails on a damaged object, since the copy would be
+    /// incomplete.
     pub fn copy(
         &self,
-        place: (PartitionCount, Partition),
+        location: (PartitionCount, Partition),
         leaves: &BTreeSet<LeafIndex>,
         from: Option<&Bytes>,
         page_bytes: usize,
         store: &dyn ReadStore,
-    ) -> Result<CopiedPage, Unreadable> {
-        let mut page = CopiedPage::default();
-        for range in ranges(place, leaves, from) {
-            let room = MOST_OBJECTS.saturating_sub(page.objects.len());
-            if room == 0 || page.bytes >= page_bytes {
+    ) -> Result<CopyPage, Unreadable> {
+        let mut page = CopyPage::default();
+        for range in ranges(location, leaves, from) {
+            let remaining = MAX_PAGE_OBJECTS.saturating_sub(page.objects.len());
+            if remaining == 0 || page.bytes >= page_bytes {
                 page.next = Some(range.from);
                 return Ok(page);
             }
-            let found = self.page_within(&range, (room, page_bytes - page.bytes), store)?;
-            for row in found.rows {
+            let chunk =
+                self.read_page_bounded(&range, (remaining, page_bytes - page.bytes), store)?;
+            for row in chunk.rows {
                 let (key, state) = row.object.map_err(|damaged| Unreadable(damaged.0))?;
                 page.bytes += state.as_bytes().len();
                 page.objects.push((key, state));
             }
-            if let Some(last) = found.more_after {
+            if let Some(last) = chunk.resume_after {
                 page.next = Some([last.as_bytes(), &[0][..]].concat().into());
                 return Ok(page);
             }
@@ -56,27 +58,27 @@ impl Replica {
     }
 }
 
-/// Reads what the page for a request will have, and drops it. Done on another thread, this spares the shard the wait
-/// for the disk.
-pub fn read_ahead(partitions: PartitionCount, asked: &CopyRequest, store: &dyn ReadStore) {
-    let CopyAsk::Objects { leaves, from } = &asked.ask else { return };
-    if asked.partition.get() >= partitions.get() {
+/// Reads and discards the page for a request. Runs on another thread to warm the cache, so that the shard
+/// doesn't block on the disk.
+pub fn read_ahead(partitions: PartitionCount, request: &CopyRequest, store: &dyn ReadStore) {
+    let CopyAsk::Objects { leaves, from } = &request.ask else { return };
+    if request.partition.get() >= partitions.get() {
         return;
     }
-    let (mut objects, mut bytes) = (MOST_OBJECTS, asked.page_bytes);
-    for range in ranges((partitions, asked.partition), leaves, from.as_ref()) {
-        // The shard meets the same error, and reports it.
-        let found = scan_within(store, Keyspace::Objects, &range, (objects, bytes));
-        let Ok((found, has_more)) = found else { return };
-        objects -= found.len();
-        bytes = bytes.saturating_sub(found.iter().map(ScanItem::bytes).sum());
+    let (mut objects, mut bytes) = (MAX_PAGE_OBJECTS, request.page_bytes);
+    for range in ranges((partitions, request.partition), leaves, from.as_ref()) {
+        // The shard will hit the same error and report it.
+        let result = scan_bounded(store, Keyspace::Objects, &range, (objects, bytes));
+        let Ok((items, has_more)) = result else { return };
+        objects -= items.len();
+        bytes = bytes.saturating_sub(items.iter().map(ScanItem::bytes).sum());
         if has_more || objects == 0 || bytes == 0 {
             return;
         }
     }
 }
 
-/// The keys of these leaves from a position on.
+/// The key ranges of `leaves`, starting at `from`.
 fn ranges(
     (partitions, partition): (PartitionCount, Partition),
     leaves: &BTreeSet<LeafIndex>,

@@ -1,9 +1,9 @@
-//! The rows of dropped buckets (rule 27). No request names them any more, and the scrub deletes them.
+//! Rows of dropped buckets (rule 27). Requests can no longer address them, and the scrub deletes them.
 
 use std::sync::Arc;
 
-use super::trees::Before;
-use super::{Cause, Replica};
+use super::trees::OldState;
+use super::{Replica, WriteCause};
 use crate::encoded::EncodedState;
 use crate::lifecycle::Lifecycles;
 use crate::object::{BucketName, Key, ObjectKey, StrongState};
@@ -12,36 +12,37 @@ use crate::protocol::effect::Effects;
 use crate::token::Partition;
 
 impl Replica {
-    /// Follows the drops that this node has learnt of.
-    pub fn follow(&mut self, lifecycles: &Arc<Lifecycles>) {
-        let earlier = std::mem::replace(&mut self.lifecycles, Arc::clone(lifecycles));
-        for bucket in lifecycles.dropped_since(&earlier) {
+    /// Updates the bucket lifecycles and applies any new drops.
+    pub fn set_lifecycles(&mut self, lifecycles: &Arc<Lifecycles>) {
+        let previous = std::mem::replace(&mut self.lifecycles, Arc::clone(lifecycles));
+        for bucket in lifecycles.dropped_since(&previous) {
             for partition in self.trees.owned.clone() {
-                if !self.lacks_bucket(partition, bucket) {
+                if !self.is_bucket_empty(partition, bucket) {
                     self.trees.unswept.insert(partition);
                 }
-                if let Some(kept) = self.trees.kept.get_mut(&partition) {
-                    self.trees.buckets.clear(bucket, &mut kept.buckets);
+                if let Some(tree) = self.trees.by_partition.get_mut(&partition) {
+                    self.trees.buckets.clear(bucket, &mut tree.buckets);
                 }
             }
-            self.scrub.forget(bucket);
-            self.key_indexes.void(bucket);
+            self.scrub.on_bucket_dropped(bucket);
+            self.key_indexes.invalidate(bucket);
             self.member_indexes.retain(|head| head.bucket() != bucket);
         }
     }
 
-    /// Whether the node has known a ring since its start.
+    /// Whether the node has received a ring since startup.
     pub const fn has_partitions(&self) -> bool {
         self.trees.partitions.is_some()
     }
 
-    /// The name under which an object is stored now.
-    pub(super) fn name(&self, bucket: &BucketName, key: Key) -> ObjectKey {
+    /// The object's key in the bucket's current generation.
+    pub(super) fn object_key(&self, bucket: &BucketName, key: Key) -> ObjectKey {
         ObjectKey::new(bucket.clone(), key).in_generation(self.lifecycles.generation(bucket))
     }
 
-    /// If this is a strong key of a dropped bucket, makes later versions continue above its own. This node's ballots don't
-    /// cover the version of a legacy object, or of a row from a peer that has yet to learn of the drop.
+    /// For a strong key of a dropped bucket, ensures that later versions are higher than its own. This node's
+    /// ballots don't cover the version of a legacy object, or of a row from a peer that has yet to learn of
+    /// the drop.
     pub fn retire_dropped_version(
         &mut self,
         key: &ObjectKey,
@@ -69,8 +70,8 @@ impl Replica {
         out: &mut Effects,
     ) {
         self.retire_dropped_version(key, &state, partition, out);
-        self.write_state(key, &Before::State(state), None, Cause::Upkeep, out);
-        if self.quarantine.holds(key.store_key()) {
+        self.write_state(key, &OldState::State(state), None, WriteCause::Maintenance, out);
+        if self.quarantine.contains(key.store_key()) {
             self.release(key.store_key(), out);
         }
     }

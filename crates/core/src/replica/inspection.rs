@@ -10,21 +10,21 @@ use crate::types::{Head, member_value};
 
 /// The result of one step.
 #[derive(Debug)]
-pub struct Inspected {
+pub struct InspectionStep {
     pub has_data: bool,
-    /// The work, in names of rows.
+    /// The work done, in units of one key read.
     pub cost: usize,
-    pub unread: Option<KeyRange>,
+    pub remaining: Option<KeyRange>,
 }
 
-/// The most names that are read at once.
-const PAGE_ROWS: usize = 1024;
+/// Maximum number of keys read per step.
+const MAX_PAGE_ROWS: usize = 1024;
 
-/// A lookup in the store costs about as much as reading this many names.
+/// The cost of a store lookup, relative to reading one key.
 const LOOKUP_COST: usize = 8;
 
 impl Replica {
-    /// Reads the names of the next rows in a range, and the states of those that may belong to the bucket.
+    /// Reads the keys of the next rows in a range, and the states of those that may belong to the bucket.
     pub fn inspect(
         &mut self,
         bucket: &BucketName,
@@ -32,22 +32,24 @@ impl Replica {
         now: WallTime,
         store: &dyn ReadStore,
         out: &mut Effects,
-    ) -> Result<Inspected, Unreadable> {
-        let limit = self.limits.inspected_rows.min(PAGE_ROWS);
-        let (stored, has_more) =
-            store.scan_keys(Keyspace::Objects, range, limit).map_err(Unreadable::because)?;
-        let unread = stored.last().filter(|_| has_more).map(|last| range.after(&last.key));
-        let mut cost = LOOKUP_COST + stored.len();
+    ) -> Result<InspectionStep, Unreadable> {
+        let limit = self.limits.inspected_rows.min(MAX_PAGE_ROWS);
+        let (rows, has_more) =
+            store.scan_keys(Keyspace::Objects, range, limit).map_err(Unreadable::from_error)?;
+        let remaining = rows.last().filter(|_| has_more).map(|last| range.after(&last.key));
+        let mut cost = LOOKUP_COST + rows.len();
         let mut keys: Vec<ObjectKey> =
             self.buffer.range(range).map(|(_, (key, _))| key.clone()).collect();
-        for row in stored {
+        for row in rows {
             if let Some(key) = ObjectKey::from_store_key(StoreKey::from_bytes(row.key.clone())) {
                 keys.push(key);
                 continue;
             }
-            // A long name is stored only with the state.
+            // A long key is stored in full only in its record.
             cost += LOOKUP_COST;
-            for row in self.rows(&KeyRange { from: row.key.clone(), to: row.key }, 1, store)?.rows {
+            for row in
+                self.scan_rows(&KeyRange { from: row.key.clone(), to: row.key }, 1, store)?.rows
+            {
                 keys.push(row.object.map_err(|damaged| Unreadable(damaged.0))?.0);
             }
         }
@@ -55,13 +57,13 @@ impl Replica {
         cost += keys.len() * LOOKUP_COST;
         for key in keys {
             if self.has_data(&key, now, store, out)? {
-                return Ok(Inspected { has_data: true, cost, unread });
+                return Ok(InspectionStep { has_data: true, cost, remaining });
             }
         }
-        Ok(Inspected { has_data: false, cost, unread })
+        Ok(InspectionStep { has_data: false, cost, remaining })
     }
 
-    /// A collection counts by its members, even without its head, which other replicas may have.
+    /// Whether a row holds live data. Members count even without their head, which other replicas may have.
     fn has_data(
         &mut self,
         key: &ObjectKey,
@@ -70,17 +72,17 @@ impl Replica {
         out: &mut Effects,
     ) -> Result<bool, Unreadable> {
         let mut read = |key: &ObjectKey| match self.read(key, store, out)? {
-            Some(encoded) => encoded.decode().map_err(Unreadable::because),
+            Some(encoded) => encoded.decode().map_err(Unreadable::from_error),
             None => Ok(ObjectState::default()),
         };
         let state = read(key)?;
         if key.is_member() {
             // A head that has expired here may have been renewed on a replica without this member.
-            let head = Head::of(&read(&key.head())?);
+            let head = Head::from_state(&read(&key.head())?);
             return Ok(member_value(&state, head.floor).is_some());
         }
-        let head = Head::of(&state);
-        Ok(state.count_shown(now).values > 0
+        let head = Head::from_state(&state);
+        Ok(state.count_visible(now).values > 0
             || head.live(now).is_some() && head.container(now).is_none())
     }
 }

@@ -1,8 +1,8 @@
 //! Indexes of a bucket's keys, on disk (rule 26, indexes). The store itself is in token order, with all buckets mixed.
 //!
-//! An index in key order serves listings by prefix. One in token order lets a listing of a small bucket skip the others.
-//! Listings create an index and build it, one step for each request. From then on its rows are in the same batches as their
-//! objects. An index that nobody reads ends, so other buckets cost nothing.
+//! A key-order index serves prefix listings. A token-order index lets a listing of a small bucket skip other
+//! buckets. Listings create an index and build it, one step per request. From then on its rows are written in
+//! the same batches as their objects. Unused indexes are dropped, so unlisted buckets cost nothing.
 
 mod reading;
 mod rows;
@@ -12,9 +12,9 @@ use std::time::Duration;
 
 pub(super) use self::rows::Order;
 pub use self::rows::key_index_rows;
-use self::rows::{Head, IndexId, Listed, Tenure};
+use self::rows::{IndexEntry, IndexHead, IndexId, IndexScope};
 use super::rows::Row;
-use super::snapshot::ownership;
+use super::snapshot::ownership_hash;
 use super::{Replica, StoreKey, Unreadable};
 use crate::encoded::EncodedState;
 use crate::identity::BootNumber;
@@ -26,26 +26,26 @@ use crate::protocol::store::{
 use crate::token::Partition;
 
 /// How long an index outlives its last listing.
-const KEPT_FOR: Duration = Duration::from_hours(7 * 24);
+const IDLE_TIMEOUT: Duration = Duration::from_hours(7 * 24);
 
-/// How exactly the time of that listing is saved.
-const SAVED_EVERY: Duration = Duration::from_hours(1);
+/// How often the time of the last listing is persisted.
+const SAVE_INTERVAL: Duration = Duration::from_hours(1);
 
-/// The most indexes of a shard. A new one replaces the one that was unused for longest.
+/// Maximum number of indexes per shard. At the limit, the least recently used one is evicted.
 const MAX_INDEXES: usize = 2048;
 
-/// How many rows one step deletes.
+/// Maximum number of rows deleted per step.
 const ROWS_PER_STEP: usize = 2048;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct KeyIndexes {
     shard: u8,
-    tenure: Tenure,
+    scope: IndexScope,
     indexes: BTreeMap<BucketName, Vec<KeyIndex>>,
-    /// How many were created since the start.
-    created: u32,
-    /// Indexes that have ended, and their rows that are not deleted yet.
-    ended: Vec<(IndexId, KeyRange)>,
+    /// Number of indexes created since startup.
+    created_count: u32,
+    /// Dropped indexes, each with the range of rows still to be deleted.
+    dropped: Vec<(IndexId, KeyRange)>,
     /// The last batch that is on disk.
     pub(super) synced: Ticket,
 }
@@ -53,29 +53,29 @@ pub(super) struct KeyIndexes {
 #[derive(Clone, Debug)]
 struct KeyIndex {
     id: IndexId,
-    head: Head,
+    head: IndexHead,
     is_saved: bool,
-    /// The last row that was indexed in each partition that is partly covered.
-    building: BTreeMap<Partition, StoreKey>,
-    /// The last batch of the build. The store shows its rows once it is synced.
-    built: Ticket,
-    /// Partitions that this node has given up. Their rows are still in the index.
+    /// The last indexed row of each partially built partition.
+    build_cursors: BTreeMap<Partition, StoreKey>,
+    /// The build's last batch. Its rows become visible in the store once it is synced.
+    build_ticket: Ticket,
+    /// Partitions that this node no longer owns, but whose rows are still in the index.
     stale: BTreeSet<Partition>,
-    /// Whether it is wrong, and only waits to be ended.
-    is_void: bool,
+    /// Whether the index is invalid and waiting to be dropped.
+    is_invalid: bool,
 }
 
 impl KeyIndex {
-    fn new(id: IndexId, head: Head) -> Self {
-        let (building, stale) = Default::default();
+    fn new(id: IndexId, head: IndexHead) -> Self {
+        let (build_cursors, stale) = Default::default();
         Self {
             id,
             head,
             is_saved: false,
-            building,
-            built: Ticket::default(),
+            build_cursors,
+            build_ticket: Ticket::default(),
             stale,
-            is_void: false,
+            is_invalid: false,
         }
     }
 
@@ -86,38 +86,39 @@ impl KeyIndex {
         batch: &mut Batch,
     ) {
         let value = match self.head.order {
-            Order::Key => Listed::of(encoded, state).encode(key.key()),
+            Order::Key => IndexEntry::new(encoded, state).encode(key.key()),
             Order::Token => bytes::Bytes::new(),
         };
         batch.put(Keyspace::Meta, self.id.row_key(self.head.order, key), value);
     }
 
-    fn save(&mut self, tenure: Tenure, batch: &mut Batch) {
-        // With stale rows, the next start must not continue it.
-        let ownership = if self.stale.is_empty() { tenure.ownership } else { 0 };
+    fn save(&mut self, scope: IndexScope, batch: &mut Batch) {
+        // An index with stale rows must not be resumed after a restart.
+        let ownership = if self.stale.is_empty() { scope.ownership } else { 0 };
         batch.put(
             Keyspace::Meta,
             self.id.head_key(),
-            self.head.encode(Tenure { ownership, ..tenure }),
+            self.head.encode(IndexScope { ownership, ..scope }),
         );
         self.is_saved = true;
     }
 }
 
-impl Listed {
-    fn of(encoded: &EncodedState, state: &ObjectState) -> Self {
+impl IndexEntry {
+    fn new(encoded: &EncodedState, state: &ObjectState) -> Self {
         Self { outline: state.clone().outline(), bytes: encoded.as_bytes().len() as u64 }
     }
 }
 
 impl KeyIndexes {
     #[inline]
-    pub(super) fn has(&self, key: &ObjectKey) -> bool {
+    pub(super) fn covers(&self, key: &ObjectKey) -> bool {
         !self.indexes.is_empty() && !key.is_member() && self.indexes.contains_key(key.bucket())
     }
 
-    /// Adds the rows for a write to its batch. `is_new` says whether the object may not have existed.
-    pub(super) fn written(
+    /// Adds the index updates for a write to its batch. `is_new` is true if the object may not have existed
+    /// before.
+    pub(super) fn on_write(
         &self,
         (key, is_new): (&ObjectKey, bool),
         after: Option<(&EncodedState, &ObjectState)>,
@@ -134,11 +135,11 @@ impl KeyIndexes {
         }
     }
 
-    /// Follows a change of the shard's partitions.
-    pub(super) fn own(&mut self, before: &BTreeSet<Partition>, owned: &BTreeSet<Partition>) {
-        self.tenure.ownership = ownership(owned);
+    /// Updates the indexes after a change of the shard's partitions.
+    pub(super) fn set_owned(&mut self, before: &BTreeSet<Partition>, owned: &BTreeSet<Partition>) {
+        self.scope.ownership = ownership_hash(owned);
         for index in self.indexes.values_mut().flatten().filter(|_| before != owned) {
-            index.is_void |= !index.stale.is_disjoint(owned);
+            index.is_invalid |= !index.stale.is_disjoint(owned);
             index.stale.extend(before.difference(owned));
             index.head.covered.retain(|partition| owned.contains(partition));
             index.is_saved = false;
@@ -146,74 +147,82 @@ impl KeyIndexes {
     }
 
     /// Stops using the indexes of a bucket.
-    pub(super) fn void(&mut self, bucket: &BucketName) {
-        self.indexes.get_mut(bucket).into_iter().flatten().for_each(|index| index.is_void = true);
+    pub(super) fn invalidate(&mut self, bucket: &BucketName) {
+        self.indexes
+            .get_mut(bucket)
+            .into_iter()
+            .flatten()
+            .for_each(|index| index.is_invalid = true);
     }
 
     fn get_mut(&mut self, bucket: &BucketName, order: Order) -> Option<&mut KeyIndex> {
         self.indexes
             .get_mut(bucket)?
             .iter_mut()
-            .find(|index| index.head.order == order && !index.is_void)
+            .find(|index| index.head.order == order && !index.is_invalid)
     }
 
-    fn end(&mut self, id: IndexId, batch: &mut Batch) {
+    fn drop_index(&mut self, id: IndexId, batch: &mut Batch) {
         batch.put(Keyspace::Meta, id.head_key(), bytes::Bytes::new());
-        self.ended.push((id, id.keys(&[], &[])));
+        self.dropped.push((id, id.key_range(&[], &[])));
     }
 
-    fn end_where(&mut self, ends: impl Fn(&KeyIndex) -> bool, batch: &mut Batch) {
-        let all = self
+    fn drop_where(&mut self, predicate: impl Fn(&KeyIndex) -> bool, batch: &mut Batch) {
+        let removed = self
             .indexes
             .values_mut()
-            .flat_map(|indexes| indexes.extract_if(.., |index| ends(index)));
-        for id in all.map(|index| index.id).collect::<Vec<_>>() {
-            self.end(id, batch);
+            .flat_map(|indexes| indexes.extract_if(.., |index| predicate(index)));
+        for id in removed.map(|index| index.id).collect::<Vec<_>>() {
+            self.drop_index(id, batch);
         }
         self.indexes.retain(|_, indexes| !indexes.is_empty());
     }
 
-    fn create(&mut self, head: Head, batch: &mut Batch) {
-        let all = self.indexes.values().flatten();
-        let oldest = all
+    fn create(&mut self, head: IndexHead, batch: &mut Batch) {
+        let indexes = self.indexes.values().flatten();
+        let oldest = indexes
             .clone()
             .min_by_key(|index| index.head.used_at)
-            .filter(|_| all.count() >= MAX_INDEXES);
+            .filter(|_| indexes.count() >= MAX_INDEXES);
         if let Some(oldest) = oldest.map(|index| index.id) {
-            self.end_where(|index| index.id == oldest, batch);
+            self.drop_where(|index| index.id == oldest, batch);
         }
-        self.created += 1;
+        self.created_count += 1;
         let mut index =
-            KeyIndex::new(IndexId::new(self.shard, self.tenure.boot, self.created), head);
-        index.save(self.tenure, batch);
+            KeyIndex::new(IndexId::new(self.shard, self.scope.boot, self.created_count), head);
+        index.save(self.scope, batch);
         self.indexes.entry(index.head.bucket.clone()).or_default().push(index);
     }
 
-    fn delete_ended(&mut self, store: &dyn ReadStore, batch: &mut Batch) -> Result<(), StoreError> {
-        let Some((id, rest)) = self.ended.last_mut() else { return Ok(()) };
-        // The store shows all rows of an index once it shows the mark that was written after them.
+    fn purge_dropped(
+        &mut self,
+        store: &dyn ReadStore,
+        batch: &mut Batch,
+    ) -> Result<(), StoreError> {
+        let Some((id, remaining)) = self.dropped.last_mut() else { return Ok(()) };
+        // The drop marker is written last, so once it is visible in the store, all rows are too.
         if !store.get(Keyspace::Meta, &id.head_key())?.is_some_and(|head| head.is_empty()) {
             return Ok(());
         }
-        let (rows, has_more) = scan_page(store, Keyspace::Meta, rest, ROWS_PER_STEP)?;
+        let (rows, has_more) = scan_page(store, Keyspace::Meta, remaining, ROWS_PER_STEP)?;
         if let Some(last) = rows.last() {
-            *rest = rest.after(&last.key);
+            *remaining = remaining.after(&last.key);
         }
         for row in rows {
-            batch.freed += row.bytes() as u64;
+            batch.freed_bytes += row.bytes() as u64;
             batch.delete(Keyspace::Meta, row.key);
         }
         if !has_more {
             batch.delete(Keyspace::Meta, id.head_key());
-            self.ended.pop();
+            self.dropped.pop();
         }
         Ok(())
     }
 }
 
 impl Replica {
-    /// Continues the indexes that the previous start has maintained, for the same partitions. All others end: an older
-    /// release may have run in between, for example.
+    /// Resumes the indexes that the previous run maintained for the same partitions. Drops all others, for
+    /// example because an older release ran in between.
     pub fn load_key_indexes(
         &mut self,
         (shard, shards): (u8, u8),
@@ -221,25 +230,28 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) {
-        let (all, mut batch) = (&mut self.key_indexes, Batch::new());
-        (all.shard, all.tenure) = (shard, Tenure { boot, shards, ..all.tenure });
-        let previous = Tenure { boot: BootNumber(boot.0.saturating_sub(1)), ..all.tenure };
-        // Heads that can't be read now are not saved either, so the next start ends them.
-        for row in store.scan(Keyspace::Meta, &rows::heads(), usize::MAX).unwrap_or_default() {
-            let Some(id) = IndexId::of_head(&row.key).filter(|id| id.shard() % shards == shard)
+        let (key_indexes, mut batch) = (&mut self.key_indexes, Batch::new());
+        (key_indexes.shard, key_indexes.scope) =
+            (shard, IndexScope { boot, shards, ..key_indexes.scope });
+        let previous =
+            IndexScope { boot: BootNumber(boot.0.saturating_sub(1)), ..key_indexes.scope };
+        // Unreadable heads are not saved again, so the next start drops them.
+        for row in store.scan(Keyspace::Meta, &rows::head_range(), usize::MAX).unwrap_or_default() {
+            let Some(id) =
+                IndexId::from_head_key(&row.key).filter(|id| id.shard() % shards == shard)
             else {
                 continue;
             };
-            match row.value.ok().and_then(|row| Head::decode(row).ok()) {
-                Some((head, tenure))
-                    if tenure == previous
+            match row.value.ok().and_then(|row| IndexHead::decode(row).ok()) {
+                Some((head, scope))
+                    if scope == previous
                         && head.generation == self.lifecycles.generation(&head.bucket) =>
                 {
                     let mut index = KeyIndex::new(id, head);
-                    index.save(all.tenure, &mut batch);
-                    all.indexes.entry(index.head.bucket.clone()).or_default().push(index);
+                    index.save(key_indexes.scope, &mut batch);
+                    key_indexes.indexes.entry(index.head.bucket.clone()).or_default().push(index);
                 }
-                _ => all.end(id, &mut batch),
+                _ => key_indexes.drop_index(id, &mut batch),
             }
         }
         if !batch.is_empty() {
@@ -247,26 +259,27 @@ impl Replica {
         }
     }
 
-    /// Saves the heads that have changed, ends the indexes that nobody reads, and deletes some of their rows. Those with
-    /// stale rows end once all partitions `have_settled`. Returns whether there is more to delete.
+    /// Saves changed heads, drops unused indexes, and deletes a batch of their rows. Indexes with stale rows
+    /// are dropped once all partitions `have_settled`. Returns whether there is more to delete.
     pub fn maintain_key_indexes(
         &mut self,
         have_settled: bool,
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> bool {
-        let (all, mut batch, now) = (&mut self.key_indexes, Batch::new(), self.changes.now.wall);
-        // What can't be read now is deleted by a later step.
-        let _ = all.delete_ended(store, &mut batch);
-        let has_more = !batch.is_empty() && !all.ended.is_empty();
-        let ends = |index: &KeyIndex| {
-            index.is_void
-                || index.head.used_at.after(KEPT_FOR) < now
+        let (key_indexes, mut batch, now) =
+            (&mut self.key_indexes, Batch::new(), self.changes.now.wall);
+        // On a read error, a later step retries the deletion.
+        let _ = key_indexes.purge_dropped(store, &mut batch);
+        let has_more = !batch.is_empty() && !key_indexes.dropped.is_empty();
+        let should_drop = |index: &KeyIndex| {
+            index.is_invalid
+                || index.head.used_at.after(IDLE_TIMEOUT) < now
                 || have_settled && !index.stale.is_empty()
         };
-        all.end_where(ends, &mut batch);
-        for index in all.indexes.values_mut().flatten().filter(|index| !index.is_saved) {
-            index.save(all.tenure, &mut batch);
+        key_indexes.drop_where(should_drop, &mut batch);
+        for index in key_indexes.indexes.values_mut().flatten().filter(|index| !index.is_saved) {
+            index.save(key_indexes.scope, &mut batch);
         }
         if !batch.is_empty() {
             self.commits.write(batch, out);
@@ -274,8 +287,9 @@ impl Replica {
         has_more
     }
 
-    /// The index of a bucket, if it has every key of these partitions on disk. Otherwise this takes a step of building it.
-    fn key_index(
+    /// Returns the bucket's index if it durably covers these partitions. Otherwise advances the build by one
+    /// step.
+    fn ensure_key_index(
         &mut self,
         (bucket, order): (&BucketName, Order),
         partitions: &BTreeSet<Partition>,
@@ -284,7 +298,7 @@ impl Replica {
     ) -> Result<Option<IndexId>, Unreadable> {
         let (now, mut batch) = (self.changes.now.wall, Batch::new());
         if self.key_indexes.get_mut(bucket, order).is_none() {
-            let head = Head {
+            let head = IndexHead {
                 bucket: bucket.detached(),
                 generation: self.lifecycles.generation(bucket),
                 order,
@@ -293,19 +307,21 @@ impl Replica {
             };
             self.key_indexes.create(head, &mut batch);
         }
-        let built = self.build((bucket, order), partitions, &mut batch, store, out);
+        let build_result =
+            self.build_key_index((bucket, order), partitions, &mut batch, store, out);
         let ticket = (!batch.is_empty()).then(|| self.commits.write(batch, out));
         let synced = self.key_indexes.synced;
         let Some(index) = self.key_indexes.get_mut(bucket, order) else { return Ok(None) };
-        index.built = ticket.unwrap_or(index.built);
-        if index.head.used_at.after(SAVED_EVERY) < now {
+        index.build_ticket = ticket.unwrap_or(index.build_ticket);
+        if index.head.used_at.after(SAVE_INTERVAL) < now {
             (index.head.used_at, index.is_saved) = (now, false);
         }
-        built?;
-        Ok((index.built <= synced && partitions.is_subset(&index.head.covered)).then_some(index.id))
+        build_result?;
+        Ok((index.build_ticket <= synced && partitions.is_subset(&index.head.covered))
+            .then_some(index.id))
     }
 
-    fn build(
+    fn build_key_index(
         &mut self,
         (bucket, order): (&BucketName, Order),
         partitions: &BTreeSet<Partition>,
@@ -320,41 +336,43 @@ impl Replica {
         };
         let missing = partitions.difference(&index.head.covered);
         let missing: Vec<_> = missing
-            .map(|&partition| (partition, index.building.get(&partition).cloned()))
+            .map(|&partition| (partition, index.build_cursors.get(&partition).cloned()))
             .collect();
         let (mut rows_left, mut bytes_left) = (self.limits.index_rows, PAGE_BYTES);
         for (partition, after) in missing {
-            let (mut found, mut more_after) = (Vec::new(), None);
-            if !self.lacks_bucket(partition, bucket) {
+            let (mut objects, mut resume_after) = (Vec::new(), None);
+            if !self.is_bucket_empty(partition, bucket) {
                 if rows_left == 0 || bytes_left == 0 {
                     break;
                 }
                 let range =
                     StoreKey::range_after(count, partition, after.as_ref().map(StoreKey::as_bytes));
-                let page = self.page_within(&range, (rows_left, bytes_left), store)?;
+                let page = self.read_page_bounded(&range, (rows_left, bytes_left), store)?;
                 rows_left = rows_left.saturating_sub(page.rows.len().max(1));
                 bytes_left = bytes_left
                     .saturating_sub(page.rows.iter().map(Row::bytes).sum::<u64>() as usize);
-                more_after = page.more_after;
+                resume_after = page.resume_after;
                 for row in page.rows {
                     match row.object {
-                        // It gets its row when it is healed.
-                        Err(damaged) => self.set_aside_unnamed(&row.at, partition, &damaged, out),
-                        Ok(object) if self.is_key_of(&object.0, bucket) => found.push(object),
+                        // The object is indexed when it is healed.
+                        Err(damaged) => {
+                            self.quarantine_unnamed(&row.store_key, partition, &damaged, out)
+                        }
+                        Ok(object) if self.is_key_of(&object.0, bucket) => objects.push(object),
                         Ok(_) => {}
                     }
                 }
             }
             let Some(index) = self.key_indexes.get_mut(bucket, order) else { break };
-            for (key, encoded) in found {
+            for (key, encoded) in objects {
                 if let Ok(state) = encoded.decode() {
                     index.put(&key, (&encoded, &state), batch);
                 }
             }
-            if let Some(last) = more_after {
-                index.building.insert(partition, last);
+            if let Some(last) = resume_after {
+                index.build_cursors.insert(partition, last);
             } else {
-                index.building.remove(&partition);
+                index.build_cursors.remove(&partition);
                 index.head.covered.insert(partition);
                 index.is_saved = false;
             }

@@ -1,29 +1,31 @@
-//! Internal limits of listings, indexes, counts and collection. They bound work and memory, and must never change an answer. The
-//! simulator draws small ones, since its runs have too little data to reach the defaults.
+//! Internal limits for listings, indexes, counts and collection. They bound work and memory, and must never
+//! affect results. The simulator uses small random limits, since its runs have too little data to reach the
+//! defaults.
 
 use super::Replica;
 use crate::protocol::collect::MAX_CANDIDATES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaLimits {
-    /// How many buckets a shard counts, apart from those whose size is limited. With 256 partitions, the counts of each
-    /// take up to 8 KiB.
+    /// Maximum number of buckets that a shard tracks, excluding those with a size limit. With 256 partitions,
+    /// each takes up to 8 KiB.
     pub counted_buckets: usize,
-    /// The most rows that a page in token order reads. So a page may have no key, and still name where to continue.
+    /// Maximum number of rows read for a token-order page. A page may therefore be empty and still have a
+    /// next position.
     pub page_rows: usize,
-    /// The most keys in a shard's page in key order.
+    /// Maximum number of keys in a shard's key-order page.
     pub page_keys: usize,
-    /// The most rows that are read to find a member of a collection.
+    /// Maximum number of rows read to find a member of a collection.
     pub member_rows: usize,
-    /// How many rows one step adds to an index.
+    /// Number of rows added to an index per step.
     pub index_rows: usize,
-    /// How many row names one step of the search before `make-strong` reads.
+    /// Number of row keys read per step of the emptiness check before `make-strong`.
     pub inspected_rows: usize,
     /// A listing in token order uses an index only if that skips more than this many bytes.
     pub sparse_bytes: u64,
-    /// The most marked rows that one step of a pass reads.
+    /// Maximum number of marked rows read per step of a pass.
     pub marked_rows: usize,
-    /// The most candidates of a collection round.
+    /// Maximum number of candidates per collection round.
     pub candidates: usize,
 }
 

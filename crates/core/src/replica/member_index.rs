@@ -1,7 +1,8 @@
-//! Indexes of large collections: how many members each has, and those of a sorted set by score (rule 26, indexes).
+//! Indexes of large collections: member counts and, for sorted sets, members ordered by score (rule 26,
+//! indexes).
 //!
-//! An index is in memory, and derived from the rows. Readers build it, one step for each question. From then on it changes
-//! in the same step as the rows, until others need its memory.
+//! An index lives in memory and is derived from the rows. Readers build it, one step per query. It is then
+//! updated in the same step as the rows, until it is evicted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -9,33 +10,33 @@ use std::ops::Bound;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::trees::Before;
+use super::trees::OldState;
 use super::{Replica, StoreKey, Unreadable};
 use crate::encoded::EncodedState;
 use crate::object::{Container, ObjectKey};
-use crate::protocol::members::{Filter, IndexAnswer, IndexPage, IndexQuery, Item};
+use crate::protocol::members::{Filter, IndexPage, IndexQuery, IndexResponse, Item};
 use crate::protocol::store::{KeyRange, PAGE_BYTES, ReadStore};
 use crate::time::Stamp;
 use crate::token::Token;
 use crate::types::{Rank, Score, ScoreRange, member_value};
 
-/// A collection with fewer rows is read anew for each question.
+/// Collections with fewer rows keep no index, and are reread for each query.
 const MIN_ROWS: usize = 128;
 
-/// The memory of a sorted set's member, beside its name.
+/// Memory overhead per sorted set member, excluding its name.
 const RANK_BYTES: usize = 80;
 
-/// Indexes may take so much memory even if the cache is smaller.
+/// Minimum memory budget for indexes, even if the cache is smaller.
 const MIN_BUDGET: usize = 4 << 20;
 
 /// The indexes of a shard.
 #[derive(Clone, Debug)]
 pub(super) struct MemberIndexes {
-    /// By the first token that a member can have.
+    /// Keyed by the start of the collection's member token range.
     indexes: BTreeMap<Token, MemberIndex>,
     bytes: usize,
     max_bytes: usize,
-    /// Counts the questions.
+    /// A query counter, used for LRU eviction.
     clock: u64,
 }
 
@@ -45,28 +46,28 @@ struct MemberIndex {
     container: Container,
     floor: Stamp,
     /// The rows that are not indexed yet.
-    unread: Option<KeyRange>,
+    unindexed: Option<KeyRange>,
     count: u64,
     filter: Filter,
     /// None if the collection is not sorted, or too large.
     ranks: Option<BTreeSet<Rank>>,
     rank_bytes: usize,
-    used: u64,
+    last_used: u64,
 }
 
 impl MemberIndex {
     fn new(head: &ObjectKey, query: &IndexQuery) -> Self {
-        let (first, last) = head.token().members();
+        let (first, last) = head.token().member_range();
         Self {
             head: head.detached(),
             container: query.container,
             floor: query.floor,
-            unread: Some(StoreKey::range(first, last)),
+            unindexed: Some(StoreKey::range(first, last)),
             count: 0,
             filter: Filter::new(Filter::MAX_WIDTH),
             ranks: (query.container == Container::Sorted).then(BTreeSet::new),
             rank_bytes: 0,
-            used: 0,
+            last_used: 0,
         }
     }
 
@@ -76,8 +77,9 @@ impl MemberIndex {
 
     /// Adds a row, or removes it if `sign` is -1. Rows without a value are left out, so removals cost nothing later.
     fn add(&mut self, key: &ObjectKey, row: &EncodedState, sign: i32) {
-        let is_member =
-            |(of, _): &(Container, Bytes)| *of == self.container && key.is_member_of(&self.head);
+        let is_member = |(container, _): &(Container, Bytes)| {
+            *container == self.container && key.is_member_of(&self.head)
+        };
         let Some((_, name)) = key.member().filter(is_member) else { return };
         let Some(value) = row.decode().ok().and_then(|state| member_value(&state, self.floor))
         else {
@@ -87,7 +89,7 @@ impl MemberIndex {
         self.filter
             .add(Item { token: key.token().get() as u64, hash: xxh3_64(row.as_bytes()) }, sign);
         let Some(ranks) = &mut self.ranks else { return };
-        let (score, bytes) = (Score::of_value(&value), RANK_BYTES + name.len());
+        let (score, bytes) = (Score::from_value(&value), RANK_BYTES + name.len());
         if sign > 0 {
             // A slice would keep its whole row in memory.
             self.rank_bytes +=
@@ -97,17 +99,17 @@ impl MemberIndex {
         }
     }
 
-    fn answer(&self, query: &IndexQuery) -> IndexAnswer {
+    fn query(&self, query: &IndexQuery) -> IndexResponse {
         let members = match (&query.range, &self.ranks) {
-            (Some(_), None) => return IndexAnswer::Unavailable,
-            _ if self.unread.is_some() => return IndexAnswer::Building,
-            (Some((range, limit)), Some(ranks)) => first_in(ranks, range, *limit as usize),
+            (Some(_), None) => return IndexResponse::Unavailable,
+            _ if self.unindexed.is_some() => return IndexResponse::Building,
+            (Some((range, limit)), Some(ranks)) => first_in_range(ranks, range, *limit as usize),
             (None, _) => Vec::new(),
         };
         if members.iter().map(|(_, name)| name.len()).sum::<usize>() > PAGE_BYTES {
-            return IndexAnswer::Unavailable;
+            return IndexResponse::Unavailable;
         }
-        IndexAnswer::Ready(IndexPage {
+        IndexResponse::Ready(IndexPage {
             count: self.count,
             filter: self.filter.folded(query.width),
             members,
@@ -116,7 +118,7 @@ impl MemberIndex {
 }
 
 /// The first `limit` members of a range.
-fn first_in(ranks: &BTreeSet<Rank>, range: &ScoreRange, limit: usize) -> Vec<Rank> {
+fn first_in_range(ranks: &BTreeSet<Rank>, range: &ScoreRange, limit: usize) -> Vec<Rank> {
     let ordered: Box<dyn Iterator<Item = &Rank>> = if range.is_descending {
         let end = (Score(range.max.0.saturating_add(1)), Bytes::new());
         Box::new(ranks.range(..range.after.as_ref().map_or(&end, |after| after.min(&end))).rev())
@@ -131,99 +133,103 @@ fn first_in(ranks: &BTreeSet<Rank>, range: &ScoreRange, limit: usize) -> Vec<Ran
 }
 
 impl MemberIndexes {
-    pub(super) fn within(cache_bytes: u64) -> Self {
+    pub(super) fn with_capacity(cache_bytes: u64) -> Self {
         let max_bytes = usize::try_from(cache_bytes).unwrap_or(usize::MAX).max(MIN_BUDGET);
         Self { indexes: BTreeMap::new(), bytes: 0, max_bytes, clock: 0 }
     }
 
     fn take(&mut self, key: &ObjectKey) -> Option<MemberIndex> {
-        let index = self.indexes.remove(&key.token().members().0)?;
+        let index = self.indexes.remove(&key.token().member_range().0)?;
         self.bytes -= index.bytes();
         Some(index)
     }
 
-    /// Keeps an index, and drops the least recently used ones if memory is short.
-    fn keep(&mut self, mut index: MemberIndex) {
+    /// Inserts an index, evicting the least recently used ones as needed.
+    fn insert(&mut self, mut index: MemberIndex) {
         if index.bytes() > self.max_bytes {
             (index.ranks, index.rank_bytes) = (None, 0);
         }
         while self.bytes + index.bytes() > self.max_bytes
-            && let Some(oldest) = self.indexes.values().min_by_key(|other| other.used)
+            && let Some(oldest) = self.indexes.values().min_by_key(|other| other.last_used)
         {
             self.take(&oldest.head.clone());
         }
         self.bytes += index.bytes();
-        self.indexes.insert(index.head.token().members().0, index);
+        self.indexes.insert(index.head.token().member_range().0, index);
     }
 
-    pub(super) fn retain(&mut self, keeps: impl Fn(&ObjectKey) -> bool) {
-        self.indexes.retain(|_, index| keeps(&index.head));
+    pub(super) fn retain(&mut self, predicate: impl Fn(&ObjectKey) -> bool) {
+        self.indexes.retain(|_, index| predicate(&index.head));
         self.bytes = self.indexes.values().map(MemberIndex::bytes).sum();
     }
 
-    /// Follows a write of a member's row.
-    pub(super) fn written(
+    /// Updates the index after a write to a member's row.
+    pub(super) fn on_write(
         &mut self,
         key: &ObjectKey,
-        before: &Before,
+        before: &OldState,
         after: Option<&EncodedState>,
     ) {
         let Some(mut index) = self.take(key) else { return };
-        if !index.unread.as_ref().is_some_and(|unread| unread.contains(key.store_key().as_bytes()))
+        if !index
+            .unindexed
+            .as_ref()
+            .is_some_and(|unindexed| unindexed.contains(key.store_key().as_bytes()))
         {
             match before {
-                Before::State(row) => index.add(key, row, -1),
-                // Rows with entries are always read whole.
-                Before::Nothing | Before::Cached(_) | Before::Replaced(_) => {}
-                Before::Unknown => return,
+                OldState::State(row) => index.add(key, row, -1),
+                // Typed rows are always read in full, so there is nothing to remove.
+                OldState::Absent | OldState::Cached(_) | OldState::Replaced(_) => {}
+                OldState::Unknown => return,
             }
             if let Some(row) = after {
                 index.add(key, row, 1);
             }
         }
-        self.keep(index);
+        self.insert(index);
     }
 }
 
 impl Replica {
-    /// Answers a question about a collection. None of its members may be set aside.
+    /// Runs an index query on a collection, which must have no quarantined members.
     pub(super) fn query_members(
         &mut self,
         head: &ObjectKey,
         query: &IndexQuery,
         store: &dyn ReadStore,
-    ) -> Result<IndexAnswer, Unreadable> {
-        if self.trees.place_of(head).is_none() {
-            return Ok(IndexAnswer::Unavailable);
+    ) -> Result<IndexResponse, Unreadable> {
+        if self.trees.locate(head).is_none() {
+            return Ok(IndexResponse::Unavailable);
         }
-        let known = self.member_indexes.take(head).filter(|index| index.head == *head);
-        let known = match known {
+        let existing = self.member_indexes.take(head).filter(|index| index.head == *head);
+        let existing = match existing {
             // The reader has missed a delete.
             Some(index) if query.floor < index.floor => {
-                self.member_indexes.keep(index);
-                return Ok(IndexAnswer::Unavailable);
+                self.member_indexes.insert(index);
+                return Ok(IndexResponse::Unavailable);
             }
-            known => known
+            existing => existing
                 .filter(|index| (index.container, index.floor) == (query.container, query.floor)),
         };
-        let mut is_large = known.is_some();
-        let mut index = known.unwrap_or_else(|| MemberIndex::new(head, query));
-        if let Some(unread) = index.unread.take() {
-            let page = self.page_within(&unread, (self.limits.index_rows, PAGE_BYTES), store)?;
-            is_large |= page.rows.len() >= MIN_ROWS || page.more_after.is_some();
-            index.unread = page.more_after.map(|last| unread.after(last.as_bytes()));
+        let mut is_large = existing.is_some();
+        let mut index = existing.unwrap_or_else(|| MemberIndex::new(head, query));
+        if let Some(unindexed) = index.unindexed.take() {
+            let page =
+                self.read_page_bounded(&unindexed, (self.limits.index_rows, PAGE_BYTES), store)?;
+            is_large |= page.rows.len() >= MIN_ROWS || page.resume_after.is_some();
+            index.unindexed = page.resume_after.map(|last| unindexed.after(last.as_bytes()));
             for row in page.rows {
                 let (key, state) = row.object.map_err(|damaged| Unreadable(damaged.0))?;
                 index.add(&key, &state, 1);
             }
         }
-        let answer = index.answer(query);
+        let response = index.query(query);
         if is_large {
             self.member_indexes.clock += 1;
-            index.used = self.member_indexes.clock;
-            self.member_indexes.keep(index);
+            index.last_used = self.member_indexes.clock;
+            self.member_indexes.insert(index);
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a replica knows of a typed object from several rows: whether it has members, and which rows a collection round
+//! Checks that span several rows of a typed object: whether it has members, and which rows a collection round
 //! may drop (rules 13 and 24).
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -6,68 +6,78 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::collecting::is_dead;
 use super::{Replica, StoreKey};
 use crate::object::{ObjectKey, ObjectState};
-use crate::protocol::collect::LONG_VECTOR;
+use crate::protocol::collect::PRUNE_THRESHOLD;
 use crate::protocol::request::Evidence;
 use crate::protocol::store::ReadStore;
 use crate::time::{Stamp, WallTime};
-use crate::types::{Head, is_spent, member_value};
+use crate::types::{Head, is_past_retention, member_value};
 
-/// This many rows usually show that a collection has a member.
-const FIRST_ROWS: usize = 4;
+/// Size of the first scan, which usually suffices to find a member.
+const INITIAL_SCAN_ROWS: usize = 4;
 
-/// The rows of an object's members on one replica.
+/// Whether an object has member rows on this replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Members {
+pub(super) enum MemberStatus {
     None,
-    /// All of them are deleted.
+    /// All members are deleted.
     Deleted,
     Some,
-    /// The first rows have no member, or can't be read.
+    /// The scan limit was reached without finding a member, or a row is unreadable.
     Unknown,
 }
 
 impl Replica {
-    pub(super) fn members(&self, key: &ObjectKey, head: &Head, store: &dyn ReadStore) -> Members {
-        self.first_member(key, head, store).err().unwrap_or(Members::Some)
+    pub(super) fn member_status(
+        &self,
+        key: &ObjectKey,
+        head: &Head,
+        store: &dyn ReadStore,
+    ) -> MemberStatus {
+        self.first_member(key, head, store).err().unwrap_or(MemberStatus::Some)
     }
 
-    /// A hash of the first member's row, or else why there is none.
+    /// Returns a hash of the first member's row, or the reason there is none.
     fn first_member(
         &self,
         key: &ObjectKey,
         head: &Head,
         store: &dyn ReadStore,
-    ) -> Result<u64, Members> {
+    ) -> Result<u64, MemberStatus> {
         let container = head.value.as_ref().and_then(|value| value.kind().container());
-        let (first, last) = key.token().members();
+        let (first, last) = key.token().member_range();
         let range = StoreKey::range(first, last);
-        if self.quarantine.holds_any_in(&range) {
-            return Err(Members::Unknown);
+        if self.quarantine.contains_any_in(&range) {
+            return Err(MemberStatus::Unknown);
         }
-        // The head lies among its members.
+        // Add one for the head row, which lies within the member range.
         let max_rows = self.limits.member_rows + 1;
-        for limit in [FIRST_ROWS.min(max_rows), max_rows] {
-            let Ok(page) = self.page(&range, limit, store) else { break };
-            let mut found = Members::None;
+        for limit in [INITIAL_SCAN_ROWS.min(max_rows), max_rows] {
+            let Ok(page) = self.read_page(&range, limit, store) else { break };
+            let mut status = MemberStatus::None;
             for row in page.rows {
-                let Ok((name, encoded)) = row.object else { return Err(Members::Unknown) };
-                let Some((of, _)) = name.member().filter(|_| name.is_member_of(key)) else {
+                let Ok((name, encoded)) = row.object else { return Err(MemberStatus::Unknown) };
+                let Some((row_container, _)) = name.member().filter(|_| name.is_member_of(key))
+                else {
                     continue;
                 };
                 let is_member = |state| member_value(&state, head.floor).is_some();
-                if Some(of) == container && encoded.decode().is_ok_and(is_member) {
-                    return Ok(xxh3_64_with_seed(encoded.as_bytes(), xxh3_64(row.at.as_bytes())));
+                if Some(row_container) == container && encoded.decode().is_ok_and(is_member) {
+                    return Ok(xxh3_64_with_seed(
+                        encoded.as_bytes(),
+                        xxh3_64(row.store_key.as_bytes()),
+                    ));
                 }
-                found = Members::Deleted;
+                status = MemberStatus::Deleted;
             }
-            if page.more_after.is_none() {
-                return Err(found);
+            if page.resume_after.is_none() {
+                return Err(status);
             }
         }
-        Err(Members::Unknown)
+        Err(MemberStatus::Unknown)
     }
 
-    /// Returns whether this is the head of a collection that has no members here. If it has one, adds that to `evidence`.
+    /// Returns whether this is the head of a collection with no local members. If it has members, records the
+    /// first in `evidence`.
     pub(super) fn examine_members(
         &self,
         key: &ObjectKey,
@@ -75,27 +85,28 @@ impl Replica {
         evidence: &mut Evidence,
         store: &dyn ReadStore,
     ) -> bool {
-        let head = Head::of(state);
+        let head = Head::from_state(state);
         let members =
             head.container(WallTime::default()).map(|_| self.first_member(key, &head, store));
         if let Some(Ok(first)) = members {
             evidence.first_members.insert(key.key().clone(), first);
         }
-        matches!(members, Some(Err(Members::None | Members::Deleted)))
+        matches!(members, Some(Err(MemberStatus::None | MemberStatus::Deleted)))
     }
 
-    /// The floor below a member's row here; none for a head.
+    /// The local floor that applies to a member row; `None` for a head.
     pub(super) fn floor_of(&self, key: &ObjectKey, store: &dyn ReadStore) -> Option<Stamp> {
         if !key.is_member() {
             return None;
         }
-        // A head that is missing or unreadable here may be elsewhere.
-        let found =
-            self.alone_at(key.head().token(), store).and_then(|(_, state)| state.decode().ok());
-        Some(found.as_ref().map(Head::of).unwrap_or_default().floor)
+        // A head that is missing or unreadable here may exist on another replica.
+        let head_state = self
+            .sole_object_at(key.head().token(), store)
+            .and_then(|(_, state)| state.decode().ok());
+        Some(head_state.as_ref().map(Head::from_state).unwrap_or_default().floor)
     }
 
-    /// Whether a row has nothing that a reader could see, or that a late update needs.
+    /// Whether a row has no visible data, and no metadata that a late update needs.
     pub(super) fn is_garbage(
         &self,
         (key, state): (&ObjectKey, &ObjectState),
@@ -105,10 +116,10 @@ impl Replica {
         if state.entries().is_empty() {
             return is_dead(state, wall);
         }
-        is_spent(state, wall) && self.shows_nothing((key, state), wall, store)
+        is_past_retention(state, wall) && self.is_invisible((key, state), wall, store)
     }
 
-    pub(super) fn shows_nothing(
+    pub(super) fn is_invisible(
         &self,
         (key, state): (&ObjectKey, &ObjectState),
         wall: WallTime,
@@ -117,15 +128,18 @@ impl Replica {
         if let Some(floor) = self.floor_of(key, store) {
             return member_value(state, floor).is_none();
         }
-        let head = Head::of(state);
+        let head = Head::from_state(state);
         let has_plain = state.siblings().iter().any(|sibling| sibling.live(wall).is_some());
-        let is_empty =
-            || head.container(wall).is_some() && self.members(key, &head, store) == Members::None;
+        let is_empty = || {
+            head.container(wall).is_some()
+                && self.member_status(key, &head, store) == MemberStatus::None
+        };
         !has_plain && (head.live(wall).is_none() || is_empty())
     }
 
-    /// Whether the rows beside this one allow a round to change it. A member goes only if every owner has the head that
-    /// deletes it, and a head only after its members, which would else come back with the next object of this name.
+    /// Whether the object's other rows allow a round to change this one. A member is dropped only if every
+    /// owner has the head that deletes it. A head is dropped only after its members, which would otherwise
+    /// reappear when the key is reused.
     pub(super) fn allows_collecting(
         &self,
         (key, state): (&ObjectKey, &ObjectState),
@@ -133,18 +147,18 @@ impl Replica {
         store: &dyn ReadStore,
     ) -> bool {
         // An owner whose clock is ahead would drop the row alone, and get it back with the next exchange.
-        if !is_spent(state, wall) && self.shows_nothing((key, state), wall, store) {
+        if !is_past_retention(state, wall) && self.is_invisible((key, state), wall, store) {
             return false;
         }
         if key.is_member() {
-            let may_be_tidied = state.entries().len().max(state.vector().len()) > LONG_VECTOR;
-            return may_be_tidied || self.is_garbage((key, state), wall, store);
+            let is_compactable = state.entries().len().max(state.vector().len()) > PRUNE_THRESHOLD;
+            return is_compactable || self.is_garbage((key, state), wall, store);
         }
-        let head = Head::of(state);
-        match self.members(key, &head, store) {
-            Members::None => true,
-            Members::Some => !head.has_expired(wall),
-            Members::Deleted | Members::Unknown => false,
+        let head = Head::from_state(state);
+        match self.member_status(key, &head, store) {
+            MemberStatus::None => true,
+            MemberStatus::Some => !head.has_expired(wall),
+            MemberStatus::Deleted | MemberStatus::Unknown => false,
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Merges a state that another replica has sent (rule 5, merging).
 
-use super::read::decoded;
-use super::trees::Before;
-use super::{After, Cause, Replica, Unreadable, Waiter};
+use super::read::decode_or_default;
+use super::trees::OldState;
+use super::{NewState, Replica, Unreadable, Waiter, WriteCause};
 use crate::encoded::EncodedState;
-use crate::lifecycle::Inactive;
+use crate::lifecycle::InactiveReason;
 use crate::object::{ObjectKey, ObjectState};
 use crate::protocol::effect::{Effect, Effects, Ticket};
 use crate::protocol::observe::Observation;
@@ -21,15 +21,16 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Durability, MergeError> {
-        let Some(ticket) = self.merge_in(key, theirs, store, out)? else {
+        let Some(ticket) = self.merge_state(key, theirs, store, out)? else {
             return Ok(Durability::OnDisk);
         };
         self.commits.wait(ticket, waiter);
         Ok(Durability::Pending)
     }
 
-    /// Merges a state. Returns the batch that writes the result; none if it is already on disk.
-    pub(super) fn merge_in(
+    /// Merges a state. Returns the ticket of the batch that writes the result; `None` if it is already on
+    /// disk.
+    pub(super) fn merge_state(
         &mut self,
         key: &ObjectKey,
         theirs: &EncodedState,
@@ -38,69 +39,80 @@ impl Replica {
     ) -> Result<Option<Ticket>, MergeError> {
         match self.lifecycles.check(key) {
             Ok(()) => {}
-            Err(Inactive::Dropped) => return Ok(None),
+            Err(InactiveReason::Dropped) => return Ok(None),
             Err(_) => {
                 return Err(MergeError::Unreadable(Unreadable(
                     "its bucket is closed here".to_owned(),
                 )));
             }
         }
-        let at = key.store_key();
+        let store_key = key.store_key();
         let supersedes = theirs.manifest().and_then(|manifest| manifest.supersedes);
-        let mut known = None;
+        let mut preloaded = None;
         if supersedes.is_some() && !key.bucket().is_strong() {
-            let before =
-                self.before_replacing(at, key, store, out).map_err(MergeError::Unreadable)?;
+            let before = self
+                .load_for_replace(store_key, key, store, out)
+                .map_err(MergeError::Unreadable)?;
             if before.known_digest() == supersedes {
-                // This replica has what the writer had, as is usual, so the result is the writer's state.
+                // Common case: this replica has the writer's previous state, so the result is the writer's
+                // new state.
                 out.push(Effect::Observe(Observation::Merged { key: key.clone(), siblings: 1 }));
-                let after = Some(After { encoded: theirs, decoded: None });
-                return Ok(Some(self.write_state(key, &before, after, Cause::Changed, out)));
+                let after = Some(NewState { encoded: theirs, decoded: None });
+                return Ok(Some(self.write_state(key, &before, after, WriteCause::Changed, out)));
             }
-            known = Some(before).filter(|before| !matches!(before, Before::Replaced(_)));
+            preloaded = Some(before).filter(|before| !matches!(before, OldState::Replaced(_)));
         }
-        self.merge_decoded(key, theirs, known, store, out)
+        self.merge_decoded(key, theirs, preloaded, store, out)
     }
 
-    /// `known` is this replica's state, if that was read already.
+    /// Merges by decoding `theirs`. `preloaded` is this replica's state, if it has already been read.
     fn merge_decoded(
         &mut self,
         key: &ObjectKey,
         theirs: &EncodedState,
-        known: Option<Before>,
+        preloaded: Option<OldState>,
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Option<Ticket>, MergeError> {
         let their_state = theirs.decode().map_err(|_| MergeError::Undecodable)?;
-        let at = key.store_key();
+        let store_key = key.store_key();
         if key.bucket().is_strong() {
             return self.replace_older(key, (theirs, &their_state), store, out);
         }
-        let mut before = match known {
+        let mut before = match preloaded {
             Some(before) => before,
-            None => self.before_write(at, key, store, out).map_err(MergeError::Unreadable)?,
+            None => {
+                self.load_for_write(store_key, key, store, out).map_err(MergeError::Unreadable)?
+            }
         };
-        let mut merged = merged(&before, theirs, &their_state)?;
-        if merged == Merged::Unclear {
-            before =
-                self.whole_before_write(at, key, store, out).map_err(MergeError::Unreadable)?;
-            merged = self::merged(&before, theirs, &their_state)?;
+        let mut outcome = merge_outcome(&before, theirs, &their_state)?;
+        if outcome == MergeOutcome::NeedsFullState {
+            before = self
+                .load_full_for_write(store_key, key, store, out)
+                .map_err(MergeError::Unreadable)?;
+            outcome = self::merge_outcome(&before, theirs, &their_state)?;
         }
-        let (encoded, state) = match merged {
-            Merged::Ours | Merged::Unclear => return Ok(self.buffer.ticket(at.as_bytes())),
-            Merged::Theirs => (theirs.clone(), their_state),
-            Merged::Both(encoded, state) => (encoded, state),
+        let (encoded, state) = match outcome {
+            MergeOutcome::Ours | MergeOutcome::NeedsFullState => {
+                return Ok(self.buffer.ticket(store_key.as_bytes()));
+            }
+            MergeOutcome::Theirs => (theirs.clone(), their_state),
+            MergeOutcome::Both(encoded, state) => (encoded, state),
         };
         let siblings = state.siblings().len() as u32;
         out.push(Effect::Observe(Observation::Merged { key: key.clone(), siblings }));
-        let cause = if matches!(before, Before::Nothing) { Cause::Copied } else { Cause::Changed };
-        Ok(Some(self.write_state(key, &before, Some(After::of(&encoded, &state)), cause, out)))
+        let cause = if matches!(before, OldState::Absent) {
+            WriteCause::Copied
+        } else {
+            WriteCause::Changed
+        };
+        Ok(Some(self.write_state(key, &before, Some(NewState::new(&encoded, &state)), cause, out)))
     }
 }
 
 impl Replica {
-    /// Takes a state of a strong key if its ballot is higher than that of this replica's own. Only a replica that
-    /// has lost its data may do so ([`crate::strong`]).
+    /// Adopts a strong key's state if its ballot is higher than the local one. Only a replica that has lost
+    /// its data may do so ([`crate::strong`]).
     fn replace_older(
         &mut self,
         key: &ObjectKey,
@@ -108,28 +120,28 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Option<Ticket>, MergeError> {
-        let at = key.store_key();
+        let store_key = key.store_key();
         let before =
-            self.whole_before_write(at, key, store, out).map_err(MergeError::Unreadable)?;
-        let Before::State(ours) = &before else {
+            self.load_full_for_write(store_key, key, store, out).map_err(MergeError::Unreadable)?;
+        let OldState::State(ours) = &before else {
             return Ok(Some(self.write_state(
                 key,
                 &before,
-                Some(After::of(theirs, their_state)),
-                Cause::Copied,
+                Some(NewState::new(theirs, their_state)),
+                WriteCause::Copied,
                 out,
             )));
         };
         let newest = ours.merge(theirs).map_err(|_| MergeError::Undecodable)?;
         if newest == *ours {
-            return Ok(self.buffer.ticket(at.as_bytes()));
+            return Ok(self.buffer.ticket(store_key.as_bytes()));
         }
         let state = newest.decode().map_err(|_| MergeError::Undecodable)?;
         Ok(Some(self.write_state(
             key,
             &before,
-            Some(After::of(&newest, &state)),
-            Cause::Changed,
+            Some(NewState::new(&newest, &state)),
+            WriteCause::Changed,
             out,
         )))
     }
@@ -139,7 +151,7 @@ impl Replica {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
     OnDisk,
-    /// Not yet. The waiter will be notified.
+    /// The state is not on disk yet. The waiter will be notified.
     Pending,
 }
 
@@ -153,41 +165,47 @@ pub enum MergeError {
 
 /// The result of merging two states (rule 5).
 #[derive(Debug, PartialEq, Eq)]
-enum Merged {
+enum MergeOutcome {
     /// This replica's state does not change.
     Ours,
     /// The received state replaces this replica's.
     Theirs,
     /// The result differs from both.
     Both(EncodedState, ObjectState),
-    /// The versions alone do not decide it: the whole state must be read.
-    Unclear,
+    /// The versions are inconclusive, so the full state must be read.
+    NeedsFullState,
 }
 
-fn merged(
-    before: &Before,
+fn merge_outcome(
+    before: &OldState,
     theirs: &EncodedState,
     their_state: &ObjectState,
-) -> Result<Merged, MergeError> {
+) -> Result<MergeOutcome, MergeError> {
     match before {
-        Before::Nothing | Before::Unknown => Ok(Merged::Theirs),
-        Before::State(ours) if ours == theirs => Ok(Merged::Ours),
-        Before::State(ours) => {
-            let state = decoded(before).map_err(MergeError::Unreadable)?.merge(their_state.clone());
-            let encoded = EncodedState::of(&state);
-            Ok(if encoded == *ours { Merged::Ours } else { Merged::Both(encoded, state) })
+        OldState::Absent | OldState::Unknown => Ok(MergeOutcome::Theirs),
+        OldState::State(ours) if ours == theirs => Ok(MergeOutcome::Ours),
+        OldState::State(ours) => {
+            let state = decode_or_default(before)
+                .map_err(MergeError::Unreadable)?
+                .merge(their_state.clone());
+            let encoded = EncodedState::from_state(&state);
+            Ok(if encoded == *ours {
+                MergeOutcome::Ours
+            } else {
+                MergeOutcome::Both(encoded, state)
+            })
         }
-        Before::Replaced(_) => Ok(Merged::Unclear),
-        Before::Cached(cached) => {
+        OldState::Replaced(_) => Ok(MergeOutcome::NeedsFullState),
+        OldState::Cached(cached) => {
             let ours = &cached.versions;
             Ok(match (ours.supersedes(their_state), their_state.supersedes(ours)) {
-                // With the same versions, only one side can have been stripped.
+                // Equal versions with different sizes mean that one side was stripped.
                 (true, true) if cached.summary.len != theirs.as_bytes().len() as u64 => {
-                    Merged::Unclear
+                    MergeOutcome::NeedsFullState
                 }
-                (true, _) => Merged::Ours,
-                (false, true) => Merged::Theirs,
-                (false, false) => Merged::Unclear,
+                (true, _) => MergeOutcome::Ours,
+                (false, true) => MergeOutcome::Theirs,
+                (false, false) => MergeOutcome::NeedsFullState,
             })
         }
     }

@@ -1,12 +1,12 @@
-//! What a replica reads: for clients and peers, and before it writes. States come from the object buffer, the
-//! cache or the store, in this order.
+//! Object reads, both for clients and peers and before writes. States come from the object buffer, the cache
+//! or the store, in that order.
 //!
-//! An object that is set aside (rule 19, lost data) is not served. Before a write it counts as what was written since
-//! then, and as absent if that is nothing.
+//! A quarantined object is not served (rule 19, lost data). A write sees only the data written since the
+//! quarantine, or an absent object if there is none.
 
 use super::cache::ObjectCache;
 use super::rows::Damaged;
-use super::trees::Before;
+use super::trees::OldState;
 use super::{Replica, StoreKey, Unreadable, Write, decode_record};
 use crate::encoded::EncodedState;
 use crate::object::{DecodeError, ObjectDigest, ObjectKey, ObjectState};
@@ -14,56 +14,56 @@ use crate::protocol::effect::Effects;
 use crate::protocol::store::{Keyspace, ReadStore, StoreError};
 
 impl Replica {
-    /// This replica's whole state of an object; none if it has never seen the object. An object that turns
-    /// out to be damaged is set aside, and can't be read until it is healed.
+    /// Reads an object's full state; `None` if this replica has never seen it. An object found to be damaged
+    /// is quarantined, and is unreadable until healed.
     pub fn read(
         &mut self,
         key: &ObjectKey,
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Option<EncodedState>, Unreadable> {
-        Ok(self.find(key, store, out)?.map(|(state, _)| state))
+        Ok(self.lookup(key, store, out)?.map(|(state, _)| state))
     }
 
-    /// The same with the state's digest.
+    /// Like [`Self::read`], but also returns the state's digest.
     pub fn read_with_digest(
         &mut self,
         key: &ObjectKey,
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Option<(ObjectDigest, EncodedState)>, Unreadable> {
-        let found = self.find(key, store, out)?;
-        Ok(found.map(|(state, digest)| (digest.unwrap_or_else(|| state.digest()), state)))
+        let entry = self.lookup(key, store, out)?;
+        Ok(entry.map(|(state, digest)| (digest.unwrap_or_else(|| state.digest()), state)))
     }
 
-    /// A state, and its digest if that is known without hashing it again.
-    fn find(
+    /// Looks up a state, along with its digest if that is available without rehashing.
+    fn lookup(
         &mut self,
         key: &ObjectKey,
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Option<(EncodedState, Option<ObjectDigest>)>, Unreadable> {
-        let at = key.store_key();
-        if self.quarantine.holds(at) {
-            self.learn_name(at, key, out);
+        let store_key = key.store_key();
+        if self.quarantine.contains(store_key) {
+            self.learn_name(store_key, key, out);
             return Err(Unreadable(
                 "it is damaged and set aside until the other replicas replace it".to_owned(),
             ));
         }
-        if let Some((_, pending)) = self.buffer.get(at.as_bytes()) {
+        if let Some((_, pending)) = self.buffer.get(store_key.as_bytes()) {
             return Ok(pending.clone().map(|state| (state, None)));
         }
-        if let Some((state, digest)) = self.cache.state(at) {
+        if let Some((state, digest)) = self.cache.state(store_key) {
             return Ok(Some((state, Some(digest))));
         }
-        match self.stored(at, store) {
+        match self.read_from_store(store_key, store) {
             Ok(state) => Ok(state.map(|state| {
-                let digest = self.remember(at, key, &state);
+                let digest = self.cache_state(store_key, key, &state);
                 (state, digest)
             })),
-            Err(Failed::Engine(unreadable)) => Err(unreadable),
-            Err(Failed::Damaged(damaged)) => {
-                self.set_aside(at, key, &damaged, out);
+            Err(LoadError::Engine(unreadable)) => Err(unreadable),
+            Err(LoadError::Damaged(damaged)) => {
+                self.quarantine_object(store_key, key, &damaged, out);
                 Err(Unreadable(damaged.0))
             }
         }
@@ -71,16 +71,16 @@ impl Replica {
 
     /// Caches a state that was read from the store, and returns its digest. Partitions that this node no longer owns are left out,
     /// since their objects may be about to be deleted ([`Self::forget`]).
-    fn remember(
+    fn cache_state(
         &mut self,
-        at: &StoreKey,
+        store_key: &StoreKey,
         key: &ObjectKey,
         encoded: &EncodedState,
     ) -> Option<ObjectDigest> {
-        self.trees.place_of(key)?;
+        self.trees.locate(key)?;
         let digest = encoded.digest();
         let outline = || Some(encoded.decode().ok()?.outline());
-        self.cache.insert(at, encoded, (digest, None), outline);
+        self.cache.insert(store_key, encoded, (digest, None), outline);
         Some(digest)
     }
 
@@ -91,130 +91,136 @@ impl Replica {
         store: &dyn ReadStore,
         out: &mut Effects,
     ) -> Result<Option<ObjectDigest>, Unreadable> {
-        let at = key.store_key();
-        if !self.quarantine.holds(at)
-            && self.buffer.get(at.as_bytes()).is_none()
-            && let Some(digest) = self.cache.digest(at)
+        let store_key = key.store_key();
+        if !self.quarantine.contains(store_key)
+            && self.buffer.get(store_key.as_bytes()).is_none()
+            && let Some(digest) = self.cache.digest(store_key)
         {
             return Ok(Some(digest));
         }
         Ok(self.read_with_digest(key, store, out)?.map(|(digest, _)| digest))
     }
 
-    /// The state in the store, without regard to writes that are under way.
-    fn stored(
+    /// Reads a state from the store, ignoring unsynced writes.
+    fn read_from_store(
         &mut self,
-        at: &StoreKey,
+        store_key: &StoreKey,
         store: &dyn ReadStore,
-    ) -> Result<Option<EncodedState>, Failed> {
-        self.cache.missed();
-        let Some(record) = store.get(Keyspace::Objects, at.as_bytes())? else { return Ok(None) };
-        let damaged = |error: DecodeError| Failed::Damaged(Damaged(error.to_string()));
-        let (_, state) = decode_record(at, &record).map_err(damaged)?;
+    ) -> Result<Option<EncodedState>, LoadError> {
+        self.cache.record_miss();
+        let Some(record) = store.get(Keyspace::Objects, store_key.as_bytes())? else {
+            return Ok(None);
+        };
+        let damaged = |error: DecodeError| LoadError::Damaged(Damaged(error.to_string()));
+        let (_, state) = decode_record(store_key, &record).map_err(damaged)?;
         Ok(Some(state))
     }
 
-    /// The stored state of an object before a write. If it is cached, nothing is read. An object that is
-    /// set aside has only what was written since then.
-    pub(super) fn before_write(
+    /// Loads an object's state before a write, from the cache if possible. For a quarantined object, only
+    /// data written since the quarantine is returned.
+    pub(super) fn load_for_write(
         &mut self,
-        at: &StoreKey,
+        store_key: &StoreKey,
         key: &ObjectKey,
         store: &dyn ReadStore,
         out: &mut Effects,
-    ) -> Result<Before, Unreadable> {
-        self.cached_or_whole(at, key, store, out, |cache| cache.versions(at).map(Before::Cached))
+    ) -> Result<OldState, Unreadable> {
+        self.load_cached_or_full(store_key, key, store, out, |cache| {
+            cache.versions(store_key).map(OldState::Cached)
+        })
     }
 
-    /// Like [`Self::before_write`], for a write that doesn't depend on the stored versions.
-    pub(super) fn before_replacing(
+    /// Like [`Self::load_for_write`], for a write that doesn't depend on the stored versions.
+    pub(super) fn load_for_replace(
         &mut self,
-        at: &StoreKey,
+        store_key: &StoreKey,
         key: &ObjectKey,
         store: &dyn ReadStore,
         out: &mut Effects,
-    ) -> Result<Before, Unreadable> {
-        self.cached_or_whole(at, key, store, out, |cache| cache.summary(at).map(Before::Replaced))
+    ) -> Result<OldState, Unreadable> {
+        self.load_cached_or_full(store_key, key, store, out, |cache| {
+            cache.summary(store_key).map(OldState::Replaced)
+        })
     }
 
-    fn cached_or_whole(
+    fn load_cached_or_full(
         &mut self,
-        at: &StoreKey,
+        store_key: &StoreKey,
         key: &ObjectKey,
         store: &dyn ReadStore,
         out: &mut Effects,
-        look_up: impl FnOnce(&mut ObjectCache) -> Option<Before>,
-    ) -> Result<Before, Unreadable> {
-        if self.buffer.get(at.as_bytes()).is_none()
-            && let Some(before) = look_up(&mut self.cache)
+        lookup: impl FnOnce(&mut ObjectCache) -> Option<OldState>,
+    ) -> Result<OldState, Unreadable> {
+        if self.buffer.get(store_key.as_bytes()).is_none()
+            && let Some(before) = lookup(&mut self.cache)
         {
-            self.learn_name(at, key, out);
+            self.learn_name(store_key, key, out);
             return Ok(before);
         }
-        self.whole_before_write(at, key, store, out)
+        self.load_full_for_write(store_key, key, store, out)
     }
 
-    /// Like [`Self::before_write`], but always returns the whole state.
-    pub(super) fn whole_before_write(
+    /// Like [`Self::load_for_write`], but always returns the whole state.
+    pub(super) fn load_full_for_write(
         &mut self,
-        at: &StoreKey,
+        store_key: &StoreKey,
         key: &ObjectKey,
         store: &dyn ReadStore,
         out: &mut Effects,
-    ) -> Result<Before, Unreadable> {
-        self.learn_name(at, key, out);
-        if let Some((_, pending)) = self.buffer.get(at.as_bytes()) {
-            return Ok(Before::from(pending.clone()));
+    ) -> Result<OldState, Unreadable> {
+        self.learn_name(store_key, key, out);
+        if let Some((_, pending)) = self.buffer.get(store_key.as_bytes()) {
+            return Ok(OldState::from(pending.clone()));
         }
-        if let Some((state, _)) = self.cache.state(at) {
-            return Ok(Before::State(state));
+        if let Some((state, _)) = self.cache.state(store_key) {
+            return Ok(OldState::State(state));
         }
-        match self.stored(at, store) {
-            Ok(state) => Ok(Before::from(state)),
-            Err(Failed::Engine(unreadable)) => Err(unreadable),
-            Err(Failed::Damaged(damaged)) => {
-                self.set_aside(at, key, &damaged, out);
-                Ok(Before::Unknown)
+        match self.read_from_store(store_key, store) {
+            Ok(state) => Ok(OldState::from(state)),
+            Err(LoadError::Engine(unreadable)) => Err(unreadable),
+            Err(LoadError::Damaged(damaged)) => {
+                self.quarantine_object(store_key, key, &damaged, out);
+                Ok(OldState::Unknown)
             }
         }
     }
 
-    /// The state before a write. If the write replaces all siblings, the versions may be enough. Otherwise
-    /// it is the whole state.
-    pub(super) fn before_mint(
+    /// Loads the state before minting. The cached versions suffice if the write replaces all siblings;
+    /// otherwise the full state is read.
+    pub(super) fn load_for_mint(
         &mut self,
-        at: &StoreKey,
+        store_key: &StoreKey,
         write: &Write<'_>,
         store: &dyn ReadStore,
         out: &mut Effects,
-    ) -> Result<(Before, ObjectState), Unreadable> {
-        let before = match self.before_write(at, write.key, store, out)? {
-            Before::Cached(cached) if write.replaces_all(&cached.versions) => {
-                return Ok((Before::Replaced(cached.summary), cached.versions));
+    ) -> Result<(OldState, ObjectState), Unreadable> {
+        let before = match self.load_for_write(store_key, write.key, store, out)? {
+            OldState::Cached(cached) if write.replaces_all(&cached.versions) => {
+                return Ok((OldState::Replaced(cached.summary), cached.versions));
             }
-            Before::Cached(_) => self.whole_before_write(at, write.key, store, out)?,
+            OldState::Cached(_) => self.load_full_for_write(store_key, write.key, store, out)?,
             before => before,
         };
-        let current = decoded(&before)?;
+        let current = decode_or_default(&before)?;
         Ok((before, current))
     }
 }
 
-/// The state before a write; an unwritten one if it is not known.
-pub(super) fn decoded(before: &Before) -> Result<ObjectState, Unreadable> {
-    let Before::State(encoded) = before else { return Ok(ObjectState::default()) };
-    encoded.decode().map_err(Unreadable::because)
+/// Decodes the state before a write, or returns an unwritten state if it isn't available.
+pub(super) fn decode_or_default(before: &OldState) -> Result<ObjectState, Unreadable> {
+    let OldState::State(encoded) = before else { return Ok(ObjectState::default()) };
+    encoded.decode().map_err(Unreadable::from_error)
 }
 
-/// Why stored bytes can't be used.
+/// An error reading an object from the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Failed {
-    /// They have a wrong checksum or can't be decoded.
+pub(super) enum LoadError {
+    /// The bytes have a wrong checksum or can't be decoded.
     Damaged(Damaged),
     Engine(Unreadable),
 }
 
-impl From<StoreError> for Failed {
+impl From<StoreError> for LoadError {
     fn from(error: StoreError) -> Self {
         match error {
             StoreError::Corrupt { .. } => Self::Damaged(Damaged(error.to_string())),

@@ -1,15 +1,14 @@
-//! Which partitions of this shard are readable. A node that lost its store accepts writes at once, but
-//! answers reads of a partition only when it is in sync with enough other owners (rule 19, lost data).
+//! Tracks which of a shard's partitions are readable. A node that lost its store accepts writes immediately,
+//! but serves reads of a partition only once it is in sync with enough other owners (rule 19, lost data).
 //!
-//! Other coordinators may still be waiting for more acknowledgements of writes that this node acknowledged
-//! and then lost. They wait at most for the longest deadline, so only exchanges that begin after it are
-//! taken into account. The list of unreadable partitions is on disk, so a restart does not forget it. If
-//! anything was lost, the wait then starts again.
+//! Other coordinators may still be collecting acknowledgements for writes that this node acknowledged and
+//! then lost. They wait at most the maximum request timeout, so only exchanges that start after it count. The
+//! list of unreadable partitions is persisted. After a restart, the wait starts again if any data was lost.
 //!
-//! If all owners have lost their data, the first to notice becomes readable. To the others it then looks like an owner that
-//! has kept its store, and they would wait for each other for ever. So it remembers them on disk, and reports the common
-//! loss to each until that one is readable too. The report names the start at which that owner found its loss, so it can't
-//! excuse a later one.
+//! If all owners have lost their data, the first to notice becomes readable. The others would then mistake it
+//! for an owner that kept its store, and wait for each other forever. It therefore records them on disk, and
+//! reports the total loss to each until that owner is readable too. The report includes the boot at which
+//! that owner detected its loss, so it can't be applied to a later loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,103 +25,108 @@ use crate::time::{Deadline, Instant};
 use crate::token::Partition;
 
 const PREFIX: &[u8] = b"unsettled/";
-const COMPANION_PREFIX: &[u8] = b"lost-with/";
-/// The node's data of the partition was lost. The shard appends the start at which it found that.
+const SHARED_LOSS_PREFIX: &[u8] = b"lost-with/";
+/// The node lost its data for the partition. The shard appends the boot at which it detected the loss.
 const LOST: &[u8] = &[1];
-/// The partition has come to this node with a change of the ring. Nothing was lost.
-const CAME: &[u8] = &[2];
+/// The partition was assigned to this node by a ring change. Nothing was lost.
+const INCOMING: &[u8] = &[2];
 
 /// Which of a shard's partitions are readable.
 #[derive(Clone, Debug, Default)]
-pub struct Readable {
-    /// Partitions that are not readable yet, with what is known of their other owners.
-    unreadable: BTreeMap<Partition, Others>,
-    /// The other owners of partitions that all owners had lost.
-    companions: BTreeMap<(Partition, NodeId), Companion>,
+pub struct ReadablePartitions {
+    /// Partitions that are not readable yet, with their recovery progress.
+    unreadable: BTreeMap<Partition, Recovery>,
+    /// The other owners of each partition that suffered a total loss.
+    shared_losses: BTreeMap<(Partition, NodeId), SharedLoss>,
     /// Only exchanges that begin at this time or later are taken into account.
-    pub counts_from: Instant,
+    pub recovery_starts_at: Instant,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Companion {
+struct SharedLoss {
     lost_at: BootNumber,
-    /// Whether it has been found readable since.
+    /// Whether the owner has become readable since.
     is_readable: bool,
 }
 
-/// The other owners of a partition, as far as this node has compared its data with theirs.
+/// The progress of syncing an unreadable partition with its other owners.
 #[derive(Clone, Debug, Default)]
-struct Others {
-    /// Whether the partition has come with a change of the ring, and nothing was lost.
-    came: bool,
-    /// The start at which this node found its own loss.
+struct Recovery {
+    /// Whether the partition was assigned by a ring change, rather than lost.
+    is_incoming: bool,
+    /// The boot at which this node detected its own loss.
     lost_at: Option<BootNumber>,
     /// Readable owners that this node is in sync with.
-    agreed: BTreeSet<NodeId>,
+    synced_with: BTreeSet<NodeId>,
     /// Owners that have lost their data too.
-    lost: BTreeMap<NodeId, LostToo>,
+    lost: BTreeMap<NodeId, PeerLoss>,
     /// Whether a readable owner has reported that all owners had lost their data.
     is_total_loss: bool,
 }
 
-/// Everything that an owner without its data has was pulled.
+/// Another owner that also lost its data. Everything that it still has was pulled.
 #[derive(Clone, Copy, Debug)]
-struct LostToo {
+struct PeerLoss {
     lost_at: BootNumber,
     /// When this node learned of the loss.
-    known: Instant,
+    detected_at: Instant,
     /// When the last exchange with that owner began.
-    pulled: Instant,
+    pulled_at: Instant,
 }
 
-impl Others {
-    /// Whether this node has everything that is left of the partition. Either it is in sync with all the others, or
-    /// all of them have lost their data too, and were read after that was known of each.
-    fn are_asked<'a>(&self, mut others: impl Iterator<Item = &'a NodeId> + Clone) -> bool {
-        let is_read = |owner| {
-            self.agreed.contains(owner) || self.is_total_loss && self.lost.contains_key(owner)
+impl Recovery {
+    /// Whether this node has all surviving data of the partition. Either it is in sync with all other owners,
+    /// or they all lost their data too and each was pulled from after the last loss was detected.
+    fn is_complete<'a>(&self, mut owners: impl Iterator<Item = &'a NodeId> + Clone) -> bool {
+        let is_synced = |owner| {
+            self.synced_with.contains(owner) || self.is_total_loss && self.lost.contains_key(owner)
         };
-        if others.clone().all(is_read) {
+        if owners.clone().all(is_synced) {
             return true;
         }
-        let known = self.lost.values().map(|lost| lost.known).max();
-        others.all(|owner| self.lost.get(owner).is_some_and(|lost| Some(lost.pulled) >= known))
+        let last_detected = self.lost.values().map(|lost| lost.detected_at).max();
+        owners.all(|owner| {
+            self.lost.get(owner).is_some_and(|lost| Some(lost.pulled_at) >= last_detected)
+        })
     }
 }
 
-impl Readable {
+impl ReadablePartitions {
     /// Reads which of this shard's partitions were not readable before the restart. If any data was lost, the wait
     /// for coordinators starts again.
     pub fn load(
         &mut self,
         now: Instant,
-        is_here: impl Fn(Partition) -> bool,
+        is_local: impl Fn(Partition) -> bool,
         store: &dyn ReadStore,
     ) -> Result<(), StoreError> {
-        for row in store.scan(Keyspace::Meta, &KeyRange::of_prefix(PREFIX), usize::MAX)? {
-            if let Some(partition) = partition_of(&row.key).filter(|partition| is_here(*partition))
+        for row in store.scan(Keyspace::Meta, &KeyRange::for_prefix(PREFIX), usize::MAX)? {
+            if let Some(partition) =
+                parse_row_key(&row.key).filter(|partition| is_local(*partition))
             {
                 let value = row.value.unwrap_or_default();
-                let (came, lost_at) = (value == CAME, boot_of(&value));
-                self.unreadable.insert(partition, Others { came, lost_at, ..Others::default() });
-                if !came {
-                    self.counts_from = now.after(Deadline::MAX_TIMEOUT);
+                let (is_incoming, lost_at) = (value == INCOMING, parse_lost_value(&value));
+                self.unreadable
+                    .insert(partition, Recovery { is_incoming, lost_at, ..Recovery::default() });
+                if !is_incoming {
+                    self.recovery_starts_at = now.after(Deadline::MAX_TIMEOUT);
                 }
             }
         }
-        for row in store.scan(Keyspace::Meta, &KeyRange::of_prefix(COMPANION_PREFIX), usize::MAX)? {
-            let companion = companion_of(&row.key).filter(|(partition, _)| is_here(*partition));
-            let lost_at = row.value.ok().and_then(|value| boot_of(&value));
-            self.companions.extend(
-                companion.zip(lost_at.map(|lost_at| Companion { lost_at, is_readable: false })),
-            );
+        for row in
+            store.scan(Keyspace::Meta, &KeyRange::for_prefix(SHARED_LOSS_PREFIX), usize::MAX)?
+        {
+            let key = parse_shared_loss_key(&row.key).filter(|(partition, _)| is_local(*partition));
+            let lost_at = row.value.ok().and_then(|value| parse_lost_value(&value));
+            self.shared_losses
+                .extend(key.zip(lost_at.map(|lost_at| SharedLoss { lost_at, is_readable: false })));
         }
         Ok(())
     }
 
     /// Records that the store was lost or can't be trusted. None of these partitions is readable from now
     /// on.
-    pub fn lost(
+    pub fn on_store_lost(
         &mut self,
         now: Instant,
         boot: BootNumber,
@@ -130,38 +134,44 @@ impl Readable {
         commits: &mut CommitQueue,
         out: &mut Effects,
     ) {
-        self.counts_from = now.after(Deadline::MAX_TIMEOUT);
+        self.recovery_starts_at = now.after(Deadline::MAX_TIMEOUT);
         let mut batch = Batch::new();
         for partition in partitions {
-            self.unreadable.insert(partition, Others { lost_at: Some(boot), ..Others::default() });
-            batch.put(Keyspace::Meta, row(partition), lost_value(boot));
+            self.unreadable
+                .insert(partition, Recovery { lost_at: Some(boot), ..Recovery::default() });
+            batch.put(Keyspace::Meta, row_key(partition), lost_value(boot));
         }
         if !batch.is_empty() {
             commits.write(batch, out);
         }
     }
 
-    /// Records that a partition comes to this node, which has no data of it. It is readable when it is
+    /// Records a newly assigned partition, for which this node has no data. It becomes readable once
     /// confirmed (rule 17).
-    pub fn arrived(&mut self, partition: Partition, commits: &mut CommitQueue, out: &mut Effects) {
-        self.unreadable.entry(partition).or_default().came = true;
+    pub fn mark_incoming(
+        &mut self,
+        partition: Partition,
+        commits: &mut CommitQueue,
+        out: &mut Effects,
+    ) {
+        self.unreadable.entry(partition).or_default().is_incoming = true;
         let mut batch = Batch::new();
-        mark_unreadable(&mut batch, [partition], CAME);
+        mark_unreadable(&mut batch, [partition], INCOMING);
         commits.write(batch, out);
     }
 
-    /// Records that a partition which came to this node is confirmed, and so readable.
-    pub fn confirmed(&mut self, partition: Partition, batch: &mut Batch, out: &mut Effects) {
+    /// Marks an incoming partition as confirmed, and therefore readable.
+    pub fn mark_confirmed(&mut self, partition: Partition, batch: &mut Batch, out: &mut Effects) {
         if self.unreadable.remove(&partition).is_some() {
-            batch.delete(Keyspace::Meta, row(partition));
+            batch.delete(Keyspace::Meta, row_key(partition));
             out.push(Effect::Observe(Observation::Refilled(partition)));
         }
     }
 
     /// Records that a partition was handed over.
-    pub fn given_up(&mut self, partition: Partition, batch: &mut Batch) {
+    pub fn mark_handed_over(&mut self, partition: Partition, batch: &mut Batch) {
         if self.unreadable.remove(&partition).is_some() {
-            batch.delete(Keyspace::Meta, row(partition));
+            batch.delete(Keyspace::Meta, row_key(partition));
         }
     }
 
@@ -170,19 +180,21 @@ impl Readable {
         !self.unreadable.contains_key(&partition)
     }
 
-    /// Whether this node's data of a partition was lost, and is not back yet.
+    /// Whether this node lost its data for a partition and has not recovered it yet.
     pub fn is_lost(&self, partition: Partition) -> bool {
-        self.unreadable.get(&partition).is_some_and(|others| !others.came)
+        self.unreadable.get(&partition).is_some_and(|recovery| !recovery.is_incoming)
     }
 
-    /// The start at which this node found that it had lost a partition.
+    /// The boot at which this node detected the loss of a partition.
     pub fn lost_at(&self, partition: Partition) -> Option<BootNumber> {
         self.unreadable.get(&partition)?.lost_at
     }
 
     /// The partitions that the shell has marked as lost before this start.
     pub fn new_losses(&self) -> Vec<Partition> {
-        self.unreadable().filter(|&it| self.is_lost(it) && self.lost_at(it).is_none()).collect()
+        self.unreadable()
+            .filter(|&partition| self.is_lost(partition) && self.lost_at(partition).is_none())
+            .collect()
     }
 
     /// Whether all partitions are readable.
@@ -196,55 +208,64 @@ impl Readable {
     }
 
     /// Whether a partition must still be compared with this owner.
-    pub fn wants(&self, partition: Partition, owner: NodeId) -> bool {
-        self.unreadable.get(&partition).is_some_and(|others| !others.agreed.contains(&owner))
-            || self.common_loss(partition, owner).is_some()
+    pub fn needs_exchange(&self, partition: Partition, owner: NodeId) -> bool {
+        self.unreadable
+            .get(&partition)
+            .is_some_and(|recovery| !recovery.synced_with.contains(&owner))
+            || self.shared_loss(partition, owner).is_some()
     }
 
-    /// The start at which an owner lost a partition with all others, unless it has been found readable since.
-    pub fn common_loss(&self, partition: Partition, owner: NodeId) -> Option<BootNumber> {
-        self.companions.get(&(partition, owner)).filter(|it| !it.is_readable).map(|it| it.lost_at)
+    /// If `owner` was part of a total loss and isn't known to be readable yet, the boot at which it detected
+    /// its loss.
+    pub fn shared_loss(&self, partition: Partition, owner: NodeId) -> Option<BootNumber> {
+        self.shared_losses
+            .get(&(partition, owner))
+            .filter(|loss| !loss.is_readable)
+            .map(|loss| loss.lost_at)
     }
 
-    /// Records an owner's report that all owners had lost a partition, this node at the start `lost_at`.
-    pub fn all_have_lost(&mut self, partition: Partition, lost_at: BootNumber) {
-        if let Some(others) = self.unreadable.get_mut(&partition) {
-            others.is_total_loss |= others.lost_at == Some(lost_at);
+    /// Records an owner's report of a total loss, which this node detected at boot `lost_at`.
+    pub fn record_total_loss(&mut self, partition: Partition, lost_at: BootNumber) {
+        if let Some(recovery) = self.unreadable.get_mut(&partition) {
+            recovery.is_total_loss |= recovery.lost_at == Some(lost_at);
         }
     }
 
-    /// Records that everything that another owner has of a partition is on disk here. The exchange must
-    /// have begun at [`Self::counts_from`] or later, and the owner must have been readable all the time.
-    pub fn compared(&mut self, partition: Partition, owner: NodeId, began: Instant) {
-        self.companions.entry((partition, owner)).and_modify(|it| it.is_readable = true);
-        if let Some(others) = self.unreadable.get_mut(&partition) {
-            others.agreed.insert(owner);
-            // This owner had lost its data too, and is readable again although this node is not. So all owners
-            // had lost theirs.
-            if let Some(lost) = others.lost.get_mut(&owner) {
-                lost.pulled = began;
+    /// Records that all of another owner's data for a partition is on disk here. The exchange must have
+    /// started no earlier than [`Self::recovery_starts_at`], and the owner must have been readable
+    /// throughout.
+    pub fn record_synced(&mut self, partition: Partition, owner: NodeId, started_at: Instant) {
+        self.shared_losses.entry((partition, owner)).and_modify(|loss| loss.is_readable = true);
+        if let Some(recovery) = self.unreadable.get_mut(&partition) {
+            recovery.synced_with.insert(owner);
+            // This owner also lost its data, yet became readable before this node. That implies a total loss.
+            if let Some(lost) = recovery.lost.get_mut(&owner) {
+                lost.pulled_at = started_at;
             }
         }
     }
 
     /// Records that another owner has lost its data too, and that everything it has by now is on disk here. The
-    /// exchange must have begun at [`Self::counts_from`] or later.
-    pub fn has_lost_too(
+    /// exchange must have begun at [`Self::recovery_starts_at`] or later.
+    pub fn record_peer_loss(
         &mut self,
         partition: Partition,
         owner: NodeId,
         lost_at: BootNumber,
-        (began, now): (Instant, Instant),
+        (started_at, now): (Instant, Instant),
     ) {
-        if let Some(others) = self.unreadable.get_mut(&partition) {
-            let lost =
-                others.lost.entry(owner).or_insert(LostToo { lost_at, known: now, pulled: began });
-            (lost.lost_at, lost.pulled) = (lost_at, began);
+        if let Some(recovery) = self.unreadable.get_mut(&partition) {
+            let lost = recovery.lost.entry(owner).or_insert(PeerLoss {
+                lost_at,
+                detected_at: now,
+                pulled_at: started_at,
+            });
+            (lost.lost_at, lost.pulled_at) = (lost_at, started_at);
         }
     }
 
-    /// Makes those partitions readable that are in sync with enough owners. If the node crashes before this
-    /// is on disk, they are only compared once more.
+    /// Marks partitions as readable once they are in sync with enough owners. A crash before this is on disk
+    /// only causes another exchange.
     pub fn make_readable(
         &mut self,
         view: &View,
@@ -253,31 +274,31 @@ impl Readable {
         out: &mut Effects,
     ) {
         let Some(ring) = &view.ring else { return };
-        let settled: Vec<Partition> = self
+        let recovered: Vec<Partition> = self
             .unreadable
             .iter()
-            .filter(|(partition, others)| others.came || rounds.is_known(**partition))
-            .filter(|(partition, others)| is_refilled(view, ring, **partition, others))
+            .filter(|(partition, recovery)| recovery.is_incoming || rounds.is_known(**partition))
+            .filter(|(partition, recovery)| is_refilled(view, ring, **partition, recovery))
             .map(|(partition, _)| *partition)
             .collect();
         let mut batch = Batch::new();
-        let is_over = |&(partition, owner): &(Partition, NodeId), companion: &mut Companion| {
-            companion.is_readable || !view.placement(ring, partition, None).owns(owner, partition)
+        let is_resolved = |&(partition, owner): &(Partition, NodeId), loss: &mut SharedLoss| {
+            loss.is_readable || !view.placement(ring, partition, None).owns(owner, partition)
         };
-        for (companion, _) in self.companions.extract_if(.., is_over) {
-            batch.delete(Keyspace::Meta, companion_row(companion));
+        for (key, _) in self.shared_losses.extract_if(.., is_resolved) {
+            batch.delete(Keyspace::Meta, shared_loss_key(key));
         }
-        for partition in settled {
-            let Others { lost, agreed, .. } =
+        for partition in recovered {
+            let Recovery { lost, synced_with, .. } =
                 self.unreadable.remove(&partition).expect("it was just found");
-            for (owner, LostToo { lost_at, .. }) in
-                lost.into_iter().filter(|(owner, _)| !agreed.contains(owner))
+            for (owner, PeerLoss { lost_at, .. }) in
+                lost.into_iter().filter(|(owner, _)| !synced_with.contains(owner))
             {
-                self.companions
-                    .insert((partition, owner), Companion { lost_at, is_readable: false });
-                batch.put(Keyspace::Meta, companion_row((partition, owner)), lost_value(lost_at));
+                self.shared_losses
+                    .insert((partition, owner), SharedLoss { lost_at, is_readable: false });
+                batch.put(Keyspace::Meta, shared_loss_key((partition, owner)), lost_value(lost_at));
             }
-            batch.delete(Keyspace::Meta, row(partition));
+            batch.delete(Keyspace::Meta, row_key(partition));
             out.push(Effect::Observe(Observation::Refilled(partition)));
         }
         if !batch.is_empty() {
@@ -288,24 +309,24 @@ impl Readable {
 
 /// Marks the store as lost: the node's partitions are not readable, and no collection round is known.
 ///
-/// This is for a shell that finds the store lost. It writes these marks together with the one that says
-/// that the store is in use again. Otherwise, after a crash at the wrong moment, the next start would take
-/// the store for complete. `left` is the previous ring while a change of the ring is under way.
-pub fn mark_lost(batch: &mut Batch, ring: &Ring, left: Option<&Ring>, me: NodeId) {
-    let owned = |partition: &Partition| {
-        ring.owns(me, *partition) || left.is_some_and(|left| left.owns(me, *partition))
+/// Called by the shell when it detects the loss. It must write these records in the same batch that marks the
+/// store as in use again; otherwise a crash in between would make the store look complete. `previous` is the
+/// previous ring during a ring change.
+pub fn mark_lost(batch: &mut Batch, ring: &Ring, previous: Option<&Ring>, me: NodeId) {
+    let is_owned = |partition: &Partition| {
+        ring.owns(me, *partition) || previous.is_some_and(|previous| previous.owns(me, *partition))
     };
-    mark_unreadable(batch, ring.partitions.all().filter(owned), LOST);
+    mark_unreadable(batch, ring.partitions.all().filter(is_owned), LOST);
     Rounds::mark_unknown(batch, ring.partitions.all());
 }
 
 fn mark_unreadable(
     batch: &mut Batch,
     partitions: impl IntoIterator<Item = Partition>,
-    why: &'static [u8],
+    reason: &'static [u8],
 ) {
     for partition in partitions {
-        batch.put(Keyspace::Meta, row(partition), Bytes::from_static(why));
+        batch.put(Keyspace::Meta, row_key(partition), Bytes::from_static(reason));
     }
 }
 
@@ -319,38 +340,40 @@ pub fn mark_partitions_lost(batch: &mut Batch, partitions: impl IntoIterator<Ite
     }
 }
 
-/// Whether every write that may have been acknowledged here is back. For that, all other owners are asked but those
-/// that were declared dead: with the smallest write quorum, any of them may be the only one that has it.
-fn is_refilled(view: &View, ring: &Ring, partition: Partition, others: &Others) -> bool {
-    let ring = view.placement(ring, partition, None).reads;
+/// Whether every write that this node may have acknowledged has been recovered. This requires all other
+/// owners except those declared dead: with the smallest write quorum, any of them may hold the only copy.
+fn is_refilled(view: &View, ring: &Ring, partition: Partition, recovery: &Recovery) -> bool {
+    let ring = view.placement(ring, partition, None).read_ring;
     let Some(owners) = ring.table.get(partition.index()) else { return false };
     // A new owner has lost nothing. Its partition becomes readable when it is confirmed.
     if view.is_moving(partition) && !owners.contains(&view.me) {
         return false;
     }
-    others.are_asked(living_others(view, owners))
+    recovery.is_complete(live_co_owners(view, owners))
 }
 
-/// Whether this node is the only one to read a partition from, so that nobody can replace what it loses.
+/// Whether this node is the partition's only live owner, so that lost data can't be recovered.
 pub fn is_sole_owner(view: &View, partition: Partition) -> bool {
     let Some(ring) = &view.ring else { return false };
-    let owners = view.placement(ring, partition, None).reads.table.get(partition.index());
-    owners.is_some_and(|it| it.contains(&view.me) && living_others(view, it).next().is_none())
+    let owners = view.placement(ring, partition, None).read_ring.table.get(partition.index());
+    owners.is_some_and(|owners| {
+        owners.contains(&view.me) && live_co_owners(view, owners).next().is_none()
+    })
 }
 
-/// The owners that a replica without its data has to ask.
-pub fn living_others<'a>(
+/// The other owners that aren't declared dead. A recovering replica must sync with all of them.
+pub fn live_co_owners<'a>(
     view: &'a View,
     owners: &'a [NodeId],
 ) -> impl Iterator<Item = &'a NodeId> + Clone {
     owners.iter().filter(|owner| **owner != view.me && !view.dead.contains(owner))
 }
 
-fn row(partition: Partition) -> Bytes {
+fn row_key(partition: Partition) -> Bytes {
     [PREFIX, &partition.get().to_be_bytes()].concat().into()
 }
 
-fn partition_of(row: &Bytes) -> Option<Partition> {
+fn parse_row_key(row: &Bytes) -> Option<Partition> {
     row.strip_prefix(PREFIX)?.try_get_u32().ok().map(Partition::new)
 }
 
@@ -358,16 +381,16 @@ fn lost_value(boot: BootNumber) -> Bytes {
     [LOST, &boot.0.to_be_bytes()].concat().into()
 }
 
-fn boot_of(value: &Bytes) -> Option<BootNumber> {
+fn parse_lost_value(value: &Bytes) -> Option<BootNumber> {
     value.strip_prefix(LOST)?.try_get_u64().ok().map(BootNumber)
 }
 
-fn companion_row((partition, owner): (Partition, NodeId)) -> Bytes {
-    [COMPANION_PREFIX, &partition.get().to_be_bytes(), &owner.get().to_be_bytes()].concat().into()
+fn shared_loss_key((partition, owner): (Partition, NodeId)) -> Bytes {
+    [SHARED_LOSS_PREFIX, &partition.get().to_be_bytes(), &owner.get().to_be_bytes()].concat().into()
 }
 
-fn companion_of(row: &Bytes) -> Option<(Partition, NodeId)> {
-    let mut rest = row.strip_prefix(COMPANION_PREFIX)?;
+fn parse_shared_loss_key(row: &Bytes) -> Option<(Partition, NodeId)> {
+    let mut rest = row.strip_prefix(SHARED_LOSS_PREFIX)?;
     Some((Partition::new(rest.try_get_u32().ok()?), NodeId::new(rest.try_get_u64().ok()?)))
 }
 

@@ -1,7 +1,7 @@
-//! The format in which a store keeps objects.
+//! The on-disk format of objects.
 //!
 //! ```text
-//! value = encoded state                                            if the [`StoreKey`] spells the name
+//! value = encoded state                                            if the [`StoreKey`] contains the name
 //!       | bucket length, bucket, key length, key, encoded state    if it has only a hash of the name
 //! ```
 //!
@@ -39,15 +39,15 @@ impl StoreKey {
     }
 
     /// The object's name, unless the key contains only its hash.
-    pub(super) fn spelled(&self) -> Result<Option<ObjectKey>, DecodeError> {
-        let Some((first, second)) = self.spelling()? else { return Ok(None) };
-        Ok(Some(ObjectKey::spelled(first, second)?))
+    pub(super) fn object_key(&self) -> Result<Option<ObjectKey>, DecodeError> {
+        let Some((first, second)) = self.encoded_parts()? else { return Ok(None) };
+        Ok(Some(ObjectKey::from_encoded_parts(first, second)?))
     }
 }
 
 /// The value to store for an object.
-pub fn encode_record(at: &StoreKey, key: &ObjectKey, state: &EncodedState) -> Bytes {
-    if !at.is_hashed() {
+pub fn encode_record(store_key: &StoreKey, key: &ObjectKey, state: &EncodedState) -> Bytes {
+    if !store_key.is_hashed() {
         return state.as_bytes().clone();
     }
     let name_len = key.bucket().as_bytes().len() + key.key().as_bytes().len();
@@ -59,15 +59,15 @@ pub fn encode_record(at: &StoreKey, key: &ObjectKey, state: &EncodedState) -> By
 
 /// The name and the state of a stored object.
 pub fn decode_record(
-    at: &StoreKey,
+    store_key: &StoreKey,
     value: &Bytes,
 ) -> Result<(ObjectKey, EncodedState), DecodeError> {
-    if let Some(key) = at.spelled()? {
+    if let Some(key) = store_key.object_key()? {
         return Ok((key, EncodedState::from_bytes(value.clone())));
     }
     let mut reader = Reader::new(value.clone());
     let key = reader.name()?;
-    if key.store_key() != at {
+    if key.store_key() != store_key {
         return Err(DecodeError::NotCanonical("a record under another object's key"));
     }
     Ok((key, EncodedState::from_bytes(reader.rest())))

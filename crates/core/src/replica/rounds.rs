@@ -1,4 +1,4 @@
-//! The collection rounds of a shard's partitions. They are on disk, and only rise.
+//! The collection rounds of a shard's partitions. They are persisted and never decrease.
 //!
 //! ```text
 //! key   = "round/" partition (4 bytes)
@@ -18,48 +18,48 @@ use crate::token::Partition;
 
 const PREFIX: &[u8] = b"round/";
 
-/// How far the ballots of strong keys are above their partition's collection round at most. A node that has lost its
-/// store has forgotten what it had promised. It begins at a round above all of that, which the others learn from it.
-pub(crate) const PROMISED_AT_MOST: u64 = 1 << 40;
+/// The maximum distance of a strong key's ballot above its partition's collection round. A node that lost its
+/// store has forgotten its promises, so it restarts at a round above all of them, which the others learn from
+/// it.
+pub(crate) const MAX_BALLOT_LEAD: u64 = 1 << 40;
 
 /// This node's round for each partition, including partitions that the node does not own.
 #[derive(Clone, Debug, Default)]
 pub struct Rounds {
-    partitions: Table<Partition, Entry>,
+    partitions: Table<Partition, RoundRecord>,
 }
 
 /// The record of one partition. The default applies if there is none on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Entry {
-    /// Whether the round is certain. After the loss of the store it is not, until an owner has reported its
-    /// own round.
-    pub known: bool,
+pub struct RoundRecord {
+    /// False from the loss of the store until an owner has reported its round.
+    pub is_known: bool,
     pub round: CollectRound,
     /// The last round to which this node agreed.
     pub agreed: CollectRound,
 }
 
-impl Entry {
-    const UNKNOWN: Self = Self { known: false, round: CollectRound(0), agreed: CollectRound(0) };
+impl RoundRecord {
+    const UNKNOWN: Self = Self { is_known: false, round: CollectRound(0), agreed: CollectRound(0) };
 }
 
-impl Default for Entry {
+impl Default for RoundRecord {
     fn default() -> Self {
-        Self { known: true, ..Self::UNKNOWN }
+        Self { is_known: true, ..Self::UNKNOWN }
     }
 }
 
 impl Rounds {
-    /// Reads the records of this shard's partitions from before the restart. It must not read those of
-    /// other shards: a late change by this shard would undo what another one has agreed to.
+    /// Loads the records of this shard's partitions. Other shards' records must not be loaded, because a late
+    /// write by this shard would undo another shard's agreement.
     pub fn load(
         &mut self,
-        is_here: impl Fn(Partition) -> bool,
+        is_local: impl Fn(Partition) -> bool,
         store: &dyn ReadStore,
     ) -> Result<(), StoreError> {
-        for row in store.scan(Keyspace::Meta, &KeyRange::of_prefix(PREFIX), usize::MAX)? {
+        for row in store.scan(Keyspace::Meta, &KeyRange::for_prefix(PREFIX), usize::MAX)? {
             if let Some((partition, entry)) = decode_entry(&row.key, row.value?)
-                && is_here(partition)
+                && is_local(partition)
             {
                 self.partitions.insert(partition, entry);
             }
@@ -70,27 +70,27 @@ impl Rounds {
     /// Marks the rounds of these partitions as unknown.
     pub fn mark_unknown(batch: &mut Batch, partitions: impl IntoIterator<Item = Partition>) {
         for partition in partitions {
-            batch.put(Keyspace::Meta, entry_key(partition), encode(Entry::UNKNOWN));
+            batch.put(Keyspace::Meta, entry_key(partition), encode(RoundRecord::UNKNOWN));
         }
     }
 
-    /// Raises the round of a partition above all ballots in writes that its sole owner has lost, so that no version of a
-    /// strong key is given twice. Such a raise may itself be among those writes, so the round also grows with the number
-    /// of the store's last start, which the node remembers elsewhere.
+    /// Raises a partition's round above all ballots in the writes that its sole owner lost, so that no strong
+    /// key version is issued twice. An earlier raise may be among the lost writes, so the round also grows
+    /// with the store's last boot number, which is recorded elsewhere.
     pub(super) fn skip_lost(&self, batch: &mut Batch, partition: Partition, boot: BootNumber) {
         let entry = self.entry(partition);
-        let above_known = entry.round.0.saturating_add(PROMISED_AT_MOST);
-        let round = CollectRound(above_known.max(boot.0.saturating_mul(PROMISED_AT_MOST)));
+        let above_known = entry.round.0.saturating_add(MAX_BALLOT_LEAD);
+        let round = CollectRound(above_known.max(boot.0.saturating_mul(MAX_BALLOT_LEAD)));
         batch.put(
             Keyspace::Meta,
             entry_key(partition),
-            encode(Entry { known: true, round, ..entry }),
+            encode(RoundRecord { is_known: true, round, ..entry }),
         );
     }
 
-    /// Raises rounds above all versions of strong keys that were given after a snapshot was taken. Any snapshot may
-    /// be restored again later, so the round is the time in microseconds, which grows faster than any key's version. Only
-    /// the loss of a store takes a round beyond that.
+    /// Raises rounds above all strong key versions issued after a snapshot was taken. Any snapshot may be
+    /// restored again later, so the round is the time in microseconds, which grows faster than any key's
+    /// version. Only the loss of a store takes a round beyond that.
     pub fn skip_restored(
         &self,
         batch: &mut Batch,
@@ -100,30 +100,30 @@ impl Rounds {
     ) {
         for partition in partitions {
             let entry = self.entry(partition);
-            let (known, time) = (entry.round.0.max(highest_version), round_at(now).0);
-            let round = CollectRound(if known < time {
+            let (highest, time) = (entry.round.0.max(highest_version), round_at(now).0);
+            let round = CollectRound(if highest < time {
                 time
             } else {
-                known.saturating_add(PROMISED_AT_MOST)
+                highest.saturating_add(MAX_BALLOT_LEAD)
             });
-            batch.put(Keyspace::Meta, entry_key(partition), encode(Entry { round, ..entry }));
+            batch.put(Keyspace::Meta, entry_key(partition), encode(RoundRecord { round, ..entry }));
         }
     }
 
-    /// This node's round of a partition. Every state that is sent names it, and states of earlier rounds are
+    /// This node's round for a partition. It is sent with every state, and states from earlier rounds are
     /// refused.
-    pub fn of(&self, partition: Partition) -> CollectRound {
+    pub fn get(&self, partition: Partition) -> CollectRound {
         self.entry(partition).round
     }
 
-    /// Whether the partition's round is certain. Until then, no state is accepted from others.
+    /// Whether the partition's round is known. Until it is, no state is accepted from peers.
     pub fn is_known(&self, partition: Partition) -> bool {
-        self.entry(partition).known
+        self.entry(partition).is_known
     }
 
     /// The partitions whose round is not known.
     pub fn unknown(&self) -> impl Iterator<Item = Partition> {
-        self.partitions.keys(|entry| !entry.known).into_iter()
+        self.partitions.keys(|entry| !entry.is_known).into_iter()
     }
 
     /// Whether this node has agreed to this round of the partition, with its present store.
@@ -131,7 +131,7 @@ impl Rounds {
         self.entry(partition).agreed == round && round > CollectRound::default()
     }
 
-    fn entry(&self, partition: Partition) -> Entry {
+    fn entry(&self, partition: Partition) -> RoundRecord {
         self.partitions.get(&partition).copied().unwrap_or_default()
     }
 }
@@ -145,40 +145,39 @@ impl Replica {
         }
         let entry = self.rounds.entry(partition);
         if round > entry.round {
-            self.set_round(partition, Entry { round, ..entry }, out);
+            self.set_round(partition, RoundRecord { round, ..entry }, out);
         }
     }
 
-    /// Raises the rounds of these partitions that are below this one. Returns the batch that writes this; none if there
-    /// was nothing to raise.
+    /// Raises the rounds of these partitions to at least `to`. Returns the ticket of the last write, or
+    /// `None` if nothing changed.
     pub fn raise_rounds(
         &mut self,
         partitions: impl IntoIterator<Item = Partition>,
         to: CollectRound,
         out: &mut Effects,
     ) -> Option<Ticket> {
-        let lower = |partition: &Partition| self.rounds.of(*partition) < to;
-        let lower: Vec<Partition> = partitions.into_iter().filter(lower).collect();
+        let is_behind = |partition: &Partition| self.rounds.get(*partition) < to;
+        let behind: Vec<Partition> = partitions.into_iter().filter(is_behind).collect();
         let mut last = None;
-        for partition in lower {
+        for partition in behind {
             let entry = self.rounds.entry(partition);
-            last = Some(self.set_round(partition, Entry { round: to, ..entry }, out));
+            last = Some(self.set_round(partition, RoundRecord { round: to, ..entry }, out));
         }
         last
     }
 
-    /// Adopts the round that an owner has reported, unless this node's own is later. It is certain from now
-    /// on.
+    /// Adopts the round reported by an owner, unless the local one is later, and marks the round as known.
     pub fn learn_round(&mut self, partition: Partition, round: CollectRound, out: &mut Effects) {
         let entry = self.rounds.entry(partition);
-        let learnt = Entry { known: true, round: entry.round.max(round), ..entry };
-        if learnt != entry {
-            self.set_round(partition, learnt, out);
+        let updated = RoundRecord { is_known: true, round: entry.round.max(round), ..entry };
+        if updated != entry {
+            self.set_round(partition, updated, out);
         }
     }
 
-    /// Ends the search for a round that no living owner knows. Versions of strong keys continue at the time, as after a
-    /// restore, if this node `has_lost` the partition.
+    /// Resets a round that no live owner knows. If this node `has_lost` the partition, strong key versions
+    /// continue from the current time, as after a restore.
     pub fn restart_rounds(&mut self, partition: Partition, has_lost: bool, out: &mut Effects) {
         let round =
             if has_lost { round_at(self.changes.now.wall) } else { CollectRound::default() };
@@ -186,14 +185,14 @@ impl Replica {
     }
 
     /// Records that the store was lost, and with it the rounds of these partitions.
-    pub fn lose_rounds(
+    pub fn mark_rounds_lost(
         &mut self,
         partitions: impl IntoIterator<Item = Partition>,
         out: &mut Effects,
     ) {
         let mut batch = Batch::new();
         for partition in partitions {
-            self.rounds.partitions.insert(partition, Entry::UNKNOWN);
+            self.rounds.partitions.insert(partition, RoundRecord::UNKNOWN);
             Rounds::mark_unknown(&mut batch, [partition]);
         }
         if !batch.is_empty() {
@@ -201,8 +200,8 @@ impl Replica {
         }
     }
 
-    /// Agrees to a round above the partition's own. Returns the batch that writes this. Nobody may be told
-    /// before the batch is on disk.
+    /// Agrees to a round above the partition's current one, and returns the ticket of that write. The
+    /// agreement must not be reported before it is on disk.
     pub(super) fn agree_to_round(
         &mut self,
         partition: Partition,
@@ -211,13 +210,13 @@ impl Replica {
     ) -> Ticket {
         let entry = self.rounds.entry(partition);
         debug_assert!(round > entry.round, "a node agrees only to rounds above its own");
-        self.set_round(partition, Entry { round, agreed: round, ..entry }, out)
+        self.set_round(partition, RoundRecord { round, agreed: round, ..entry }, out)
     }
 
-    fn set_round(&mut self, partition: Partition, entry: Entry, out: &mut Effects) -> Ticket {
+    fn set_round(&mut self, partition: Partition, entry: RoundRecord, out: &mut Effects) -> Ticket {
         self.rounds.partitions.insert(partition, entry);
         let mut batch = Batch::new();
-        if entry == Entry::default() {
+        if entry == RoundRecord::default() {
             batch.delete(Keyspace::Meta, entry_key(partition));
         } else {
             batch.put(Keyspace::Meta, entry_key(partition), encode(entry));
@@ -235,19 +234,19 @@ pub fn entry_key(partition: Partition) -> Bytes {
     [PREFIX, &partition.get().to_be_bytes()].concat().into()
 }
 
-fn encode(entry: Entry) -> Bytes {
+fn encode(entry: RoundRecord) -> Bytes {
     let mut value = BytesMut::with_capacity(17);
-    value.put_u8(u8::from(entry.known));
+    value.put_u8(u8::from(entry.is_known));
     value.put_u64(entry.round.0);
     value.put_u64(entry.agreed.0);
     value.freeze()
 }
 
-/// The partition and the record in a row of a store; none if the row is of another kind.
-pub fn decode_entry(key: &Bytes, mut value: Bytes) -> Option<(Partition, Entry)> {
+/// Decodes a round record and its partition; `None` if the row is of another kind.
+pub fn decode_entry(key: &Bytes, mut value: Bytes) -> Option<(Partition, RoundRecord)> {
     let partition = Partition::new(key.strip_prefix(PREFIX)?.try_get_u32().ok()?);
-    let known = value.try_get_u8().ok()? == 1;
+    let is_known = value.try_get_u8().ok()? == 1;
     let (round, agreed) =
         (CollectRound(value.try_get_u64().ok()?), CollectRound(value.try_get_u64().ok()?));
-    Some((partition, Entry { known, round, agreed }))
+    Some((partition, RoundRecord { is_known, round, agreed }))
 }

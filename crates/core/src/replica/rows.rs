@@ -6,13 +6,13 @@ use super::{Replica, StoreKey, Unreadable, decode_record};
 use crate::encoded::EncodedState;
 use crate::object::ObjectKey;
 use crate::protocol::store::{
-    KeyRange, Keyspace, PAGE_BYTES, ReadStore, ScanItem, StoreError, scan_within,
+    KeyRange, Keyspace, PAGE_BYTES, ReadStore, ScanItem, StoreError, scan_bounded,
 };
 
 /// One object, or the key of a damaged one.
 #[derive(Clone, Debug)]
 pub(super) struct Row {
-    pub(super) at: StoreKey,
+    pub(super) store_key: StoreKey,
     pub(super) object: Result<(ObjectKey, EncodedState), Damaged>,
 }
 
@@ -27,80 +27,82 @@ impl Row {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Damaged(pub(super) String);
 
-/// Some of the objects in a range.
+/// One page of the objects in a range.
 #[derive(Clone, Debug)]
-pub(super) struct Rows {
+pub(super) struct RowPage {
     pub(super) rows: Vec<Row>,
     /// The last key that was read, if there may be more after it.
-    pub(super) more_after: Option<StoreKey>,
+    pub(super) resume_after: Option<StoreKey>,
 }
 
 impl Replica {
     /// The objects in a range, at most `limit` of them from the store. Buffered states replace stored ones.
-    pub(super) fn rows(
+    pub(super) fn scan_rows(
         &self,
         range: &KeyRange,
         limit: usize,
         store: &dyn ReadStore,
-    ) -> Result<Rows, Unreadable> {
-        let stored = store.scan(Keyspace::Objects, range, limit).map_err(Unreadable::because)?;
+    ) -> Result<RowPage, Unreadable> {
+        let stored = store.scan(Keyspace::Objects, range, limit).map_err(Unreadable::from_error)?;
         let has_more = stored.len() == limit;
-        self.with_buffered(range, stored, has_more)
+        self.overlay_buffer(range, stored, has_more)
     }
 
-    /// The next objects in a range, as [`Self::rows`] finds them, but fewer if they are large.
-    pub(super) fn page(
+    /// Like [`Self::scan_rows`], but returns fewer objects if they are large.
+    pub(super) fn read_page(
         &self,
         range: &KeyRange,
         limit: usize,
         store: &dyn ReadStore,
-    ) -> Result<Rows, Unreadable> {
-        self.page_within(range, (limit, PAGE_BYTES), store)
+    ) -> Result<RowPage, Unreadable> {
+        self.read_page_bounded(range, (limit, PAGE_BYTES), store)
     }
 
-    /// The same, of at most so many objects and about so many bytes.
-    pub(super) fn page_within(
+    /// Like [`Self::read_page`], but with an explicit, approximate byte limit.
+    pub(super) fn read_page_bounded(
         &self,
         range: &KeyRange,
-        most: (usize, usize),
+        limits: (usize, usize),
         store: &dyn ReadStore,
-    ) -> Result<Rows, Unreadable> {
-        let found = scan_within(store, Keyspace::Objects, range, most);
-        let (stored, has_more) = found.map_err(Unreadable::because)?;
-        self.with_buffered(range, stored, has_more)
+    ) -> Result<RowPage, Unreadable> {
+        let result = scan_bounded(store, Keyspace::Objects, range, limits);
+        let (stored, has_more) = result.map_err(Unreadable::from_error)?;
+        self.overlay_buffer(range, stored, has_more)
     }
 
-    fn with_buffered(
+    fn overlay_buffer(
         &self,
         range: &KeyRange,
         stored: Vec<ScanItem>,
         has_more: bool,
-    ) -> Result<Rows, Unreadable> {
-        let more_after = has_more
+    ) -> Result<RowPage, Unreadable> {
+        let resume_after = has_more
             .then(|| stored.last().map(|item| StoreKey::from_bytes(item.key.clone())))
             .flatten();
         let mut rows = BTreeMap::new();
         for item in stored {
-            let at = StoreKey::from_bytes(item.key);
+            let store_key = StoreKey::from_bytes(item.key);
             let object = match item.value {
-                Ok(value) => decode_record(&at, &value).map_err(|error| Damaged(error.to_string())),
+                Ok(value) => {
+                    decode_record(&store_key, &value).map_err(|error| Damaged(error.to_string()))
+                }
                 Err(error @ StoreError::Corrupt { .. }) => Err(Damaged(error.to_string())),
                 Err(error) => return Err(Unreadable(error.to_string())),
             };
-            rows.insert(at, object);
+            rows.insert(store_key, object);
         }
-        for (at, (key, state)) in self.buffer.range(range) {
-            let at = StoreKey::from_bytes(at.clone());
-            if more_after.as_ref().is_some_and(|last| at > *last) {
+        for (store_key, (key, state)) in self.buffer.range(range) {
+            let store_key = StoreKey::from_bytes(store_key.clone());
+            if resume_after.as_ref().is_some_and(|last| store_key > *last) {
                 break;
             }
             match state {
-                Some(state) => rows.insert(at, Ok((key.clone(), state.clone()))),
-                None => rows.remove(&at),
+                Some(state) => rows.insert(store_key, Ok((key.clone(), state.clone()))),
+                None => rows.remove(&store_key),
             };
         }
-        let rows = rows.into_iter().map(|(at, object)| Row { at, object }).collect();
-        Ok(Rows { rows, more_after })
+        let rows = rows.into_iter().map(|(store_key, object)| Row { store_key, object }).collect();
+        Ok(RowPage { rows, resume_after })
     }
 }
 

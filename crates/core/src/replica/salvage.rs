@@ -1,8 +1,9 @@
-//! Decides what becomes of each partition of a damaged store (rule 19, lost data). The shell reads and copies.
+//! Decides how to salvage each partition of a damaged store (rule 19, lost data). The shell does the reading
+//! and copying.
 //!
 //! | damage | other owners exist | this node is the sole owner |
 //! | --- | --- | --- |
-//! | values of known keys | dropped and refilled | kept; these keys are set aside |
+//! | values of known keys | dropped and refilled | kept; these keys are quarantined |
 //! | unknown keys | dropped and refilled | kept, but only once an operator has accepted the loss |
 
 use super::readable::mark_partitions_lost;
@@ -12,74 +13,74 @@ use crate::protocol::store::Batch;
 use crate::ring::Ring;
 use crate::token::Partition;
 
-/// What can't be read of some data, from the least to the worst.
+/// The extent of unreadable data, from least to most severe.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Damage {
     #[default]
     None,
-    /// Values whose keys are known.
+    /// Some values are unreadable, but their keys are known.
     Values,
-    /// Even keys, so that any value may be stale, and any absent key may have had one.
+    /// Keys are unreadable too, so any value may be stale and any absent key may have existed.
     Keys,
 }
 
-/// What a salvage does with a partition.
+/// The action that a salvage takes for a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Treatment {
+pub enum SalvageAction {
     Keep,
-    /// Drop it, since it is not this node's.
+    /// Drop the partition, since this node doesn't own it.
     Drop,
-    /// Drop it, and let the other owners refill it.
+    /// Drop the partition and refill it from the other owners.
     Refill,
-    /// Keep what is readable, and set the keys of the lost values aside.
-    SetAside,
-    /// The same, but reads may be wrong afterwards, so an operator has to accept the loss.
+    /// Keep the readable data, and quarantine the keys of lost values.
+    Quarantine,
+    /// Like [`Self::Quarantine`], but reads may be wrong afterwards, so an operator must accept the loss.
     AcceptLoss,
 }
 
-/// A node's place in the rings that it knew when it stopped.
+/// A node's partition ownership according to the rings that it knew when it stopped.
 #[derive(Clone, Copy, Debug)]
 pub struct Ownership<'a> {
     pub me: NodeId,
     pub ring: &'a Ring,
-    /// The previous ring, while a change is under way.
-    pub left: Option<&'a Ring>,
+    /// The previous ring, during a ring change.
+    pub previous: Option<&'a Ring>,
 }
 
 impl Ownership<'_> {
-    /// Whether no other node is sure to have the partition. During a move, new owners may not have it yet, and old ones
-    /// no longer.
-    pub fn is_sole(&self, partition: Partition) -> bool {
-        let is_gone = |owner: &NodeId| *owner == self.me || self.ring.dead.contains(owner);
-        self.owners(partition).any(|owners| owners.iter().all(is_gone))
+    /// Whether no other node is guaranteed to have the partition. During a move, new owners may not have it
+    /// yet, and old ones may have dropped it.
+    pub fn is_sole_owner(&self, partition: Partition) -> bool {
+        let is_self_or_dead = |owner: &NodeId| *owner == self.me || self.ring.dead.contains(owner);
+        self.owners(partition).any(|owners| owners.iter().all(is_self_or_dead))
     }
 
     /// Whether this node is the sole owner of any partition.
-    pub fn has_sole(&self) -> bool {
-        self.ring.partitions.all().any(|partition| self.is_sole(partition))
+    pub fn has_sole_partition(&self) -> bool {
+        self.ring.partitions.all().any(|partition| self.is_sole_owner(partition))
     }
 
-    pub fn treatment(&self, partition: Partition, damage: Damage) -> Treatment {
-        match (damage, self.is_sole(partition)) {
-            (Damage::None, _) => Treatment::Keep,
-            (Damage::Values, true) => Treatment::SetAside,
-            (Damage::Keys, true) => Treatment::AcceptLoss,
-            (_, false) if self.owners(partition).next().is_some() => Treatment::Refill,
-            (_, false) => Treatment::Drop,
+    pub fn action(&self, partition: Partition, damage: Damage) -> SalvageAction {
+        match (damage, self.is_sole_owner(partition)) {
+            (Damage::None, _) => SalvageAction::Keep,
+            (Damage::Values, true) => SalvageAction::Quarantine,
+            (Damage::Keys, true) => SalvageAction::AcceptLoss,
+            (_, false) if self.owners(partition).next().is_some() => SalvageAction::Refill,
+            (_, false) => SalvageAction::Drop,
         }
     }
 
     /// The partition's owners in each ring in which this node is one of them.
     fn owners(&self, partition: Partition) -> impl Iterator<Item = &Vec<NodeId>> {
-        let rings = std::iter::once(self.ring).chain(self.left);
+        let rings = std::iter::once(self.ring).chain(self.previous);
         let lists = rings.filter_map(move |ring| ring.table.get(partition.index()));
         lists.filter(|owners| owners.contains(&self.me))
     }
 }
 
-impl Treatment {
-    /// Adds the records that the salvaged store needs for a partition. `rounds` are those that could be read, and `boot`
-    /// is the last start in which the store was used.
+impl SalvageAction {
+    /// Adds a partition's records to the salvaged store. `rounds` holds the readable round records, and
+    /// `boot` is the last boot that used the store.
     pub fn record(
         self,
         partition: Partition,
@@ -91,7 +92,7 @@ impl Treatment {
             Self::Keep => {}
             Self::Drop => Rounds::mark_unknown(batch, [partition]),
             Self::Refill => mark_partitions_lost(batch, [partition]),
-            Self::SetAside => delete_snapshot(batch, partition),
+            Self::Quarantine => delete_snapshot(batch, partition),
             Self::AcceptLoss => {
                 delete_snapshot(batch, partition);
                 rounds.skip_lost(batch, partition, boot);

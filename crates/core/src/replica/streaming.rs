@@ -1,46 +1,47 @@
-//! Reads ranges of tokens a page at a time, for a replica that has nothing in them.
+//! Streams token ranges page by page to a replica that has no data in them.
 
 use super::rows::Row;
 use super::{Replica, StoreKey, Unreadable};
 use crate::encoded::EncodedState;
 use crate::object::ObjectKey;
-use crate::protocol::message::{ExchangeAnswer, TokenRange};
+use crate::protocol::message::{ExchangeResponse, TokenRange};
 use crate::protocol::store::{KeyRange, ReadStore};
 use crate::token::Token;
 
-/// A page with this many objects is full, however small they are.
-pub const PAGE_OBJECTS: usize = 256;
+/// Maximum number of objects per page, regardless of their size.
+pub const MAX_STREAM_OBJECTS: usize = 256;
 
 impl Replica {
-    /// The first objects in these ranges, without damaged ones. A page has all objects of each of its tokens, and at
-    /// least one token.
+    /// Reads the first page of these ranges, skipping damaged objects. A page covers at least one token, and
+    /// never splits a token's objects.
     pub fn stream(
         &self,
         ranges: &[TokenRange],
         page_bytes: usize,
         store: &dyn ReadStore,
-    ) -> Result<ExchangeAnswer, Unreadable> {
+    ) -> Result<ExchangeResponse, Unreadable> {
         let mut page = Page { states: Vec::new(), bytes: 0, max_bytes: page_bytes };
         for &(first, last) in ranges {
             if page.is_full() {
-                return Ok(page.until(Some(first)));
+                return Ok(page.into_response(Some(first)));
             }
-            let room = (PAGE_OBJECTS - page.states.len(), page_bytes.saturating_sub(page.bytes));
-            let mut found = self.page_within(&StoreKey::range(first, last), room, store)?;
-            let reached = found.more_after.as_ref().and_then(StoreKey::token);
-            if let (Some(after), Some(token)) = (&found.more_after, reached) {
+            let limits =
+                (MAX_STREAM_OBJECTS - page.states.len(), page_bytes.saturating_sub(page.bytes));
+            let mut chunk = self.read_page_bounded(&StoreKey::range(first, last), limits, store)?;
+            let last_token = chunk.resume_after.as_ref().and_then(StoreKey::token);
+            if let (Some(after), Some(token)) = (&chunk.resume_after, last_token) {
                 let from = [after.as_bytes(), &[0][..]].concat().into();
                 let rest = KeyRange { from, to: StoreKey::range(token, token).to };
-                found.rows.extend(self.rows(&rest, usize::MAX, store)?.rows);
+                chunk.rows.extend(self.scan_rows(&rest, usize::MAX, store)?.rows);
             }
-            if let Some(next) = page.fill(found.rows) {
-                return Ok(page.until(Some(next)));
+            if let Some(next) = page.fill(chunk.rows) {
+                return Ok(page.into_response(Some(next)));
             }
-            if let Some(token) = reached.filter(|&token| token < last) {
-                return Ok(page.until(Some(Token::new(token.get() + 1))));
+            if let Some(token) = last_token.filter(|&token| token < last) {
+                return Ok(page.into_response(Some(Token::new(token.get() + 1))));
             }
         }
-        Ok(page.until(None))
+        Ok(page.into_response(None))
     }
 }
 
@@ -53,7 +54,7 @@ struct Page {
 impl Page {
     const fn is_full(&self) -> bool {
         !self.states.is_empty()
-            && (self.bytes >= self.max_bytes || self.states.len() >= PAGE_OBJECTS)
+            && (self.bytes >= self.max_bytes || self.states.len() >= MAX_STREAM_OBJECTS)
     }
 
     /// Adds rows until the page is full. Returns the first token that was left out.
@@ -70,7 +71,7 @@ impl Page {
         None
     }
 
-    fn until(self, next: Option<Token>) -> ExchangeAnswer {
-        ExchangeAnswer::Page { states: self.states, next }
+    fn into_response(self, next: Option<Token>) -> ExchangeResponse {
+        ExchangeResponse::Page { states: self.states, next }
     }
 }

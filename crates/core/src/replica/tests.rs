@@ -15,14 +15,14 @@ use crate::quorum::QuorumOptions;
 use crate::time::{Deadline, Instant, Stamp, WallTime};
 use crate::token::PartitionCount;
 
-pub(super) const ONE: PartitionCount = match PartitionCount::new(1) {
+pub(super) const ONE_PARTITION: PartitionCount = match PartitionCount::new(1) {
     Ok(count) => count,
     Err(_) => panic!("one is a power of two"),
 };
 pub(super) const WAITER: Waiter = Waiter::Coordinator(RequestId::new(0, 1));
 
 pub(super) fn object(bucket: &str, key: &[u8]) -> ObjectKey {
-    ObjectKey::named(bucket.to_owned(), key.to_vec()).expect("short names")
+    ObjectKey::from_names(bucket.to_owned(), key.to_vec()).expect("short names")
 }
 
 pub(super) fn write<'a>(
@@ -43,7 +43,7 @@ pub(super) fn write<'a>(
         rule,
         max_siblings,
         is_seen_outdated: false,
-        undisputed: None,
+        undisputed_time: None,
     }
 }
 
@@ -54,11 +54,16 @@ pub(super) fn replica(seed: u8) -> Replica {
 
 pub(super) fn replica_with_cache(seed: u8, cache_bytes: u64) -> Replica {
     let mut replica = Replica::new(Random::from_seed([seed; 32]), cache_bytes);
-    replica.own(ONE, BTreeSet::from([Partition::new(0)]));
+    replica.set_owned(ONE_PARTITION, BTreeSet::from([Partition::new(0)]));
     replica
 }
 
-pub(super) fn mint(replica: &mut Replica, disk: &mut Disk, key: &ObjectKey, text: &str) -> Minted {
+pub(super) fn mint(
+    replica: &mut Replica,
+    disk: &mut Disk,
+    key: &ObjectKey,
+    text: &str,
+) -> MintedWrite {
     let mut out = Effects::new();
     let minted = replica
         .mint(
@@ -69,8 +74,8 @@ pub(super) fn mint(replica: &mut Replica, disk: &mut Disk, key: &ObjectKey, text
             &mut out,
         )
         .expect("nothing stands against it");
-    if let Some(ticket) = disk.carry_out(&mut out) {
-        replica.synced(ticket);
+    if let Some(ticket) = disk.apply(&mut out) {
+        replica.on_synced(ticket);
     }
     minted
 }
@@ -87,8 +92,9 @@ fn list(replica: &mut Replica, limit: u32, disk: &Disk) -> Vec<ListPage> {
     };
     let mut pages = Vec::new();
     loop {
-        let page =
-            replica.list(ONE, &request, disk, &mut Effects::new()).expect("a readable store");
+        let page = replica
+            .list(ONE_PARTITION, &request, disk, &mut Effects::new())
+            .expect("a readable store");
         request.after.clone_from(&page.next);
         pages.push(page);
         if request.after.is_none() {
@@ -98,32 +104,32 @@ fn list(replica: &mut Replica, limit: u32, disk: &Disk) -> Vec<ListPage> {
 }
 
 proptest! {
-    /// Every object is found under its own key, short or hashed, and keys begin with the token.
+    /// Records round-trip under both plain and hashed store keys, and store keys start with the token.
     #[test]
-    fn records_name_their_object(
+    fn record_round_trips(
         bucket in prop::collection::vec(any::<u8>(), 1..1024),
         key in prop::collection::vec(any::<u8>(), 1..3000),
     ) {
-        let named = ObjectKey::named(bucket, key).expect("names that are not too long");
-        let at = StoreKey::of(&named);
-        prop_assert!(at.as_bytes().len() <= crate::protocol::store::MAX_STORE_KEY);
-        prop_assert_eq!(&at.as_bytes()[..16], &named.token().to_be_bytes()[..]);
-        let state = EncodedState::of(&ObjectState::default());
-        let record = encode_record(&at, &named, &state);
-        prop_assert_eq!(decode_record(&at, &record), Ok((named, state)));
+        let object_key = ObjectKey::from_names(bucket, key).expect("names that are not too long");
+        let store_key = StoreKey::for_object(&object_key);
+        prop_assert!(store_key.as_bytes().len() <= crate::protocol::store::MAX_STORE_KEY);
+        prop_assert_eq!(&store_key.as_bytes()[..16], &object_key.token().to_be_bytes()[..]);
+        let state = EncodedState::from_state(&ObjectState::default());
+        let record = encode_record(&store_key, &object_key, &state);
+        prop_assert_eq!(decode_record(&store_key, &record), Ok((object_key, state)));
     }
 
     #[test]
     fn arbitrary_records_never_panic(
-        at in prop::collection::vec(any::<u8>(), 0..80),
+        store_key in prop::collection::vec(any::<u8>(), 0..80),
         value in prop::collection::vec(any::<u8>(), 0..80),
     ) {
-        let _ = decode_record(&StoreKey::from_bytes(at.into()), &value.into());
+        let _ = decode_record(&StoreKey::from_bytes(store_key.into()), &value.into());
     }
 
-    /// A listing finds every key of its bucket exactly once and in order, whatever is synced.
+    /// A listing returns every key of its bucket exactly once and in order, whether synced or not.
     #[test]
-    fn pages_cover_a_bucket_exactly(count in 0_usize..60, limit in 1_u32..10, synced in 0_usize..60) {
+    fn pages_cover_bucket_exactly(count in 0_usize..60, limit in 1_u32..10, synced in 0_usize..60) {
         let mut replica = replica(1);
         let mut disk = Disk::default();
         let mut expected = Vec::new();
@@ -138,20 +144,20 @@ proptest! {
                 replica.mint(WallTime::default(), write, WAITER, &disk, &mut out).expect("minted");
             }
             if bucket == "carts" {
-                expected.push(StoreKey::of(&key).as_bytes().clone());
+                expected.push(StoreKey::for_object(&key).as_bytes().clone());
             }
         }
         expected.sort();
         let pages = list(&mut replica, limit, &disk);
         prop_assert!(pages.iter().all(|page| page.entries.len() <= limit as usize));
         let entries = pages.into_iter().flat_map(|page| page.entries);
-        let found: Vec<Bytes> = entries.map(|entry| entry.position.0).collect();
-        prop_assert_eq!(found, expected);
+        let positions: Vec<Bytes> = entries.map(|entry| entry.position.0).collect();
+        prop_assert_eq!(positions, expected);
     }
 }
 
 #[test]
-fn a_listing_goes_on_past_many_objects_of_other_buckets_in_bounded_pages() {
+fn listing_skips_other_buckets_in_bounded_pages() {
     let mut replica = replica(1);
     let mut disk = Disk::default();
     for number in 0..3000 {
@@ -159,37 +165,39 @@ fn a_listing_goes_on_past_many_objects_of_other_buckets_in_bounded_pages() {
     }
     mint(&mut replica, &mut disk, &object("carts", b"only"), "x");
     let pages = list(&mut replica, 10, &disk);
-    let found: usize = pages.iter().map(|page| page.entries.len()).sum();
-    assert_eq!(found, 1);
+    let count: usize = pages.iter().map(|page| page.entries.len()).sum();
+    assert_eq!(count, 1);
     assert!(pages.len() > 2, "one page must not scan everything");
 }
 
-/// The objects that may be healed after the longest deadline. Before that, there must be none.
+/// Returns the objects that are healable after the maximum timeout, and asserts that none is healable before.
 fn healable(replica: &mut Replica, since: Instant) -> Vec<ObjectKey> {
-    let mut at = |now| replica.healable(Partition::new(0), now).cloned().collect::<Vec<_>>();
-    assert_eq!(at(since), [], "coordinators may wait for other acknowledgements");
-    at(since.after(Deadline::MAX_TIMEOUT))
+    let mut healable_at =
+        |now| replica.healable(Partition::new(0), now).cloned().collect::<Vec<_>>();
+    assert_eq!(healable_at(since), [], "coordinators may wait for other acknowledgements");
+    healable_at(since.after(Deadline::MAX_TIMEOUT))
 }
 
 /// The trap "damaged objects" and rules 1 and 19. A damaged object is not served, but accepts writes,
 /// and the actor id of its partition is retired. It is served again only when its peers have healed it, and
 /// a restart does not change that.
 #[test]
-fn a_damaged_object_is_not_served_takes_writes_and_retires_the_id() {
+fn damaged_object_is_writable_but_unreadable_until_healed() {
     let mut replica = replica(1);
     let mut disk = Disk::default();
     let key = object("carts", b"alice");
     let before = mint(&mut replica, &mut disk, &key, "apple").encoded;
-    disk.damaged.push(StoreKey::of(&key).as_bytes().clone());
+    disk.damaged.push(StoreKey::for_object(&key).as_bytes().clone());
     let mut out = Effects::new();
     assert!(replica.read(&key, &disk, &mut out).is_err());
-    let reported = |effect: &Effect| matches!(effect, Effect::Observe(Observation::Damaged { .. }));
+    let is_damage_report =
+        |effect: &Effect| matches!(effect, Effect::Observe(Observation::Damaged { .. }));
     let effects: Vec<Effect> = out.drain().collect();
-    assert_eq!(effects.iter().filter(|effect| reported(effect)).count(), 1);
+    assert_eq!(effects.iter().filter(|effect| is_damage_report(effect)).count(), 1);
     for effect in effects {
         out.push(effect);
     }
-    disk.carry_out(&mut out);
+    disk.apply(&mut out);
     let pear = mint(&mut replica, &mut disk, &key, "pear").encoded.decode().expect("a state");
     let actor = |state: &ObjectState| state.siblings()[0].dot.actor;
     assert_ne!(actor(&before.decode().expect("a state")), actor(&pear));
@@ -203,49 +211,50 @@ fn a_damaged_object_is_not_served_takes_writes_and_retires_the_id() {
     restarted.heal(&key, Some(&before), WAITER, &disk, &mut out).expect("healed");
     let healed = restarted.read(&key, &disk, &mut out).expect("readable").expect("there");
     assert_eq!(healed.decode().expect("a state").siblings().len(), 2);
-    assert_eq!(restarted.damage().1, 1);
-    disk.carry_out(&mut out);
-    let mut again = self::replica(3);
-    again.load_quarantine(&disk).expect("readable");
-    assert_eq!(again.quarantined_count(Partition::new(0)), 0);
+    assert_eq!(restarted.damage_counts().1, 1);
+    disk.apply(&mut out);
+    let mut reloaded = self::replica(3);
+    reloaded.load_quarantine(&disk).expect("readable");
+    assert_eq!(reloaded.quarantined_count(Partition::new(0)), 0);
 }
 
-/// Nodes couldn't send it to each other.
+/// Such an object would be too large to replicate.
 #[test]
-fn no_sibling_is_added_to_an_object_that_would_be_too_large() {
+fn sibling_is_refused_above_size_limit() {
     let (mut replica, disk, mut out) = (replica(1), Disk::default(), Effects::new());
     let (key, large) = (object("backups", b"daily"), "x".repeat(8 << 20));
     let mut put = |context| {
         let write = write(&key, &large, context, 100);
         replica.mint(WallTime::default(), write, WAITER, &disk, &mut out)
     };
-    let whole: Vec<_> = (0..4).map(|_| put(Context::default()).expect("minted")).collect();
-    let refused = put(Context::default()).err();
-    assert_eq!(refused, Some(MintError::TooManySiblings { siblings: 5, max: 4 }));
-    let state = whole[3].encoded.decode().expect("a state");
-    assert!(put(Context::of(&state)).is_ok(), "what resolves siblings is never refused");
+    let writes: Vec<_> = (0..4).map(|_| put(Context::default()).expect("minted")).collect();
+    let error = put(Context::default()).err();
+    assert_eq!(error, Some(MintError::TooManySiblings { siblings: 5, max: 4 }));
+    let state = writes[3].encoded.decode().expect("a state");
+    assert!(put(Context::from_state(&state)).is_ok(), "what resolves siblings is never refused");
 }
 
 /// The trap "sibling explosion": the limit refuses a put that adds a sibling, but never one that resolves
 /// them.
 #[test]
-fn max_siblings_refuses_only_what_adds() {
+fn max_siblings_refuses_only_new_siblings() {
     let mut replica = replica(1);
     let mut disk = Disk::default();
     let key = object("carts", b"alice");
     mint(&mut replica, &mut disk, &key, "apple");
-    let two = mint(&mut replica, &mut disk, &key, "pear").encoded.decode().expect("a state");
+    let two_siblings =
+        mint(&mut replica, &mut disk, &key, "pear").encoded.decode().expect("a state");
     let mut out = Effects::new();
     let third = write(&key, "plum", Context::default(), 2);
-    let refused = replica.mint(WallTime::default(), third, WAITER, &disk, &mut out);
-    assert_eq!(refused.err(), Some(MintError::TooManySiblings { siblings: 3, max: 2 }));
-    let resolving = write(&key, "all", Context::of(&two), 1);
+    let result = replica.mint(WallTime::default(), third, WAITER, &disk, &mut out);
+    assert_eq!(result.err(), Some(MintError::TooManySiblings { siblings: 3, max: 2 }));
+    let resolving = write(&key, "all", Context::from_state(&two_siblings), 1);
     assert!(replica.mint(WallTime::default(), resolving, WAITER, &disk, &mut out).is_ok());
 }
 
 /// Rule 7 (last write wins) and the trap "clock jumps": stamps rise even if the wall clock goes back.
 #[test]
-fn stamps_are_above_everything_seen() {
+fn stamps_exceed_all_seen_stamps() {
     let mut replica = replica(1);
     let disk = Disk::default();
     let key = object("carts", b"alice");
@@ -272,7 +281,7 @@ fn stamps_are_above_everything_seen() {
 /// Acknowledged means on disk. If a peer sends a state that is already here but not synced yet, the
 /// acknowledgement waits for its batch.
 #[test]
-fn a_known_state_is_acknowledged_when_its_own_batch_is_synced() {
+fn duplicate_state_is_acked_after_original_syncs() {
     let mut replica = replica(1);
     let mut disk = Disk::default();
     let key = object("carts", b"alice");
@@ -282,17 +291,17 @@ fn a_known_state_is_acknowledged_when_its_own_batch_is_synced() {
     let other = Waiter::Coordinator(RequestId::new(0, 2));
     let pending = replica.merge(&key, &minted.encoded, other, &disk, &mut out);
     assert_eq!(pending, Ok(Durability::Pending));
-    assert_eq!(replica.unsynced(), 1);
-    let ticket = disk.carry_out(&mut out).expect("one batch");
-    assert_eq!(replica.synced(ticket), [WAITER, other]);
-    assert_eq!(replica.unsynced(), 0);
-    let known = replica.merge(&key, &minted.encoded, other, &disk, &mut out);
-    assert_eq!(known, Ok(Durability::OnDisk));
+    assert_eq!(replica.unsynced_count(), 1);
+    let ticket = disk.apply(&mut out).expect("one batch");
+    assert_eq!(replica.on_synced(ticket), [WAITER, other]);
+    assert_eq!(replica.unsynced_count(), 0);
+    let durability = replica.merge(&key, &minted.encoded, other, &disk, &mut out);
+    assert_eq!(durability, Ok(Durability::OnDisk));
 }
 
 /// After the limit was lowered, a put that adds no sibling still succeeds.
 #[test]
-fn max_siblings_is_inclusive_and_lets_what_does_not_add_pass() {
+fn max_siblings_is_inclusive_and_allows_replacement() {
     let mut replica = replica(1);
     let mut disk = Disk::default();
     let key = object("carts", b"alice");
@@ -300,7 +309,7 @@ fn max_siblings_is_inclusive_and_lets_what_does_not_add_pass() {
     let mut out = Effects::new();
     let second = write(&key, "pear", Context::default(), 2);
     assert!(replica.mint(WallTime::default(), second, WAITER, &disk, &mut out).is_ok());
-    let replacing = write(&key, "plum", Context::of(&first), 1);
+    let replacing = write(&key, "plum", Context::from_state(&first), 1);
     let minted = replica.mint(WallTime::default(), replacing, WAITER, &disk, &mut out);
     let state = minted.expect("two siblings were and are").encoded.decode().expect("a state");
     assert_eq!(state.siblings().len(), 2);
@@ -309,110 +318,110 @@ fn max_siblings_is_inclusive_and_lets_what_does_not_add_pass() {
 /// Buffered objects beyond the last stored one of a page belong to a later page. Objects that are both
 /// stored and buffered are listed once, wherever the page ends.
 #[test]
-fn a_listing_of_stored_and_buffered_objects_misses_none_at_a_page_end() {
+fn listing_keeps_buffered_objects_at_page_boundary() {
     let mut replica = replica(1);
     let mut disk = Disk::default();
     let mut keys: Vec<ObjectKey> =
         (0..1500).map(|number| object("carts", format!("key {number}").as_bytes())).collect();
-    keys.sort_by_key(StoreKey::of);
-    let (stored, fresh): (Vec<_>, Vec<_>) =
-        keys.iter().enumerate().partition(|(place, _)| place % 5 != 4);
+    keys.sort_by_key(StoreKey::for_object);
+    let (stored, buffered): (Vec<_>, Vec<_>) =
+        keys.iter().enumerate().partition(|(index, _)| index % 5 != 4);
     for (_, key) in &stored {
         mint(&mut replica, &mut disk, key, "x");
     }
     let last_of_page = stored[1023];
     let mut out = Effects::new();
-    for (_, key) in fresh.into_iter().chain([last_of_page, stored[7]]) {
+    for (_, key) in buffered.into_iter().chain([last_of_page, stored[7]]) {
         let write = write(key, "y", Context::default(), 100);
         replica.mint(WallTime::default(), write, WAITER, &disk, &mut out).expect("minted");
     }
     let entries = list(&mut replica, 5000, &disk).into_iter().flat_map(|page| page.entries);
-    let found: Vec<ObjectKey> = entries.map(|entry| entry.key).collect();
-    assert_eq!(found, keys);
+    let listed_keys: Vec<ObjectKey> = entries.map(|entry| entry.key).collect();
+    assert_eq!(listed_keys, keys);
 }
 
 /// The key of an object contains its name as long as it fits into a store's key. Longer names are hashed.
 #[test]
-fn a_record_is_spelled_out_as_far_as_a_store_takes_it() {
-    let of_length = |len: usize| {
-        let name = ObjectKey::named("buckets", vec![b'k'; len - 16 - 2 - 7]);
-        StoreKey::of(&name.expect("a key")).as_bytes().clone()
+fn store_key_is_hashed_only_above_max_length() {
+    let key_with_len = |len: usize| {
+        let name = ObjectKey::from_names("buckets", vec![b'k'; len - 16 - 2 - 7]);
+        StoreKey::for_object(&name.expect("a key")).as_bytes().clone()
     };
-    for spelled in [64, crate::protocol::store::MAX_STORE_KEY] {
-        assert_eq!(of_length(spelled).len(), spelled);
-        assert_eq!(of_length(spelled)[16..18], [0, 7]);
+    for len in [64, crate::protocol::store::MAX_STORE_KEY] {
+        assert_eq!(key_with_len(len).len(), len);
+        assert_eq!(key_with_len(len)[16..18], [0, 7]);
     }
-    let hashed = of_length(crate::protocol::store::MAX_STORE_KEY + 1);
+    let hashed = key_with_len(crate::protocol::store::MAX_STORE_KEY + 1);
     assert_eq!(hashed[16..18], [0xff, 0xff]);
     assert_eq!(hashed.len(), 16 + 2 + 32);
 }
 
-/// Other rows (hints, marks) are written after everything that was written earlier, and are not reported as
-/// synced before it. Hints get higher stamps than what replicas have minted.
+/// Non-object rows (hints, marks) are written and reported as synced after all earlier writes. Hints get
+/// higher stamps than earlier replica writes.
 #[test]
-fn what_is_written_beside_objects_goes_through_the_same_order() {
+fn non_object_writes_share_commit_order() {
     let mut replica = replica(1);
     let disk = Disk::default();
     let key = object("carts", b"alice");
     let mut out = Effects::new();
     let first = write(&key, "apple", Context::default(), 100);
     replica.mint(WallTime::from_millis(5), first, WAITER, &disk, &mut out).expect("minted");
-    let nobody = |number| Waiter::Coordinator(RequestId::new(0, number));
+    let waiter = |number| Waiter::Coordinator(RequestId::new(0, number));
     let second = replica.commits.write(Batch::new(), &mut out);
-    replica.commits.wait(second, nobody(2));
+    replica.commits.wait(second, waiter(2));
     assert_ne!(replica.stamps, Stamps::default());
     let third = replica.commits.write(Batch::new(), &mut out);
-    replica.commits.wait(third, nobody(3));
+    replica.commits.wait(third, waiter(3));
     assert!(second < third);
-    assert_eq!(replica.synced(second), [WAITER, nobody(2)]);
-    assert_eq!(replica.synced(third), [nobody(3)]);
+    assert_eq!(replica.on_synced(second), [WAITER, waiter(2)]);
+    assert_eq!(replica.on_synced(third), [waiter(3)]);
 }
 
 /// No other owner has ever seen the object, and nothing was written to it since. So healing it removes it.
 #[test]
-fn a_damaged_object_that_nobody_else_has_seen_is_gone_once_healed() {
+fn healing_removes_object_unknown_to_peers() {
     let mut replica = replica(1);
     let mut disk = Disk::default();
     let key = object("carts", b"alice");
     mint(&mut replica, &mut disk, &key, "apple");
-    let at = StoreKey::of(&key).as_bytes().clone();
-    disk.damaged.push(at.clone());
+    let store_key = StoreKey::for_object(&key).as_bytes().clone();
+    disk.damaged.push(store_key.clone());
     let mut out = Effects::new();
     assert!(replica.read(&key, &disk, &mut out).is_err());
     assert_eq!(healable(&mut replica, Instant::default()), std::slice::from_ref(&key));
     replica.heal(&key, None, WAITER, &disk, &mut out).expect("healed");
-    disk.carry_out(&mut out);
-    assert!(!disk.holds(&at));
+    disk.apply(&mut out);
+    assert!(!disk.contains(&store_key));
     assert_eq!(replica.read(&key, &disk, &mut out), Ok(None));
 }
 
 #[test]
-fn a_place_in_the_store_is_shown_in_hex() {
-    let at = StoreKey::from_bytes(Bytes::from_static(&[0, 0xab]));
-    assert_eq!(format!("{at:?}"), "StoreKey(00ab)");
+fn store_key_debug_is_hex() {
+    let store_key = StoreKey::from_bytes(Bytes::from_static(&[0, 0xab]));
+    assert_eq!(format!("{store_key:?}"), "StoreKey(00ab)");
 }
 
-/// Rule 1: what was written over a damaged object may be damaged too before the object is healed. The actor
-/// id of that second write is retired as well.
+/// Rule 1: a write over a damaged object may itself be damaged before the object is healed. Its actor id is
+/// then retired too.
 #[test]
-fn an_object_that_is_damaged_again_before_it_is_healed_retires_the_id_again() {
+fn repeated_damage_retires_actor_id_again() {
     let mut replica = replica(1);
     let mut disk = Disk::default();
     let key = object("carts", b"alice");
-    let at = StoreKey::of(&key).as_bytes().clone();
+    let store_key = StoreKey::for_object(&key).as_bytes().clone();
     let mut actors = BTreeSet::new();
     for text in ["apple", "pear", "plum"] {
         let minted = mint(&mut replica, &mut disk, &key, text).encoded.decode().expect("a state");
         actors.insert(minted.siblings()[0].dot.actor);
-        disk.damaged.push(at.clone());
+        disk.damaged.push(store_key.clone());
     }
     assert_eq!(actors.len(), 3);
     // The wait starts again, since the coordinator of the last write may still be waiting for other
     // replicas.
     let mut out = Effects::new();
-    let decided = Instant::default().after(Deadline::MAX_TIMEOUT);
+    let after_timeout = Instant::default().after(Deadline::MAX_TIMEOUT);
     assert_eq!(healable(&mut replica, Instant::default()), std::slice::from_ref(&key));
     assert!(replica.heal(&key, None, WAITER, &disk, &mut out).is_err());
-    assert_eq!(healable(&mut replica, decided), std::slice::from_ref(&key));
+    assert_eq!(healable(&mut replica, after_timeout), std::slice::from_ref(&key));
     replica.heal(&key, None, WAITER, &disk, &mut out).expect("healed");
 }

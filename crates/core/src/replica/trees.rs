@@ -7,137 +7,140 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::buckets::{ByBucket, CountedBuckets};
-use super::cache::{Cached, Summary};
+use super::buckets::{BucketCounts, CountedBuckets};
+use super::cache::{CachedVersions, Summary};
 use super::{Replica, StoreKey, Unreadable};
 use crate::collections::Table;
 use crate::encoded::EncodedState;
 use crate::merkle::{LeafIndex, Tree, TreeSum};
 use crate::object::{ObjectDigest, ObjectKey, ObjectState};
 use crate::protocol::message::LeafItem;
-use crate::protocol::status::Found;
+use crate::protocol::status::ScrubStats;
 use crate::protocol::store::ReadStore;
-use crate::protocol::stored::Stored;
+use crate::protocol::stored::StorageUsage;
 use crate::token::{Partition, PartitionCount, Token};
 
 /// The state of an object before a write.
 #[derive(Clone, Debug)]
-pub(super) enum Before {
-    Nothing,
+pub(super) enum OldState {
+    Absent,
     State(EncodedState),
     /// The state was not read, but its versions and digest are cached.
-    Cached(Cached),
-    /// The same without the versions, for a write that replaces the state whatever they are.
+    Cached(CachedVersions),
+    /// Like [`Self::Cached`], but without the versions, for a write that replaces the state unconditionally.
     Replaced(Summary),
     /// The stored bytes could not be read.
     Unknown,
 }
 
-impl Before {
+impl OldState {
     /// The state's digest, if it is known without hashing.
     pub(super) fn known_digest(&self) -> Option<ObjectDigest> {
         match self {
-            Self::Cached(Cached { summary, .. }) | Self::Replaced(summary) => Some(summary.digest),
+            Self::Cached(CachedVersions { summary, .. }) | Self::Replaced(summary) => {
+                Some(summary.digest)
+            }
             Self::State(state) => state.manifest().map(|manifest| manifest.digest),
-            Self::Nothing | Self::Unknown => None,
+            Self::Absent | Self::Unknown => None,
         }
     }
 }
 
-impl From<Option<EncodedState>> for Before {
+impl From<Option<EncodedState>> for OldState {
     fn from(state: Option<EncodedState>) -> Self {
-        state.map_or(Self::Nothing, Self::State)
+        state.map_or(Self::Absent, Self::State)
     }
 }
 
-/// What an object contributes to its partition's tree and size.
+/// An object's contribution to its partition's tree and size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Counts {
+pub(super) struct ObjectCounts {
     pub(super) sum: TreeSum,
     state_bytes: u64,
-    /// Whether it has no value, and only waits for collection.
+    /// Whether the object has no value and is awaiting collection.
     is_garbage: bool,
-    /// What it adds to its bucket, including its name.
-    stored: Stored,
+    /// The contribution to the bucket's usage, including the key's size.
+    usage: StorageUsage,
 }
 
-impl Counts {
+impl ObjectCounts {
     /// The contribution of a state with this digest. A member only adds to the size of its object.
-    pub(super) fn of(key: &ObjectKey, digest: ObjectDigest, stored: Stored) -> Self {
-        Self::with_sum(key, TreeSum::of(key, digest), stored)
+    pub(super) fn new(key: &ObjectKey, digest: ObjectDigest, usage: StorageUsage) -> Self {
+        Self::with_sum(key, TreeSum::for_object(key, digest), usage)
     }
 
-    pub(super) fn summarised(key: &ObjectKey, summary: &Summary) -> Self {
-        let sum = summary.sum.unwrap_or_else(|| TreeSum::of(key, summary.digest));
-        Self::with_sum(key, sum, Stored::object(summary.values, summary.len))
+    pub(super) fn from_summary(key: &ObjectKey, summary: &Summary) -> Self {
+        let sum = summary.sum.unwrap_or_else(|| TreeSum::for_object(key, summary.digest));
+        Self::with_sum(key, sum, StorageUsage::object(summary.values, summary.len))
     }
 
-    fn with_sum(key: &ObjectKey, sum: TreeSum, stored: Stored) -> Self {
-        let (state_bytes, is_garbage) = (stored.bytes, stored.deletions > 0);
-        let objects = if key.is_member() { Stored::default() } else { stored };
-        let stored = Stored { bytes: state_bytes + key.counted_bytes(), ..objects };
-        Self { sum, state_bytes, is_garbage, stored }
+    fn with_sum(key: &ObjectKey, sum: TreeSum, usage: StorageUsage) -> Self {
+        let (state_bytes, is_garbage) = (usage.bytes, usage.deletions > 0);
+        let objects = if key.is_member() { StorageUsage::default() } else { usage };
+        let usage = StorageUsage { bytes: state_bytes + key.counted_bytes(), ..objects };
+        Self { sum, state_bytes, is_garbage, usage }
     }
 
-    /// How many bytes a write frees.
-    pub(super) const fn shrinks_to(self, after: Self) -> u64 {
-        self.stored.bytes.saturating_sub(after.stored.bytes)
+    /// Number of bytes freed by replacing `self` with `after`.
+    pub(super) const fn freed_bytes(self, after: Self) -> u64 {
+        self.usage.bytes.saturating_sub(after.usage.bytes)
     }
 
     /// The contribution before a write; none if it is not known.
-    pub(super) fn before(key: &ObjectKey, before: &Before) -> Option<Self> {
-        match before {
-            Before::Nothing => Some(Self::default()),
-            Before::State(state) if let Some(manifest) = state.manifest() => {
-                Some(Self::summarised(key, &Summary::of(state, *manifest)))
+    pub(super) fn from_old_state(key: &ObjectKey, from_old_state: &OldState) -> Option<Self> {
+        match from_old_state {
+            OldState::Absent => Some(Self::default()),
+            OldState::State(state) if let Some(manifest) = state.manifest() => {
+                Some(Self::from_summary(key, &Summary::new(state, *manifest)))
             }
-            Before::State(state) => {
-                let values = ObjectState::values_in(state.as_bytes()).unwrap_or_default();
-                let stored = Stored::object(values, state.as_bytes().len() as u64);
-                Some(Self::of(key, state.digest(), stored))
+            OldState::State(state) => {
+                let values =
+                    ObjectState::count_encoded_values(state.as_bytes()).unwrap_or_default();
+                let usage = StorageUsage::object(values, state.as_bytes().len() as u64);
+                Some(Self::new(key, state.digest(), usage))
             }
-            Before::Cached(Cached { summary, .. }) | Before::Replaced(summary) => {
-                Some(Self::summarised(key, summary))
+            OldState::Cached(CachedVersions { summary, .. }) | OldState::Replaced(summary) => {
+                Some(Self::from_summary(key, summary))
             }
-            Before::Unknown => None,
+            OldState::Unknown => None,
         }
     }
 }
 
-/// The tree of one partition, and what else the last scrub found.
+/// A partition's Merkle tree and statistics.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Kept {
-    pub(super) tree: Tree,
+pub(super) struct PartitionTree {
+    pub(super) merkle: Tree,
     /// Leaves whose sum is not known.
     pub(super) dirty: BTreeSet<LeafIndex>,
-    pub(super) found: Found,
+    pub(super) stats: ScrubStats,
     /// The size of the partition's states.
     pub(super) bytes: u64,
-    /// What each bucket has here.
-    pub(super) buckets: ByBucket,
-    /// How many rows have no value, and wait for collection.
+    /// Usage per bucket.
+    pub(super) buckets: BucketCounts,
+    /// Number of valueless rows awaiting collection.
     pub(super) garbage: u64,
 }
 
-impl Kept {
-    /// Records that an object of this partition has changed. `bucket` is its bucket's number, if that is counted.
-    pub(super) fn changed(
+impl PartitionTree {
+    /// Applies a change to one of the partition's objects. `bucket` is the bucket's index, if it is tracked.
+    pub(super) fn update(
         &mut self,
         (bucket, leaf): (Option<usize>, LeafIndex),
-        before: Option<Counts>,
-        after: Counts,
+        before: Option<ObjectCounts>,
+        after: ObjectCounts,
     ) {
         self.bytes += after.state_bytes;
         self.garbage += u64::from(after.is_garbage);
         if let Some(bucket) = bucket {
-            let before = before.unwrap_or_default().stored;
-            self.buckets.replace(bucket, before, after.stored);
+            let before = before.unwrap_or_default().usage;
+            self.buckets.replace(bucket, before, after.usage);
         }
         match before {
             Some(before) => {
                 self.bytes = self.bytes.saturating_sub(before.state_bytes);
                 self.garbage = self.garbage.saturating_sub(before.is_garbage.into());
-                self.tree.replace(leaf, before.sum, after.sum);
+                self.merkle.replace(leaf, before.sum, after.sum);
             }
             None => drop(self.dirty.insert(leaf)),
         }
@@ -146,7 +149,7 @@ impl Kept {
 
 /// The objects of a leaf.
 #[derive(Debug, Default)]
-struct Sums {
+struct LeafSums {
     /// The sums of the readable objects, by token.
     sums: BTreeMap<Token, TreeSum>,
     damaged: Vec<StoreKey>,
@@ -157,7 +160,7 @@ struct Sums {
 pub(super) struct Trees {
     pub(super) partitions: Option<PartitionCount>,
     pub(super) owned: BTreeSet<Partition>,
-    pub(super) kept: Table<Partition, Kept>,
+    pub(super) by_partition: Table<Partition, PartitionTree>,
     /// Trees that were saved for the next start and have not changed since.
     pub(super) saved: BTreeSet<Partition>,
     pub(super) buckets: CountedBuckets,
@@ -167,116 +170,117 @@ pub(super) struct Trees {
 
 impl Trees {
     /// The partition and the leaf of an object; none if this node is not a replica of the partition.
-    pub(super) fn place_of(&self, key: &ObjectKey) -> Option<(Partition, LeafIndex)> {
-        self.place_at(key.token())
+    pub(super) fn locate(&self, key: &ObjectKey) -> Option<(Partition, LeafIndex)> {
+        self.locate_token(key.token())
     }
 
-    pub(super) fn place_at(&self, token: Token) -> Option<(Partition, LeafIndex)> {
+    pub(super) fn locate_token(&self, token: Token) -> Option<(Partition, LeafIndex)> {
         let partitions = self.partitions?;
         let partition = partitions.partition_of(token);
-        // Only owned partitions have trees, and those are found faster.
-        let is_owned = self.kept.contains_key(&partition) || self.owned.contains(&partition);
-        is_owned.then(|| (partition, LeafIndex::of(partitions, token)))
+        // Check the tree table first: it only has owned partitions, and is faster.
+        let is_owned =
+            self.by_partition.contains_key(&partition) || self.owned.contains(&partition);
+        is_owned.then(|| (partition, LeafIndex::for_token(partitions, token)))
     }
 }
 
 impl Replica {
     /// Sets the partitions that this node is a replica of.
-    pub fn own(&mut self, partitions: PartitionCount, owned: BTreeSet<Partition>) {
-        self.trees.kept.retain(|partition| owned.contains(partition));
-        self.scrub.own(&owned);
+    pub fn set_owned(&mut self, partitions: PartitionCount, owned: BTreeSet<Partition>) {
+        self.trees.by_partition.retain(|partition| owned.contains(partition));
+        self.scrub.set_owned(&owned);
         self.marks.retain(|(_, partition), _| owned.contains(partition));
         self.member_indexes.retain(|head| owned.contains(&partitions.partition_of(head.token())));
-        self.key_indexes.own(&self.trees.owned, &owned);
+        self.key_indexes.set_owned(&self.trees.owned, &owned);
         self.trees.partitions = Some(partitions);
         self.trees.owned = owned;
     }
 
     /// The tree of a partition; none while it is incomplete.
     pub fn tree(&self, partition: Partition) -> Option<&Tree> {
-        let kept = self.trees.kept.get(&partition)?;
-        kept.dirty.is_empty().then_some(&kept.tree)
+        let tree = self.trees.by_partition.get(&partition)?;
+        tree.dirty.is_empty().then_some(&tree.merkle)
     }
 
-    /// What the last scrub of a partition found.
-    pub fn found(&self, partition: Partition) -> Found {
-        self.trees.kept.get(&partition).map_or_else(Found::default, |kept| kept.found)
+    /// Statistics from the partition's last scrub.
+    pub fn scrub_stats(&self, partition: Partition) -> ScrubStats {
+        self.trees.by_partition.get(&partition).map_or_else(ScrubStats::default, |tree| tree.stats)
     }
 
-    /// The size of a partition's states, as far as the tree knows them.
+    /// Total size of the partition's states, as tracked by its tree.
     pub fn bytes(&self, partition: Partition) -> u64 {
-        self.trees.kept.get(&partition).map_or(0, |kept| kept.bytes)
+        self.trees.by_partition.get(&partition).map_or(0, |tree| tree.bytes)
     }
 
-    /// How many rows of a partition wait for collection.
-    pub fn garbage(&self, partition: Partition) -> u64 {
-        self.trees.kept.get(&partition).map_or(0, |kept| kept.garbage)
+    /// Number of rows in a partition that await collection.
+    pub fn garbage_count(&self, partition: Partition) -> u64 {
+        self.trees.by_partition.get(&partition).map_or(0, |tree| tree.garbage)
     }
 
     /// The contents of a leaf, in token order, without damaged objects.
-    pub fn items(
+    pub fn leaf_items(
         &self,
         partitions: PartitionCount,
         partition: Partition,
         leaf: LeafIndex,
         store: &dyn ReadStore,
     ) -> Result<Vec<LeafItem>, Unreadable> {
-        let Sums { sums, .. } = self.sums(partitions, partition, leaf, store)?;
-        Ok(sums.into_iter().map(|(token, sum)| LeafItem { token, sum: sum.short() }).collect())
+        let LeafSums { sums, .. } = self.leaf_sums(partitions, partition, leaf, store)?;
+        Ok(sums.into_iter().map(|(token, sum)| LeafItem { token, sum: sum.low_bits() }).collect())
     }
 
-    fn sums(
+    fn leaf_sums(
         &self,
         partitions: PartitionCount,
         partition: Partition,
         leaf: LeafIndex,
         store: &dyn ReadStore,
-    ) -> Result<Sums, Unreadable> {
+    ) -> Result<LeafSums, Unreadable> {
         let (first, last) = leaf.range(partitions, partitions.range_of(partition).0);
-        let mut found = Sums::default();
-        for row in self.rows(&StoreKey::range(first, last), usize::MAX, store)?.rows {
+        let mut contents = LeafSums::default();
+        for row in self.scan_rows(&StoreKey::range(first, last), usize::MAX, store)?.rows {
             let Ok((key, state)) = row.object else {
-                found.damaged.push(row.at);
+                contents.damaged.push(row.store_key);
                 continue;
             };
-            let sum = found.sums.entry(key.token()).or_default();
-            *sum = sum.plus(TreeSum::of(&key, state.digest()));
+            let sum = contents.sums.entry(key.token()).or_default();
+            *sum = sum.plus(TreeSum::for_object(&key, state.digest()));
         }
-        Ok(found)
+        Ok(contents)
     }
 
     /// All objects with this token, without damaged ones.
     pub fn states_at(&self, token: Token, store: &dyn ReadStore) -> Vec<(ObjectKey, EncodedState)> {
-        // If the objects can't be read now, the peer that lacks them will ask again.
-        let found = self.rows(&StoreKey::range(token, token), usize::MAX, store);
-        found.map_or_else(
+        // Ignore read errors: the peer will request the objects again.
+        let result = self.scan_rows(&StoreKey::range(token, token), usize::MAX, store);
+        result.map_or_else(
             |_| Vec::new(),
             |page| page.rows.into_iter().filter_map(|row| row.object.ok()).collect(),
         )
     }
 
-    /// Computes the leaves whose sum is not known. Returns whether there were any.
-    pub fn clean_leaves(&mut self, store: &dyn ReadStore) -> bool {
+    /// Recomputes the dirty leaves. Returns whether there were any.
+    pub fn recompute_dirty_leaves(&mut self, store: &dyn ReadStore) -> bool {
         let Some(partitions) = self.trees.partitions else { return false };
         let dirty: Vec<(Partition, LeafIndex)> = self
             .trees
-            .kept
-            .sorted(|kept| !kept.dirty.is_empty())
+            .by_partition
+            .sorted(|tree| !tree.dirty.is_empty())
             .into_iter()
-            .flat_map(|(partition, kept)| kept.dirty.iter().map(move |leaf| (partition, *leaf)))
+            .flat_map(|(partition, tree)| tree.dirty.iter().map(move |leaf| (partition, *leaf)))
             .collect();
         for &(partition, leaf) in &dirty {
             // A leaf that can't be read now is tried again later.
-            let Ok(found) = self.sums(partitions, partition, leaf, store) else { continue };
+            let Ok(contents) = self.leaf_sums(partitions, partition, leaf, store) else { continue };
             // The tree no longer includes the damaged objects. So a write to one of them must not find its
             // former state in the cache.
-            for at in &found.damaged {
-                self.cache.remove(at);
+            for store_key in &contents.damaged {
+                self.cache.remove(store_key);
             }
-            let sum = found.sums.into_values().fold(TreeSum::default(), TreeSum::plus);
-            let Some(kept) = self.trees.kept.get_mut(&partition) else { continue };
-            kept.tree.replace(leaf, kept.tree.leaf(leaf), sum);
-            kept.dirty.remove(&leaf);
+            let sum = contents.sums.into_values().fold(TreeSum::default(), TreeSum::plus);
+            let Some(tree) = self.trees.by_partition.get_mut(&partition) else { continue };
+            tree.merkle.replace(leaf, tree.merkle.leaf(leaf), sum);
+            tree.dirty.remove(&leaf);
         }
         !dirty.is_empty()
     }

@@ -1,38 +1,40 @@
-//! A client's write: the checks before it is minted, its effect on a state, and minting at a replica (rules 2, 4
-//! and 7). Hints are minted with the same checks and effect.
+//! Validates, applies and mints a client's write on a replica (rules 2, 4 and 7). Hints are minted with the
+//! same logic.
 
-use super::members::Members;
-use super::{After, Cause, Replica, Unreadable, Waiter};
+use super::members::MemberStatus;
+use super::{NewState, Replica, Unreadable, Waiter, WriteCause};
 use crate::encoded::{EncodedState, Manifest};
 use crate::object::context::Context;
-use crate::object::{Amount, ConflictRule, Content, ObjectKey, ObjectState, Sibling, Versions};
-use crate::protocol::collect::LONG_VECTOR;
+use crate::object::{
+    Amount, ConflictRule, Content, ObjectKey, ObjectState, Sibling, VersionCounts,
+};
+use crate::protocol::collect::PRUNE_THRESHOLD;
 use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::observe::Observation;
 use crate::protocol::request::{NewValue, Precedence};
 use crate::protocol::store::ReadStore;
 use crate::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 use crate::token::Partition;
-use crate::types::{Change, Document, Head, Minter, TypeError, base};
+use crate::types::{Change, Document, Head, Minter, TypeError, counter_base};
 use crate::version::Dot;
 
 /// The size of an object above which no sibling is added. Nodes send each other whole objects of at most 64 MiB, and a
 /// merge of two can be twice as large as either.
-const MOST_SIBLING_BYTES: usize = 32 << 20;
+const MAX_SIBLING_BYTES: usize = 32 << 20;
 
 /// A write that is to be minted.
 #[derive(Debug)]
 pub struct Write<'a> {
     pub key: &'a ObjectKey,
     pub partition: Partition,
-    /// What the writer had seen.
+    /// The versions that the writer has seen.
     pub context: Context,
     pub value: NewValue,
-    /// Whether what a typed change has seen was read before this replica's collection round (rule 13).
+    /// Whether a typed change is based on a read from before this replica's collection round (rule 13).
     pub is_seen_outdated: bool,
     /// While clocks disagree: the latest time that none of them disputes (rule 25).
-    pub undisputed: Option<WallTime>,
-    /// Which other writes this one outranks.
+    pub undisputed_time: Option<WallTime>,
+    /// The write's rank under last-write-wins.
     pub precedence: Precedence,
     /// How the bucket resolves conflicts.
     pub rule: ConflictRule,
@@ -41,14 +43,14 @@ pub struct Write<'a> {
 }
 
 #[derive(Clone, Debug)]
-pub struct Minted {
+pub struct MintedWrite {
     pub dot: Dot,
     /// The whole new state, encoded.
     pub encoded: EncodedState,
     /// The context for the writer's next put.
     pub context: Context,
     /// How many versions the object has now, if more than one.
-    pub versions: Option<Versions>,
+    pub versions: Option<VersionCounts>,
 }
 
 /// Why a write was not minted. Nothing was written.
@@ -58,22 +60,23 @@ pub enum MintError {
     Unreadable(Unreadable),
     /// The object would have more siblings than its bucket allows, or larger ones than nodes can send each other.
     TooManySiblings {
-        /// How many there would be.
+        /// The sibling count after the write.
         siblings: u32,
-        /// How many there may be.
+        /// The sibling limit.
         max: u32,
     },
     /// The write would have to be kept as a hint, and the space for hints is used up.
     HintsFull,
     Type(TypeError),
-    /// A typed change has seen something that this replica lacks, and a collection round may have removed it since.
+    /// A typed change is based on data that this replica doesn't have, and that a collection round may have
+    /// removed.
     Outdated,
     /// The write would remove an expired value that is still alive by a peer's clock.
     ClocksDisagree,
 }
 
-/// The newest stamp that this shard has minted. The next one is higher, unless that stamp is from the future: a wrong
-/// clock must not affect other keys.
+/// The newest stamp minted by this shard. The next stamp is higher, unless this one is in the future, so that
+/// a wrong clock doesn't affect other keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamps {
     newest: Stamp,
@@ -87,7 +90,7 @@ impl Stamps {
         self.newest
     }
 
-    fn minted(&mut self, stamp: Stamp, wall: WallTime) {
+    fn record(&mut self, stamp: Stamp, wall: WallTime) {
         if stamp.wall() <= wall.after(MAX_CLOCK_SKEW) {
             self.newest = self.newest(wall).max(stamp);
         }
@@ -96,18 +99,18 @@ impl Stamps {
 
 impl Write<'_> {
     /// Refuses a put that would raise the number of siblings above `max_siblings`, or their size above
-    /// [`MOST_SIBLING_BYTES`], but never one that resolves siblings (rule 2, minted once).
+    /// [`MAX_SIBLING_BYTES`], but never one that resolves siblings (rule 2, minted once).
     pub(crate) fn check_siblings(&self, current: &ObjectState) -> Result<(), MintError> {
         if self.rule == ConflictRule::LastWriteWins || matches!(self.value, NewValue::Typed(_)) {
             return Ok(());
         }
         let before = current.siblings().len();
-        let kept = current.siblings().iter().filter(|s| !self.context.covers(s.dot));
-        let after = kept.clone().count() + 1;
-        let bytes = kept.map(|s| s.content.bytes()).sum::<usize>() + self.value.bytes();
+        let survivors = current.siblings().iter().filter(|s| !self.context.covers(s.dot));
+        let after = survivors.clone().count() + 1;
+        let bytes = survivors.map(|s| s.content.bytes()).sum::<usize>() + self.value.bytes();
         let max = match self.max_siblings as usize {
             max if after > max => max,
-            _ if after > 1 && bytes > MOST_SIBLING_BYTES => after - 1,
+            _ if after > 1 && bytes > MAX_SIBLING_BYTES => after - 1,
             _ => return Ok(()),
         };
         if after <= before {
@@ -116,8 +119,8 @@ impl Write<'_> {
         Err(MintError::TooManySiblings { siblings: after as u32, max: max as u32 })
     }
 
-    /// Whether the write replaces everything in a state: either its context covers all siblings, or the
-    /// last write wins and this is it.
+    /// Whether the write replaces all siblings, either because its context covers them or because it wins
+    /// under last-write-wins.
     pub(crate) fn replaces_all(&self, current: &ObjectState) -> bool {
         let is_newest =
             self.rule == ConflictRule::LastWriteWins && self.precedence == Precedence::Newest;
@@ -139,8 +142,10 @@ impl Write<'_> {
             NewValue::Value(value) => Content::Value(value),
             NewValue::Tombstone => Content::Tombstone,
             NewValue::Typed(change) => {
-                let state = with_seen(state, &change, self.is_seen_outdated)?;
-                if self.undisputed.is_some_and(|time| change.removes_disputed(&state, (wall, time)))
+                let state = merge_seen(state, &change, self.is_seen_outdated)?;
+                if self
+                    .undisputed_time
+                    .is_some_and(|time| change.removes_disputed(&state, (wall, time)))
                 {
                     return Err(MintError::ClocksDisagree);
                 }
@@ -148,7 +153,7 @@ impl Write<'_> {
             }
         };
         if self.rule == ConflictRule::Siblings && self.context == Context::default() {
-            check_not_added(&state, &content, wall)?;
+            check_not_counter_base(&state, &content, wall)?;
         }
         let stamp = match self.precedence {
             Precedence::Newest => {
@@ -157,11 +162,11 @@ impl Write<'_> {
             }
             Precedence::AboveSeen => self.context.stamp.next(),
         };
-        stamps.minted(stamp, wall);
+        stamps.record(stamp, wall);
         let (dot, entries) = (mint(), state.entries().to_vec());
         state.write(self.rule, &self.context, Sibling { dot, stamp, content });
         if self.context.is_typed || !entries.is_empty() {
-            let minter = Minter { dot: mint, stamp, wall };
+            let minter = Minter { next_dot: mint, stamp, wall };
             Change::mark_overwritten(&mut state, (entries, &self.context), minter);
         }
         let context = self.context.after_put(dot, &state);
@@ -171,12 +176,12 @@ impl Write<'_> {
 
 /// Whether the state has a single plain version, stamped above all earlier ones. It then supersedes the
 /// previous state under either conflict rule.
-fn is_only_and_newer(state: &ObjectState, previous: Stamp) -> bool {
+fn is_single_newer_version(state: &ObjectState, previous: Stamp) -> bool {
     state.entries().is_empty() && matches!(state.siblings(), [only] if only.stamp > previous)
 }
 
 /// Refuses a number that would silently become the base of a counter: after a put of 5, a counter at 1 would read 6.
-fn check_not_added(
+fn check_not_counter_base(
     state: &ObjectState,
     content: &Content,
     wall: WallTime,
@@ -185,15 +190,16 @@ fn check_not_added(
     if state.entries().is_empty() || Amount::parse(&value.bytes).is_none() {
         return Ok(());
     }
-    if !matches!(Head::of(state).live(wall), Some(Document::Counter(_))) {
+    if !matches!(Head::from_state(state).live(wall), Some(Document::Counter(_))) {
         return Ok(());
     }
-    let why = r#"this is a counter, which a put without a context can't replace: read it and put with its context, or send the update {"set": N}"#;
-    Err(MintError::Type(TypeError::Invalid(why.to_owned())))
+    let message = r#"this is a counter, which a put without a context can't replace: read it and put with its context, or send the update {"set": N}"#;
+    Err(MintError::Type(TypeError::Invalid(message.to_owned())))
 }
 
-/// Merges what the writer of a typed change has read, since the change replaces only entries that are there (rule 24).
-fn with_seen(
+/// Merges the state that a typed change was based on, since the change only replaces entries that are present
+/// (rule 24).
+fn merge_seen(
     state: ObjectState,
     change: &Change,
     is_outdated: bool,
@@ -215,10 +221,10 @@ fn apply_typed(
 ) -> Result<(ObjectState, Dot, Context), MintError> {
     let (dot, stamp) =
         (mint(), Stamp::mint(wall, [stamps.newest(wall), state.newest_stamp()]).next());
-    stamps.minted(stamp, wall);
+    stamps.record(stamp, wall);
     state.begin_typed_write(rule, dot);
-    change.apply(&mut state, Minter { dot: mint, stamp, wall }).map_err(MintError::Type)?;
-    // The writer has not been shown the object.
+    change.apply(&mut state, Minter { next_dot: mint, stamp, wall }).map_err(MintError::Type)?;
+    // The writer hasn't read the whole object, so it gets an empty context.
     Ok((state, dot, Context::default()))
 }
 
@@ -232,45 +238,51 @@ impl Replica {
         waiter: Waiter,
         store: &dyn ReadStore,
         out: &mut Effects,
-    ) -> Result<Minted, MintError> {
-        let at = write.key.store_key();
+    ) -> Result<MintedWrite, MintError> {
+        let store_key = write.key.store_key();
         let (before, current) =
-            self.before_mint(at, &write, store, out).map_err(MintError::Unreadable)?;
+            self.load_for_mint(store_key, &write, store, out).map_err(MintError::Unreadable)?;
         write.check_siblings(&current)?;
         let (key, partition) = (write.key, write.partition);
         let is_plain = !matches!(write.value, NewValue::Typed(_));
         if !is_plain {
             self.check_not_lost(key).map_err(MintError::Unreadable)?;
         }
-        let may_replace_lost = !self.quarantine.is_empty() && self.sole.contains(&partition);
-        let floor = (may_replace_lost && !key.is_member()).then(|| Head::of(&current).floor);
+        let may_replace_lost = !self.quarantine.is_empty() && self.sole_owned.contains(&partition);
+        let floor =
+            (may_replace_lost && !key.is_member()).then(|| Head::from_state(&current).floor);
         let previous_stamp = current.entries().is_empty().then(|| current.newest_stamp());
-        let long_row = (current.vector().len() > LONG_VECTOR).then(|| key.token());
+        let long_row = (current.vector().len() > PRUNE_THRESHOLD).then(|| key.token());
         let mint = &mut || self.actors.mint_for(&partition, long_row);
         let (state, dot, context) = write.apply(current, mint, wall, &mut self.stamps)?;
         let siblings = state.siblings().len() as u32;
         out.push(Effect::Observe(Observation::Minted { key: key.clone(), dot, siblings }));
-        let encoded = EncodedState::of(&state);
-        let mut manifest = Manifest::new(key, &encoded, state.count_different_values());
-        if previous_stamp.is_some_and(|stamp| is_only_and_newer(&state, stamp)) {
+        let encoded = EncodedState::from_state(&state);
+        let mut manifest = Manifest::new(key, &encoded, state.count_distinct_values());
+        if previous_stamp.is_some_and(|stamp| is_single_newer_version(&state, stamp)) {
             manifest.supersedes = before.known_digest();
         }
         let encoded = encoded.with_manifest(manifest);
-        let ticket =
-            self.write_state(key, &before, Some(After::of(&encoded, &state)), Cause::Changed, out);
+        let ticket = self.write_state(
+            key,
+            &before,
+            Some(NewState::new(&encoded, &state)),
+            WriteCause::Changed,
+            out,
+        );
         self.commits.wait(ticket, waiter);
         if self.is_lost(key) {
-            self.release(at, out);
+            self.release(store_key, out);
         }
-        if floor.is_some_and(|floor| Head::of(&state).floor > floor) {
+        if floor.is_some_and(|floor| Head::from_state(&state).floor > floor) {
             self.drop_lost_members(key, out);
         }
-        let mut versions = state.count_shown(wall);
+        let mut versions = state.count_visible(wall);
         versions.values += u32::from(is_plain && self.has_typed_sibling(key, &state, wall, store));
-        Ok(Minted { dot, encoded, context, versions: versions.several() })
+        Ok(MintedWrite { dot, encoded, context, versions: versions.if_multiple() })
     }
 
-    /// Whether readers see a typed value beside the plain ones.
+    /// Whether readers see a typed value in addition to the plain ones.
     fn has_typed_sibling(
         &self,
         key: &ObjectKey,
@@ -281,12 +293,14 @@ impl Replica {
         if state.entries().is_empty() || state.rule() != ConflictRule::Siblings {
             return false;
         }
-        let head = Head::of(state);
-        // A counter takes the place of the number that it adds to.
-        let is_separate =
-            |value: &Document| !matches!(value, Document::Counter(_)) || base(state).is_none();
+        let head = Head::from_state(state);
+        // A counter absorbs the plain number that is its base.
+        let is_separate = |value: &Document| {
+            !matches!(value, Document::Counter(_)) || counter_base(state).is_none()
+        };
         head.live(wall).is_some_and(is_separate)
-            && (head.container(wall).is_none() || self.members(key, &head, store) == Members::Some)
+            && (head.container(wall).is_none()
+                || self.member_status(key, &head, store) == MemberStatus::Some)
     }
 }
 

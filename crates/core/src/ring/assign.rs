@@ -1,10 +1,10 @@
-//! Which members have which partitions: each member within one replica of its ideal, partitions spread over
-//! zones, as few moves as possible, and each member's partitions spread evenly over its shards.
+//! Assigns partitions to members. The goals: each member is within one replica of its ideal, partitions are
+//! spread over zones, few replicas move, and each member's partitions are spread evenly over its shards.
 //!
-//! This is a flow problem, with one unit of flow for each replica. A unit flows from a partition to a zone,
-//! to a member, and out. A member lets through the whole part of its ideal, and one unit more if the ideal
-//! has a fraction, for as many members as necessary. Staying costs a replica nothing, and moving does.
-//! So a flow of least cost moves the fewest replicas, and no other way to round the ideals moves fewer.
+//! This is a min-cost flow problem, with one unit of flow per replica. A unit flows from a partition through
+//! a zone and a member to the sink. A member's capacity is the integer part of its ideal, plus one if the
+//! ideal is fractional (for only as many members as necessary). A replica that stays is free and a move has a
+//! cost, so the min-cost flow moves the fewest replicas over all ways to round the ideals.
 //!
 //! Partition p belongs to shard p mod S, so a unit reaches its member through that shard. The fuller a shard is, the
 //! more the next unit costs. [`Priority`] says whether that weighs less than a move, or more.
@@ -22,12 +22,12 @@
 //! member gets less than the whole part of its ideal. It fills every edge out of the source, so each
 //! partition is spread over as many zones as possible.
 
-use super::flow::{Edge, Lane, Network, Vertex};
+use super::flow::{Edge, EdgeSpec, Network, Vertex};
 use super::ideals::{Demand, Share, Site};
-use super::mix;
+use super::rendezvous;
 use crate::token::{Partition, PartitionCount};
 
-/// Which goal gives way if few moves and even shards contradict each other.
+/// Which goal wins when few moves and even shards conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Priority {
     FewestMoves,
@@ -44,15 +44,18 @@ impl Priority {
         }
     }
 
-    /// The edges from a shard to its member, if `even` partitions is the least that the fullest shard can have.
-    fn shard_lanes(self, even: u32) -> impl Iterator<Item = Lane> {
+    /// The edges from a shard to its member. `even_load` is the lowest possible partition count of the
+    /// fullest shard.
+    fn shard_edges(self, even_load: u32) -> impl Iterator<Item = EdgeSpec> {
         // Ordinary plans also fill the emptier shards first, so that the next plan finds them even.
         let (free, step) = match self {
-            Self::FewestMoves => (even.saturating_sub(1), 1),
-            Self::EvenShards => (even, 64),
+            Self::FewestMoves => (even_load.saturating_sub(1), 1),
+            Self::EvenShards => (even_load, 64),
         };
         let capacities = [free, 1, 1, 1, PartitionCount::MAX];
-        (0..).zip(capacities).map(move |(level, capacity)| Lane { capacity, cost: level * step })
+        (0..)
+            .zip(capacities)
+            .map(move |(level, capacity)| EdgeSpec { capacity, cost: level * step })
     }
 }
 
@@ -60,7 +63,7 @@ impl Priority {
 #[derive(Clone, Copy, Debug)]
 struct Layout {
     sites: usize,
-    /// The most shards of any site.
+    /// The maximum shard count of any site.
     shards: usize,
     partitions: usize,
     zones: usize,
@@ -69,26 +72,27 @@ struct Layout {
 impl Layout {
     const SOURCE: Vertex = Vertex(0);
     const SINK: Vertex = Vertex(1);
-    /// Carries the replicas that members have beyond the whole parts of their ideals.
+    /// Carries the replicas that members get by rounding their ideals up.
     const SPARE: Vertex = Vertex(2);
-    const FIXED: usize = 3;
+    const FIXED_VERTICES: usize = 3;
 
     const fn site(site: usize) -> Vertex {
-        Vertex((Self::FIXED + site) as u32)
+        Vertex((Self::FIXED_VERTICES + site) as u32)
     }
 
     const fn shard(self, site: usize, shard: u8) -> Vertex {
-        Vertex((Self::FIXED + self.sites + site * self.shards + shard as usize) as u32)
+        Vertex((Self::FIXED_VERTICES + self.sites + site * self.shards + shard as usize) as u32)
     }
 
     /// The site of a vertex, if the vertex is one of its shards.
     fn site_of(self, vertex: Vertex) -> Option<usize> {
-        let site = (vertex.0 as usize).checked_sub(Self::FIXED + self.sites)? / self.shards;
+        let site =
+            (vertex.0 as usize).checked_sub(Self::FIXED_VERTICES + self.sites)? / self.shards;
         (site < self.sites).then_some(site)
     }
 
     const fn first_partition(self) -> usize {
-        Self::FIXED + self.sites * (1 + self.shards)
+        Self::FIXED_VERTICES + self.sites * (1 + self.shards)
     }
 
     const fn partition(self, partition: usize) -> Vertex {
@@ -110,7 +114,7 @@ impl Layout {
 
     /// The partition of a vertex, if the vertex is one of its zones.
     fn partition_of(self, vertex: Vertex) -> Option<usize> {
-        (vertex.0 as usize).checked_sub(self.first_zone()).map(|number| number / self.zones)
+        (vertex.0 as usize).checked_sub(self.first_zone()).map(|offset| offset / self.zones)
     }
 
     const fn vertices(self) -> usize {
@@ -118,20 +122,20 @@ impl Layout {
     }
 }
 
-/// The state before an assignment. Sites are named by their index.
+/// The state before an assignment. Sites are identified by index.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Before<'a> {
+pub(super) struct AssignInput<'a> {
     pub(super) sites: &'a [Site],
     /// The ideal number of replicas of each site. Their sum is the number of replicas to place.
     pub(super) ideals: &'a [Share],
-    /// The present holders of each partition.
+    /// The current holders of each partition.
     pub(super) holders: &'a [Vec<usize>],
     /// The number of shards of each site, at least 1.
     pub(super) shards: &'a [u8],
 }
 
-impl Before<'_> {
-    /// Adds the edge by which a site gets a partition.
+impl AssignInput<'_> {
+    /// Adds the edge that assigns a partition to a site.
     fn connect(
         self,
         network: &mut Network,
@@ -141,66 +145,74 @@ impl Before<'_> {
     ) {
         let from = layout.zone(partition.index(), self.sites[site].zone);
         let to = layout.shard(site, partition.shard(self.shards[site]));
-        network.add(from, to, Lane { capacity: 1, cost });
+        network.add(from, to, EdgeSpec { capacity: 1, cost });
     }
 }
 
 /// The new holders of each partition, sorted by site.
-pub(super) fn assign(before: Before<'_>, demand: Demand, priority: Priority) -> Vec<Vec<usize>> {
+pub(super) fn assign(
+    input: AssignInput<'_>,
+    demand: Demand,
+    priority: Priority,
+) -> Vec<Vec<usize>> {
     let layout = Layout {
-        sites: before.sites.len(),
-        shards: before.shards.iter().copied().max().map_or(1, usize::from),
-        partitions: before.holders.len(),
+        sites: input.sites.len(),
+        shards: input.shards.iter().copied().max().map_or(1, usize::from),
+        partitions: input.holders.len(),
         zones: demand.zones,
     };
     let mut network = Network::new(layout.vertices(), Layout::SOURCE, Layout::SINK);
-    add_members(&mut network, before.ideals, demand);
-    add_shards(&mut network, layout, before, priority);
-    let mut entries = Vec::with_capacity(layout.partitions);
+    add_members(&mut network, input.ideals, demand);
+    add_shards(&mut network, layout, input, priority);
+    let mut source_edges = Vec::with_capacity(layout.partitions);
     for partition in 0..layout.partitions {
-        entries.push(add_partition(&mut network, layout, partition, (before, demand)));
+        source_edges.push(add_partition(&mut network, layout, partition, (input, demand)));
     }
     // Replicas that can stay are placed first, one of each partition at a time. This spreads the moves over
     // the partitions: one loses two of its replicas only if that can't be avoided.
     let mut placed = 0;
-    for _ in 0..demand.copies {
-        for entry in &entries {
-            network.widen(*entry);
+    for _ in 0..demand.replicas {
+        for edge in &source_edges {
+            network.widen(*edge);
         }
         placed += network.push_free();
     }
     for partition in 0..layout.partitions {
-        add_moves(&mut network, layout, partition, (before, priority));
+        add_moves(&mut network, layout, partition, (input, priority));
     }
     placed += network.push_up_to(demand.total() - placed);
     debug_assert_eq!(placed, demand.total(), "ideals within their bounds can always be met");
     holders(&mut network, layout)
 }
 
-/// Adds the edges that limit how much each member has.
+/// Adds the edges that limit each member's replica count.
 fn add_members(network: &mut Network, ideals: &[Share], demand: Demand) {
     for (site, ideal) in ideals.iter().enumerate() {
-        let whole = Lane::free(ideal.floor() as u32);
-        network.add(Layout::site(site), Layout::SINK, whole);
+        let integer_part = EdgeSpec::free(ideal.floor() as u32);
+        network.add(Layout::site(site), Layout::SINK, integer_part);
         if ideal.is_fractional() {
-            network.add(Layout::site(site), Layout::SPARE, Lane::free(1));
+            network.add(Layout::site(site), Layout::SPARE, EdgeSpec::free(1));
         }
     }
     let spare = demand.total() - ideals.iter().map(|ideal| ideal.floor()).sum::<u64>();
-    network.add(Layout::SPARE, Layout::SINK, Lane::free(spare as u32));
+    network.add(Layout::SPARE, Layout::SINK, EdgeSpec::free(spare as u32));
 }
 
 /// Adds the edges from each member's shards to the member.
-fn add_shards(network: &mut Network, layout: Layout, before: Before<'_>, priority: Priority) {
-    for (site, (&shards, ideal)) in before.shards.iter().zip(before.ideals).enumerate() {
+fn add_shards(network: &mut Network, layout: Layout, input: AssignInput<'_>, priority: Priority) {
+    for (site, (&shards, ideal)) in input.shards.iter().zip(input.ideals).enumerate() {
         if shards == 1 {
-            network.add(layout.shard(site, 0), Layout::site(site), Lane::free(PartitionCount::MAX));
+            network.add(
+                layout.shard(site, 0),
+                Layout::site(site),
+                EdgeSpec::free(PartitionCount::MAX),
+            );
             continue;
         }
-        let even = ideal.ceil().div_ceil(shards.into()) as u32;
+        let even_load = ideal.ceil().div_ceil(shards.into()) as u32;
         for shard in 0..shards {
-            for lane in priority.shard_lanes(even) {
-                network.add(layout.shard(site, shard), Layout::site(site), lane);
+            for spec in priority.shard_edges(even_load) {
+                network.add(layout.shard(site, shard), Layout::site(site), spec);
             }
         }
     }
@@ -212,29 +224,29 @@ fn add_partition(
     network: &mut Network,
     layout: Layout,
     partition: usize,
-    (before, demand): (Before<'_>, Demand),
+    (input, demand): (AssignInput<'_>, Demand),
 ) -> Edge {
     let start = layout.partition(partition);
-    let entry = network.add(Layout::SOURCE, start, Lane::free(0));
-    let sharing = Lane::free(demand.sharing() as u32);
+    let source_edge = network.add(Layout::SOURCE, start, EdgeSpec::free(0));
+    let sharing = EdgeSpec::free(demand.replicas_sharing_zone() as u32);
     if sharing.capacity > 0 {
         network.add(start, layout.sharing(partition), sharing);
     }
     for zone in 0..layout.zones {
         let end = layout.zone(partition, zone);
-        network.add(start, end, Lane::free(1));
+        network.add(start, end, EdgeSpec::free(1));
         if sharing.capacity > 0 {
             network.add(layout.sharing(partition), end, sharing);
         }
     }
-    // Each partition has its own order, so that it is not always the same member that keeps its replicas.
+    // Use a different order for each partition, so that the same member isn't always favoured.
     let id = Partition::new(partition as u32);
-    let mut holders = before.holders[partition].clone();
-    holders.sort_by_key(|site| mix::rank(id, before.sites[*site].node));
+    let mut holders = input.holders[partition].clone();
+    holders.sort_by_key(|site| rendezvous::rank(id, input.sites[*site].node));
     for site in holders {
-        before.connect(network, layout, (id, site), 0);
+        input.connect(network, layout, (id, site), 0);
     }
-    entry
+    source_edge
 }
 
 /// Adds the edges to members that do not have the partition. Each partition has its own order of members.
@@ -243,24 +255,24 @@ fn add_moves(
     network: &mut Network,
     layout: Layout,
     partition: usize,
-    (before, priority): (Before<'_>, Priority),
+    (input, priority): (AssignInput<'_>, Priority),
 ) {
     let id = Partition::new(partition as u32);
-    let holders = &before.holders[partition];
+    let holders = &input.holders[partition];
     let mut others: Vec<(u64, usize)> = (0..layout.sites)
         .filter(|site| !holders.contains(site))
-        .map(|site| (mix::rank(id, before.sites[site].node), site))
+        .map(|site| (rendezvous::rank(id, input.sites[site].node), site))
         .collect();
     others.sort_unstable();
     for (_, site) in others {
-        before.connect(network, layout, (id, site), priority.move_cost());
+        input.connect(network, layout, (id, site), priority.move_cost());
     }
 }
 
 /// Reads the holders of each partition from the flow.
 fn holders(network: &mut Network, layout: Layout) -> Vec<Vec<usize>> {
     let mut holders = vec![Vec::new(); layout.partitions];
-    for (from, to) in network.carrying() {
+    for (from, to) in network.edges_with_flow() {
         if let (Some(partition), Some(site)) = (layout.partition_of(from), layout.site_of(to)) {
             holders[partition].push(site);
         }

@@ -1,8 +1,7 @@
-//! The limit on the number of buckets. Every node stores and gossips all of them, so clients must not create them
-//! without end.
+//! Limits the number of buckets, since every node stores and gossips all of them.
 //!
-//! It applies only where a client's write enters the cluster. Replication, hints, repair and gossip accept any bucket,
-//! so the limit never loses a write that some node has accepted.
+//! The limit applies only where a client's write enters the cluster. Replication, hints, repair and gossip
+//! accept any bucket, so an accepted write is never lost to it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +12,7 @@ use crate::ring::view::View;
 use crate::time::Instant;
 
 /// If an admitted bucket has not appeared in the view after this time, its write has failed.
-const RESERVATION: Duration = Duration::from_secs(10);
+const RESERVATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Decides whether a client of this node may create a bucket.
 #[derive(Debug)]
@@ -22,17 +21,22 @@ pub struct BucketLimit {
     /// Buckets that were admitted and are not in the view yet. Without them, a burst would overshoot the limit.
     reserved: BTreeSet<BucketName>,
     reserved_until: Instant,
-    /// How many buckets the last view had.
-    known: usize,
+    /// The number of buckets in the last view.
+    known_buckets: usize,
 }
 
 impl BucketLimit {
     pub fn new(max: usize) -> Self {
-        Self { max, reserved: BTreeSet::new(), reserved_until: Instant::default(), known: 0 }
+        Self {
+            max,
+            reserved: BTreeSet::new(),
+            reserved_until: Instant::default(),
+            known_buckets: 0,
+        }
     }
 
-    /// Admits a write to a bucket that exists or for which there is room. The 32 databases of the Redis protocol are
-    /// always admitted, since their clients can't choose another name.
+    /// Admits a write if its bucket exists or fits within the limit. The 32 Redis databases are always
+    /// admitted, since their clients can't choose another name.
     pub fn admit(&mut self, bucket: &BucketName, view: &View, now: Instant) -> Result<(), Denied> {
         if view.buckets.contains_key(bucket) || is_database(bucket) {
             return Ok(());
@@ -40,26 +44,26 @@ impl BucketLimit {
         if now >= self.reserved_until {
             self.reserved.clear();
         }
-        if self.known != view.buckets.len() {
-            self.known = view.buckets.len();
+        if self.known_buckets != view.buckets.len() {
+            self.known_buckets = view.buckets.len();
             self.reserved.retain(|reserved| !view.buckets.contains_key(reserved));
         }
         if self.reserved.contains(bucket) {
             return Ok(());
         }
-        if self.known + self.reserved.len() >= self.max {
+        if self.known_buckets + self.reserved.len() >= self.max {
             return Err(Denied::TooManyBuckets { bucket: bucket.clone(), max: self.max });
         }
         self.reserved.insert(bucket.detached());
-        self.reserved_until = now.after(RESERVATION);
+        self.reserved_until = now.after(RESERVATION_TIMEOUT);
         Ok(())
     }
 }
 
 fn is_database(bucket: &BucketName) -> bool {
     let name = bucket.as_bytes();
-    let plain = name.slice_ref(name.strip_prefix(b"strong.").unwrap_or(name));
-    BucketName::new(plain).is_ok_and(|plain| plain.is_redis_database())
+    let base_name = name.slice_ref(name.strip_prefix(b"strong.").unwrap_or(name));
+    BucketName::new(base_name).is_ok_and(|base_name| base_name.is_redis_database())
 }
 
 #[cfg(test)]

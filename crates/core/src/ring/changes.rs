@@ -8,28 +8,28 @@ use crate::ring::{Member, Ring, StagedChange};
 
 /// The members after the changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Membership {
+pub(super) struct PlannedMembers {
     pub(super) members: BTreeMap<NodeId, Member>,
     /// Former members, which may not return.
     pub(super) removed: BTreeSet<NodeId>,
-    /// Those former members that were declared dead.
+    /// The former members that were declared dead.
     pub(super) dead: BTreeSet<NodeId>,
-    /// Each replaced node, with the one that takes its place.
+    /// Maps each replaced node to its replacement.
     pub(super) replaced: BTreeMap<NodeId, NodeId>,
-    /// The names of replaced nodes that have returned under a new id, after the loss of their `identity/`.
-    pub(super) returned: Vec<String>,
+    /// The names of replaced nodes that rejoined under a new id after losing their `identity/`.
+    pub(super) rejoined: Vec<String>,
     pub(super) replicas: u8,
 }
 
-impl Membership {
+impl PlannedMembers {
     /// The members of a ring, unchanged.
-    pub(super) fn of(ring: &Ring) -> Self {
+    pub(super) fn from_ring(ring: &Ring) -> Self {
         Self {
             members: ring.members.clone(),
             removed: ring.removed.clone(),
             dead: ring.dead.clone(),
             replaced: BTreeMap::new(),
-            returned: Vec::new(),
+            rejoined: Vec::new(),
             replicas: ring.replicas,
         }
     }
@@ -38,60 +38,60 @@ impl Membership {
 /// How a member leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Departure {
-    Gone,
+    Removed,
     ReplacedBy(NodeId),
 }
 
-/// Applies the changes, whatever their order: first joins, then new weights and zones, then departures.
+/// Applies the changes in a fixed order: first joins, then new weights and zones, then departures.
 ///
-/// A replacement without a staged join takes over the old member's name, zone and weight. A replacement
-/// that joins keeps its own name and zone. It takes over the weight unless one is staged for it, because
-/// replacing a machine is no reason to move the data of others. A node that joins under the old member's
-/// name is that member, returned without its directory.
-pub(super) fn take_in(ring: &Ring, changes: &[Change]) -> Result<Membership, PlanError> {
+/// A replacement without a staged join inherits the old member's name, zone and weight. One with a staged
+/// join keeps its own name and zone. It inherits the weight unless one is staged for it, because replacing a
+/// machine shouldn't move other members' data. A node that joins under the old member's name is that member,
+/// rejoining after the loss of its directory.
+pub(super) fn apply_changes(ring: &Ring, changes: &[Change]) -> Result<PlannedMembers, PlanError> {
     let mut members = ring.members.clone();
-    let joining = join(ring, changes, &mut members)?;
-    let weighed = adjust(changes, &mut members)?;
+    let joining = apply_joins(ring, changes, &mut members)?;
+    let reweighted = apply_weights_and_zones(changes, &mut members)?;
     let departures = departures(ring, changes)?;
     let mut replaced = BTreeMap::new();
     let mut dead = ring.dead.clone();
-    let mut returned = Vec::new();
+    let mut rejoined = Vec::new();
     for (old, departure) in &departures {
-        let leaver = members.remove(old).ok_or_else(|| not_a_member(*old))?;
+        let old_member = members.remove(old).ok_or_else(|| not_a_member(*old))?;
         let Departure::ReplacedBy(new) = *departure else { continue };
         check_replacement(ring, new, &replaced)?;
         replaced.insert(*old, new);
-        if members.get(&new).is_some_and(|member| member.name == leaver.name) {
-            // The old directory is lost, so nobody will ever use the old id again.
+        if members.get(&new).is_some_and(|member| member.name == old_member.name) {
+            // The old directory is lost, so the old id will never be used again.
             dead.insert(*old);
-            returned.push(leaver.name.clone());
+            rejoined.push(old_member.name.clone());
         }
         if !joining.contains(&new) {
-            members.insert(new, leaver);
-        } else if !weighed.contains(&new)
+            members.insert(new, old_member);
+        } else if !reweighted.contains(&new)
             && let Some(member) = members.get_mut(&new)
         {
-            member.weight = leaver.weight;
+            member.weight = old_member.weight;
         }
     }
     if members.is_empty() {
         return Err(PlanError::NoMembers);
     }
-    distinct_names(&members)?;
+    check_distinct_names(&members)?;
     let mut removed = ring.removed.clone();
     removed.extend(departures.keys());
-    let declared = changes.iter().filter(|change| change.change == StagedChange::RemoveDead);
-    dead.extend(declared.map(|change| change.node));
+    let declared_dead = changes.iter().filter(|change| change.change == StagedChange::RemoveDead);
+    dead.extend(declared_dead.map(|change| change.node));
     let replicas = changes.iter().find_map(|change| match change.change {
         StagedChange::Replicas(replicas) => Some(replicas),
         _ => None,
     });
     let replicas = replicas.unwrap_or(ring.replicas);
-    Ok(Membership { members, removed, dead, replaced, returned, replicas })
+    Ok(PlannedMembers { members, removed, dead, replaced, rejoined, replicas })
 }
 
 /// Adds the nodes that join. Returns their ids.
-fn join(
+fn apply_joins(
     ring: &Ring,
     changes: &[Change],
     members: &mut BTreeMap<NodeId, Member>,
@@ -99,12 +99,12 @@ fn join(
     let mut joining = BTreeSet::new();
     for Change { node, change } in changes {
         let StagedChange::Join { name, zone, weight } = change else { continue };
-        never_removed(ring, *node)?;
+        check_not_removed(ring, *node)?;
         let member = Member { name: name.clone(), zone: zone.clone(), weight: *weight };
         if members.insert(*node, member).is_some() {
-            let text =
+            let message =
                 format!("node {node} ({name}) can't join: it is already a member, or joins twice");
-            return Err(PlanError::InvalidChange(text));
+            return Err(PlanError::InvalidChange(message));
         }
         joining.insert(*node);
     }
@@ -112,25 +112,28 @@ fn join(
 }
 
 /// Applies new weights and zones. Returns the nodes whose weight was set.
-fn adjust(
+fn apply_weights_and_zones(
     changes: &[Change],
     members: &mut BTreeMap<NodeId, Member>,
 ) -> Result<BTreeSet<NodeId>, PlanError> {
-    let mut weighed = BTreeSet::new();
+    let mut reweighted = BTreeSet::new();
     for Change { node, change } in changes {
         match change {
             StagedChange::Weight(weight) => {
-                known(members, *node)?.weight = *weight;
-                weighed.insert(*node);
+                member_mut(members, *node)?.weight = *weight;
+                reweighted.insert(*node);
             }
-            StagedChange::Zone(zone) => known(members, *node)?.zone.clone_from(zone),
+            StagedChange::Zone(zone) => member_mut(members, *node)?.zone.clone_from(zone),
             _ => {}
         }
     }
-    Ok(weighed)
+    Ok(reweighted)
 }
 
-fn known(members: &mut BTreeMap<NodeId, Member>, node: NodeId) -> Result<&mut Member, PlanError> {
+fn member_mut(
+    members: &mut BTreeMap<NodeId, Member>,
+    node: NodeId,
+) -> Result<&mut Member, PlanError> {
     members.get_mut(&node).ok_or_else(|| not_a_member(node))
 }
 
@@ -139,7 +142,7 @@ fn departures(ring: &Ring, changes: &[Change]) -> Result<BTreeMap<NodeId, Depart
     let mut departures = BTreeMap::new();
     for Change { node, change } in changes {
         let departure = match change {
-            StagedChange::Leave | StagedChange::RemoveDead => Departure::Gone,
+            StagedChange::Leave | StagedChange::RemoveDead => Departure::Removed,
             StagedChange::ReplaceBy(new) => Departure::ReplacedBy(*new),
             StagedChange::Join { .. }
             | StagedChange::Weight(_)
@@ -150,50 +153,50 @@ fn departures(ring: &Ring, changes: &[Change]) -> Result<BTreeMap<NodeId, Depart
         if !ring.members.contains_key(node) {
             return Err(not_a_member(*node));
         }
-        if departures.insert(*node, departure).is_some_and(|before| before != departure) {
-            let text = format!(
+        if departures.insert(*node, departure).is_some_and(|previous| previous != departure) {
+            let message = format!(
                 "node {node} can't both leave and be replaced, or be replaced by two nodes: \
                  discard the staged changes and stage only one of these"
             );
-            return Err(PlanError::InvalidChange(text));
+            return Err(PlanError::InvalidChange(message));
         }
     }
     Ok(departures)
 }
 
-/// Whether `new` can take the place of a member that leaves.
+/// Checks that `new` can replace a departing member.
 fn check_replacement(
     ring: &Ring,
     new: NodeId,
     replaced: &BTreeMap<NodeId, NodeId>,
 ) -> Result<(), PlanError> {
-    never_removed(ring, new)?;
+    check_not_removed(ring, new)?;
     if ring.members.contains_key(&new) {
-        let text = format!(
+        let message = format!(
             "node {new} can't replace another node: it is a member and has its own partitions; \
              start a new node, or let the old one leave"
         );
-        return Err(PlanError::InvalidChange(text));
+        return Err(PlanError::InvalidChange(message));
     }
     if replaced.values().any(|other| *other == new) {
-        let text = format!("node {new} can't replace two members: start one new node for each");
-        return Err(PlanError::InvalidChange(text));
+        let message = format!("node {new} can't replace two members: start one new node for each");
+        return Err(PlanError::InvalidChange(message));
     }
     Ok(())
 }
 
-fn never_removed(ring: &Ring, node: NodeId) -> Result<(), PlanError> {
+fn check_not_removed(ring: &Ring, node: NodeId) -> Result<(), PlanError> {
     if !ring.removed.contains(&node) {
         return Ok(());
     }
-    let text = format!(
+    let message = format!(
         "node {node} was removed and can't rejoin with the same id: start it with an empty data \
          directory, which gives it a new one"
     );
-    Err(PlanError::InvalidChange(text))
+    Err(PlanError::InvalidChange(message))
 }
 
-fn distinct_names(members: &BTreeMap<NodeId, Member>) -> Result<(), PlanError> {
+fn check_distinct_names(members: &BTreeMap<NodeId, Member>) -> Result<(), PlanError> {
     let mut names = BTreeSet::new();
     for member in members.values() {
         if !names.insert(&member.name) {

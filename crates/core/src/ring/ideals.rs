@@ -17,29 +17,29 @@ pub(super) struct Site {
     pub(super) zone: usize,
 }
 
-/// What the planner has to place.
+/// The dimensions of the placement problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Demand {
     pub(super) partitions: u64,
     /// The number of replicas of each partition, at most the number of members.
-    pub(super) copies: u64,
+    pub(super) replicas: u64,
     pub(super) zones: usize,
 }
 
 impl Demand {
-    /// Over how many zones each partition is spread.
-    pub(super) fn spread(&self) -> u64 {
-        self.copies.min(self.zones as u64)
+    /// The number of zones that each partition spans.
+    pub(super) fn zones_spanned(&self) -> u64 {
+        self.replicas.min(self.zones as u64)
     }
 
     /// How many replicas of a partition must share a zone with another one of the same partition.
-    pub(super) fn sharing(&self) -> u64 {
-        self.copies - self.spread()
+    pub(super) fn replicas_sharing_zone(&self) -> u64 {
+        self.replicas - self.zones_spanned()
     }
 
-    /// The number of replicas of all partitions.
+    /// The total number of replicas across all partitions.
     pub(super) const fn total(&self) -> u64 {
-        self.partitions * self.copies
+        self.partitions * self.replicas
     }
 }
 
@@ -51,8 +51,8 @@ pub(super) struct Share {
 }
 
 impl Share {
-    const fn whole(number: u64) -> Self {
-        Self { numerator: number, denominator: 1 }
+    const fn integer(value: u64) -> Self {
+        Self { numerator: value, denominator: 1 }
     }
 
     pub(super) const fn floor(self) -> u64 {
@@ -67,7 +67,7 @@ impl Share {
         self.numerator as f64 / self.denominator as f64
     }
 
-    /// Whether the number is not whole.
+    /// Whether the share has a fractional part.
     pub(super) const fn is_fractional(self) -> bool {
         self.remainder() > 0
     }
@@ -80,36 +80,41 @@ impl Share {
 
 /// The ideal number of replicas of each site.
 pub(super) fn ideals(sites: &[Site], demand: Demand) -> Vec<Share> {
-    let mut shares = vec![Share::whole(0); sites.len()];
-    let mut open: Vec<usize> = (0..demand.zones).collect();
-    let mut rest = demand.total();
+    let mut shares = vec![Share::integer(0); sites.len()];
+    let mut open_zones: Vec<usize> = (0..demand.zones).collect();
+    let mut remaining = demand.total();
     loop {
-        fill(sites, &inside(sites, &open), (rest, demand.partitions), &mut shares);
-        let (bound, free): (Vec<usize>, Vec<usize>) =
-            open.iter().partition(|zone| out_of_bounds(sites, **zone, demand, &shares));
-        if bound.is_empty() {
+        fill(
+            sites,
+            &sites_in_zones(sites, &open_zones),
+            (remaining, demand.partitions),
+            &mut shares,
+        );
+        let (clamped, unclamped): (Vec<usize>, Vec<usize>) =
+            open_zones.iter().partition(|zone| out_of_bounds(sites, **zone, demand, &shares));
+        if clamped.is_empty() {
             return shares;
         }
-        // Fixing these zones moves the others away from the same bound. So a zone that has once reached its
+        // Clamping these zones moves the others away from the same bound, so a zone that has reached its
         // bound stays there.
-        for zone in bound {
+        for zone in clamped {
             let amount = (demand.partitions, demand.partitions);
-            fill(sites, &inside(sites, &[zone]), amount, &mut shares);
-            rest -= demand.partitions;
+            fill(sites, &sites_in_zones(sites, &[zone]), amount, &mut shares);
+            remaining -= demand.partitions;
         }
-        open = free;
+        open_zones = unclamped;
     }
 }
 
 /// The indices of the sites in these zones.
-fn inside(sites: &[Site], zones: &[usize]) -> Vec<usize> {
+fn sites_in_zones(sites: &[Site], zones: &[usize]) -> Vec<usize> {
     (0..sites.len()).filter(|site| zones.contains(&sites[*site].zone)).collect()
 }
 
 /// Whether a zone has more or fewer replicas than the spread over zones allows.
 fn out_of_bounds(sites: &[Site], zone: usize, demand: Demand, shares: &[Share]) -> bool {
     let total = zone_total(sites, zone, shares);
-    if demand.zones as u64 >= demand.copies {
+    if demand.zones as u64 >= demand.replicas {
         total.floor() > demand.partitions
             || (total.floor() == demand.partitions && total.is_fractional())
     } else {
@@ -120,7 +125,7 @@ fn out_of_bounds(sites: &[Site], zone: usize, demand: Demand, shares: &[Share]) 
 /// The sum of a zone's shares. All its fractional shares have the same denominator, since a zone is always
 /// filled as a whole.
 pub(super) fn zone_total(sites: &[Site], zone: usize, shares: &[Share]) -> Share {
-    let mut sum = Share::whole(0);
+    let mut sum = Share::integer(0);
     for share in (0..sites.len()).filter(|s| sites[*s].zone == zone).map(|site| shares[site]) {
         if share.is_fractional() && sum.denominator == 1 {
             sum = Share {
@@ -133,26 +138,27 @@ pub(super) fn zone_total(sites: &[Site], zone: usize, shares: &[Share]) -> Share
     sum
 }
 
-/// Distributes `total` over the chosen sites by weight. A site gets at most `cap`, and the others share
-/// what it can't take.
-fn fill(sites: &[Site], chosen: &[usize], (total, cap): (u64, u64), shares: &mut [Share]) {
-    let mut open = chosen.to_vec();
-    let mut rest = total;
+/// Distributes `total` over the selected sites by weight. A site gets at most `cap`, and the others share the
+/// excess.
+fn fill(sites: &[Site], selected: &[usize], (total, cap): (u64, u64), shares: &mut [Share]) {
+    let mut open_sites = selected.to_vec();
+    let mut remaining = total;
     loop {
-        let weight: u64 = open.iter().map(|site| sites[*site].weight).sum();
-        let (full, free): (Vec<usize>, Vec<usize>) =
-            open.iter().partition(|site| sites[**site].weight * rest > cap * weight);
-        if full.is_empty() {
-            for site in free {
-                shares[site] = Share { numerator: sites[site].weight * rest, denominator: weight };
+        let weight: u64 = open_sites.iter().map(|site| sites[*site].weight).sum();
+        let (capped, uncapped): (Vec<usize>, Vec<usize>) =
+            open_sites.iter().partition(|site| sites[**site].weight * remaining > cap * weight);
+        if capped.is_empty() {
+            for site in uncapped {
+                shares[site] =
+                    Share { numerator: sites[site].weight * remaining, denominator: weight };
             }
             return;
         }
-        rest -= cap * full.len() as u64;
-        for site in full {
-            shares[site] = Share::whole(cap);
+        remaining -= cap * capped.len() as u64;
+        for site in capped {
+            shares[site] = Share::integer(cap);
         }
-        open = free;
+        open_sites = uncapped;
     }
 }
 

@@ -2,17 +2,17 @@
 //!
 //! The steps: apply the staged changes to the list of members (`changes`), compute each member's ideal
 //! number of replicas (`ideals`), assign the partitions to members with the fewest moves (`assign`), and
-//! order each partition's replicas (`order`, `places`). The goals, most important first: distinct nodes, distinct
+//! order each partition's replicas (`order`, `positions`). The goals, most important first: distinct nodes, distinct
 //! zones, balance within one partition of the ideal, few moves, even shards. A staged rebalance swaps the last two.
 
 use std::collections::BTreeSet;
 
-use super::assign::{Before, Priority, assign};
-use super::changes::{Membership, take_in};
-use super::grounds::Grounds;
-use super::order::{Draft, Shift, draft, zones_of};
-use super::places;
-use super::warnings::{fewer_replicas, shard_warnings, warnings};
+use super::assign::{AssignInput, Priority, assign};
+use super::changes::{PlannedMembers, apply_changes};
+use super::input::PlanInput;
+use super::order::{OwnerChange, OwnerDraft, draft_owners, zones_of};
+use super::positions;
+use super::warnings::{fewer_replicas_warning, shard_warnings, warnings};
 use crate::identity::NodeId;
 use crate::ring::{Ring, RingVersion, ShardCounts, StagedChange, Walks};
 use crate::token::Partition;
@@ -30,21 +30,21 @@ pub struct Move {
     pub partition: Partition,
     /// The node that gets a new replica.
     pub to: NodeId,
-    /// The node that gives its replica up in return; none if the partition gains a replica.
+    /// The node that loses its replica, or `None` if the partition gains one.
     pub from: Option<NodeId>,
 }
 
-/// What a commit of the staged changes would do.
+/// The effect of committing the staged changes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Plan {
     /// The next ring.
     pub ring: Ring,
     pub changes: Vec<Change>,
     pub moves: Vec<Move>,
-    /// What the operator should know before the commit, such as zones that protect nothing. Texts that
-    /// begin with `DANGER` come first.
+    /// Warnings for the operator to read before committing, such as zones that give no protection. Those
+    /// starting with `DANGER` come first.
     pub warnings: Vec<String>,
-    /// Members whose removal would lose data. A commit has to name them.
+    /// Members whose removal would lose data. The commit must list them explicitly.
     pub give_up: BTreeSet<NodeId>,
 }
 
@@ -63,7 +63,7 @@ pub enum PlanError {
         "two members would be called {0}: names must differ, start one of them with another --name"
     )]
     DuplicateName(String),
-    /// A change for a node that is not a member, or a join of a node that is one.
+    /// The change applies to a non-member, or is a join of an existing member.
     #[error("{0}")]
     InvalidChange(String),
     /// Buckets have a default quorum above the new number of replicas.
@@ -78,37 +78,42 @@ pub enum PlanError {
     NoMembers,
 }
 
-/// [`plan_for`] nodes with one shard each.
+/// Like [`plan_with_shards`], but assumes one shard per node.
 pub fn plan(ring: &Ring, changes: &[Change]) -> Result<Plan, PlanError> {
-    plan_for(&ShardCounts::default(), ring, changes)
+    plan_with_shards(&ShardCounts::default(), ring, changes)
 }
 
 /// Plans the ring that follows `ring` with these `changes`.
 ///
-/// The result depends only on the arguments, so nodes that know the same make the same plan. If one change
-/// can't be applied, the result is an error.
-pub fn plan_for(shards: &ShardCounts, ring: &Ring, changes: &[Change]) -> Result<Plan, PlanError> {
-    let membership = take_in(ring, changes)?;
-    let grounds = Grounds::new(ring, &membership);
-    let Grounds { sites, ideals, holders, demand, .. } = &grounds;
-    let counts: Vec<u8> = sites.iter().map(|site| shards.of(site.node)).collect();
-    let rebalances =
+/// The result depends only on the arguments, so nodes with the same state compute the same plan. Fails if any
+/// change can't be applied.
+pub fn plan_with_shards(
+    shards: &ShardCounts,
+    ring: &Ring,
+    changes: &[Change],
+) -> Result<Plan, PlanError> {
+    let membership = apply_changes(ring, changes)?;
+    let input = PlanInput::new(ring, &membership);
+    let PlanInput { sites, ideals, holders, demand, .. } = &input;
+    let shard_counts: Vec<u8> = sites.iter().map(|site| shards.get(site.node)).collect();
+    let is_rebalance =
         changes.iter().any(|change| matches!(change.change, StagedChange::Rebalance(_)));
-    let priority = if rebalances { Priority::EvenShards } else { Priority::FewestMoves };
-    let assigned = assign(Before { sites, ideals, holders, shards: &counts }, *demand, priority);
-    let drafts = order(ring, &membership, &grounds, &assigned);
+    let priority = if is_rebalance { Priority::EvenShards } else { Priority::FewestMoves };
+    let assignment =
+        assign(AssignInput { sites, ideals, holders, shards: &shard_counts }, *demand, priority);
+    let drafts = order_owners(ring, &membership, &input, &assignment);
     let moves = drafts.iter().flat_map(|draft| draft.moves.iter().cloned()).collect();
-    let mut table: Vec<Vec<NodeId>> = drafts.into_iter().map(|draft| draft.list).collect();
-    places::balance(&mut table, &ring.table);
-    let mut warnings = warnings(&membership.members, membership.replicas, &grounds);
-    warnings.extend(fewer_replicas(ring.replicas, membership.replicas));
-    if rebalances && changes.len() == 1 && table == ring.table {
+    let mut table: Vec<Vec<NodeId>> = drafts.into_iter().map(|draft| draft.owners).collect();
+    positions::balance(&mut table, &ring.table);
+    let mut warnings = warnings(&membership.members, membership.replicas, &input);
+    warnings.extend(fewer_replicas_warning(ring.replicas, membership.replicas));
+    if is_rebalance && changes.len() == 1 && table == ring.table {
         warnings.push(
             "the ring is balanced already, so this changes nothing: drop it with `stator cluster discard`"
                 .to_owned(),
         );
     }
-    warnings.extend(membership.returned.iter().map(|name| {
+    warnings.extend(membership.rejoined.iter().map(|name| {
         format!(
             "this replaces {name} with an empty node: data that only the old one has will be lost, \
              and if the old {name} is still running, it is shut out for good"
@@ -133,19 +138,19 @@ pub fn plan_for(shards: &ShardCounts, ring: &Ring, changes: &[Change]) -> Result
 }
 
 /// Orders the holders of each partition, and records which replicas moved.
-fn order(
+fn order_owners(
     ring: &Ring,
-    membership: &Membership,
-    grounds: &Grounds,
-    assigned: &[Vec<usize>],
-) -> Vec<Draft> {
+    membership: &PlannedMembers,
+    input: &PlanInput,
+    assignment: &[Vec<usize>],
+) -> Vec<OwnerDraft> {
     let zones = zones_of(&ring.members, &membership.members);
-    let mut drafts = Vec::with_capacity(assigned.len());
-    for (partition, holders) in ring.partitions.all().zip(assigned) {
-        let after: BTreeSet<NodeId> =
-            holders.iter().map(|site| grounds.sites[*site].node).collect();
-        let shift = Shift { partition, before: &ring.table[partition.index()], after: &after };
-        drafts.push(draft(shift, &membership.replaced, &zones));
+    let mut drafts = Vec::with_capacity(assignment.len());
+    for (partition, holders) in ring.partitions.all().zip(assignment) {
+        let after: BTreeSet<NodeId> = holders.iter().map(|site| input.sites[*site].node).collect();
+        let change =
+            OwnerChange { partition, before: &ring.table[partition.index()], after: &after };
+        drafts.push(draft_owners(change, &membership.replaced, &zones));
     }
     drafts
 }

@@ -1,7 +1,8 @@
 //! The effects of a change of `replicas` on buckets (rule 8, quorums).
 //!
-//! A bucket that was created with all replicas follows the cluster's number. Any other keeps its `n`, unless the cluster
-//! has fewer replicas than that. So `n` is a function of the bucket and the ring, and changes with the ring's move levels.
+//! A bucket created with `n` equal to the cluster's replica count follows that count. Any other keeps its
+//! `n`, capped at the cluster's count. So `n` is a function of the bucket and the ring, and changes with the
+//! ring's move levels.
 
 use std::collections::BTreeMap;
 
@@ -10,30 +11,30 @@ use crate::bucket::{BucketFact, BucketProperties, LastChanges, Moment};
 use crate::object::BucketName;
 use crate::quorum::{Level, QuorumOptions};
 
-/// The most replicas of a partition.
+/// The maximum number of replicas of a partition.
 pub const MAX_REPLICAS: u8 = 16;
-/// How many buckets a message names.
-const MAX_NAMED: usize = 20;
+/// The maximum number of buckets listed in a message.
+const MAX_LISTED_BUCKETS: usize = 20;
 
 /// The earlier values of a ring's `replicas` that still matter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaHistory {
-    /// Buckets that record no number were created with this one.
-    pub founding: u8,
+    /// The initial replica count, assumed for buckets that don't record one.
+    pub initial: u8,
     pub lowest: u8,
 }
 
 impl BucketFact {
-    /// A bucket that is created in this ring.
+    /// Creates the fact for a new bucket in `ring`.
     pub fn new(
         properties: BucketProperties,
         ring: &Ring,
-        made: Moment,
-        changed: LastChanges,
+        created_at: Moment,
+        last_changes: LastChanges,
     ) -> Self {
         let BucketProperties { fixed, mutable } = properties;
         let cluster_replicas = ring.replica_history.map(|_| ring.replicas);
-        Self { fixed, cluster_replicas, made, mutable, changed }
+        Self { fixed, cluster_replicas, created_at, mutable, last_changes }
     }
 
     /// The bucket's properties in a ring.
@@ -41,8 +42,8 @@ impl BucketFact {
     pub fn properties(&self, ring: &Ring) -> BucketProperties {
         let mut fixed = self.fixed;
         if let Some(history) = ring.replica_history {
-            let has_all = fixed.n >= self.cluster_replicas.unwrap_or(history.founding);
-            fixed.n = if has_all { ring.replicas } else { fixed.n.min(ring.replicas) };
+            let follows_cluster = fixed.n >= self.cluster_replicas.unwrap_or(history.initial);
+            fixed.n = if follows_cluster { ring.replicas } else { fixed.n.min(ring.replicas) };
         }
         BucketProperties { fixed, mutable: self.mutable }
     }
@@ -50,7 +51,7 @@ impl BucketFact {
 
 /// The warnings for a plan that leads from `before` to `after`: the buckets whose `n` changes, and those whose default
 /// quorums no longer overlap. Fails if a default quorum would exceed its bucket's new `n`.
-pub fn review_buckets(
+pub fn check_buckets(
     buckets: &BTreeMap<BucketName, BucketFact>,
     before: &Ring,
     after: &Ring,
@@ -63,34 +64,35 @@ pub fn review_buckets(
             continue;
         }
         changed.entry((old.fixed.n, new.fixed.n)).or_default().push(name.to_string());
-        let above = counts(&new.mutable.quorum).filter(|(_, count)| *count > new.fixed.n);
-        too_high.extend(above.map(|(option, count)| format!("{option}={count} of {name}")));
-        if !name.is_strong() && overlaps(&old) && !overlaps(&new) {
+        let excessive =
+            numeric_options(&new.mutable.quorum).filter(|(_, count)| *count > new.fixed.n);
+        too_high.extend(excessive.map(|(option, count)| format!("{option}={count} of {name}")));
+        if !name.is_strong() && quorums_overlap(&old) && !quorums_overlap(&new) {
             stale.push(name.to_string());
         }
     }
     if !too_high.is_empty() {
         return Err(PlanError::QuorumTooHigh {
             replicas: after.replicas,
-            quorums: abridged(too_high),
+            quorums: truncate_list(too_high),
         });
     }
-    let change = |((old, new), names)| {
-        format!("n changes from {old} to {new} in: {}", abridged(names).join(", "))
+    let format_change = |((old, new), names)| {
+        format!("n changes from {old} to {new} in: {}", truncate_list(names).join(", "))
     };
-    let mut warnings: Vec<String> = changed.into_iter().map(change).collect();
+    let mut warnings: Vec<String> = changed.into_iter().map(format_change).collect();
     if !stale.is_empty() {
         warnings.push(format!(
             "r + w no longer exceeds n, so a read may miss the latest write, in: {}. To prevent that, run `stator \
              bucket set BUCKET r=quorum w=quorum` before the commit",
-            abridged(stale).join(", ")
+            truncate_list(stale).join(", ")
         ));
     }
     Ok(warnings)
 }
 
 /// The options that are set to a number.
-fn counts(quorum: &QuorumOptions) -> impl Iterator<Item = (&'static str, u8)> {
+fn numeric_options(quorum: &QuorumOptions) -> impl Iterator<Item = (&'static str, u8)> {
     let QuorumOptions { r, pr, w, pw, dw, node_confirms, .. } = *quorum;
     let options =
         [("r", r), ("pr", pr), ("w", w), ("pw", pw), ("dw", dw), ("node_confirms", node_confirms)];
@@ -100,8 +102,8 @@ fn counts(quorum: &QuorumOptions) -> impl Iterator<Item = (&'static str, u8)> {
     })
 }
 
-/// Whether each read with the bucket's defaults asks a replica that has acknowledged each write.
-fn overlaps(properties: &BucketProperties) -> bool {
+/// Whether the bucket's default read and write quorums overlap (r + w > n).
+fn quorums_overlap(properties: &BucketProperties) -> bool {
     let (n, defaults) = (properties.fixed.n, QuorumOptions::default());
     match (properties.read_quorum(n, &defaults), properties.write_quorum(n, &defaults)) {
         (Ok(read), Ok(write)) => u16::from(read.r()) + u16::from(write.w()) > u16::from(n),
@@ -109,11 +111,11 @@ fn overlaps(properties: &BucketProperties) -> bool {
     }
 }
 
-fn abridged(mut names: Vec<String>) -> Vec<String> {
-    if names.len() > MAX_NAMED {
-        let more = names.len() - MAX_NAMED;
-        names.truncate(MAX_NAMED);
-        names.push(format!("and {more} more"));
+fn truncate_list(mut names: Vec<String>) -> Vec<String> {
+    if names.len() > MAX_LISTED_BUCKETS {
+        let omitted = names.len() - MAX_LISTED_BUCKETS;
+        names.truncate(MAX_LISTED_BUCKETS);
+        names.push(format!("and {omitted} more"));
     }
     names
 }

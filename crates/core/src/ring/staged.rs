@@ -3,7 +3,7 @@
 use super::{Member, RingVersion, Weight};
 use crate::identity::NodeId;
 
-/// Stands in place of a node in changes that concern the whole ring.
+/// The placeholder node id for changes that apply to the whole ring.
 pub const WHOLE_RING: NodeId = NodeId::new(0);
 
 /// A change of the ring that an operator or a joining node has requested, and that is not committed yet.
@@ -15,11 +15,11 @@ pub enum StagedChange {
     Leave,
     /// The node is dead, and is removed from the ring.
     RemoveDead,
-    /// Another node takes the node's place.
+    /// The node is replaced by another.
     ReplaceBy(NodeId),
-    /// The node gets another weight.
+    /// Changes the node's weight.
     Weight(Weight),
-    /// The node gets another zone.
+    /// Changes the node's zone.
     Zone(String),
     /// Each partition gets this many replicas. Staged for [`WHOLE_RING`].
     Replicas(u8),
@@ -52,7 +52,7 @@ impl StagedChange {
 /// The kinds of changes. At most one change of each kind is staged for a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StageSlot {
-    /// To join, leave, be removed or be replaced.
+    /// A join, leave, removal or replacement.
     Membership,
     Weight,
     Zone,

@@ -12,16 +12,16 @@ use super::{Member, Ring, RingVersion, Weight};
 use crate::identity::{ClusterId, NodeId};
 use crate::token::PartitionCount;
 
-/// A ring in its second version, for tests of other modules. The first members own the only partition.
-pub(crate) fn of_one_partition(members: u64, replicas: u8) -> Ring {
+/// A ring at version 2, for other modules' tests. The first `replicas` members own the only partition.
+pub(crate) fn single_partition_ring(members: u64, replicas: u8) -> Ring {
     let ids: Vec<NodeId> = (1..=members).map(NodeId::new).collect();
     let member = |id: NodeId| Member {
         name: format!("n{}", id.get()),
         zone: "z".to_owned(),
         weight: Weight::DEFAULT,
     };
-    let one = PartitionCount::new(1).expect("a power of two");
-    let mut ring = Ring::found(ClusterId::new(1), one, replicas, ids[0], member(ids[0]));
+    let partitions = PartitionCount::new(1).expect("a power of two");
+    let mut ring = Ring::bootstrap(ClusterId::new(1), partitions, replicas, ids[0], member(ids[0]));
     ring.version = RingVersion(2);
     ring.members = ids.iter().map(|&id| (id, member(id))).collect();
     ring.table = vec![ids.into_iter().take(usize::from(replicas)).collect()];

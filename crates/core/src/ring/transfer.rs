@@ -1,8 +1,8 @@
 //! Moves partitions from the owners in one ring to those in the next, while reads and writes continue (the
 //! paper, 4.9; rule 17, moving partitions).
 //!
-//! From the moment when a ring is chosen until the change is settled, each moving partition goes through
-//! four levels. Each node computes them itself from what members report, and they only rise:
+//! Between the choice of a ring and the settling of the change, each moving partition goes through four
+//! levels. Each node computes them from the members' reports, and they only rise:
 //!
 //! | level | writes go to (W in each) | reads go to | reached by a node when |
 //! | --- | --- | --- | --- |
@@ -24,7 +24,7 @@ mod transition;
 
 use std::collections::BTreeSet;
 
-pub use transition::{Placement, Report, Transition};
+pub use transition::{MoveReports, Placement, Transition};
 
 use crate::ring::RingVersion;
 use crate::token::Partition;
@@ -42,12 +42,11 @@ pub enum MoveLevel {
     New,
 }
 
-/// An epoch: the ring and the move level at which a request is carried out. Epochs are ordered by ring,
-/// then by level. A replica may refuse a request at an earlier epoch than its own, but never one at a later
-/// epoch.
+/// The ring and move level at which a request executes. Epochs are ordered by ring, then by level. A replica
+/// may refuse a request from an earlier epoch than its own, but never from a later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch {
-    /// The newest ring that is known.
+    /// The newest known ring.
     pub ring: RingVersion,
     /// The level of the partition in that ring.
     pub level: MoveLevel,
@@ -60,20 +59,20 @@ impl Epoch {
     }
 }
 
-/// A member's report on its part in a change of the ring. Each report replaces the previous one as a whole,
-/// so it no longer contains what a lost store had confirmed.
+/// A member's progress in a ring change. Each report fully replaces the previous one, so confirmations
+/// disappear when the store is lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MoveReport {
     /// The new ring.
     pub ring: RingVersion,
-    /// Partitions that the member owns in the new ring and has pulled from enough of their old owners, with
-    /// its present store.
+    /// Partitions that the member owns in the new ring and has pulled into its current store from enough old
+    /// owners.
     pub confirmed: BTreeSet<Partition>,
-    /// Partitions for which the member is at [`MoveLevel::ReadNew`] or above. This is on its disk.
+    /// Partitions for which the member has persisted [`MoveLevel::ReadNew`] or above.
     pub reads_new: BTreeSet<Partition>,
     /// Partitions that the member owned in the old ring, and has handed over and dropped.
     pub handed_over: BTreeSet<Partition>,
-    /// Whether the member keeps only hints that the new ring allows it to keep as a fallback. Collection
-    /// rounds ask no other nodes for hints (rule 13).
+    /// Whether the member holds hints only for partitions of which it is a fallback in the new ring.
+    /// Collection rounds check no other nodes for hints (rule 13).
     pub hints_in_place: bool,
 }

@@ -17,8 +17,7 @@ use crate::token::Partition;
 /// How the failure detector rates a peer that may have failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Suspicion {
-    /// A request has recently waited for the peer in vain. The peer is asked only if there are too few
-    /// healthy ones.
+    /// A request to the peer recently went unanswered. The peer is used only if too few others are healthy.
     Doubted,
     /// The peer has sent or received nothing for much longer than usual. It is considered down.
     Down,
@@ -30,8 +29,7 @@ pub struct View {
     pub me: NodeId,
     /// The newest ring that the node knows; none until it has founded or joined a cluster.
     pub ring: Option<Arc<Ring>>,
-    /// Peers that may have failed. This decides which nodes are asked, never which ones own data (rule 18,
-    /// failure detection).
+    /// Peers that may have failed. Affects request routing, never ownership (rule 18, failure detection).
     pub suspected: Arc<BTreeMap<NodeId, Suspicion>>,
     /// All buckets that were created.
     pub buckets: Arc<BTreeMap<BucketName, BucketFact>>,
@@ -41,18 +39,18 @@ pub struct View {
     pub transition: Option<Arc<Transition>>,
     /// Nodes that an operator declared dead. No move waits for them, and nothing is accepted from them.
     pub dead: Arc<BTreeSet<NodeId>>,
-    /// Whether every member keeps only hints that this ring allows it to keep. Only then do collection
-    /// rounds ask everybody who may have one (rule 13).
+    /// Whether every member holds only the hints that this ring assigns to it. Only then do collection rounds
+    /// reach every node that may have one (rule 13).
     pub hints_in_place: bool,
-    /// Whether all members have been found to know typed objects (rule 24).
+    /// Whether all members are known to support typed objects (rule 24).
     pub uses_types: bool,
-    /// Peers whose release answers no probes, and neither sends marks nor compares clocks.
+    /// Peers on an older release, without probes, marks or clock comparison.
     pub outdated: Arc<BTreeSet<NodeId>>,
     pub clock: ClusterClock,
     /// The last measurement of each node's system clock. None in a view without membership, which trusts the local clock.
     pub system_clocks: Option<Arc<BTreeMap<NodeId, ClockOrigin>>>,
-    /// While no majority of the clocks agrees: the slowest clock of a living member.
-    pub dissent: Option<ClockOrigin>,
+    /// The slowest clock of any live member. Set only while no majority of the clocks agrees.
+    pub dissenting_clock: Option<ClockOrigin>,
 }
 
 impl View {
@@ -76,7 +74,7 @@ impl View {
             outdated: Arc::default(),
             clock: ClusterClock::SYSTEM,
             system_clocks: None,
-            dissent: None,
+            dissenting_clock: None,
         }
     }
 
@@ -85,27 +83,27 @@ impl View {
         self.ring.as_ref().filter(|ring| ring.members.contains_key(&self.me))
     }
 
-    /// The ring, if this node may coordinate requests. Members may, and so may nodes that left in an
-    /// orderly way, though they own nothing. Nodes that were declared dead may not.
+    /// The ring, if this node may coordinate requests. Members may, as may nodes that left gracefully and own
+    /// nothing. Nodes declared dead may not.
     pub fn ring_as_coordinator(&self) -> Option<&Arc<Ring>> {
-        let may = |ring: &&Arc<Ring>| {
-            let knows = ring.members.contains_key(&self.me) || ring.removed.contains(&self.me);
-            knows && !self.dead.contains(&self.me)
+        let may_coordinate = |ring: &&Arc<Ring>| {
+            let is_known = ring.members.contains_key(&self.me) || ring.removed.contains(&self.me);
+            is_known && !self.dead.contains(&self.me)
         };
-        self.ring.as_ref().filter(may)
+        self.ring.as_ref().filter(may_coordinate)
     }
 
-    /// Which replicas a request for a partition involves in `ring`, the newest that this node knows. `told`
-    /// is the epoch at which another node asked to continue, if any.
+    /// The placement of a request in `ring`, the newest that this node knows. `min_epoch` is the epoch that
+    /// another node has required for the request, if any.
     pub fn placement<'a>(
         &'a self,
         ring: &'a Ring,
         partition: Partition,
-        told: Option<Epoch>,
+        min_epoch: Option<Epoch>,
     ) -> Placement<'a> {
         let Some(transition) = self.transition_to(ring) else { return Placement::settled(ring) };
-        let told = told.filter(|told| told.ring == ring.version);
-        transition.placement(partition, told.map_or(MoveLevel::Old, |told| told.level))
+        let min_epoch = min_epoch.filter(|min_epoch| min_epoch.ring == ring.version);
+        transition.placement(partition, min_epoch.map_or(MoveLevel::Old, |epoch| epoch.level))
     }
 
     /// The previous ring, if it has this version.
@@ -137,20 +135,20 @@ impl View {
 
     /// Whether this node may keep hints for the partition: in a ring that writes go to, it is a fallback
     /// for some number of replicas.
-    pub fn stands_in(&self, partition: Partition) -> bool {
+    pub fn is_fallback(&self, partition: Partition) -> bool {
         self.ring.as_ref().is_some_and(|ring| {
-            let place = self.placement(ring, partition, None);
-            place.rings().any(|ring| ring.hint_holders(partition).contains(&self.me))
+            let placement = self.placement(ring, partition, None);
+            placement.rings().any(|ring| ring.hint_holders(partition).contains(&self.me))
         })
     }
 
     /// Whether this node has data of the partition, perhaps only to hand it over: it is an owner, or was
     /// one before the last change of the ring.
-    pub fn keeps(&self, ring: &Ring, partition: Partition) -> bool {
-        let left = |transition: &Arc<Transition>| {
+    pub fn has_data(&self, ring: &Ring, partition: Partition) -> bool {
+        let was_owner = |transition: &Arc<Transition>| {
             transition.is_moving(partition) && transition.old_owners(partition).contains(&self.me)
         };
-        ring.owns(self.me, partition) || self.transition.as_ref().is_some_and(left)
+        ring.owns(self.me, partition) || self.transition.as_ref().is_some_and(was_owner)
     }
 
     /// Whether a partition moves and is not known to be settled.
@@ -158,16 +156,18 @@ impl View {
         self.transition.as_ref().is_some_and(|transition| transition.is_moving(partition))
     }
 
-    /// Whether this node refuses a write from a sender at the epoch `of`. If so, returns this node's own
-    /// epoch.
-    pub fn refuses_write(&self, partition: Partition, of: Epoch) -> Option<Epoch> {
-        self.refuses(partition, of, |change| change.refuses_write(self.me, partition, of))
+    /// Returns this node's epoch if it refuses a write sent at `sender_epoch`.
+    pub fn refuses_write(&self, partition: Partition, sender_epoch: Epoch) -> Option<Epoch> {
+        self.refuses(partition, sender_epoch, |change| {
+            change.refuses_write(self.me, partition, sender_epoch)
+        })
     }
 
-    /// Whether this node refuses a read from a sender at the epoch `of`. If so, returns this node's own
-    /// epoch.
-    pub fn refuses_read(&self, partition: Partition, of: Epoch) -> Option<Epoch> {
-        self.refuses(partition, of, |change| change.refuses_read(self.me, partition, of))
+    /// Returns this node's epoch if it refuses a read sent at `sender_epoch`.
+    pub fn refuses_read(&self, partition: Partition, sender_epoch: Epoch) -> Option<Epoch> {
+        self.refuses(partition, sender_epoch, |change| {
+            change.refuses_read(self.me, partition, sender_epoch)
+        })
     }
 
     /// A sender that has not finished the previous change is refused even if nothing moves now. It may count on owners that
@@ -175,17 +175,18 @@ impl View {
     fn refuses(
         &self,
         partition: Partition,
-        of: Epoch,
-        by_move: impl FnOnce(&Transition) -> bool,
+        sender_epoch: Epoch,
+        transition_refuses: impl FnOnce(&Transition) -> bool,
     ) -> Option<Epoch> {
         let previous = RingVersion(self.ring_version().0.saturating_sub(1));
-        let refuses =
-            of < Epoch::settled(previous) || self.transition.as_deref().is_some_and(by_move);
+        let refuses = sender_epoch < Epoch::settled(previous)
+            || self.transition.as_deref().is_some_and(transition_refuses);
         refuses.then(|| self.epoch(partition))
     }
 
-    /// Background work may destroy data of a partition only if it has expired by this time (rule 25). That is the earliest
-    /// clock of its owners and fallbacks, less [`EXPIRY_GRACE`]. It is 0 until all of them have been measured.
+    /// The time by which a partition's data must have expired for background work to delete it (rule 25): the
+    /// earliest clock among its owners and fallbacks, minus [`EXPIRY_GRACE`]. Zero until all those clocks
+    /// have been measured.
     pub fn safe_time(&self, partition: Partition, now: Now) -> WallTime {
         let Some((ring, clocks)) = self.ring.as_ref().zip(self.system_clocks.as_ref()) else {
             return now.wall.before(EXPIRY_GRACE);
@@ -194,40 +195,40 @@ impl View {
         let nodes = placement.rings().flat_map(|ring| {
             ring.table[partition.index()].iter().chain(ring.fallbacks(partition, ring.replicas))
         });
-        let reading = |node| clocks.get(node).map(|clock| clock.wall_at(now.instant));
-        let living = nodes.filter(|node| !self.dead.contains(node));
-        let earliest = living.map(reading).fold(Some(now.wall), Option::min);
+        let read_clock = |node| clocks.get(node).map(|clock| clock.wall_at(now.instant));
+        let live_nodes = nodes.filter(|node| !self.dead.contains(node));
+        let earliest = live_nodes.map(read_clock).fold(Some(now.wall), Option::min);
         earliest.unwrap_or_default().before(EXPIRY_GRACE)
     }
 
-    /// Whether a time has passed by this node's clock, which shows `now`, but not by a dissenting one (rule 25).
-    pub fn disputes(&self, time: WallTime, now: WallTime) -> bool {
+    /// Whether `time` has passed on this node's clock (`now`), but not on the dissenting clock (rule 25).
+    pub fn is_disputed(&self, time: WallTime, now: WallTime) -> bool {
         let lag = self
             .clock
             .origin
-            .zip(self.dissent)
+            .zip(self.dissenting_clock)
             .filter(|(own, slowest)| slowest < own)
             .map(|(own, slowest)| own.distance(slowest));
         time <= now && lag.is_some_and(|lag| now.before(lag).after(MAX_CLOCK_SKEW) < time)
     }
 
-    /// The living peers that hold [`Self::safe_time`] back in their partitions: their clocks are slow or unmeasured.
+    /// The live peers whose slow or unmeasured clocks hold back [`Self::safe_time`].
     pub fn lagging_clocks(&self) -> impl Iterator<Item = &Member> {
-        let is_timely = |clock: &ClockOrigin| {
+        let is_in_sync = |clock: &ClockOrigin| {
             self.clock
                 .origin
                 .is_none_or(|time| *clock >= time || clock.distance(time) <= MAX_CLOCK_SKEW)
         };
-        let lags = move |node: &NodeId| {
+        let is_lagging = move |node: &NodeId| {
             *node != self.me
                 && !self.dead.contains(node)
                 && self
                     .system_clocks
                     .as_ref()
-                    .is_some_and(|clocks| !clocks.get(node).is_some_and(is_timely))
+                    .is_some_and(|clocks| !clocks.get(node).is_some_and(is_in_sync))
         };
         let members = self.ring.iter().flat_map(|ring| &ring.members);
-        members.filter(move |(node, _)| lags(node)).map(|(_, member)| member)
+        members.filter(move |(node, _)| is_lagging(node)).map(|(_, member)| member)
     }
 
     /// Whether one of the Redis databases 0 to 15 is strong.
@@ -236,12 +237,15 @@ impl View {
             || self.ring.as_ref().is_some_and(|ring| ring.strong_databases)
     }
 
-    /// The properties of a bucket; the defaults if nobody has created it. While `replicas` changes, `n` is the larger
-    /// of the two rings' numbers, and each ring's lists limit it.
+    /// A bucket's properties, or the defaults if it doesn't exist. While `replicas` changes, `n` is the
+    /// larger of the two rings' values, and is capped by each ring's owner lists.
     pub fn bucket(&self, name: &BucketName) -> BucketProperties {
         let Some(newest) = self.ring.as_deref() else { return BucketProperties::defaults(name, 1) };
-        let old =
-            self.transition.as_deref().filter(|change| !change.is_over()).map(Transition::from);
+        let old = self
+            .transition
+            .as_deref()
+            .filter(|change| !change.is_marked_settled())
+            .map(Transition::from);
         let ring = old.filter(|old| old.replicas > newest.replicas).map_or(newest, Arc::as_ref);
         match self.buckets.get(name) {
             Some(fact) => fact.properties(ring),

@@ -10,14 +10,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::OnceLock;
 
-use super::mix;
+use super::rendezvous;
 use crate::identity::NodeId;
 use crate::ring::Ring;
 use crate::token::Partition;
 
-/// The orders of a ring's partitions. Each is computed when it is first needed, and cached, since every
-/// request needs one. A copy of a ring starts with an empty cache, because the copy may be changed before
-/// it is used.
+/// Each partition's fallback order, computed lazily and cached, since every request needs one. A cloned ring
+/// starts with an empty cache, because it may be modified before use.
 #[derive(Default)]
 pub struct Walks(OnceLock<Box<[Walk]>>);
 
@@ -32,8 +31,8 @@ impl Walks {
         partition: Partition,
         n: u8,
     ) -> &'a [NodeId] {
-        let none_yet = || ring.table.iter().map(|_| Walk::new()).collect();
-        let walk = self.0.get_or_init(none_yet)[partition.index()].get_or_init(|| {
+        let empty_cache = || ring.table.iter().map(|_| Walk::new()).collect();
+        let walk = self.0.get_or_init(empty_cache)[partition.index()].get_or_init(|| {
             let mut walk = walk(ring, partition);
             walk.truncate(2 * usize::from(ring.replicas));
             walk.into()
@@ -48,7 +47,7 @@ impl Clone for Walks {
     }
 }
 
-/// The orders follow from the rest of the ring, so they never make a difference.
+/// The cache is derived from the rest of the ring, so it doesn't affect equality.
 impl PartialEq for Walks {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -66,23 +65,23 @@ impl fmt::Debug for Walks {
 /// All members that are not replicas of the partition, in the partition's order.
 fn walk(ring: &Ring, partition: Partition) -> Vec<NodeId> {
     let replicas = &ring.table[partition.index()];
-    let mut in_zone: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut zone_counts: BTreeMap<&str, usize> = BTreeMap::new();
     for member in replicas.iter().filter_map(|node| ring.members.get(node)) {
-        *in_zone.entry(&member.zone).or_default() += 1;
+        *zone_counts.entry(&member.zone).or_default() += 1;
     }
     let mut others: Vec<(u64, NodeId, &str)> = ring
         .members
         .iter()
         .filter(|(node, _)| !replicas.contains(node))
-        .map(|(node, member)| (mix::rank(partition, *node), *node, member.zone.as_str()))
+        .map(|(node, member)| (rendezvous::rank(partition, *node), *node, member.zone.as_str()))
         .collect();
     others.sort_unstable();
     let mut walk: Vec<(usize, NodeId)> = others
         .into_iter()
         .map(|(_, node, zone)| {
-            let before = in_zone.entry(zone).or_default();
-            *before += 1;
-            (*before, node)
+            let count = zone_counts.entry(zone).or_default();
+            *count += 1;
+            (*count, node)
         })
         .collect();
     // The sort is stable, so the hash decides within one round over the zones.

@@ -1,31 +1,31 @@
-//! Warnings for an operator who is about to commit a ring: which failures it does not protect from.
+//! Warns an operator, before a commit, about failures that the new ring won't survive.
 
 use std::collections::BTreeMap;
 
 use super::assign::Priority;
-use super::grounds::Grounds;
 use super::ideals::zone_total;
+use super::input::PlanInput;
 use crate::identity::NodeId;
-use crate::ring::{Member, Ring, ShardCounts, ShardUse};
+use crate::ring::{Member, Ring, ShardCounts, ShardUtilization};
 
 /// A plan warns if the cluster can use less than this fraction of its shards.
-const MIN_SHARD_USE: f64 = 0.8;
-/// A smaller gain is no reason to move data.
-const MIN_GAIN: f64 = 0.1;
+const MIN_SHARD_UTILIZATION: f64 = 0.8;
+/// The minimum gain in utilization for which a rebalance is suggested.
+const MIN_REBALANCE_GAIN: f64 = 0.1;
 
-/// The warnings as sentences; none if there is nothing unusual.
+/// Returns the warnings about member count and zones, if any.
 pub(super) fn warnings(
     members: &BTreeMap<NodeId, Member>,
     replicas: u8,
-    grounds: &Grounds,
+    input: &PlanInput,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
     let replicas = usize::from(replicas.max(1));
     if members.len() < replicas {
         warnings.push(format!(
             "{} for {replicas} replicas: each partition has only {} until more nodes join",
-            counted(members.len(), "member"),
-            counted(grounds.demand.copies as usize, "replica"),
+            pluralize(members.len(), "member"),
+            pluralize(input.demand.replicas as usize, "replica"),
         ));
     }
     if members.len() == 2 {
@@ -34,13 +34,13 @@ pub(super) fn warnings(
                 .to_owned(),
         );
     }
-    warnings.extend(shared_zones(grounds));
-    warnings.extend(uneven_zones(grounds));
+    warnings.extend(shared_zones_warning(input));
+    warnings.extend(uneven_zone_warnings(input));
     warnings
 }
 
 /// Warns of the redundancy that is lost if `replicas` is lowered.
-pub(super) fn fewer_replicas(before: u8, after: u8) -> Option<String> {
+pub(super) fn fewer_replicas_warning(before: u8, after: u8) -> Option<String> {
     let risk = match after {
         1 => {
             ". The loss of a disk then loses data, and a node that is down makes its keys unreadable"
@@ -55,23 +55,23 @@ pub(super) fn fewer_replicas(before: u8, after: u8) -> Option<String> {
 
 /// Warns of shards that the ring leaves partly idle.
 pub(super) fn shard_warnings(ring: &Ring, shards: &ShardCounts, priority: Priority) -> Vec<String> {
-    let ShardUse { actual, attainable } = ShardUse::of(ring, shards);
+    let ShardUtilization { actual, attainable } = ShardUtilization::compute(ring, shards);
     let percent = |fraction: f64| (fraction * 100.0).floor();
     let mut warnings = Vec::new();
-    if attainable < MIN_SHARD_USE {
-        let total: usize = ring.members.keys().map(|&node| usize::from(shards.of(node))).sum();
+    if attainable < MIN_SHARD_UTILIZATION {
+        let total: usize = ring.members.keys().map(|&node| usize::from(shards.get(node))).sum();
         warnings.push(format!(
             "{} for {} on {}: the cluster can use only {}% of its shards. The number of partitions is fixed; to use \
              more, copy the data to a cluster founded with more --partitions",
-            counted(ring.table.len(), "partition"),
-            counted(total, "shard"),
-            counted(ring.members.len(), "member"),
+            pluralize(ring.table.len(), "partition"),
+            pluralize(total, "shard"),
+            pluralize(ring.members.len(), "member"),
             percent(attainable),
         ));
     }
     if priority == Priority::FewestMoves
-        && actual < MIN_SHARD_USE
-        && attainable - actual >= MIN_GAIN
+        && actual < MIN_SHARD_UTILIZATION
+        && attainable - actual >= MIN_REBALANCE_GAIN
     {
         warnings.push(format!(
             "partitions are spread unevenly over the members' shards, so the cluster can use {}% of them: `stator \
@@ -85,28 +85,28 @@ pub(super) fn shard_warnings(ring: &Ring, shards: &ShardCounts, priority: Priori
 
 /// Warns of replicas that share a zone although there are several zones. A cluster with a single zone does
 /// not try to spread its replicas, so there is no warning.
-fn shared_zones(grounds: &Grounds) -> Option<String> {
-    let (zones, copies) = (grounds.zones.len(), grounds.demand.copies as usize);
-    if zones < 2 || zones >= copies {
+fn shared_zones_warning(input: &PlanInput) -> Option<String> {
+    let (zones, replicas) = (input.zones.len(), input.demand.replicas as usize);
+    if zones < 2 || zones >= replicas {
         return None;
     }
     Some(format!(
-        "{zones} zones for {copies} replicas: some replicas of each partition share a zone, and \
-         losing that zone loses up to {} of {copies}",
-        most_in_one_zone(grounds),
+        "{zones} zones for {replicas} replicas: some replicas of each partition share a zone, and \
+         losing that zone loses up to {} of {replicas}",
+        max_replicas_per_zone(input),
     ))
 }
 
 /// The largest number of replicas of one partition in one zone.
-fn most_in_one_zone(grounds: &Grounds) -> usize {
-    let sizes = zone_sizes(grounds);
+fn max_replicas_per_zone(input: &PlanInput) -> usize {
+    let sizes = zone_sizes(input);
     let largest = sizes.into_iter().max().unwrap_or(0);
-    largest.min(1 + grounds.demand.sharing() as usize)
+    largest.min(1 + input.demand.replicas_sharing_zone() as usize)
 }
 
-fn zone_sizes(grounds: &Grounds) -> Vec<usize> {
-    let mut sizes = vec![0; grounds.zones.len()];
-    for site in &grounds.sites {
+fn zone_sizes(input: &PlanInput) -> Vec<usize> {
+    let mut sizes = vec![0; input.zones.len()];
+    for site in &input.sites {
         sizes[site.zone] += 1;
     }
     sizes
@@ -114,39 +114,40 @@ fn zone_sizes(grounds: &Grounds) -> Vec<usize> {
 
 /// Warns of zones whose members have clearly more or fewer replicas than by weight, since spreading over
 /// zones comes before balance.
-fn uneven_zones(grounds: &Grounds) -> Vec<String> {
-    if grounds.zones.len() < 2 || grounds.demand.copies == grounds.sites.len() as u64 {
+fn uneven_zone_warnings(input: &PlanInput) -> Vec<String> {
+    if input.zones.len() < 2 || input.demand.replicas == input.sites.len() as u64 {
         return Vec::new();
     }
-    let weight: u64 = grounds.sites.iter().map(|site| site.weight).sum();
-    let total = grounds.demand.total();
-    let mut by_zone: Vec<(u64, u64)> = (0..grounds.zones.len())
-        .map(|zone| (zone_total(&grounds.sites, zone, &grounds.ideals).floor(), 0))
+    let total_weight: u64 = input.sites.iter().map(|site| site.weight).sum();
+    let total = input.demand.total();
+    let mut by_zone: Vec<(u64, u64)> = (0..input.zones.len())
+        .map(|zone| (zone_total(&input.sites, zone, &input.ideals).floor(), 0))
         .collect();
-    for site in &grounds.sites {
+    for site in &input.sites {
         by_zone[site.zone].1 += site.weight;
     }
-    // A difference of one replica, or of a tenth, is no reason to act.
-    let differs = |(has, asks): (u64, u64)| {
-        (has * weight).abs_diff(asks * total) > weight + asks * total / 10
+    // Tolerate a difference of one replica plus 10%.
+    let differs = |(replicas, zone_weight): (u64, u64)| {
+        (replicas * total_weight).abs_diff(zone_weight * total)
+            > total_weight + zone_weight * total / 10
     };
-    let percent = |part: u64, whole: u64| (part as f64 * 100.0 / whole as f64).round();
-    grounds
+    let percent = |part: u64, total: u64| (part as f64 * 100.0 / total as f64).round();
+    input
         .zones
         .iter()
         .zip(by_zone)
         .filter(|(_, zone)| differs(*zone))
-        .map(|(name, (has, asks))| {
+        .map(|(name, (replicas, zone_weight))| {
             format!(
                 "zone {name:?} has {}% of the replicas, but would have {}% by weight: replicas are \
                  spread over zones before they are balanced; add capacity to the smaller zones",
-                percent(has, total),
-                percent(asks, weight),
+                percent(replicas, total),
+                percent(zone_weight, total_weight),
             )
         })
         .collect()
 }
 
-fn counted(number: usize, noun: &str) -> String {
-    if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
+fn pluralize(count: usize, noun: &str) -> String {
+    if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
 }

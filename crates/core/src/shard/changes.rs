@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use crate::access::Denied;
 use crate::protocol::changes::{ChangesPage, ChangesRequest};
 use crate::shard::{Phase, Shard};
+use crate::step::Env;
 use crate::token::Partition;
-use crate::turn::Env;
 
 impl Shard {
-    /// The next page of a bucket's log; none if it can't be read now.
+    /// Returns the next page of a bucket's log; `None` if it is currently unreadable.
     pub(super) fn serve_changes(
         &mut self,
         request: &ChangesRequest,
@@ -34,27 +34,31 @@ impl Shard {
         Ok(self.replica.changes_page(request, is_primary, env.store, env.out))
     }
 
-    /// Brings the logs up to date with the partitions that this node has.
-    pub(super) fn cover_partitions(&mut self, env: &mut Env<'_>) {
+    /// Updates the set of partitions that the change logs cover.
+    pub(super) fn update_log_coverage(&mut self, env: &mut Env<'_>) {
         if !self.replica.changes.is_idle() {
-            let (keeps, complete) = self.partitions_to_cover();
-            self.replica.changes.cover((&keeps, &complete), (&mut self.replica.commits, env.out));
+            let (owned, complete) = self.partitions_to_cover();
+            self.replica
+                .changes
+                .update_coverage((&owned, &complete), (&mut self.replica.commits, env.out));
         }
     }
 
-    /// The partitions that this node owns and has not lost, and those of them that don't move.
+    /// Returns the readable partitions that this node owns, and the subset that isn't moving.
     fn partitions_to_cover(&self) -> (BTreeSet<Partition>, BTreeSet<Partition>) {
         let Some(ring) = &self.view.ring else { return Default::default() };
-        // An owner that leaves may have been behind, and readers must scan once gets no longer ask it. Usually the log
-        // of its successor tells them to. Without a successor, the remaining owners log the partition again.
-        let lacks_successors = ring.members.len() < usize::from(ring.replicas);
-        let keeps = self.partitions_here().filter(|&partition| {
+        // A departing owner may have been behind, so readers must scan once it no longer serves gets. Usually
+        // its successor's log triggers that scan. Without a successor, the remaining owners log the partition
+        // again.
+        let has_no_successors = ring.members.len() < usize::from(ring.replicas);
+        let owned = self.shard_partitions().filter(|&partition| {
             ring.owns(self.config.me, partition)
                 && self.readable.contains(partition)
-                && !(lacks_successors && self.view.is_moving(partition))
+                && !(has_no_successors && self.view.is_moving(partition))
         });
-        let keeps: BTreeSet<Partition> = keeps.collect();
-        let complete = keeps.iter().copied().filter(|&it| !self.view.is_moving(it)).collect();
-        (keeps, complete)
+        let owned: BTreeSet<Partition> = owned.collect();
+        let complete =
+            owned.iter().copied().filter(|&partition| !self.view.is_moving(partition)).collect();
+        (owned, complete)
     }
 }

@@ -1,114 +1,120 @@
-//! Runs the collection rounds of partitions whose first owner this node is, and answers those of other nodes.
-//! Rule 13 (collection).
+//! Leads collection rounds for partitions where this node is the first owner, and takes part in other nodes'
+//! rounds. Rule 13 (collection).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Phase, Shard, background};
 use crate::identity::NodeId;
-use crate::protocol::collect::{Candidate, CollectAnswer, CollectAsk, CollectRound};
+use crate::protocol::collect::{Candidate, CollectRequest, CollectResponse, CollectRound};
 use crate::protocol::effect::{Effect, Effects, Scan, Ticket};
 use crate::protocol::message::{RequestId, ShardMessage};
-use crate::repair::collect::{Collection, CollectionEnded};
-use crate::replica::readable::{is_sole_owner, living_others};
-use crate::replica::{Agreement, Candidates, Chore, PROMISED_AT_MOST};
+use crate::repair::collect::{Collection, CollectionOutcome};
+use crate::replica::readable::{is_sole_owner, live_co_owners};
+use crate::replica::{Agreement, Candidates, GcTask, MAX_BALLOT_LEAD};
 use crate::shard::tasks::Task;
+use crate::step::Env;
 use crate::time::{Instant, Now, WallTime};
 use crate::token::Partition;
-use crate::turn::Env;
 
-/// The pause after a failed round, unless `collect_every` is shorter.
-const AGAIN: Duration = Duration::from_secs(5);
-/// For how many partitions the collection round is requested at once.
-const ASKED_AT_ONCE: usize = 64;
+/// The delay after a failed round, unless `collect_interval` is shorter.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Maximum number of partitions whose round is requested concurrently.
+const MAX_ROUND_REQUESTS: usize = 64;
 
-/// What collection remembers between two ticks.
+/// Collection state that persists across ticks.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Collections {
+pub(super) struct CollectState {
     /// When each partition may be searched next.
     due: BTreeMap<Partition, Instant>,
     /// No partition is searched before this time.
     not_before: Instant,
-    /// Owners that have lost the round of a partition too.
-    at_a_loss: BTreeMap<Partition, BTreeSet<NodeId>>,
+    /// For each partition, the owners that have also lost its round.
+    owners_without_round: BTreeMap<Partition, BTreeSet<NodeId>>,
     /// Agreements that will be sent once they are on disk.
-    agreed: Vec<(Ticket, NodeId, ShardMessage)>,
+    unsynced_agreements: Vec<(Ticket, NodeId, ShardMessage)>,
 }
 
 impl Shard {
-    /// Searches the next partition that is due, and begins a round for what it finds, unless one is in progress.
-    pub(super) fn begin_collection(&mut self, env: &mut Env<'_>) {
+    /// Searches the next due partition and starts a round for its candidates, unless a round is in progress.
+    pub(super) fn start_collection(&mut self, env: &mut Env<'_>) {
         if env.now.instant < self.collections.not_before
             || self.tasks.values().any(Task::is_collection)
         {
             return;
         }
-        // Young garbage waits, so that one round takes much of it.
-        let (every, now) = (self.config.collect_every, env.now);
-        let cutoff = now.wall.before(every);
+        // Let recent garbage accumulate, so that each round collects more.
+        let (interval, now) = (self.config.collect_interval, env.now);
+        let cutoff = now.wall.before(interval);
         let Some(partition) = self.next_to_collect(cutoff, env) else { return };
         if !self.budget.allows(now.instant) {
             return;
         }
-        self.replica.begin_pass(Chore::Collect, partition, cutoff);
-        let page = self.replica.next_to_visit(Chore::Collect, &[partition]);
+        self.replica.start_pass(GcTask::Collect, partition, cutoff);
+        let page = self.replica.next_marked_page(GcTask::Collect, &[partition]);
         if page.and_then(|page| self.read_ahead.take(Scan::Search, page, env.out)).is_none() {
             return;
         }
-        let Candidates { found, bytes, highest } =
-            self.replica.candidates(self.view.safe_time(partition, now), partition, env.store);
+        let Candidates { items, bytes, max_version } =
+            self.replica.find_candidates(self.view.safe_time(partition, now), partition, env.store);
         self.budget.spend(now.instant, bytes);
-        let has_more = self.replica.passes(Chore::Collect).any(|other| other == partition);
+        let has_more = self.replica.active_passes(GcTask::Collect).any(|other| other == partition);
         self.collections
             .due
-            .insert(partition, if has_more { now.instant } else { now.instant.after(every) });
-        if found.is_empty() {
-            return self.budget.wait();
+            .insert(partition, if has_more { now.instant } else { now.instant.after(interval) });
+        if items.is_empty() {
+            return self.budget.request_wake();
         }
         if !has_more {
-            // No timer is set for this, so each tick makes up for the time since the last one.
-            let late = now.instant.since(self.collections.not_before);
-            let since = self.collections.not_before.after(late.saturating_sub(background::EVERY));
-            self.collections.not_before = since.after(self.collection_spacing());
+            // There is no dedicated timer, so credit up to one tick interval of delay.
+            let delay = now.instant.since(self.collections.not_before);
+            let base =
+                self.collections.not_before.after(delay.saturating_sub(background::TICK_INTERVAL));
+            self.collections.not_before = base.after(self.collection_spacing());
         }
         let (id, disputed) =
-            (self.ids.next(), found.iter().map(|candidate| candidate.token).collect());
-        match Collection::begin(id, (partition, CollectRound(highest)), found, &mut self.turn(env))
-        {
+            (self.ids.next(), items.iter().map(|candidate| candidate.token).collect());
+        match Collection::start(
+            id,
+            (partition, CollectRound(max_version)),
+            items,
+            &mut self.step_context(env),
+        ) {
             Some(round) => drop(self.tasks.insert(id, Task::Collection(round))),
             None => {
-                self.collection_ended(
+                self.on_collection_finished(
                     now,
-                    &CollectionEnded { partition, decided: false, disputed },
+                    &CollectionOutcome { partition, is_decided: false, disputed },
                 );
             }
         }
     }
 
-    /// The time from a partition's last round to the next partition's first. A round takes syncs on up to three times
-    /// `replicas` nodes however little it collects, so a busy shard spreads its partitions over `collect_every`.
+    /// The gap between one partition's last round and the next partition's first. A round costs syncs on up
+    /// to 3 × `replicas` nodes however little it collects, so a busy shard spreads its partitions over
+    /// `collect_interval`.
     fn collection_spacing(&self) -> Duration {
         let Some(ring) = &self.view.ring else { return Duration::ZERO };
-        let leads =
+        let is_leader =
             |partition: &Partition| ring.table[partition.index()].first() == Some(&self.config.me);
-        let partitions = self.partitions_here().filter(leads).count().max(1);
-        let micros = self.config.collect_every.as_micros() as u64 / partitions as u64;
-        Duration::from_micros(micros - self.budget.headroom.of(micros))
+        let partitions = self.shard_partitions().filter(is_leader).count().max(1);
+        let micros = self.config.collect_interval.as_micros() as u64 / partitions as u64;
+        Duration::from_micros(micros - self.budget.headroom.scale(micros))
     }
 
-    /// Of the partitions that have garbage and can have a round now, the one that has waited longest. So none is left
-    /// out for ever if rounds take longer than the interval between them.
+    /// Picks the longest-waiting partition that has garbage and can run a round now. This prevents starvation
+    /// when rounds take longer than the interval.
     fn next_to_collect(&mut self, cutoff: WallTime, env: &mut Env<'_>) -> Option<Partition> {
         let ring = self.view.ring.clone()?;
         let has_garbage = |partition: &Partition| {
-            self.replica.first_due(Chore::Collect, *partition).is_some_and(|due| due <= cutoff)
+            self.replica.first_due(GcTask::Collect, *partition).is_some_and(|due| due <= cutoff)
         };
         let marked: Vec<Partition> = self.partitions_with_data().filter(has_garbage).collect();
         let mut waiting = Vec::new();
         for partition in marked {
             let due = self.collections.due.get(&partition).copied().unwrap_or_default();
             if ring.table[partition.index()].first() != Some(&self.config.me) {
-                self.replica.shelve_marks(Chore::Collect, partition);
+                self.replica.collapse_marks(GcTask::Collect, partition);
             } else if due <= env.now.instant
                 && !self.view.is_moving(partition)
                 && self.replica.tree(partition).is_some()
@@ -117,85 +123,87 @@ impl Shard {
             }
         }
         waiting.sort_unstable();
-        let turn = self.turn(env);
+        let cx = self.step_context(env);
         waiting
             .into_iter()
             .map(|(_, partition)| partition)
-            .find(|&partition| Collection::is_possible(partition, &ring, &turn))
+            .find(|&partition| Collection::is_possible(partition, &ring, &cx))
     }
 
-    pub(super) fn collection_ended(&mut self, now: Now, ended: &CollectionEnded) {
-        let partition = ended.partition;
-        self.replica.retry_candidates(&ended.disputed, now.wall);
+    pub(super) fn on_collection_finished(&mut self, now: Now, outcome: &CollectionOutcome) {
+        let partition = outcome.partition;
+        self.replica.retry_candidates(&outcome.disputed, now.wall);
         // The next round begins with the next slice of the budget.
-        self.budget.wait();
-        if ended.decided {
+        self.budget.request_wake();
+        if outcome.is_decided {
             // Only this node has folded counters, and an owner may have missed the last message.
             let owners = self.view.ring.iter().flat_map(|ring| &ring.table[partition.index()]);
             for &owner in owners.filter(|&&owner| owner != self.config.me) {
-                self.schedule.after(now.instant, AGAIN, (partition, owner));
+                self.schedule.schedule_after(now.instant, RETRY_DELAY, (partition, owner));
             }
         } else {
             let due = self.collections.due.entry(partition).or_default();
-            *due = now.instant.after(AGAIN.min(self.config.collect_every)).max(*due);
+            *due = now.instant.after(RETRY_DELAY.min(self.config.collect_interval)).max(*due);
         }
     }
 
-    /// Asks owners for the collection rounds that were lost with the store. Only the owners for which `asked`
-    /// is true and that can be reached are asked.
-    pub(super) fn ask_for_rounds(&mut self, asked: impl Fn(NodeId) -> bool, out: &mut Effects) {
-        let unknown: Vec<Partition> = self.replica.rounds.unknown().take(ASKED_AT_ONCE).collect();
+    /// Requests the collection rounds that were lost with the store, from the connected owners that match
+    /// `filter`.
+    pub(super) fn request_rounds(&mut self, filter: impl Fn(NodeId) -> bool, out: &mut Effects) {
+        let unknown: Vec<Partition> =
+            self.replica.rounds.unknown().take(MAX_ROUND_REQUESTS).collect();
         for partition in unknown {
-            self.ask_for_round(partition, &asked, out);
+            self.request_round(partition, &filter, out);
         }
     }
 
-    /// Asks these owners for the round of one partition.
-    pub(super) fn ask_for_round(
+    /// Requests one partition's round from the owners that match `filter`.
+    pub(super) fn request_round(
         &mut self,
         partition: Partition,
-        asked: impl Fn(NodeId) -> bool,
+        filter: impl Fn(NodeId) -> bool,
         out: &mut Effects,
     ) {
         let Some(ring) = self.view.ring.clone() else { return };
-        let reads = self.view.placement(&ring, partition, None).reads;
-        let Some(owners) = reads.table.get(partition.index()) else { return };
+        let read_ring = self.view.placement(&ring, partition, None).read_ring;
+        let Some(owners) = read_ring.table.get(partition.index()) else { return };
         if is_sole_owner(&self.view, partition) {
             self.replica.restart_rounds(partition, self.readable.is_lost(partition), out);
         }
-        let reached = |owner: &&NodeId| asked(**owner) && self.peers.connected(**owner);
-        for &owner in owners.iter().filter(reached) {
+        let is_target = |owner: &&NodeId| filter(**owner) && self.peers.is_connected(**owner);
+        for &owner in owners.iter().filter(is_target) {
             let message = ShardMessage::Collect {
                 request: self.ids.next(),
                 ring: ring.version,
                 partition,
                 round: CollectRound::default(),
-                ask: CollectAsk::Round,
+                body: CollectRequest::Round,
             };
             out.push(Effect::Send { to: owner, message });
         }
     }
 
-    /// An owner has sent the round of a partition, so the next partition is asked for.
-    pub(super) fn round_learned(
+    /// Adopts the round reported by an owner, then requests the next unknown one.
+    pub(super) fn on_round_reported(
         &mut self,
         partition: Partition,
         round: CollectRound,
         out: &mut Effects,
     ) {
-        let is_news = !self.replica.rounds.is_known(partition);
-        let is_lost = is_news && self.readable.is_lost(partition);
-        let round = if is_lost { CollectRound(round.0 + PROMISED_AT_MOST) } else { round };
+        let was_unknown = !self.replica.rounds.is_known(partition);
+        let is_lost = was_unknown && self.readable.is_lost(partition);
+        let round = if is_lost { CollectRound(round.0 + MAX_BALLOT_LEAD) } else { round };
         self.replica.learn_round(partition, round, out);
-        let next = self.replica.rounds.unknown().nth(ASKED_AT_ONCE - 1).filter(|_| is_news);
+        let next =
+            self.replica.rounds.unknown().nth(MAX_ROUND_REQUESTS - 1).filter(|_| was_unknown);
         if let Some(next) = next {
-            self.ask_for_round(next, |_| true, out);
+            self.request_round(next, |_| true, out);
         }
     }
 
-    /// An owner doesn't know the round of a partition. If no other owner knows it either, nothing is left of
-    /// the data that was collected.
-    pub(super) fn round_unknown_to(
+    /// Handles an owner that doesn't know a partition's round. If no live owner knows it, no collected data
+    /// can have survived, so the round is reset.
+    pub(super) fn on_round_unknown(
         &mut self,
         from: NodeId,
         (partition, round): (Partition, CollectRound),
@@ -205,45 +213,53 @@ impl Shard {
             return;
         }
         self.replica.advance_round(partition, round, out);
-        let at_a_loss = self.collections.at_a_loss.entry(partition).or_default();
-        at_a_loss.insert(from);
+        let owners_without_round =
+            self.collections.owners_without_round.entry(partition).or_default();
+        owners_without_round.insert(from);
         let Some(ring) = &self.view.ring else { return };
-        let reads = self.view.placement(ring, partition, None).reads;
-        let Some(owners) = reads.table.get(partition.index()) else { return };
-        if living_others(&self.view, owners).all(|owner| at_a_loss.contains(owner)) {
+        let read_ring = self.view.placement(ring, partition, None).read_ring;
+        let Some(owners) = read_ring.table.get(partition.index()) else { return };
+        if live_co_owners(&self.view, owners).all(|owner| owners_without_round.contains(owner)) {
             self.replica.restart_rounds(partition, self.readable.is_lost(partition), out);
         }
     }
 
-    /// Answers one step of a round that a peer runs.
-    pub(super) fn answer_collect(
+    /// Serves one step of a round led by a peer.
+    pub(super) fn serve_collect(
         &mut self,
         (from, request): (NodeId, RequestId),
         (partition, round): (Partition, CollectRound),
-        ask: CollectAsk,
+        body: CollectRequest,
         env: &mut Env<'_>,
     ) {
-        let answer = match ask {
-            CollectAsk::Round if self.replica.rounds.is_known(partition) => CollectAnswer::Round,
-            CollectAsk::Agree(candidates) => {
+        let response = match body {
+            CollectRequest::Round if self.replica.rounds.is_known(partition) => {
+                CollectResponse::Round
+            }
+            CollectRequest::Agree(candidates) => {
                 return self.agree((from, request), (partition, round), &candidates, env);
             }
-            CollectAsk::Confirm if self.replica.rounds.has_agreed(partition, round) => {
-                CollectAnswer::Confirmed
+            CollectRequest::Confirm if self.replica.rounds.has_agreed(partition, round) => {
+                CollectResponse::Confirmed
             }
-            CollectAsk::Drop { candidates, live }
+            CollectRequest::Drop { candidates, live }
                 if self.replica.rounds.has_agreed(partition, round) =>
             {
                 let safe_time = self.view.safe_time(partition, env.now);
-                self.turn(env).drop_collected((partition, round), safe_time, &candidates, &live);
-                CollectAnswer::Dropped
+                self.step_context(env).drop_collected(
+                    (partition, round),
+                    safe_time,
+                    &candidates,
+                    &live,
+                );
+                CollectResponse::Dropped
             }
-            CollectAsk::Round | CollectAsk::Confirm | CollectAsk::Drop { .. } => {
-                CollectAnswer::Declined
+            CollectRequest::Round | CollectRequest::Confirm | CollectRequest::Drop { .. } => {
+                CollectResponse::Declined
             }
         };
-        let round = self.replica.rounds.of(partition);
-        let message = ShardMessage::Collected { request, partition, round, answer };
+        let round = self.replica.rounds.get(partition);
+        let message = ShardMessage::CollectResponse { request, partition, round, response };
         env.out.push(Effect::Send { to: from, message });
     }
 
@@ -261,13 +277,20 @@ impl Shard {
                 self.replica.agree(safe_time, (partition, round), candidates, env.store, env.out)
             })
             .flatten();
-        let own = self.replica.rounds.of(partition);
-        let said = |answer| ShardMessage::Collected { request, partition, round: own, answer };
+        let local_round = self.replica.rounds.get(partition);
+        let to_message = |response| ShardMessage::CollectResponse {
+            request,
+            partition,
+            round: local_round,
+            response,
+        };
         match agreement {
-            None => env.out.push(Effect::Send { to: from, message: said(CollectAnswer::Declined) }),
-            Some(Agreement { same, live, pinned, ticket }) => {
-                let answer = CollectAnswer::Agreed { same, live, pinned };
-                self.collections.agreed.push((ticket, from, said(answer)));
+            None => env
+                .out
+                .push(Effect::Send { to: from, message: to_message(CollectResponse::Declined) }),
+            Some(Agreement { matches, live, pinned, ticket }) => {
+                let response = CollectResponse::Agreed { matches, live, pinned };
+                self.collections.unsynced_agreements.push((ticket, from, to_message(response)));
             }
         }
     }
@@ -275,23 +298,23 @@ impl Shard {
     /// Whether the peer may run a round, and this node has no reason to refuse.
     fn may_agree(&self, from: NodeId, partition: Partition) -> bool {
         let Some(ring) = &self.view.ring else { return false };
-        let runs = ring.table.get(partition.index()).and_then(|owners| owners.first());
-        runs == Some(&from)
+        let leader = ring.table.get(partition.index()).and_then(|owners| owners.first());
+        leader == Some(&from)
             && !self.view.is_moving(partition)
             && self.view.hints_in_place
             && self.phase != Phase::Stopping
-            // A fallback may still have the mark of a store that it lost while the partition moved away.
+            // A fallback may still be marked unreadable, if it lost its store while the partition moved away.
 && (self.readable.contains(partition) || !ring.owns(self.config.me, partition)) && !self.hints.may_hold(ring.partitions, partition)
     }
 
     /// Sends the agreements that are on disk now.
     pub(super) fn send_agreements(&mut self, synced: Ticket, out: &mut Effects) {
-        let agreed = std::mem::take(&mut self.collections.agreed);
-        for (ticket, to, message) in agreed {
+        let agreements = std::mem::take(&mut self.collections.unsynced_agreements);
+        for (ticket, to, message) in agreements {
             if ticket <= synced {
                 out.push(Effect::Send { to, message });
             } else {
-                self.collections.agreed.push((ticket, to, message));
+                self.collections.unsynced_agreements.push((ticket, to, message));
             }
         }
     }

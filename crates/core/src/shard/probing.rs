@@ -1,4 +1,4 @@
-//! Sends probes and answers them. One probe serves three purposes: it shows whether a peer answers
+//! Sends and serves probes. A probe has three purposes: it checks that a peer is responsive
 //! ([`crate::peers::probes`]), reads its clock, and exchanges marks ([`super::witness`]).
 
 use super::{Phase, Shard};
@@ -8,34 +8,35 @@ use crate::peers::probes::PROBE_INTERVAL;
 use crate::protocol::effect::{Effect, Timer};
 use crate::protocol::mark::Mark;
 use crate::protocol::message::{RequestId, ShardMessage};
-use crate::protocol::probe::{ProbeAnswer, ProcessTime};
+use crate::protocol::probe::{ProbeResponse, ProcessTime};
+use crate::step::{Env, STALL_THRESHOLD};
 use crate::time::Instant;
-use crate::turn::{Env, STOOD_STILL};
 
 impl Shard {
-    /// Judges a peer anew, unless its release answers no probes.
-    pub(super) fn begin_probing(&mut self, peer: NodeId, env: &mut Env<'_>) {
+    /// Resets a peer's probe state and probes it, unless its release doesn't support probes.
+    pub(super) fn start_probing(&mut self, peer: NodeId, env: &mut Env<'_>) {
         if self.view.outdated.contains(&peer) {
             return self.peers.probes.exempt(peer);
         }
-        self.peers.probes.connected(peer);
+        self.peers.probes.on_connected(peer);
         self.probe(peer, env);
     }
 
-    /// Follows peers that were upgraded, or turn out to run an older release.
-    pub(super) fn releases_changed(&mut self, env: &mut Env<'_>) {
+    /// Updates probing for peers that were upgraded, or turned out to run an older release.
+    pub(super) fn on_releases_changed(&mut self, env: &mut Env<'_>) {
         for peer in self.peers.all_connected().collect::<Vec<_>>() {
             if self.view.outdated.contains(&peer) == self.peers.probes.is_probed(peer) {
-                self.begin_probing(peer, env);
+                self.start_probing(peer, env);
             }
         }
     }
 
-    /// Probes a peer: the shard that reads this one's connection, and those whose mark of this store is still to be heard.
+    /// Probes the peer's shards that have yet to report their witnessed mark, or else the shard that reads
+    /// this shard's connection.
     pub(super) fn probe(&mut self, peer: NodeId, env: &mut Env<'_>) {
         let (request, mark) =
             (RequestId::new(self.config.shard, 0), self.witness.mark_for(env.now.instant, peer));
-        let mut shards = self.witness.unheard_shards(peer);
+        let mut shards = self.witness.pending_shards(peer);
         if shards.is_empty() {
             shards.push(self.config.shard);
         }
@@ -43,65 +44,71 @@ impl Shard {
             let message = ShardMessage::Probe { request, shard, mark };
             env.out.push(Effect::Send { to: peer, message });
         }
-        self.peers.probes.probe_sent(env.now.instant, peer);
+        self.peers.probes.on_probe_sent(env.now.instant, peer);
         self.set_probe_timer(env);
     }
 
-    /// Sends a new mark before any client hears of the writes that it covers, unless peers have got one just before.
+    /// Sends a new mark before the writes that it covers are acknowledged to clients, unless the peers
+    /// received one very recently.
     pub(super) fn announce_mark(&mut self, env: &mut Env<'_>) {
-        for peer in self.witness.overdue(env.now.instant) {
-            if self.peers.connected(peer) {
+        for peer in self.witness.overdue_peers(env.now.instant) {
+            if self.peers.is_connected(peer) {
                 self.probe(peer, env);
             }
         }
     }
 
-    pub(super) fn answer_probe(
+    pub(super) fn serve_probe(
         &mut self,
         (from, request): (NodeId, RequestId),
         mark: Mark,
         env: &mut Env<'_>,
     ) {
-        self.witness.saw(from, mark);
-        let answer = ProbeAnswer {
+        self.witness.observe(from, mark);
+        let response = ProbeResponse {
             shard: self.config.shard,
             shards: self.config.shards,
             time: ProcessTime { boot: self.config.boot, instant: env.now.instant },
-            witnessed: self.witness.of_other_run(from, mark.boot),
+            witnessed: self.witness.mark_from_other_run(from, mark.boot),
         };
-        let message = ShardMessage::ProbeAnswered { request, answer };
+        let message = ShardMessage::ProbeResponse { request, response };
         env.out.push(Effect::Send { to: from, message });
     }
 
-    pub(super) fn probe_answered(&mut self, from: NodeId, answer: ProbeAnswer, env: &mut Env<'_>) {
-        self.peers.probes.probe_answered(env.now.instant, from, answer.time);
-        self.hear_witness(from, answer, env);
+    pub(super) fn on_probe_response(
+        &mut self,
+        from: NodeId,
+        response: ProbeResponse,
+        env: &mut Env<'_>,
+    ) {
+        self.peers.probes.on_probe_response(env.now.instant, from, response.time);
+        self.check_witnessed_mark(from, response, env);
     }
 
-    /// Notes a peer's answer. A get samples the answers that it waits for; a later one is sampled here, or a peer that
-    /// is always too late would never be known to be.
-    pub(super) fn note_answer(&mut self, now: Instant, from: NodeId, answer: &ShardMessage) {
-        if let Some(took) = self.peers.probes.answered(now, from, answer)
-            && let ShardMessage::ReadAnswered { request, .. } = answer
+    /// Records a peer's response. A get samples the latencies of the responses that it waits for. Later ones
+    /// are sampled here, or a consistently slow peer would never be detected.
+    pub(super) fn record_response(&mut self, now: Instant, from: NodeId, response: &ShardMessage) {
+        if let Some(elapsed) = self.peers.probes.on_response(now, from, response)
+            && let ShardMessage::ReadResponse { request, .. } = response
             && !self.requests.contains_key(request)
         {
-            self.peers.answered(now, (from, RequestKind::Read), took);
+            self.peers.record_latency(now, (from, RequestKind::Read), elapsed);
         }
     }
 
-    /// Notes the messages that a step has sent, from its effect `first` on.
-    pub(super) fn note_sent(&mut self, first: usize, env: &mut Env<'_>) {
+    /// Records the messages that a step has sent, starting at effect index `first`.
+    pub(super) fn record_sent(&mut self, first: usize, env: &mut Env<'_>) {
         let mut has_sent = false;
         for effect in &env.out.as_slice()[first..] {
             let Effect::Send { to, message } = effect else { continue };
             if !self.peers.probes.is_probed(*to) {
                 continue;
             }
-            if !message.is_answer() {
-                self.peers.probes.asked(env.now.instant, *to, message);
+            if !message.is_response() {
+                self.peers.probes.on_request(env.now.instant, *to, message);
                 has_sent = true;
             }
-            has_sent |= self.witness.note_sent(*to, message, self.replica.commits.last());
+            has_sent |= self.witness.record_sent(*to, message, self.replica.commits.last());
         }
         if has_sent {
             self.set_probe_timer(env);
@@ -118,26 +125,26 @@ impl Shard {
 
     pub(super) fn on_probe_timer(&mut self, env: &mut Env<'_>) {
         let now = env.now.instant;
-        if self.probe_timer.take().is_some_and(|due| now.since(due) > STOOD_STILL) {
-            self.peers.probes.forgive(now);
+        if self.probe_timer.take().is_some_and(|due| now.since(due) > STALL_THRESHOLD) {
+            self.peers.probes.discount_pause(now);
         }
         if self.phase == Phase::Stopping {
             return;
         }
         for peer in self.peers.all_connected().collect::<Vec<_>>() {
-            if self.peers.probes.review(now, peer, self.witness.wants_probe(peer)) {
+            if self.peers.probes.poll(now, peer, self.witness.needs_probe(peer)) {
                 self.probe(peer, env);
             }
         }
-        self.review_gate(env);
-        self.keep_probing(env);
+        self.try_open_gate(env);
+        self.schedule_probes(env);
     }
 
-    /// Sets the timer if there will be something to do.
-    pub(super) fn keep_probing(&mut self, env: &mut Env<'_>) {
+    /// Sets the probe timer if any probing work is pending.
+    pub(super) fn schedule_probes(&mut self, env: &mut Env<'_>) {
         let is_due = |peer: NodeId| {
             self.peers.probes.is_probed(peer)
-                && (self.peers.probes.needs_review(env.now.instant, peer)
+                && (self.peers.probes.needs_poll(env.now.instant, peer)
                     || self.witness.is_pending(peer))
         };
         if self.witness.is_checking() || self.peers.all_connected().any(is_due) {

@@ -1,43 +1,43 @@
-//! Answers the queries of this node ([`crate::protocol::query`]).
+//! Serves this node's local queries ([`crate::protocol::query`]).
 
 use super::Shard;
 use crate::protocol::effect::{Effect, Effects, Ticket};
-use crate::protocol::query::{Answer, Query, QueryId};
+use crate::protocol::query::{Query, QueryId, QueryResponse};
+use crate::step::Env;
 use crate::token::Partition;
-use crate::turn::Env;
 
-/// An answer that waits until a batch is on disk.
+/// A query response that is waiting for a batch to sync.
 #[derive(Clone, Debug)]
 pub(super) struct UnsyncedQuery {
     ticket: Ticket,
     id: QueryId,
-    answer: Answer,
+    response: QueryResponse,
 }
 
 impl Shard {
     pub(super) fn on_query(&mut self, id: QueryId, query: Query, env: &mut Env<'_>) {
-        let answer = match query {
-            Query::Status => Answer::Status(Box::new(self.status())),
-            Query::OwnCopy(key) => Answer::OwnCopy(self.own_copy(&key, env).map(Box::new)),
-            Query::Stored { without } => Answer::Stored(self.stored_part(&without)),
-            Query::Copy(request) => Answer::Copy(Box::new(self.copy(&request, env))),
+        let response = match query {
+            Query::Status => QueryResponse::Status(Box::new(self.status())),
+            Query::OwnCopy(key) => QueryResponse::OwnCopy(self.own_copy(&key, env).map(Box::new)),
+            Query::Stored { excluded } => QueryResponse::Stored(self.usage(&excluded)),
+            Query::Copy(request) => QueryResponse::Copy(Box::new(self.serve_copy(&request, env))),
             Query::RaiseRounds(to) => {
-                let partitions: Vec<Partition> = self.partitions_here().collect();
-                let answer = Answer::RaiseRounds;
+                let partitions: Vec<Partition> = self.shard_partitions().collect();
+                let response = QueryResponse::RaiseRounds;
                 if let Some(ticket) = self.replica.raise_rounds(partitions, to, env.out) {
-                    return self.unsynced_queries.push(UnsyncedQuery { ticket, id, answer });
+                    return self.unsynced_queries.push(UnsyncedQuery { ticket, id, response });
                 }
-                answer
+                response
             }
         };
-        env.out.push(Effect::Answered { id, answer });
+        env.out.push(Effect::QueryResponse { id, response });
     }
 
-    /// Sends the answers that have waited for batches up to this ticket.
-    pub(super) fn queries_synced(&mut self, synced: Ticket, out: &mut Effects) {
+    /// Sends the query responses that were waiting for batches up to this ticket.
+    pub(super) fn flush_query_responses(&mut self, synced: Ticket, out: &mut Effects) {
         let due = self.unsynced_queries.extract_if(.., |query| query.ticket <= synced);
-        for UnsyncedQuery { id, answer, .. } in due {
-            out.push(Effect::Answered { id, answer });
+        for UnsyncedQuery { id, response, .. } in due {
+            out.push(Effect::QueryResponse { id, response });
         }
     }
 }

@@ -1,9 +1,10 @@
-//! Strong keys ([`crate::strong`]): proposes changes for clients, and answers proposers as an owner.
+//! Strong keys ([`crate::strong`]): acts as the proposer for clients, and as an acceptor for the keys that it
+//! owns.
 //!
 //! Any node may propose; `routing` chooses one. [`StrongKeys`] has all the state, and reaches the rest of its shard only
 //! through a [`Host`].
 
-mod glance;
+mod fast_read;
 mod host;
 mod owner;
 mod reply;
@@ -20,53 +21,55 @@ use crate::coordinator::RequestInfo;
 use crate::identity::NodeId;
 use crate::object::{Ballot, ObjectKey, WriteId};
 use crate::peers::RequestKind;
-use crate::protocol::effect::{DiskRoom, Effect, Timer};
+use crate::protocol::effect::{DiskLevel, Effect, Timer};
 use crate::protocol::message::{RequestId, ShardMessage};
-use crate::protocol::request::{RequestError, StrongReply, StrongRequest};
+use crate::protocol::request::{RequestError, StrongOutcome, StrongRequest};
 use crate::random::Random;
 use crate::ring::transfer::Epoch;
 use crate::ring::view::View;
-use crate::strong::{self, Acceptor, Answer, Ask, Change, Proposer, Request, Step, Work};
+use crate::step::{Event, StepContext};
+use crate::strong::{
+    self, Acceptor, Change, Outgoing, PaxosResponse, Proposer, Request, Step, Work,
+};
 use crate::time::{Deadline, Instant, Now};
 use crate::token::Partition;
-use crate::turn::{Event, Turn};
 
 pub(super) use host::Host;
-pub(super) use owner::{Asker, Question};
+pub(super) use owner::{IncomingPaxos, Requester};
 pub(super) use reply::refuse;
-pub(super) use request::{Origin, Parsed};
+pub(super) use request::{Origin, ParsedRequest};
 
-/// How many proposers without requests are kept, so that the next write to their keys needs one round trip.
-const MAX_IDLE: usize = 4096;
+/// Number of idle proposers kept, so that the next write to their keys needs only one round trip.
+const MAX_IDLE_PROPOSERS: usize = 4096;
 
 /// The strong keys of a shard.
 #[derive(Clone, Debug)]
 pub(super) struct StrongKeys {
     random: Random,
     acceptor: Acceptor,
-    /// Questions that wait until a higher ceiling is on disk.
-    raising: Option<owner::Raising>,
-    proposers: Table<RequestId, Box<Proposing>>,
+    /// Paxos requests waiting for a higher ceiling to sync.
+    pending_ceiling: Option<owner::PendingCeiling>,
+    proposers: Table<RequestId, Box<ProposerEntry>>,
     by_key: Table<ObjectKey, RequestId>,
     /// The highest round that owners have promised to others, by partition.
-    seen: BTreeMap<Partition, u64>,
-    requests: Table<RequestId, Pending>,
+    highest_rounds: BTreeMap<Partition, u64>,
+    requests: Table<RequestId, PendingRequest>,
 }
 
 /// The proposer of a key.
 #[derive(Clone, Debug)]
-struct Proposing {
+struct ProposerEntry {
     key: ObjectKey,
     proposer: Proposer,
-    /// The epoch by which its owners were chosen.
+    /// The epoch at which the key's owners were determined.
     epoch: Epoch,
     /// The epoch that an owner has required.
-    told: Option<Epoch>,
-    /// The next timer that counts.
+    required_epoch: Option<Epoch>,
+    /// The due time of the active timer. Other timers are stale.
     timer: Option<Instant>,
 }
 
-/// What is needed to reply to a request.
+/// The data needed to reply to a request.
 #[derive(Clone, Debug)]
 struct Call {
     info: RequestInfo,
@@ -76,18 +79,18 @@ struct Call {
 
 /// A request that has no outcome yet.
 #[derive(Clone, Debug)]
-struct Pending {
+struct PendingRequest {
     call: Call,
-    at: Place,
+    executor: Executor,
 }
 
 /// Where a request is executed.
 #[derive(Clone, Debug)]
-enum Place {
-    /// By the proposer with this id.
-    Here(RequestId),
-    Forwarded(Box<routing::Forwarded>),
-    Glance(glance::Glance),
+enum Executor {
+    /// The local proposer with this id.
+    Local(RequestId),
+    Forwarded(Box<routing::ForwardedRequest>),
+    FastRead(fast_read::FastRead),
 }
 
 impl StrongKeys {
@@ -95,21 +98,21 @@ impl StrongKeys {
         Self {
             random,
             acceptor: Acceptor::default(),
-            raising: None,
+            pending_ceiling: None,
             proposers: Table::default(),
             by_key: Table::default(),
-            seen: BTreeMap::new(),
+            highest_rounds: BTreeMap::new(),
             requests: Table::default(),
         }
     }
 
-    /// A round that no ballot here has exceeded.
+    /// An upper bound on the rounds of all local ballots.
     pub(super) const fn ceiling(&self) -> u64 {
         self.acceptor.ceiling()
     }
 
-    /// How many requests are in progress.
-    pub(super) fn requests(&self) -> usize {
+    /// Number of requests in progress.
+    pub(super) fn request_count(&self) -> usize {
         self.requests.len()
     }
 
@@ -118,13 +121,13 @@ impl StrongKeys {
         self.requests.contains_key(&id) || self.proposers.contains_key(&id)
     }
 
-    /// Whether this is a proposer that has nothing to try again.
-    pub(super) fn is_resting(&self, id: RequestId) -> bool {
-        self.proposers.get(&id).is_some_and(|proposing| proposing.timer.is_none())
+    /// Whether `id` is a proposer with no retry scheduled.
+    pub(super) fn is_idle_proposer(&self, id: RequestId) -> bool {
+        self.proposers.get(&id).is_some_and(|entry| entry.timer.is_none())
     }
 
-    /// Begins a request: here, or at the owner that usually proposes for its key.
-    pub(super) fn begin(
+    /// Starts a request, either locally or at the key's preferred proposer.
+    pub(super) fn start(
         &mut self,
         info: RequestInfo,
         origin: Origin,
@@ -138,40 +141,40 @@ impl StrongKeys {
         }
         if let Work::Write(write) = &mut work {
             if write.id == WriteId::default() {
-                write.id = self.draw_id();
+                write.id = self.random_write_id();
             }
-            let needs_room = !matches!(write.change, Change::Delete | Change::Expire(_));
-            if needs_room && host.turn().disk != DiskRoom::Enough {
+            let needs_space = !matches!(write.change, Change::Delete | Change::Expire(_));
+            if needs_space && host.cx().disk != DiskLevel::Enough {
                 return call.reply(Err(RequestError::DiskReserve), host);
             }
         }
-        host.turn().set_timer(info.deadline.at(), Timer::Deadline(info.id));
-        let may_glance = work == Work::Read && origin.is_client();
-        match may_glance.then(|| glance::witnesses(&call.key, host)).flatten() {
-            Some(witnesses) => self.glance(call, witnesses, host),
-            None => self.route(call, work, routing::Tried::default(), host),
+        host.cx().set_timer(info.deadline.at(), Timer::Deadline(info.id));
+        let may_fast_read = work == Work::Read && origin.is_client();
+        match may_fast_read.then(|| fast_read::choose_targets(&call.key, host)).flatten() {
+            Some(targets) => self.start_fast_read(call, targets, host),
+            None => self.route(call, work, routing::Attempts::default(), host),
         }
     }
 
     /// Starts a Paxos round for a key that a task has found divergent or expired.
     pub(super) fn repair(&mut self, key: ObjectKey, task: RequestId, host: &mut Host<'_, '_>) {
-        let (began, id) = (host.now().instant, host.turn().ids.next());
-        let deadline = Deadline::after(began, Deadline::MAX_TIMEOUT / 4);
+        let (started_at, id) = (host.now().instant, host.cx().ids.next());
+        let deadline = Deadline::after(started_at, Deadline::MAX_TIMEOUT / 4);
         let request = StrongRequest { key, work: Work::Repair, context: None };
-        self.begin(RequestInfo { id, began, deadline }, Origin::Task(task), request, host);
+        self.start(RequestInfo { id, started_at, deadline }, Origin::Task(task), request, host);
     }
 
     /// Handles an event of the request or proposer with this id.
-    pub(super) fn on(&mut self, id: RequestId, event: Event, host: &mut Host<'_, '_>) {
+    pub(super) fn on_event(&mut self, id: RequestId, event: Event, host: &mut Host<'_, '_>) {
         match event {
-            Event::Answered(from, ShardMessage::StrongAnswered { number, answer, .. }) => {
-                self.on_answer(id, from, number, *answer, host);
+            Event::Response(from, ShardMessage::PaxosResponse { number, response, .. }) => {
+                self.on_paxos_response(id, from, number, *response, host);
             }
-            Event::Answered(from, ShardMessage::StrongReplied { result, .. }) => {
-                self.on_reply(id, from, *result, host);
+            Event::Response(from, ShardMessage::StrongResponse { result, .. }) => {
+                self.on_forward_response(id, from, *result, host);
             }
             Event::NotSent(to) => self.reroute(id, to, host),
-            Event::Again => self.on_again(id, host),
+            Event::Retry => self.on_retry(id, host),
             Event::Deadline => self.on_deadline(id, host),
             _ => {}
         }
@@ -180,11 +183,11 @@ impl StrongKeys {
     /// The view has changed, so keys may have other owners.
     pub(super) fn on_view_changed(&mut self, host: &mut Host<'_, '_>) {
         for id in self.proposers.keys(|_| true) {
-            self.renew_owners(id, host);
+            self.refresh_owners(id, host);
         }
     }
 
-    fn draw_id(&mut self) -> WriteId {
+    fn random_write_id(&mut self) -> WriteId {
         WriteId(u128::from(self.random.bits()) << 64 | u128::from(self.random.bits()))
     }
 
@@ -192,7 +195,7 @@ impl StrongKeys {
     fn finish(
         &mut self,
         id: RequestId,
-        result: Result<StrongReply, RequestError>,
+        result: Result<StrongOutcome, RequestError>,
         host: &mut Host<'_, '_>,
     ) {
         if let Some(pending) = self.requests.remove(&id) {
@@ -202,216 +205,235 @@ impl StrongKeys {
 
     /// Passes a request to this node's proposer.
     fn propose(&mut self, call: Call, work: Work, host: &mut Host<'_, '_>) {
-        let mut turn = host.turn();
-        if let Err(lost) = turn.replica.admit_strong(&call.key, &work, turn.store, turn.out) {
+        let mut cx = host.cx();
+        if let Err(lost) = cx.replica.admit_strong(&call.key, &work, cx.store, cx.out) {
             return call.reply(Err(RequestError::Damaged(lost.0)), host);
         }
-        let (id, info) = (self.proposer_of(&call.key, &mut turn), call.info);
+        let (id, info) = (self.get_or_create_proposer(&call.key, &mut cx), call.info);
         let safe_time = (work == Work::Repair)
-            .then(|| turn.view.safe_time(partition_of(turn.view, &call.key), turn.now));
-        self.requests.insert(info.id, Pending { call, at: Place::Here(id) });
-        let request = Request { number: info.id.to_bits(), deadline: info.deadline, work };
+            .then(|| cx.view.safe_time(partition_of(cx.view, &call.key), cx.now));
+        self.requests.insert(info.id, PendingRequest { call, executor: Executor::Local(id) });
+        let request = Request { id: info.id.to_bits(), deadline: info.deadline, work };
         self.step_proposer(id, host, |proposer, draw, now, step| {
             proposer.safe_time = safe_time.unwrap_or(proposer.safe_time);
             proposer.request(request, draw, now, step);
         });
     }
 
-    fn proposer_of(&mut self, key: &ObjectKey, turn: &mut Turn<'_>) -> RequestId {
+    fn get_or_create_proposer(&mut self, key: &ObjectKey, cx: &mut StepContext<'_>) -> RequestId {
         if let Some(id) = self.by_key.get(key) {
             return *id;
         }
         self.evict_idle();
-        let (id, partition) = (turn.ids.next(), partition_of(turn.view, key));
-        let (epoch, owners) = voters(turn.view, key, None);
-        let seen = self.seen.get(&partition).copied().unwrap_or_default();
-        let seen = seen.max(turn.replica.rounds.of(partition).0);
+        let (id, partition) = (cx.ids.next(), partition_of(cx.view, key));
+        let (epoch, owners) = voters(cx.view, key, None);
+        let highest_round = self.highest_rounds.get(&partition).copied().unwrap_or_default();
+        let highest_round = highest_round.max(cx.replica.rounds.get(partition).0);
         let round_trips =
-            owners.iter().flat_map(|set| set.iter()).map(|&owner| turn.peers.round_trip(owner));
+            owners.iter().flat_map(|set| set.iter()).map(|&owner| cx.peers.round_trip(owner));
         let round_trip = round_trips.max().unwrap_or_default();
-        let mut proposer = Proposer::new(turn.view.me, owners.into_vec(), seen);
+        let mut proposer = Proposer::new(cx.view.me, owners.into_vec(), highest_round);
         proposer.round_trip = round_trip;
         let key = key.detached();
         self.by_key.insert(key.clone(), id);
-        let proposing = Proposing { key, proposer, epoch, told: None, timer: None };
-        self.proposers.insert(id, Box::new(proposing));
+        let entry = ProposerEntry { key, proposer, epoch, required_epoch: None, timer: None };
+        self.proposers.insert(id, Box::new(entry));
         id
     }
 
-    /// Drops proposers without requests if there are many.
+    /// Evicts idle proposers if there are too many.
     fn evict_idle(&mut self) {
-        if self.proposers.len() <= 2 * MAX_IDLE {
+        if self.proposers.len() <= 2 * MAX_IDLE_PROPOSERS {
             return;
         }
-        for id in self.proposers.keys(|it| it.proposer.is_idle()).into_iter().take(MAX_IDLE) {
-            if let Some(gone) = self.proposers.remove(&id) {
-                self.by_key.remove(&gone.key);
+        for id in self
+            .proposers
+            .keys(|entry| entry.proposer.is_idle())
+            .into_iter()
+            .take(MAX_IDLE_PROPOSERS)
+        {
+            if let Some(evicted) = self.proposers.remove(&id) {
+                self.by_key.remove(&evicted.key);
             }
         }
     }
 
-    /// Steps a proposer, then replies to its finished requests and sends its questions.
+    /// Steps a proposer, then replies to its finished requests and sends its Paxos messages.
     fn step_proposer(
         &mut self,
         id: RequestId,
         host: &mut Host<'_, '_>,
-        act: impl FnOnce(&mut Proposer, u64, Now, &mut Step),
+        action: impl FnOnce(&mut Proposer, u64, Now, &mut Step),
     ) {
         let draw = self.random.bits();
-        let Some(proposing) = self.proposers.get_mut(&id) else { return };
+        let Some(entry) = self.proposers.get_mut(&id) else { return };
         let mut step = Step::default();
-        proposing.proposer.dissent = host.view().dissent;
-        act(&mut proposing.proposer, draw, host.now(), &mut step);
-        match proposing.proposer.next_timer() {
-            Some(at) if proposing.timer.is_none_or(|timer| at < timer) => {
-                proposing.timer = Some(at);
-                host.turn().set_timer(at, Timer::Again(id));
+        entry.proposer.dissent = host.view().dissenting_clock;
+        action(&mut entry.proposer, draw, host.now(), &mut step);
+        match entry.proposer.next_timer() {
+            Some(at) if entry.timer.is_none_or(|timer| at < timer) => {
+                entry.timer = Some(at);
+                host.cx().set_timer(at, Timer::Retry(id));
             }
             Some(_) => {}
-            None => proposing.timer = None,
+            None => entry.timer = None,
         }
         for (number, outcome) in step.outcomes {
-            if let Some(Pending { call, at }) = self.requests.remove(&RequestId::from_bits(number))
+            if let Some(PendingRequest { call, executor }) =
+                self.requests.remove(&RequestId::from_bits(number))
             {
-                debug_assert!(matches!(at, Place::Here(_)), "a proposer of this node executes it");
+                debug_assert!(
+                    matches!(executor, Executor::Local(_)),
+                    "a proposer of this node executes it"
+                );
                 let result = reply::result_of(outcome, majority(host.view(), &call.key));
                 call.reply(result, host);
             }
         }
-        for ask in step.asks {
-            self.ask_owners(id, ask, host);
+        for outgoing in step.outgoing {
+            self.send_to_owners(id, outgoing, host);
         }
     }
 
-    /// Sends a proposer's question to owners of its key. This node may be one of them.
-    fn ask_owners(&mut self, request: RequestId, ask: Ask, host: &mut Host<'_, '_>) {
-        let Some(proposing) = self.proposers.get(&request) else { return };
-        let turn = host.turn();
-        if proposing.told.is_some_and(|told| turn.view.ring_version() < told.ring) {
-            // Others may own the key by the ring that this node has yet to learn. The proposer tries again.
+    /// Sends a proposer's request to the key's owners, which may include this node.
+    fn send_to_owners(&mut self, request: RequestId, outgoing: Outgoing, host: &mut Host<'_, '_>) {
+        let Some(entry) = self.proposers.get(&request) else { return };
+        let cx = host.cx();
+        if entry.required_epoch.is_some_and(|required| cx.view.ring_version() < required.ring) {
+            // The key may have other owners in a ring that this node doesn't have yet. The proposer will
+            // retry.
             return;
         }
-        let (key, epoch, me) = (proposing.key.clone(), proposing.epoch, turn.view.me);
-        let round = turn.replica.rounds.of(partition_of(turn.view, &key));
-        let Ask { number, to, mut question } = ask;
-        if let strong::Question::Accept { state, .. } = &mut question {
+        let (key, epoch, me) = (entry.key.clone(), entry.epoch, cx.view.me);
+        let round = cx.replica.rounds.get(partition_of(cx.view, &key));
+        let Outgoing { id, to, request: mut body } = outgoing;
+        if let strong::PaxosRequest::Accept { state, .. } = &mut body {
             *state = std::mem::take(state).with_manifest(&key);
         }
         for &node in &*to {
-            let (key, question) = (key.clone(), question.clone());
+            let (key, body) = (key.clone(), body.clone());
             if node == me {
-                let asker = Asker { node, request, number };
-                self.on_question(Question { asker, epoch, round, key, question }, host);
+                let requester = Requester { node, request, number: id };
+                self.on_paxos_request(IncomingPaxos { requester, epoch, round, key, body }, host);
             } else {
-                let message = ShardMessage::AskStrong {
+                let message = ShardMessage::Paxos {
                     request,
-                    number,
+                    number: id,
                     epoch,
                     round,
                     key,
-                    question: Box::new(question),
+                    body: Box::new(body),
                 };
-                host.turn().send(node, message);
+                host.cx().send(node, message);
             }
         }
     }
 
     /// The timer of a proposer, or of a slow read, has fired.
-    fn on_again(&mut self, id: RequestId, host: &mut Host<'_, '_>) {
-        let Some(proposing) = self.proposers.get_mut(&id) else {
+    fn on_retry(&mut self, id: RequestId, host: &mut Host<'_, '_>) {
+        let Some(entry) = self.proposers.get_mut(&id) else {
             return self.hedge_read(id, host);
         };
-        if proposing.timer.take_if(|timer| *timer <= host.now().instant).is_some() {
+        if entry.timer.take_if(|timer| *timer <= host.now().instant).is_some() {
             self.step_proposer(id, host, Proposer::on_timer);
         }
     }
 
-    /// An owner has answered the question `number` of a proposer, or a glance.
-    fn on_answer(
+    /// Handles an owner's response to a proposer's request `number`, or to a fast read.
+    fn on_paxos_response(
         &mut self,
         id: RequestId,
         from: NodeId,
         number: u64,
-        answer: Result<Answer, Epoch>,
+        response: Result<PaxosResponse, Epoch>,
         host: &mut Host<'_, '_>,
     ) {
-        let Some(proposing) = self.proposers.get_mut(&id) else {
-            return self.on_glance_answer(id, from, answer, host);
+        let Some(entry) = self.proposers.get_mut(&id) else {
+            return self.on_fast_read_response(id, from, response, host);
         };
-        let answer = match answer {
-            Ok(answer) => answer,
-            Err(epoch) if Some(epoch) <= proposing.told => return,
+        let response = match response {
+            Ok(response) => response,
+            Err(epoch) if Some(epoch) <= entry.required_epoch => return,
             Err(epoch) => {
-                proposing.told = Some(epoch);
+                entry.required_epoch = Some(epoch);
                 if host.view().ring_version() < epoch.ring {
-                    host.turn().out.push(Effect::NewerRing { at: from, version: epoch.ring });
+                    host.cx().out.push(Effect::NewerRing { peer: from, version: epoch.ring });
                 }
-                return self.renew_owners(id, host);
+                return self.refresh_owners(id, host);
             }
         };
-        if let Answer::Outbid(Ballot { round, .. }) = answer {
-            let seen = self.seen.entry(partition_of(host.view(), &proposing.key)).or_default();
-            *seen = round.max(*seen);
+        if let PaxosResponse::Outbid(Ballot { round, .. }) = response {
+            let highest =
+                self.highest_rounds.entry(partition_of(host.view(), &entry.key)).or_default();
+            *highest = round.max(*highest);
         }
         self.step_proposer(id, host, |proposer, draw, now, step| {
-            proposer.answer(from, (number, answer), draw, now, step);
+            proposer.on_response(from, (number, response), draw, now, step);
         });
     }
 
-    /// Finds the owners of a proposer's key anew. What was asked by an older epoch is asked again.
-    fn renew_owners(&mut self, id: RequestId, host: &mut Host<'_, '_>) {
-        let Some(proposing) = self.proposers.get_mut(&id) else { return };
-        let (epoch, owners) = voters(host.view(), &proposing.key, proposing.told);
-        let is_later = epoch > proposing.epoch;
-        proposing.epoch = epoch;
+    /// Recomputes the owners of a proposer's key. Requests sent at an older epoch are resent.
+    fn refresh_owners(&mut self, id: RequestId, host: &mut Host<'_, '_>) {
+        let Some(entry) = self.proposers.get_mut(&id) else { return };
+        let (epoch, owners) = voters(host.view(), &entry.key, entry.required_epoch);
+        let is_later = epoch > entry.epoch;
+        entry.epoch = epoch;
         self.step_proposer(id, host, |proposer, draw, now, step| {
-            proposer.owned_by(owners.into_vec(), draw, now, step);
-            if is_later && step.asks.is_empty() {
-                proposer.begin_again(draw, now, step);
+            proposer.set_owners(owners.into_vec(), draw, now, step);
+            if is_later && step.outgoing.is_empty() {
+                proposer.restart(draw, now, step);
             }
         });
     }
 
     fn on_deadline(&mut self, id: RequestId, host: &mut Host<'_, '_>) {
-        let Some(Pending { call, at }) = self.requests.get(&id) else { return };
-        match at {
-            &Place::Here(proposer) => self.step_proposer(proposer, host, |proposer, _, _, step| {
-                proposer.give_up(id.to_bits(), step);
-            }),
-            Place::Glance(_) => {
-                let needed = majority(host.view(), &call.key);
-                self.finish(id, Err(RequestError::ReadTimeout { needed, answered: 1 }), host);
+        let Some(PendingRequest { call, executor }) = self.requests.get(&id) else { return };
+        match executor {
+            &Executor::Local(proposer) => {
+                self.step_proposer(proposer, host, |proposer, _, _, step| {
+                    proposer.cancel(id.to_bits(), step);
+                })
             }
-            Place::Forwarded(forwarded) => {
-                let waited = host.now().instant.since(call.info.began);
-                host.turn().suspect((forwarded.to, RequestKind::Put), waited, call.info.deadline);
+            Executor::FastRead(_) => {
+                let needed = majority(host.view(), &call.key);
+                self.finish(id, Err(RequestError::ReadTimeout { needed, received: 1 }), host);
+            }
+            Executor::Forwarded(forwarded) => {
+                let elapsed = host.now().instant.since(call.info.started_at);
+                host.cx().suspect((forwarded.to, RequestKind::Put), elapsed, call.info.deadline);
                 self.abandon(id, host);
             }
         }
     }
 }
 
-/// The sets of owners of which a majority each must agree, and the epoch by which they were chosen: those of both
-/// rings while the partition moves. These are all owners, whatever the bucket's `n`, which some nodes may not know.
-fn voters(view: &View, key: &ObjectKey, told: Option<Epoch>) -> (Epoch, SmallVec<[NodeSet; 2]>) {
+/// Returns the voter sets, each of which needs a majority, and their epoch. A moving partition has the sets
+/// of both rings. All owners vote regardless of the bucket's `n`, which some nodes may not know.
+fn voters(
+    view: &View,
+    key: &ObjectKey,
+    required_epoch: Option<Epoch>,
+) -> (Epoch, SmallVec<[NodeSet; 2]>) {
     let partition = partition_of(view, key);
     let Some(ring) = &view.ring else { return (view.epoch(partition), SmallVec::new()) };
-    let place = view.placement(ring, partition, told);
-    let owners = place.rings().flat_map(|ring| voters_among(view, &ring.table[partition.index()]));
-    (place.epoch, owners.collect())
+    let placement = view.placement(ring, partition, required_epoch);
+    let owners =
+        placement.rings().flat_map(|ring| voters_among(view, &ring.table[partition.index()]));
+    (placement.epoch, owners.collect())
 }
 
-/// The sets of which a majority each must agree: normally one, with all owners. If no majority of them lives, any survivor
-/// may be the only one with the last write. Then each is a set of its own, so that all must answer.
+/// Returns the voter sets for one ring: normally a single set of all owners. If no majority of them is alive,
+/// any survivor may hold the only copy of the last write. Each survivor then forms its own set, so that all
+/// must respond.
 fn voters_among(view: &View, owners: &[NodeId]) -> SmallVec<[NodeSet; 1]> {
-    let living = owners.iter().copied().filter(|owner| !view.dead.contains(owner));
-    if (1..=owners.len() / 2).contains(&living.clone().count()) {
-        return living.map(|survivor| NodeSet::from_iter([survivor])).collect();
+    let live = owners.iter().copied().filter(|owner| !view.dead.contains(owner));
+    if (1..=owners.len() / 2).contains(&live.clone().count()) {
+        return live.map(|survivor| NodeSet::from_iter([survivor])).collect();
     }
     SmallVec::from_buf([owners.iter().copied().collect()])
 }
 
-/// How many owners have to agree.
+/// The size of a majority of the key's owners.
 fn majority(view: &View, key: &ObjectKey) -> u8 {
     owner_count(view, key) / 2 + 1
 }

@@ -1,11 +1,12 @@
-//! This node's part in a change of the ring: which partitions it has pulled and confirmed, and which it hands over.
+//! This node's side of a ring change: pulling and confirming incoming partitions, and handing over outgoing
+//! ones.
 
 mod inbound;
-mod marks;
+mod milestone;
 mod outbound;
 
 pub use inbound::{Inbound, sources_needed};
-pub use marks::Marks;
+pub use milestone::Milestone;
 pub use outbound::{Outbound, receivers_needed};
 
 #[cfg(test)]

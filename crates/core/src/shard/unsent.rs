@@ -1,63 +1,64 @@
-//! Answers to peers that this node has no connection to. A connection carries messages one way, so a peer
-//! that has just started can ask before this node can answer.
+//! Buffers responses to peers that this node has no connection to. Connections are one-way, so a newly
+//! started peer can send a request before this node can respond.
 
 use std::collections::VecDeque;
 
 use crate::identity::NodeId;
-use crate::protocol::message::{ReadAnswer, ShardMessage};
-use crate::protocol::request::StrongReply;
-use crate::strong::Answer;
+use crate::protocol::message::{ReadResponse, ShardMessage};
+use crate::protocol::request::StrongOutcome;
+use crate::strong::PaxosResponse;
 
-/// How many answers can wait. When there are more, the oldest is dropped.
-const MOST: usize = 1_024;
-/// How many bytes of objects the answers may contain.
-const MOST_BYTES: usize = 16 << 20;
+/// Maximum number of buffered responses. Beyond it, the oldest is dropped.
+const MAX_RESPONSES: usize = 1_024;
+/// Maximum total size of the objects in buffered responses.
+const MAX_BYTES: usize = 16 << 20;
 
-/// Answers that wait for a connection.
+/// Responses waiting for a connection.
 #[derive(Clone, Debug, Default)]
-pub(super) struct WaitingAnswers {
-    answers: VecDeque<(NodeId, ShardMessage)>,
+pub(super) struct UnsentResponses {
+    responses: VecDeque<(NodeId, ShardMessage)>,
     bytes: usize,
 }
 
-impl WaitingAnswers {
-    pub(super) fn keep(&mut self, to: NodeId, answer: ShardMessage) {
-        self.bytes += bytes_of(&answer);
-        self.answers.push_back((to, answer));
-        while self.answers.len() > MOST || self.bytes > MOST_BYTES {
-            let oldest = self.answers.pop_front();
-            self.bytes -= oldest.map_or(0, |(_, answer)| bytes_of(&answer));
+impl UnsentResponses {
+    pub(super) fn push(&mut self, to: NodeId, response: ShardMessage) {
+        self.bytes += payload_bytes(&response);
+        self.responses.push_back((to, response));
+        while self.responses.len() > MAX_RESPONSES || self.bytes > MAX_BYTES {
+            let oldest = self.responses.pop_front();
+            self.bytes -= oldest.map_or(0, |(_, response)| payload_bytes(&response));
         }
     }
 
-    /// Removes and returns all answers for one peer, in their order.
+    /// Removes and returns all responses for a peer, in order.
     pub(super) fn take(&mut self, peer: NodeId) -> Vec<ShardMessage> {
-        let (taken, left) = self.answers.drain(..).partition::<Vec<_>, _>(|(to, _)| *to == peer);
-        self.bytes = left.iter().map(|(_, answer)| bytes_of(answer)).sum();
-        self.answers = left.into();
-        taken.into_iter().map(|(_, answer)| answer).collect()
+        let (matching, rest) =
+            self.responses.drain(..).partition::<Vec<_>, _>(|(to, _)| *to == peer);
+        self.bytes = rest.iter().map(|(_, response)| payload_bytes(response)).sum();
+        self.responses = rest.into();
+        matching.into_iter().map(|(_, response)| response).collect()
     }
 }
 
-fn bytes_of(answer: &ShardMessage) -> usize {
-    match answer {
-        ShardMessage::ReadAnswered { answer: ReadAnswer::State(Some(state)), .. } => {
+fn payload_bytes(response: &ShardMessage) -> usize {
+    match response {
+        ShardMessage::ReadResponse { response: ReadResponse::State(Some(state)), .. } => {
             state.as_bytes().len()
         }
-        ShardMessage::StrongAnswered { answer, .. }
-            if let Ok(Answer::Has { state, .. }) = &**answer =>
+        ShardMessage::PaxosResponse { response, .. }
+            if let Ok(PaxosResponse::State { state, .. }) = &**response =>
         {
             state.bytes()
         }
-        ShardMessage::StrongReplied { result, .. }
-            if let Ok(StrongReply::State(state)) = &**result =>
+        ShardMessage::StrongResponse { result, .. }
+            if let Ok(StrongOutcome::State(state)) = &**result =>
         {
             state.bytes()
         }
-        ShardMessage::KeysAnswered { page: Some(page), .. } => {
+        ShardMessage::KeysResponse { page: Some(page), .. } => {
             page.entries.iter().map(|entry| entry.key.key().as_bytes().len()).sum()
         }
-        ShardMessage::ChangesAnswered { page: Some(page), .. } => {
+        ShardMessage::ChangesResponse { page: Some(page), .. } => {
             page.entries.iter().map(|entry| entry.key.as_bytes().len()).sum()
         }
         _ => 0,

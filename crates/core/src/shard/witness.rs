@@ -1,11 +1,11 @@
-//! Finds stores that went back in time (rule 19, lost data).
+//! Detects stores that were rolled back (rule 19, lost data).
 //!
-//! Each shard is a *witness* of its peers' stores: it remembers the highest [mark](crate::protocol::mark) that it has seen
-//! of each. Acknowledgements carry the mark. A coordinator sends none, so it follows its own writes with a probe: at once after a
-//! pause, and at most once in a probe interval.
+//! Each shard is a *witness* of its peers' stores: it remembers the highest [mark](crate::protocol::mark)
+//! that it has seen from each. Acknowledgements carry the mark. A coordinator sends no acknowledgement, so it
+//! follows its own writes with a probe: immediately if it was idle, and at most once per probe interval.
 //!
-//! A starting shard keeps its *gate* closed until it has asked every shard of the peers that it can reach. Until then it
-//! does not vote, answer or repair. A peer that is reached later is asked then.
+//! A starting shard keeps its *gate* closed until it has probed every shard of all reachable peers. Until
+//! then it does not vote, serve requests or repair. Peers that connect later are probed when they do.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,30 +16,30 @@ use crate::identity::{BootNumber, NodeId};
 use crate::peers::probes::PROBE_INTERVAL;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effect, Effects, Ticket};
-use crate::protocol::mark::{self, Mark, Runs};
+use crate::protocol::mark::{self, Mark, RunHistory};
 use crate::protocol::message::{
-    Completeness, ExchangeAnswer, ReadAnswer, ReplicateRefusal, ShardMessage,
+    Completeness, ExchangeResponse, ReadResponse, ReplicateRefusal, ShardMessage,
 };
 use crate::protocol::observe::Observation;
-use crate::protocol::probe::ProbeAnswer;
+use crate::protocol::probe::ProbeResponse;
 use crate::protocol::request::RequestError;
 use crate::protocol::store::{Batch, ReadStore};
+use crate::step::Env;
 use crate::time::Instant;
-use crate::turn::Env;
 
-/// How long a starting shard waits for peers that neither answer nor refuse the connection.
-const MAX_WAIT: Duration = Duration::from_secs(3);
+/// How long a starting shard waits for peers that neither respond nor refuse the connection.
+const GATE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often the marks of peers are saved while they change.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What a shard knows of its own store's marks, and of its peers'.
+/// The marks of this node's store and of its peers' stores.
 #[derive(Clone, Debug)]
 pub(super) struct Witness {
-    /// How far this node's store had synced with this shard's batch `synced`.
+    /// The store's mark as of this shard's batch `synced`.
     mark: Mark,
     synced: Ticket,
-    /// None while they can't be read. The gate stays closed until then.
-    runs: Option<Runs>,
+    /// `None` while the run history is unreadable, which keeps the gate closed.
+    runs: Option<RunHistory>,
     gate: Gate,
     peers: NodeMap<PeerMarks>,
     saved_at: Instant,
@@ -49,25 +49,26 @@ pub(super) struct Witness {
 enum Gate {
     Open,
     Checking {
-        until: Instant,
+        deadline: Instant,
     },
-    /// The store is behind a mark, and the node is about to stop.
+    /// A rollback was detected, and the node is about to stop.
     Closed,
 }
 
 #[derive(Clone, Debug, Default)]
 struct PeerMarks {
-    /// The highest mark of the peer, and that of the run before it.
+    /// The peer's highest mark, and the highest from its previous run.
     latest: Mark,
-    earlier: Mark,
+    previous: Mark,
     saved: Mark,
-    /// The peer's shards that have not said which mark of this store they remember; none before the first has.
-    unheard: Option<BTreeSet<u8>>,
-    /// The highest mark of this store that the peer was sent, and when.
-    told: Mark,
-    told_at: Option<Instant>,
-    /// The peer has taken part in a write up to this batch, and is to learn the mark that covers it.
-    owed: Option<Ticket>,
+    /// The peer's shards that have not yet reported their witnessed mark of this store; `None` until the
+    /// first report.
+    pending_shards: Option<BTreeSet<u8>>,
+    /// The highest mark of this store sent to the peer, and when.
+    sent: Mark,
+    sent_at: Option<Instant>,
+    /// The last batch of a write that involved the peer. The peer must be sent a mark that covers it.
+    unannounced: Option<Ticket>,
 }
 
 impl Witness {
@@ -75,23 +76,24 @@ impl Witness {
         Self {
             mark: Mark::first(boot),
             synced: Ticket::default(),
-            runs: Some(Runs::default()),
+            runs: Some(RunHistory::default()),
             gate: Gate::Open,
             peers: NodeMap::default(),
             saved_at: Instant::default(),
         }
     }
 
-    /// Reads the marks of earlier runs, and those of peers. A peer whose mark can't be read has its other witnesses.
+    /// Loads the marks of earlier runs and of peers. An unreadable peer mark is skipped, since that peer has
+    /// other witnesses.
     pub(super) fn load(&mut self, store: &dyn ReadStore) {
-        self.runs = Runs::load(store).ok();
+        self.runs = RunHistory::load(store).ok();
         for (peer, mark) in mark::load_witnessed(store).unwrap_or_default() {
-            self.saw(peer, mark);
+            self.observe(peer, mark);
         }
         self.peers.values_mut().for_each(|peer| peer.saved = peer.latest);
     }
 
-    pub(super) fn synced(&mut self, ticket: Ticket, mark: Mark) {
+    pub(super) fn on_synced(&mut self, ticket: Ticket, mark: Mark) {
         (self.synced, self.mark) = (ticket, mark.max(self.mark));
     }
 
@@ -103,171 +105,181 @@ impl Witness {
         matches!(self.gate, Gate::Checking { .. })
     }
 
-    /// Remembers a peer's mark. The first one of a run proves nothing, and must not replace one that does.
-    pub(super) fn saw(&mut self, peer: NodeId, mark: Mark) {
+    /// Records a peer's mark. A run's initial mark proves nothing, so it must not replace an earlier one.
+    pub(super) fn observe(&mut self, peer: NodeId, mark: Mark) {
         if mark.syncs == 0 {
             return;
         }
         let peer = self.peers.get_or_default(peer);
         if mark.boot > peer.latest.boot {
-            peer.earlier = peer.latest;
+            peer.previous = peer.latest;
         } else if mark.boot < peer.latest.boot {
-            peer.earlier = peer.earlier.max(mark);
+            peer.previous = peer.previous.max(mark);
         }
         peer.latest = peer.latest.max(mark);
     }
 
     /// The highest mark of a peer that is not from its run `boot`.
-    pub(super) fn of_other_run(&self, peer: NodeId, boot: BootNumber) -> Mark {
-        let other =
-            |peer: &PeerMarks| if peer.latest.boot == boot { peer.earlier } else { peer.latest };
-        self.peers.get(peer).map(other).unwrap_or_default()
+    pub(super) fn mark_from_other_run(&self, peer: NodeId, boot: BootNumber) -> Mark {
+        let select =
+            |peer: &PeerMarks| if peer.latest.boot == boot { peer.previous } else { peer.latest };
+        self.peers.get(peer).map(select).unwrap_or_default()
     }
 
     /// The mark for a message to a peer.
     pub(super) fn mark_for(&mut self, now: Instant, peer: NodeId) -> Mark {
         if self.mark.syncs > 0 {
             let peer = self.peers.get_or_default(peer);
-            if peer.told < self.mark {
-                (peer.told, peer.told_at) = (self.mark, Some(now));
+            if peer.sent < self.mark {
+                (peer.sent, peer.sent_at) = (self.mark, Some(now));
             }
         }
         self.mark
     }
 
-    /// The peers that lack a mark that they are owed, and have not been sent a new one for a probe interval.
-    pub(super) fn overdue(&self, now: Instant) -> Vec<NodeId> {
+    /// The peers that need a newer mark and haven't been sent one within the probe interval.
+    pub(super) fn overdue_peers(&self, now: Instant) -> Vec<NodeId> {
         let is_overdue = |peer: &PeerMarks| {
-            peer.lacks(self.mark) && peer.told_at.is_none_or(|at| now.since(at) >= PROBE_INTERVAL)
+            peer.needs_mark(self.mark)
+                && peer.sent_at.is_none_or(|at| now.since(at) >= PROBE_INTERVAL)
         };
         self.peers.iter().filter(|(_, peer)| is_overdue(peer)).map(|(node, _)| node).collect()
     }
 
-    /// Notes a message that was sent when `written` was the newest batch. Returns whether a mark has to follow it.
-    pub(super) fn note_sent(
+    /// Records a message sent when `last_ticket` was the newest batch. Returns whether a mark must follow it.
+    pub(super) fn record_sent(
         &mut self,
         to: NodeId,
         message: &ShardMessage,
-        written: Ticket,
+        last_ticket: Ticket,
     ) -> bool {
         let is_part_of_write = matches!(
             message,
             ShardMessage::Replicate { .. }
-                | ShardMessage::AskStrong { .. }
+                | ShardMessage::Paxos { .. }
                 | ShardMessage::Exchange { .. }
                 | ShardMessage::Collect { .. }
-                | ShardMessage::Collected { .. }
+                | ShardMessage::CollectResponse { .. }
         );
         if is_part_of_write {
-            self.peers.get_or_default(to).owed = Some(written);
+            self.peers.get_or_default(to).unannounced = Some(last_ticket);
         }
         is_part_of_write
     }
 
-    /// Whether a peer lacks a mark that it is owed, or has shards that are still to be heard.
-    pub(super) fn wants_probe(&mut self, peer: NodeId) -> bool {
+    /// Whether a peer needs a newer mark, or has shards that have yet to report.
+    pub(super) fn needs_probe(&mut self, peer: NodeId) -> bool {
         let Some(peer) = self.peers.get_mut(peer) else { return false };
-        let lacks_mark = peer.lacks(self.mark);
-        if !lacks_mark {
-            peer.owed.take_if(|owed| *owed <= self.synced);
+        let needs_mark = peer.needs_mark(self.mark);
+        if !needs_mark {
+            peer.unannounced.take_if(|unannounced| *unannounced <= self.synced);
         }
-        lacks_mark || peer.has_unheard_shards()
+        needs_mark || peer.has_pending_shards()
     }
 
-    /// Whether [`Self::wants_probe`] may become true without a further message.
+    /// Whether [`Self::needs_probe`] may become true without a further message.
     pub(super) fn is_pending(&self, peer: NodeId) -> bool {
-        self.peers.get(peer).is_some_and(|peer| peer.owed.is_some() || peer.has_unheard_shards())
+        self.peers
+            .get(peer)
+            .is_some_and(|peer| peer.unannounced.is_some() || peer.has_pending_shards())
     }
 
-    pub(super) fn unheard_shards(&self, peer: NodeId) -> Vec<u8> {
-        let unheard = self.peers.get(peer).and_then(|peer| peer.unheard.as_ref());
-        unheard.into_iter().flatten().copied().collect()
+    pub(super) fn pending_shards(&self, peer: NodeId) -> Vec<u8> {
+        let pending_shards = self.peers.get(peer).and_then(|peer| peer.pending_shards.as_ref());
+        pending_shards.into_iter().flatten().copied().collect()
     }
 
     fn has_run_before(&self) -> bool {
         self.runs.as_ref().is_none_or(|runs| runs.has_run_before(self.mark.boot))
     }
 
-    fn has_heard(&self, peer: NodeId) -> bool {
-        let unheard = self.peers.get(peer).and_then(|peer| peer.unheard.as_ref());
-        unheard.is_some_and(BTreeSet::is_empty)
+    fn has_reported(&self, peer: NodeId) -> bool {
+        let pending_shards = self.peers.get(peer).and_then(|peer| peer.pending_shards.as_ref());
+        pending_shards.is_some_and(BTreeSet::is_empty)
     }
 }
 
 impl PeerMarks {
-    fn lacks(&self, own: Mark) -> bool {
-        self.owed.is_some() && own.syncs > 0 && self.told < own
+    fn needs_mark(&self, own: Mark) -> bool {
+        self.unannounced.is_some() && own.syncs > 0 && self.sent < own
     }
 
-    fn has_unheard_shards(&self) -> bool {
-        self.unheard.as_ref().is_some_and(|shards| !shards.is_empty())
+    fn has_pending_shards(&self) -> bool {
+        self.pending_shards.as_ref().is_some_and(|shards| !shards.is_empty())
     }
 }
 
 impl Shard {
-    /// Closes the gate, once the ring is known. A wrong clock must be found first too, before it lets a lock expire.
-    pub(super) fn begin_check(&mut self, env: &mut Env<'_>) {
+    /// Closes the gate for the startup checks, once the ring is known. The clock is checked too, before a
+    /// wrong one can expire a lock.
+    pub(super) fn start_gate_check(&mut self, env: &mut Env<'_>) {
         if self.witness.has_run_before() || !self.view.clock.is_checked {
-            self.witness.gate = Gate::Checking { until: env.now.instant.after(MAX_WAIT) };
+            self.witness.gate = Gate::Checking { deadline: env.now.instant.after(GATE_TIMEOUT) };
             self.set_probe_timer(env);
-            self.review_gate(env);
+            self.try_open_gate(env);
         }
     }
 
-    /// Opens the gate if nobody is left to wait for.
-    pub(super) fn review_gate(&mut self, env: &mut Env<'_>) {
-        let Gate::Checking { until } = self.witness.gate else { return };
+    /// Opens the gate once there is nothing left to wait for.
+    pub(super) fn try_open_gate(&mut self, env: &mut Env<'_>) {
+        let Gate::Checking { deadline } = self.witness.gate else { return };
         if self.witness.runs.is_none() {
             return self.reload_runs(env);
         }
         let is_awaited = |peer: NodeId| {
-            !self.witness.has_heard(peer)
+            !self.witness.has_reported(peer)
                 && !self.view.outdated.contains(&peer)
-                && self.peers.may_answer_yet(&self.view, peer)
+                && self.peers.may_still_respond(&self.view, peer)
         };
         let awaits_peer = self.witness.has_run_before() && self.other_members().any(is_awaited);
-        if (awaits_peer || !self.view.clock.is_checked) && env.now.instant < until {
+        if (awaits_peer || !self.view.clock.is_checked) && env.now.instant < deadline {
             return;
         }
         self.witness.gate = Gate::Open;
         env.out.push(Effect::Observe(Observation::StoreAccepted));
-        self.obstacles_changed(env);
+        self.wake_postponed(env);
     }
 
-    /// Reads this store's marks again after a failure, and then asks the peers again: their answers could not be compared.
+    /// Retries loading this store's marks, then probes the peers again, since their earlier responses could
+    /// not be checked.
     fn reload_runs(&mut self, env: &mut Env<'_>) {
         self.witness.load(env.store);
         if self.witness.runs.is_some() {
-            self.witness.gate = Gate::Checking { until: env.now.instant.after(MAX_WAIT) };
+            self.witness.gate = Gate::Checking { deadline: env.now.instant.after(GATE_TIMEOUT) };
             for peer in self.peers.all_connected().collect::<Vec<_>>() {
-                self.begin_probing(peer, env);
+                self.start_probing(peer, env);
             }
         }
     }
 
-    /// A shard of a peer has said which mark of this store it remembers.
-    pub(super) fn hear_witness(&mut self, from: NodeId, answer: ProbeAnswer, env: &mut Env<'_>) {
+    /// Checks the mark that a peer's shard has witnessed of this store.
+    pub(super) fn check_witnessed_mark(
+        &mut self,
+        from: NodeId,
+        response: ProbeResponse,
+        env: &mut Env<'_>,
+    ) {
         let witness = &mut self.witness;
         let Some(runs) = &witness.runs else { return };
         if !witness.has_run_before() || witness.gate == Gate::Closed {
             return;
         }
-        if runs.is_behind(self.config.boot, answer.witnessed) {
+        if runs.is_behind(self.config.boot, response.witnessed) {
             witness.gate = Gate::Closed;
             return env.out.push(Effect::RolledBack { witness: from });
         }
-        let unheard = &mut witness.peers.get_or_default(from).unheard;
-        let is_first = unheard.is_none();
-        let unheard = unheard.get_or_insert_with(|| (0..answer.shards).collect());
+        let pending_shards = &mut witness.peers.get_or_default(from).pending_shards;
+        let is_first = pending_shards.is_none();
+        let pending_shards = pending_shards.get_or_insert_with(|| (0..response.shards).collect());
         // The peer may have restarted with fewer shards.
-        unheard.retain(|&shard| shard != answer.shard && shard < answer.shards);
-        if is_first && !unheard.is_empty() {
+        pending_shards.retain(|&shard| shard != response.shard && shard < response.shards);
+        if is_first && !pending_shards.is_empty() {
             self.probe(from, env);
         }
-        self.review_gate(env);
+        self.try_open_gate(env);
     }
 
-    /// Saves the marks of peers that have changed, unless that was done a moment ago.
+    /// Saves changed peer marks, at most once per [`SAVE_INTERVAL`].
     pub(super) fn save_marks_if_due(&mut self, env: &mut Env<'_>) {
         if env.now.instant.since(self.witness.saved_at) >= SAVE_INTERVAL {
             self.witness.saved_at = env.now.instant;
@@ -289,8 +301,8 @@ impl Shard {
     }
 }
 
-/// The answer to a peer's request while the gate is closed. Each makes the peer ask another node or try again, as does
-/// silence where there is none.
+/// The response to a peer's request while the gate is closed, which makes the peer retry or use another node.
+/// `None` means no response, which has the same effect.
 pub(super) fn refusal(message: &ShardMessage) -> Option<ShardMessage> {
     let round = CollectRound::default();
     // Older releases, which send no deadline, would pass `Expired` on to their client.
@@ -299,26 +311,34 @@ pub(super) fn refusal(message: &ShardMessage) -> Option<ShardMessage> {
     Some(match *message {
         ShardMessage::Replicate { request, .. } => {
             let (stage, mark) = (Err(ReplicateRefusal::Overloaded), Mark::default());
-            ShardMessage::Replicated { request, round, kept_for: None, held: None, stage, mark }
+            ShardMessage::Replicated {
+                request,
+                round,
+                hint_owner: None,
+                service_time: None,
+                stage,
+                mark,
+            }
         }
         ShardMessage::Read { request, .. } => {
-            ShardMessage::ReadAnswered { request, round, answer: ReadAnswer::Unknown }
+            ShardMessage::ReadResponse { request, round, response: ReadResponse::Unknown }
         }
-        ShardMessage::List { request, .. } => ShardMessage::Listed { request, page: None },
-        ShardMessage::Keys { request, .. } => ShardMessage::KeysAnswered { request, page: None },
+        ShardMessage::List { request, .. } => ShardMessage::ListResponse { request, page: None },
+        ShardMessage::Keys { request, .. } => ShardMessage::KeysResponse { request, page: None },
         ShardMessage::Changes { request, .. } => {
-            ShardMessage::ChangesAnswered { request, page: None }
+            ShardMessage::ChangesResponse { request, page: None }
         }
         ShardMessage::Exchange { request, .. } => {
-            let (has, answer) = (Completeness::Whole, ExchangeAnswer::NotReady);
-            ShardMessage::ExchangeAnswered { request, round, has, answer }
+            let (completeness, response) = (Completeness::Complete, ExchangeResponse::NotReady);
+            ShardMessage::ExchangeResponse { request, round, completeness, response }
         }
         ShardMessage::ForwardPut { request, expires, .. } => {
-            ShardMessage::PutAnswered { request, result: Err(error(expires.is_some())) }
+            ShardMessage::PutResponse { request, result: Err(error(expires.is_some())) }
         }
-        ShardMessage::ForwardStrong { request, expires, .. } => {
-            ShardMessage::StrongReplied { request, result: Box::new(Err(error(expires.is_some()))) }
-        }
+        ShardMessage::ForwardStrong { request, expires, .. } => ShardMessage::StrongResponse {
+            request,
+            result: Box::new(Err(error(expires.is_some()))),
+        },
         _ => return None,
     })
 }

@@ -1,5 +1,5 @@
-//! A histogram of delays, in buckets whose width grows with the delay. It has a fixed size, allocates
-//! nothing for a sample, and can be added to another one.
+//! A histogram of delays with logarithmic buckets. It has a fixed size, records samples without allocating,
+//! and can be merged.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,59 +7,59 @@ use std::time::Duration;
 use crate::identity::NodeId;
 
 /// The number of buckets for each doubling of the delay.
-const STEPS: usize = 4;
-const STEPS_LOG: u32 = STEPS.ilog2();
-/// The last bucket begins at more than a minute. Nobody waits that long.
-const BUCKETS: usize = 26 * STEPS;
+const SUB_BUCKETS: usize = 4;
+const SUB_BUCKET_BITS: u32 = SUB_BUCKETS.ilog2();
+/// The last bucket starts above one minute, beyond any timeout.
+const BUCKETS: usize = 26 * SUB_BUCKETS;
 /// At this number of samples, all counts are halved, so that recent samples weigh more.
-const MOST: u32 = 8192;
+const MAX_SAMPLES: u32 = 8192;
 
 /// A histogram of delays with four buckets for each doubling. The newest samples weigh most.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Delays {
+pub struct DelayHistogram {
     counts: [u32; BUCKETS],
     total: u32,
 }
 
-impl Default for Delays {
+impl Default for DelayHistogram {
     fn default() -> Self {
         Self { counts: [0; BUCKETS], total: 0 }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Span {
-    pub(super) from: f64,
+pub(super) struct BucketRange {
+    pub(super) start: f64,
     pub(super) width: f64,
 }
 
-impl Span {
-    pub(super) const fn of(bucket: usize) -> Self {
-        if bucket < STEPS {
-            return Self { from: bucket as f64, width: 1.0 };
+impl BucketRange {
+    pub(super) const fn for_bucket(bucket: usize) -> Self {
+        if bucket < SUB_BUCKETS {
+            return Self { start: bucket as f64, width: 1.0 };
         }
-        let doubling = bucket / STEPS - 1;
-        let from = (STEPS + bucket % STEPS) << doubling;
-        Self { from: from as f64, width: (1_u64 << doubling) as f64 }
+        let shift = bucket / SUB_BUCKETS - 1;
+        let start = (SUB_BUCKETS + bucket % SUB_BUCKETS) << shift;
+        Self { start: start as f64, width: (1_u64 << shift) as f64 }
     }
 }
 
 pub(super) fn bucket_of(micros: u64) -> usize {
-    let bucket = if micros < STEPS as u64 {
+    let bucket = if micros < SUB_BUCKETS as u64 {
         micros as usize
     } else {
-        let doubling = micros.ilog2() - STEPS_LOG;
-        let step = (micros >> doubling) as usize - STEPS;
-        (doubling as usize + 1) * STEPS + step
+        let shift = micros.ilog2() - SUB_BUCKET_BITS;
+        let sub_bucket = (micros >> shift) as usize - SUB_BUCKETS;
+        (shift as usize + 1) * SUB_BUCKETS + sub_bucket
     };
     bucket.min(BUCKETS - 1)
 }
 
-impl Delays {
+impl DelayHistogram {
     pub(super) const BUCKETS: usize = BUCKETS;
 
-    pub fn add(&mut self, delay: Duration) {
-        if self.total >= MOST {
+    pub fn record(&mut self, delay: Duration) {
+        if self.total >= MAX_SAMPLES {
             self.halve();
         }
         self.counts[bucket_of(u64::try_from(delay.as_micros()).unwrap_or(u64::MAX))] += 1;
@@ -74,11 +74,11 @@ impl Delays {
     }
 
     /// Adds the counts of another histogram.
-    pub fn absorb(&mut self, others: &Self) {
-        for (count, other) in self.counts.iter_mut().zip(&others.counts) {
-            *count = count.saturating_add(*other);
+    pub fn merge(&mut self, other: &Self) {
+        for (count, other_count) in self.counts.iter_mut().zip(&other.counts) {
+            *count = count.saturating_add(*other_count);
         }
-        self.total = self.total.saturating_add(others.total);
+        self.total = self.total.saturating_add(other.total);
     }
 
     /// The number of samples.
@@ -90,18 +90,18 @@ impl Delays {
         &self.counts
     }
 
-    /// The delay that this share of the samples does not exceed; none if there are no samples.
-    pub fn quantile(&self, share: f64) -> Option<Duration> {
-        let wanted = f64::from(self.total) * share.clamp(0.0, 1.0);
-        let mut below = 0.0;
+    /// The delay that `fraction` of the samples don't exceed, or `None` if there are no samples.
+    pub fn quantile(&self, fraction: f64) -> Option<Duration> {
+        let rank = f64::from(self.total) * fraction.clamp(0.0, 1.0);
+        let mut cumulative = 0.0;
         for (bucket, &count) in self.counts.iter().enumerate() {
             let count = f64::from(count);
-            if count > 0.0 && below + count >= wanted {
-                let Span { from, width } = Span::of(bucket);
-                let micros = ((wanted - below) / count).mul_add(width, from);
+            if count > 0.0 && cumulative + count >= rank {
+                let BucketRange { start, width } = BucketRange::for_bucket(bucket);
+                let micros = ((rank - cumulative) / count).mul_add(width, start);
                 return Some(Duration::from_secs_f64(micros / 1e6));
             }
-            below += count;
+            cumulative += count;
         }
         None
     }
@@ -110,28 +110,28 @@ impl Delays {
 /// The delays of a node's writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteDelays {
-    /// From the beginning of a put until this node's own copy was on disk.
-    pub own_syncs: Delays,
+    /// The time from the start of a put until the local copy is on disk.
+    pub own_syncs: DelayHistogram,
     pub replicas: BTreeMap<NodeId, ReplicaDelays>,
 }
 
 /// The delays of writes to one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaDelays {
-    /// The way there and back, without the time that the replica needed.
-    pub trips: Delays,
+    /// Network round-trip times, excluding the time spent at the replica.
+    pub round_trips: DelayHistogram,
     /// From the arrival of a state until it was on disk, by the replica's own clock.
-    pub syncs: Delays,
+    pub syncs: DelayHistogram,
 }
 
 impl WriteDelays {
     /// Adds the delays of another shard of the same node.
-    pub fn absorb(&mut self, others: &Self) {
-        self.own_syncs.absorb(&others.own_syncs);
-        for (&node, other) in &others.replicas {
+    pub fn merge(&mut self, other: &Self) {
+        self.own_syncs.merge(&other.own_syncs);
+        for (&node, delays) in &other.replicas {
             let replica = self.replicas.entry(node).or_default();
-            replica.trips.absorb(&other.trips);
-            replica.syncs.absorb(&other.syncs);
+            replica.round_trips.merge(&delays.round_trips);
+            replica.syncs.merge(&delays.syncs);
         }
     }
 }

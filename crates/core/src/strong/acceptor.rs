@@ -1,57 +1,59 @@
-//! An owner's voice: what it promises and takes.
+//! The Paxos acceptor, which tracks an owner's promises and decides which states to accept.
 //!
-//! Promises live in memory. A *ceiling* above every round that this node has promised or holds is on its disk before
-//! it answers. After a start, everything up to the ceiling counts as promised, for every key. So a promise costs no
-//! sync, and outlives a crash.
+//! Promises are kept in memory. Before responding, the node persists a *ceiling* above every round that it
+//! has promised or accepted. After a restart, all rounds up to the ceiling count as promised for every key. A
+//! promise therefore needs no sync, yet survives a crash.
 
 use bytes::Bytes;
 
-use super::{Answer, EncodedStrong, Question};
+use super::{EncodedStrong, PaxosRequest, PaxosResponse};
 use crate::collections::Table;
 use crate::object::Ballot;
 
-/// How far a ceiling is raised at a time. Versions jump by this much with each start, and a restore continues from the
-/// time in microseconds. A step is 4 ms, less than any start takes, so restarts can't carry versions ahead of that time.
-const STEP: u64 = 1 << 12;
-/// How many promises are kept. When there are more, the highest of them counts for all keys.
-const MOST_PROMISES: usize = 1 << 16;
+/// The increment by which the ceiling is raised. Versions jump by this much on each restart, and a restore
+/// continues from the time in microseconds. One step equals 4 ms, less than any restart takes, so restarts
+/// can't push versions ahead of that time.
+const CEILING_STEP: u64 = 1 << 12;
+/// Maximum number of promises kept. Beyond it, they are replaced by the highest one, which then applies to
+/// all keys.
+const MAX_PROMISES: usize = 1 << 16;
 
 /// The promises of a shard, and its ceiling.
 #[derive(Clone, Debug, Default)]
 pub struct Acceptor {
-    /// By the object's key in the store.
-    promised: Table<Bytes, Ballot>,
-    /// For keys about which nothing else is known.
+    /// Promised ballots, by store key.
+    promises: Table<Bytes, Ballot>,
+    /// The minimum promise, which applies to all keys.
     floor: Ballot,
-    /// On disk.
+    /// The ceiling that is on disk.
     ceiling: u64,
 }
 
-/// What a node has of a key.
+/// An owner's newest and durable states of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Held {
+pub struct LocalState {
     pub newest: EncodedStrong,
-    /// What is on disk. An unsynced write is no part of it.
+    /// The state on disk, which excludes unsynced writes.
     pub durable: EncodedStrong,
 }
 
-/// How an owner goes on after a question.
+/// The action that an owner takes for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    Answer(Answer),
-    /// Write this state, and answer [`Answer::Accepted`] once it is on disk.
+pub enum AcceptorAction {
+    Respond(PaxosResponse),
+    /// Write this state, and respond with [`PaxosResponse::Accepted`] once it is on disk.
     Write(EncodedStrong),
-    /// It has the state already: answer [`Answer::Accepted`] once that is on disk.
-    Await,
-    /// Save this ceiling, tell the acceptor, and ask it again.
-    Raise(u64),
-    /// There is nothing to do or to say.
+    /// The state was already written. Respond with [`PaxosResponse::Accepted`] once it is on disk.
+    AwaitSync,
+    /// Persist this ceiling, call [`Acceptor::raise_ceiling`], and retry the request.
+    RaiseCeiling(u64),
+    /// Drop the request without a response.
     Ignore,
 }
 
 impl Acceptor {
-    /// After a start, with the ceiling that was saved.
-    pub fn restored(ceiling: u64) -> Self {
+    /// Restores an acceptor from its saved ceiling after a restart.
+    pub fn from_ceiling(ceiling: u64) -> Self {
         Self { floor: Ballot::last_of(ceiling), ceiling, ..Self::default() }
     }
 
@@ -59,69 +61,77 @@ impl Acceptor {
         self.ceiling
     }
 
-    /// A ceiling is on disk.
-    pub fn raised(&mut self, ceiling: u64) {
+    /// Raises the ceiling to a value that is now on disk.
+    pub fn raise_ceiling(&mut self, ceiling: u64) {
         self.ceiling = self.ceiling.max(ceiling);
     }
 
-    /// Answers a question about the key that the store has at `at`. All rounds up to `collected` count as promised:
-    /// states of these rounds may have been dropped (rule 13, collection).
-    pub fn on(&mut self, at: &Bytes, question: &Question, held: &Held, collected: u64) -> Verdict {
-        let (ballot, next) = match question {
-            Question::ReadBallot if !held.durable.is_legacy() => {
-                return Verdict::Answer(Answer::At(held.durable.ballot()));
+    /// Handles a request for a store key. All rounds up to `collected` count as promised, because their
+    /// states may have been dropped (rule 13, collection).
+    pub fn on_request(
+        &mut self,
+        key: &Bytes,
+        request: &PaxosRequest,
+        local: &LocalState,
+        collected: u64,
+    ) -> AcceptorAction {
+        let (ballot, next) = match request {
+            PaxosRequest::ReadBallot if !local.durable.is_legacy() => {
+                return AcceptorAction::Respond(PaxosResponse::Ballot(local.durable.ballot()));
             }
-            // A ballot says nothing about a legacy object.
-            Question::Read | Question::ReadBallot => return has(&held.durable, true),
-            Question::Copy(state) if state.ballot() <= held.newest.ballot() => {
-                return Verdict::Ignore;
+            // A ballot doesn't identify a legacy object, so return the full state.
+            PaxosRequest::Read | PaxosRequest::ReadBallot => {
+                return respond_with_state(&local.durable, true);
             }
-            Question::Copy(state) if state.ballot().round > self.ceiling => {
-                return Verdict::Raise(state.ballot().round + STEP);
+            PaxosRequest::Copy(state) if state.ballot() <= local.newest.ballot() => {
+                return AcceptorAction::Ignore;
             }
-            Question::Copy(state) => return Verdict::Write(state.clone()),
-            Question::Prepare(ballot) => (*ballot, *ballot),
-            Question::Accept { state, next } => (state.ballot(), *next),
+            PaxosRequest::Copy(state) if state.ballot().round > self.ceiling => {
+                return AcceptorAction::RaiseCeiling(state.ballot().round + CEILING_STEP);
+            }
+            PaxosRequest::Copy(state) => return AcceptorAction::Write(state.clone()),
+            PaxosRequest::Prepare(ballot) => (*ballot, *ballot),
+            PaxosRequest::Accept { state, next } => (state.ballot(), *next),
         };
-        // What it holds counts as promised.
-        let promised = self.promised.get(at).copied().unwrap_or_default();
+        // The stored state's ballot counts as promised.
+        let promised = self.promises.get(key).copied().unwrap_or_default();
         let floor = self.floor.max(Ballot::last_of(collected));
-        let highest = promised.max(floor).max(held.newest.ballot());
+        let highest = promised.max(floor).max(local.newest.ballot());
         if ballot < highest {
-            return Verdict::Answer(Answer::Outbid(highest));
+            return AcceptorAction::Respond(PaxosResponse::Outbid(highest));
         }
         if next.round > self.ceiling {
-            return Verdict::Raise(next.round + STEP);
+            return AcceptorAction::RaiseCeiling(next.round + CEILING_STEP);
         }
-        self.promise(at, promised.max(next));
-        match question {
-            Question::Accept { state, .. } if ballot > held.newest.ballot() => {
-                Verdict::Write(state.clone())
+        self.promise(key, promised.max(next));
+        match request {
+            PaxosRequest::Accept { state, .. } if ballot > local.newest.ballot() => {
+                AcceptorAction::Write(state.clone())
             }
-            Question::Accept { .. } => Verdict::Await,
-            _ => has(&held.newest, held.newest == held.durable),
+            PaxosRequest::Accept { .. } => AcceptorAction::AwaitSync,
+            _ => respond_with_state(&local.newest, local.newest == local.durable),
         }
     }
 
-    fn promise(&mut self, at: &Bytes, ballot: Ballot) {
-        if let Some(promised) = self.promised.get_mut(at) {
+    fn promise(&mut self, key: &Bytes, ballot: Ballot) {
+        if let Some(promised) = self.promises.get_mut(key) {
             *promised = ballot;
             return;
         }
-        if self.promised.len() >= MOST_PROMISES {
-            let forgotten = std::mem::take(&mut self.promised);
-            self.floor = self.floor.max(forgotten.max_value().copied().unwrap_or_default());
+        if self.promises.len() >= MAX_PROMISES {
+            let evicted = std::mem::take(&mut self.promises);
+            self.floor = self.floor.max(evicted.max_value().copied().unwrap_or_default());
         }
-        // A copy, since the key may share the memory of a whole message.
-        self.promised.insert(Bytes::copy_from_slice(at), ballot);
+        // Copy the key, since it may be a slice that keeps a whole message alive.
+        self.promises.insert(Bytes::copy_from_slice(key), ballot);
     }
 }
 
-/// An owner that can't decode its state says nothing, as if it could not be reached.
-fn has(state: &EncodedStrong, is_durable: bool) -> Verdict {
-    state
-        .decode()
-        .map_or(Verdict::Ignore, |state| Verdict::Answer(Answer::Has { state, is_durable }))
+/// Responds with a state. If it can't be decoded, the owner stays silent, as if it were unreachable.
+fn respond_with_state(state: &EncodedStrong, is_durable: bool) -> AcceptorAction {
+    state.decode().map_or(AcceptorAction::Ignore, |state| {
+        AcceptorAction::Respond(PaxosResponse::State { state, is_durable })
+    })
 }
 
 #[cfg(test)]
@@ -133,34 +143,41 @@ mod tests {
         Ballot { round, draw: 1 }
     }
 
-    fn accept(round: u64) -> Question {
+    fn accept(round: u64) -> PaxosRequest {
         let state = StrongState { ballot: ballot(round), ..StrongState::default() };
-        Question::Accept { state: EncodedStrong::of(&state), next: ballot(round + 1) }
+        PaxosRequest::Accept { state: EncodedStrong::from_state(&state), next: ballot(round + 1) }
     }
 
-    /// After a crash or a repair, nothing else may tell what this owner has taken.
+    /// After a crash or a repair, the stored state may be the only record of an accept.
     #[test]
-    fn what_an_owner_holds_counts_as_promised() {
+    fn stored_ballot_counts_as_promised() {
         let mut acceptor = Acceptor::default();
-        acceptor.raised(100);
+        acceptor.raise_ceiling(100);
         let newest = StrongState { ballot: ballot(5), ..StrongState::default() };
-        let held = Held { newest: EncodedStrong::of(&newest), ..Held::default() };
+        let local =
+            LocalState { newest: EncodedStrong::from_state(&newest), ..LocalState::default() };
         let key = Bytes::from_static(b"k");
-        for late in [Question::Prepare(ballot(4)), accept(4)] {
-            let verdict = acceptor.on(&key, &late, &held, 0);
-            assert_eq!(verdict, Verdict::Answer(Answer::Outbid(ballot(5))));
+        for stale_request in [PaxosRequest::Prepare(ballot(4)), accept(4)] {
+            let action = acceptor.on_request(&key, &stale_request, &local, 0);
+            assert_eq!(action, AcceptorAction::Respond(PaxosResponse::Outbid(ballot(5))));
         }
-        assert!(matches!(acceptor.on(&key, &accept(6), &held, 0), Verdict::Write(_)));
+        assert!(matches!(
+            acceptor.on_request(&key, &accept(6), &local, 0),
+            AcceptorAction::Write(_)
+        ));
     }
 
-    /// Otherwise an accept that was long under way would bring back a key whose deletion was dropped.
+    /// Otherwise a long-delayed accept could resurrect a key whose tombstone was collected.
     #[test]
-    fn nothing_of_a_collected_round_is_taken() {
+    fn rejects_ballots_of_collected_rounds() {
         let mut acceptor = Acceptor::default();
-        acceptor.raised(100);
-        let (key, held) = (Bytes::from_static(b"k"), Held::default());
-        let verdict = acceptor.on(&key, &accept(7), &held, 7);
-        assert_eq!(verdict, Verdict::Answer(Answer::Outbid(Ballot::last_of(7))));
-        assert!(matches!(acceptor.on(&key, &accept(8), &held, 7), Verdict::Write(_)));
+        acceptor.raise_ceiling(100);
+        let (key, local) = (Bytes::from_static(b"k"), LocalState::default());
+        let action = acceptor.on_request(&key, &accept(7), &local, 7);
+        assert_eq!(action, AcceptorAction::Respond(PaxosResponse::Outbid(Ballot::last_of(7))));
+        assert!(matches!(
+            acceptor.on_request(&key, &accept(8), &local, 7),
+            AcceptorAction::Write(_)
+        ));
     }
 }

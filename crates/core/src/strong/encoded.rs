@@ -1,4 +1,4 @@
-//! The state of a strong key in the form in which owners store it and proposers send it.
+//! The encoded state of a strong key, as stored by owners and sent by proposers.
 
 use bytes::Bytes;
 
@@ -8,7 +8,7 @@ use crate::object::{Ballot, DecodeError, ObjectKey, ObjectState, STRONG_FORMAT, 
 /// The encoding of [`StrongState::default`].
 const UNWRITTEN: &[u8] = &[STRONG_FORMAT, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
-/// An owner decides by the ballot alone, so the rest is decoded only on demand.
+/// An encoded strong state. Acceptors only need the ballot, so the rest is decoded on demand.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EncodedStrong {
     ballot: Ballot,
@@ -24,15 +24,15 @@ impl Default for EncodedStrong {
 }
 
 impl EncodedStrong {
-    pub fn of(state: &StrongState) -> Self {
+    pub fn from_state(state: &StrongState) -> Self {
         let encoded = EncodedState::from_bytes(state.encode());
         Self { ballot: state.ballot, version: state.version, encoded }
     }
 
-    /// Reads the beginning of a stored or received state. A legacy object is the first state of its key.
+    /// Parses the header of a stored or received state. A legacy object becomes its key's initial state.
     pub fn new(encoded: EncodedState) -> Result<Self, DecodeError> {
         if !encoded.is_strong() {
-            return Ok(Self::of(&StrongState::of_legacy(encoded.decode()?)));
+            return Ok(Self::from_state(&StrongState::from_legacy(encoded.decode()?)));
         }
         let (ballot, version) = StrongState::ballot_and_version(encoded.as_bytes())?;
         Ok(Self { ballot, version, encoded })
@@ -40,7 +40,9 @@ impl EncodedStrong {
 
     /// Attaches a manifest for the owners of this key.
     pub fn with_manifest(self, key: &ObjectKey) -> Self {
-        let Ok(values) = ObjectState::values_in(self.encoded.as_bytes()) else { return self };
+        let Ok(values) = ObjectState::count_encoded_values(self.encoded.as_bytes()) else {
+            return self;
+        };
         let manifest = Manifest::new(key, &self.encoded, values);
         Self { encoded: self.encoded.with_manifest(manifest), ..self }
     }
@@ -62,8 +64,8 @@ impl EncodedStrong {
         self.ballot.round == 0 && self.decode().is_ok_and(|state| state.is_legacy())
     }
 
-    /// Whether readers see no difference between the two.
-    pub fn shows_the_same(&self, other: &Self) -> bool {
+    /// Whether both states look the same to readers.
+    pub fn is_visibly_equal(&self, other: &Self) -> bool {
         let content = |state: &Self| state.decode().map(|state| state.content);
         self.version == other.version && content(self) == content(other)
     }
@@ -74,14 +76,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_is_the_encoding_of_an_unwritten_key() {
-        assert_eq!(EncodedStrong::default(), EncodedStrong::of(&StrongState::default()));
+    fn default_encodes_unwritten_key() {
+        assert_eq!(EncodedStrong::default(), EncodedStrong::from_state(&StrongState::default()));
     }
 
     #[test]
-    fn ballot_and_version_are_read_from_the_bytes() {
+    fn new_parses_ballot_and_version() {
         let ballot = Ballot { round: 300, draw: 7 };
-        let state = EncodedStrong::of(&StrongState { ballot, version: 299, ..Default::default() });
+        let state =
+            EncodedStrong::from_state(&StrongState { ballot, version: 299, ..Default::default() });
         assert_eq!(EncodedStrong::new(state.encoded().clone()), Ok(state));
     }
 }

@@ -1,37 +1,39 @@
-//! The execution of reads and writes of one key at the node that proposes them.
+//! Executes the reads and writes of one key on the proposing node.
 //!
-//! Writes that wait go into the next accept together, and reads that wait share one question. A write that somebody
-//! left half accepted is finished by whoever meets it next, as the base of his own.
+//! Queued writes are batched into the next accept, and queued reads share one request to the owners. A
+//! partially accepted write is completed by the next proposer that sees it, which uses it as the base of its
+//! own write.
 
-mod reading;
+mod read;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::write::{Applied, Refusal, Write};
-use super::{Answer, EncodedStrong, Question};
+use super::write::{ApplyOutcome, Refusal, Write};
+use super::{EncodedStrong, PaxosRequest, PaxosResponse};
 use crate::collections::NodeSet;
 use crate::identity::NodeId;
-use crate::object::{Ballot, Content, Remembered, StrongState};
+use crate::object::{Ballot, Content, StrongState, WriteRecord};
 use crate::time::{ClockOrigin, Deadline, Instant, Now, WallTime};
-use reading::{Reading, Scope};
+use read::{ReadAttempt, Scope};
 
-/// The most writes in one accept. All of them must fit into the memory of a state.
-const MOST_AT_ONCE: usize = StrongState::MOST_RECENT;
-/// The largest value that is kept for the next write. After a larger one, that begins with a prepare.
-const MOST_KEPT_BYTES: usize = 4 << 10;
-/// How long owners may take to answer before they are asked again.
-const PATIENCE: Duration = Duration::from_millis(250);
-/// How long the remaining owners may take once a majority has answered, if the key is a legacy object. They may have
-/// further siblings.
+/// The maximum number of writes in one accept. A state must be able to remember all of them.
+const MAX_BATCH_WRITES: usize = StrongState::MAX_RECENT_WRITES;
+/// The largest value that is cached for the next write. After a larger value, the next write starts with a
+/// prepare.
+const MAX_CACHED_BYTES: usize = 4 << 10;
+/// How long to wait for the owners before retrying.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(250);
+/// For a legacy object, how long to wait for the remaining owners after a majority has responded. They may
+/// have more siblings.
 const LEGACY_TIMEOUT: Duration = Duration::from_millis(50);
-/// The longest pause after somebody else has proposed at the same time.
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+/// The maximum backoff after a conflict with another proposer.
+const MAX_BACKOFF: Duration = Duration::from_millis(500);
 
-/// A request for the key, by the number that its outcome names.
+/// A request for the key. Its outcome is reported under the same id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    pub number: u64,
+    pub id: u64,
     /// A write is not proposed after this, since its client may have moved on.
     pub deadline: Deadline,
     pub work: Work,
@@ -42,15 +44,15 @@ impl Request {
         self.failed(Outcome::Unavailable)
     }
 
-    /// Ends with this refusal, unless an earlier attempt may have succeeded.
+    /// Fails with `refusal`, or as indeterminate if an earlier attempt may have succeeded.
     fn failed(&self, refusal: Outcome) -> (u64, Outcome) {
         match &self.work {
-            Work::Write(write) if write.may_be_done => (self.number, Outcome::Indeterminate),
-            _ => (self.number, refusal),
+            Work::Write(write) if write.may_be_applied => (self.id, Outcome::Indeterminate),
+            _ => (self.id, refusal),
         }
     }
 
-    fn is_of_client(&self) -> bool {
+    fn is_from_client(&self) -> bool {
         self.work != Work::Repair
     }
 }
@@ -59,7 +61,7 @@ impl Request {
 #[expect(clippy::large_enum_variant, reason = "a box would cost each write an allocation")]
 pub enum Work {
     Read,
-    /// A read that also brings all owners up to date, as far as they answer.
+    /// A read that also updates every owner that responds.
     Repair,
     Write(Write),
 }
@@ -68,72 +70,73 @@ pub enum Work {
 pub enum Outcome {
     /// The key's state, which a majority has on disk. After a write, this is its result.
     Done(StrongState),
-    /// A write was carried out before, by a request with the same id.
-    DoneBefore(Remembered),
-    /// A write changed nothing, and this is why.
+    /// The write was already applied by a request with the same write id.
+    AlreadyApplied(WriteRecord),
+    /// The write was refused and changed nothing.
     Refused(Refusal, StrongState),
-    /// A write may have been carried out, or may yet be.
+    /// The write may have been applied, or may still be applied later.
     Indeterminate,
-    /// A write may have been carried out, so long ago or so many others ago that nothing tells any more.
+    /// The write may have been applied, but its record is gone: it is too old, or too many writes have
+    /// followed.
     Forgotten,
-    /// No majority answers, and nothing was written.
+    /// No majority responded, and nothing was written.
     Unavailable,
-    /// The value has expired by this node's time, which is disputed. Nothing was written.
+    /// The value has expired by this node's clock, but other clocks disagree. Nothing was written.
     ClocksDisagree,
 }
 
-/// A question to owners, which their answers name by its number.
+/// A request to send to owners. Their responses carry its id.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ask {
-    pub number: u64,
+pub struct Outgoing {
+    pub id: u64,
     pub to: NodeSet,
-    pub question: Question,
+    pub request: PaxosRequest,
 }
 
-/// What follows from an event.
+/// The requests to send and the outcomes to report after an event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Step {
-    pub asks: Vec<Ask>,
+    pub outgoing: Vec<Outgoing>,
     pub outcomes: Vec<(u64, Outcome)>,
 }
 
-/// The requests for one key at one node.
+/// Executes this node's requests for one key.
 #[derive(Clone, Debug)]
 pub struct Proposer {
     me: NodeId,
-    /// A majority of each set must answer. While the key's partition moves, there are two.
+    /// A majority of each set must respond. There are two sets while the key's partition is moving.
     owners: Vec<NodeSet>,
-    /// The highest round that was seen.
-    seen: u64,
+    /// The highest round seen so far.
+    highest_round: u64,
     /// The ballot that a majority has promised for the next write, and the state that it follows.
-    next: Option<(Ballot, StrongState)>,
-    /// Requests that are answered by a read, if nothing was left half done.
-    readers: Vec<Request>,
-    repairs: Vec<Request>,
-    writers: VecDeque<Request>,
-    reading: Option<Reading>,
-    repairing: Option<Reading>,
-    writing: Option<Writing>,
-    questions: u64,
+    prepared: Option<(Ballot, StrongState)>,
+    /// Requests that only need a read, unless a partially accepted write is found.
+    queued_reads: Vec<Request>,
+    queued_repairs: Vec<Request>,
+    queued_writes: VecDeque<Request>,
+    active_read: Option<ReadAttempt>,
+    active_repair: Option<ReadAttempt>,
+    active_write: Option<WriteAttempt>,
+    last_rpc_id: u64,
     /// The round trip to the most distant owner, which extends the timeouts.
     pub round_trip: Duration,
     /// A repair deletes only a value that has expired by this time (rule 25).
     pub safe_time: WallTime,
-    /// See [`Now::undisputed`].
+    /// See [`Now::undisputed_time`].
     pub dissent: Option<ClockOrigin>,
 }
 
 #[derive(Clone, Debug)]
-struct Writing {
-    ask: u64,
-    /// When the attempt is over at the latest.
-    until: Instant,
-    /// When the next attempt begins, unless something happens before.
-    again: Instant,
+struct WriteAttempt {
+    rpc_id: u64,
+    /// When the attempt expires.
+    deadline: Instant,
+    /// When to retry if the attempt has not completed.
+    retry_at: Instant,
     ballot: Ballot,
     requests: Vec<Request>,
     outbid_by: NodeSet,
-    tries: u32,
+    retries: u32,
     phase: Phase,
 }
 
@@ -145,179 +148,183 @@ enum Phase {
         state: StrongState,
         next: Ballot,
         outcomes: Vec<Outcome>,
-        by: NodeSet,
+        accepted_by: NodeSet,
     },
     /// Waits before the next attempt.
-    Resting,
+    Backoff,
 }
 
-/// When an attempt ends at the latest. An owner that loses its store relies on this (rule 19, lost data): nobody
-/// still counts what it had said before.
-fn attempt_ends(now: Now) -> Instant {
+/// The deadline of an attempt that starts now. An owner that loses its store relies on this bound (rule 19,
+/// lost data): afterwards, no proposer counts the responses that it sent before the loss.
+fn attempt_deadline(now: Now) -> Instant {
     now.instant.after(Deadline::MAX_TIMEOUT)
 }
 
 impl Proposer {
-    /// The proposer at node `me`. All rounds up to `seen` were promised to somebody.
-    pub fn new(me: NodeId, owners: Vec<NodeSet>, seen: u64) -> Self {
+    /// Creates the proposer of node `me`. All rounds up to `highest_round` are already promised.
+    pub fn new(me: NodeId, owners: Vec<NodeSet>, highest_round: u64) -> Self {
         Self {
             me,
             owners,
-            seen,
-            next: None,
-            readers: Vec::new(),
-            repairs: Vec::new(),
-            writers: VecDeque::new(),
-            reading: None,
-            repairing: None,
-            writing: None,
-            questions: 0,
+            highest_round,
+            prepared: None,
+            queued_reads: Vec::new(),
+            queued_repairs: Vec::new(),
+            queued_writes: VecDeque::new(),
+            active_read: None,
+            active_repair: None,
+            active_write: None,
+            last_rpc_id: 0,
             round_trip: Duration::ZERO,
             safe_time: WallTime::default(),
             dissent: None,
         }
     }
 
-    /// Whether nobody waits for anything.
+    /// Whether no request is queued or in progress.
     pub fn is_idle(&self) -> bool {
-        self.readers.is_empty()
-            && self.repairs.is_empty()
-            && self.writers.is_empty()
-            && self.reading.is_none()
-            && self.repairing.is_none()
-            && self.writing.is_none()
+        self.queued_reads.is_empty()
+            && self.queued_repairs.is_empty()
+            && self.queued_writes.is_empty()
+            && self.active_read.is_none()
+            && self.active_repair.is_none()
+            && self.active_write.is_none()
     }
 
-    /// The highest round that was seen.
-    pub fn seen(&self) -> u64 {
-        self.seen
+    /// The highest round seen so far.
+    pub fn highest_round(&self) -> u64 {
+        self.highest_round
     }
 
-    /// When to call [`Self::on_timer`], unless something happens before.
+    /// When to call [`Self::on_timer`] next.
     pub fn next_timer(&self) -> Option<Instant> {
-        let reads = self.reading.iter().chain(&self.repairing).map(|reading| reading.again);
-        reads.chain(self.writing.as_ref().map(|writing| writing.again)).min()
+        let reads =
+            self.active_read.iter().chain(&self.active_repair).map(|attempt| attempt.retry_at);
+        reads.chain(self.active_write.as_ref().map(|attempt| attempt.retry_at)).min()
     }
 
     pub fn request(&mut self, request: Request, draw: u64, now: Now, step: &mut Step) {
         match &request.work {
-            Work::Read => self.readers.push(request),
-            Work::Repair => self.repairs.push(request),
-            // Most likely its condition does not hold. That is a read, as long as nothing was left half done.
-            Work::Write(write) if self.would_refuse(write, now) => self.readers.push(request),
-            Work::Write(_) => self.writers.push_back(request),
+            Work::Read => self.queued_reads.push(request),
+            Work::Repair => self.queued_repairs.push(request),
+            // The condition probably fails. A read can confirm that, unless it finds a partially accepted
+            // write.
+            Work::Write(write) if self.would_refuse(write, now) => self.queued_reads.push(request),
+            Work::Write(_) => self.queued_writes.push_back(request),
         }
-        self.begin(draw, now, step);
+        self.start_queued(draw, now, step);
     }
 
-    /// Whether a write would be refused if nobody else has written since this node did.
+    /// Whether `write` would be refused, assuming that this node made the latest write.
     fn would_refuse(&self, write: &Write, now: Now) -> bool {
-        self.next.as_ref().filter(|_| write.may_be_refused()).is_some_and(|(_, base)| {
-            let applied = write.apply(&mut base.clone(), 0, now.wall);
-            !base.has_expired(now.wall) && matches!(applied, Applied::Refused(_))
+        self.prepared.as_ref().filter(|_| write.may_be_refused()).is_some_and(|(_, base)| {
+            let outcome = write.apply(&mut base.clone(), 0, now.wall);
+            !base.has_expired(now.wall) && matches!(outcome, ApplyOutcome::Refused(_))
         })
     }
 
-    /// An owner has answered.
-    pub fn answer(
+    /// Handles an owner's response.
+    pub fn on_response(
         &mut self,
         from: NodeId,
-        (ask, answer): (u64, Answer),
+        (rpc_id, response): (u64, PaxosResponse),
         draw: u64,
         now: Now,
         step: &mut Step,
     ) {
-        if let Answer::Outbid(ballot) = &answer {
-            self.seen = self.seen.max(ballot.round);
+        if let PaxosResponse::Outbid(ballot) = &response {
+            self.highest_round = self.highest_round.max(ballot.round);
         }
-        if self.writing.as_ref().is_some_and(|writing| writing.ask == ask) {
-            self.write_answer(from, answer, draw, now, step);
+        if self.active_write.as_ref().is_some_and(|attempt| attempt.rpc_id == rpc_id) {
+            self.on_write_response(from, response, draw, now, step);
         } else {
-            self.read_answer(from, (ask, answer), now, step);
+            self.on_read_response(from, (rpc_id, response), now, step);
         }
-        self.begin(draw, now, step);
+        self.start_queued(draw, now, step);
     }
 
-    /// Some time has passed: tries again what owners did not answer.
+    /// Retries the attempts that have timed out.
     pub fn on_timer(&mut self, draw: u64, now: Now, step: &mut Step) {
-        self.reads_due(now, step);
-        if let Some(writing) = self.writing.take_if(|writing| writing.again <= now.instant) {
-            self.prepare(writing.requests, writing.tries + 1, draw, now, step);
+        self.on_read_timer(now, step);
+        if let Some(attempt) = self.active_write.take_if(|attempt| attempt.retry_at <= now.instant)
+        {
+            self.prepare(attempt.requests, attempt.retries + 1, draw, now, step);
         }
-        self.begin(draw, now, step);
+        self.start_queued(draw, now, step);
     }
 
-    /// Other nodes own the key now. What the earlier ones have promised is void.
-    pub fn owned_by(&mut self, owners: Vec<NodeSet>, draw: u64, now: Now, step: &mut Step) {
+    /// Updates the key's owners. A change voids the promises of the previous owners.
+    pub fn set_owners(&mut self, owners: Vec<NodeSet>, draw: u64, now: Now, step: &mut Step) {
         if self.owners != owners {
             self.owners = owners;
-            self.next = None;
-            self.begin_again(draw, now, step);
+            self.prepared = None;
+            self.restart(draw, now, step);
         }
     }
 
-    /// Begins all attempts again.
-    pub fn begin_again(&mut self, draw: u64, now: Now, step: &mut Step) {
-        for reading in [self.reading.take(), self.repairing.take()].into_iter().flatten() {
-            self.read_again(reading, now, step);
+    /// Restarts all attempts.
+    pub fn restart(&mut self, draw: u64, now: Now, step: &mut Step) {
+        for attempt in [self.active_read.take(), self.active_repair.take()].into_iter().flatten() {
+            self.retry_read(attempt, now, step);
         }
-        if let Some(writing) = self.writing.take() {
-            self.prepare(writing.requests, writing.tries, draw, now, step);
+        if let Some(attempt) = self.active_write.take() {
+            self.prepare(attempt.requests, attempt.retries, draw, now, step);
         }
-        self.begin(draw, now, step);
+        self.start_queued(draw, now, step);
     }
 
-    /// Nobody waits for a request any more.
-    pub fn give_up(&mut self, number: u64, step: &mut Step) {
-        let is_it = |request: &Request| request.number == number;
-        let reads = [&mut self.reading, &mut self.repairing].into_iter().flatten();
+    /// Cancels a request whose caller is no longer waiting.
+    pub fn cancel(&mut self, id: u64, step: &mut Step) {
+        let is_target = |request: &Request| request.id == id;
+        let reads = [&mut self.active_read, &mut self.active_repair].into_iter().flatten();
         let mut lists: Vec<&mut Vec<Request>> =
-            reads.map(|reading| &mut reading.requests).collect();
-        lists.extend([&mut self.readers, &mut self.repairs]);
-        let mut found = None;
+            reads.map(|attempt| &mut attempt.requests).collect();
+        lists.extend([&mut self.queued_reads, &mut self.queued_repairs]);
+        let mut removed = None;
         for list in lists {
-            found = found.or(list.extract_if(.., |request| is_it(request)).next());
+            removed = removed.or(list.extract_if(.., |request| is_target(request)).next());
         }
-        if let Some(place) = self.writers.iter().position(is_it) {
-            found = self.writers.remove(place);
+        if let Some(index) = self.queued_writes.iter().position(is_target) {
+            removed = self.queued_writes.remove(index);
         }
-        if let Some(writing) = &mut self.writing
-            && let Some(place) = writing.requests.iter().position(is_it)
+        if let Some(attempt) = &mut self.active_write
+            && let Some(index) = attempt.requests.iter().position(is_target)
         {
-            // An accept that is under way answers all its requests in order.
-            if let Phase::Accepting { outcomes, .. } = &mut writing.phase {
-                outcomes.remove(place);
+            // An accept in flight has one outcome per request, in the same order.
+            if let Phase::Accepting { outcomes, .. } = &mut attempt.phase {
+                outcomes.remove(index);
             }
-            found = Some(writing.requests.remove(place));
+            removed = Some(attempt.requests.remove(index));
         }
-        step.outcomes.extend(found.as_ref().map(Request::timed_out));
+        step.outcomes.extend(removed.as_ref().map(Request::timed_out));
     }
 
-    /// Begins with what waits, if nothing of its kind is under way.
-    fn begin(&mut self, draw: u64, now: Now, step: &mut Step) {
-        if self.reading.is_none() && !self.readers.is_empty() {
-            let requests = std::mem::take(&mut self.readers);
-            self.reading = Some(self.read(Scope::Majority, requests, now, step));
+    /// Starts an attempt for each queue that has requests and no attempt in progress.
+    fn start_queued(&mut self, draw: u64, now: Now, step: &mut Step) {
+        if self.active_read.is_none() && !self.queued_reads.is_empty() {
+            let requests = std::mem::take(&mut self.queued_reads);
+            self.active_read = Some(self.read(Scope::Majority, requests, now, step));
         }
-        if self.repairing.is_none() && !self.repairs.is_empty() {
-            let requests = std::mem::take(&mut self.repairs);
-            self.repairing = Some(self.read(Scope::All, requests, now, step));
+        if self.active_repair.is_none() && !self.queued_repairs.is_empty() {
+            let requests = std::mem::take(&mut self.queued_repairs);
+            self.active_repair = Some(self.read(Scope::All, requests, now, step));
         }
-        if self.writing.is_none() && !self.writers.is_empty() {
-            let count = self.writers.len().min(MOST_AT_ONCE);
-            let requests = self.writers.drain(..count).collect();
-            match self.next.take() {
-                // Nobody knows whether somebody else has written since, unless a majority takes the next state.
+        if self.active_write.is_none() && !self.queued_writes.is_empty() {
+            let count = self.queued_writes.len().min(MAX_BATCH_WRITES);
+            let requests = self.queued_writes.drain(..count).collect();
+            match self.prepared.take() {
+                // Another node may have written since. Only a majority accepting the next state rules that
+                // out.
                 Some((ballot, base)) => self.decide(requests, 0, ballot, (base, false), now, step),
                 None => self.prepare(requests, 0, draw, now, step),
             }
         }
     }
 
-    fn ask(&mut self, to: NodeSet, question: Question, step: &mut Step) -> u64 {
-        self.questions += 1;
-        step.asks.push(Ask { number: self.questions, to, question });
-        self.questions
+    fn send(&mut self, to: NodeSet, request: PaxosRequest, step: &mut Step) -> u64 {
+        self.last_rpc_id += 1;
+        step.outgoing.push(Outgoing { id: self.last_rpc_id, to, request });
+        self.last_rpc_id
     }
 
     fn all_owners(&self) -> NodeSet {
@@ -330,139 +337,160 @@ impl Proposer {
     fn prepare(
         &mut self,
         requests: Vec<Request>,
-        tries: u32,
+        retries: u32,
         draw: u64,
         now: Now,
         step: &mut Step,
     ) {
         if requests.is_empty() {
-            // Nobody waits any more. What was left half done is finished by whoever comes next.
+            // All requests were cancelled. The next proposer completes any partially accepted write.
             return;
         }
-        self.seen += 1;
-        let ballot = Ballot { round: self.seen, draw };
-        let ask = self.ask(self.all_owners(), Question::Prepare(ballot), step);
+        self.highest_round += 1;
+        let ballot = Ballot { round: self.highest_round, draw };
+        let rpc_id = self.send(self.all_owners(), PaxosRequest::Prepare(ballot), step);
         let phase = Phase::Preparing(BTreeMap::new());
-        self.begin_writing(ask, ballot, (requests, tries), phase, now);
+        self.start_write_attempt(rpc_id, ballot, (requests, retries), phase, now);
     }
 
-    fn begin_writing(
+    fn start_write_attempt(
         &mut self,
-        ask: u64,
+        rpc_id: u64,
         ballot: Ballot,
-        (requests, tries): (Vec<Request>, u32),
+        (requests, retries): (Vec<Request>, u32),
         phase: Phase,
         now: Now,
     ) {
-        let (until, again) = (attempt_ends(now), now.instant.after(self.round_trip + PATIENCE));
+        let (deadline, retry_at) =
+            (attempt_deadline(now), now.instant.after(self.round_trip + RESPONSE_TIMEOUT));
         let outbid_by = NodeSet::default();
-        let writing = Writing { ask, until, again, ballot, requests, outbid_by, tries, phase };
-        self.writing = Some(writing);
+        let attempt = WriteAttempt {
+            rpc_id,
+            deadline,
+            retry_at,
+            ballot,
+            requests,
+            outbid_by,
+            retries,
+            phase,
+        };
+        self.active_write = Some(attempt);
     }
 
-    /// Whether a majority of each set of owners is among these nodes.
-    fn is_majority(&self, has: impl Fn(&NodeId) -> bool) -> bool {
-        let counts =
-            |owners: &NodeSet| owners.iter().filter(|owner| has(owner)).count() > owners.len() / 2;
-        self.owners.iter().all(counts)
+    /// Whether `contains` holds for a majority of each set of owners.
+    fn is_majority(&self, contains: impl Fn(&NodeId) -> bool) -> bool {
+        let has_majority = |owners: &NodeSet| {
+            owners.iter().filter(|owner| contains(owner)).count() > owners.len() / 2
+        };
+        self.owners.iter().all(has_majority)
     }
 
-    /// Whether all owners are among these nodes.
-    fn is_everyone(&self, has: impl Fn(&NodeId) -> bool) -> bool {
-        self.owners.iter().all(|owners| owners.iter().all(&has))
+    /// Whether `contains` holds for all owners.
+    fn covers_all_owners(&self, contains: impl Fn(&NodeId) -> bool) -> bool {
+        self.owners.iter().all(|owners| owners.iter().all(&contains))
     }
 
-    fn write_answer(&mut self, from: NodeId, answer: Answer, draw: u64, now: Now, step: &mut Step) {
-        let Some(mut writing) = self.writing.take() else { return };
-        if now.instant >= writing.until {
-            return self.prepare(writing.requests, writing.tries, draw, now, step);
+    fn on_write_response(
+        &mut self,
+        from: NodeId,
+        response: PaxosResponse,
+        draw: u64,
+        now: Now,
+        step: &mut Step,
+    ) {
+        let Some(mut attempt) = self.active_write.take() else { return };
+        if now.instant >= attempt.deadline {
+            return self.prepare(attempt.requests, attempt.retries, draw, now, step);
         }
-        match (answer, &mut writing.phase) {
-            (Answer::Outbid(_), _) => {
-                writing.outbid_by.insert(from);
-                let is_open = |owner: &NodeId| !writing.outbid_by.contains(owner);
-                if !self.is_majority(is_open) {
-                    if writing.tries == 0 {
-                        // Mostly this node has only missed some rounds.
-                        return self.prepare(writing.requests, 1, draw, now, step);
+        match (response, &mut attempt.phase) {
+            (PaxosResponse::Outbid(_), _) => {
+                attempt.outbid_by.insert(from);
+                let may_accept = |owner: &NodeId| !attempt.outbid_by.contains(owner);
+                if !self.is_majority(may_accept) {
+                    if attempt.retries == 0 {
+                        // Usually this node has just missed some rounds, so retry without a backoff.
+                        return self.prepare(attempt.requests, 1, draw, now, step);
                     }
-                    writing.again = now.instant.after(pause(writing.tries, draw));
-                    writing.phase = Phase::Resting;
-                    // What still arrives is for an attempt that has failed.
-                    writing.ask = 0;
+                    attempt.retry_at = now.instant.after(backoff(attempt.retries, draw));
+                    attempt.phase = Phase::Backoff;
+                    // Ignore late responses to the failed attempt.
+                    attempt.rpc_id = 0;
                 }
             }
-            (Answer::Has { state, is_durable }, Phase::Preparing(got)) => {
-                got.insert(from, (state, is_durable));
-                if self.is_majority(|owner| got.contains_key(owner)) {
-                    let states = got.values().map(|(state, _)| state);
-                    let base = StrongState::newest(states.clone(), now.undisputed(self.dissent));
+            (PaxosResponse::State { state, is_durable }, Phase::Preparing(responses)) => {
+                responses.insert(from, (state, is_durable));
+                if self.is_majority(|owner| responses.contains_key(owner)) {
+                    let states = responses.values().map(|(state, _)| state);
+                    let base =
+                        StrongState::newest(states.clone(), now.undisputed_time(self.dissent));
                     let is_legacy =
                         base.ballot.round == 0 && states.clone().any(StrongState::is_legacy);
-                    // The first try is mostly outbid, so two of them wait.
+                    // The first attempt is usually outbid, so the second one also waits for all owners.
                     if is_legacy
-                        && writing.tries < 2
-                        && !self.is_everyone(|it| got.contains_key(it))
+                        && attempt.retries < 2
+                        && !self.covers_all_owners(|owner| responses.contains_key(owner))
                     {
-                        writing.again =
-                            writing.again.min(now.instant.after(self.round_trip + LEGACY_TIMEOUT));
-                        self.writing = Some(writing);
+                        attempt.retry_at = attempt
+                            .retry_at
+                            .min(now.instant.after(self.round_trip + LEGACY_TIMEOUT));
+                        self.active_write = Some(attempt);
                         return;
                     }
-                    let has_it = |owner: &NodeId| {
-                        got.get(owner)
-                            .is_some_and(|(has, durable)| *durable && has.ballot == base.ballot)
+                    let has_base = |owner: &NodeId| {
+                        responses
+                            .get(owner)
+                            .is_some_and(|(state, durable)| *durable && state.ballot == base.ballot)
                     };
-                    let is_sure = self.is_majority(has_it);
-                    let Writing { ballot, requests, tries, .. } = writing;
-                    return self.decide(requests, tries, ballot, (base, is_sure), now, step);
+                    let is_committed = self.is_majority(has_base);
+                    let WriteAttempt { ballot, requests, retries, .. } = attempt;
+                    return self.decide(requests, retries, ballot, (base, is_committed), now, step);
                 }
             }
-            (Answer::Accepted, Phase::Accepting { state, next, outcomes, by }) => {
-                by.insert(from);
-                if self.is_majority(|owner| by.contains(owner)) {
-                    let numbers = writing.requests.iter().map(|request| request.number);
-                    step.outcomes.extend(numbers.zip(outcomes.drain(..)));
-                    let is_small = state.bytes() <= MOST_KEPT_BYTES;
-                    self.next = is_small.then(|| (*next, std::mem::take(state)));
+            (PaxosResponse::Accepted, Phase::Accepting { state, next, outcomes, accepted_by }) => {
+                accepted_by.insert(from);
+                if self.is_majority(|owner| accepted_by.contains(owner)) {
+                    let ids = attempt.requests.iter().map(|request| request.id);
+                    step.outcomes.extend(ids.zip(outcomes.drain(..)));
+                    let is_small = state.bytes() <= MAX_CACHED_BYTES;
+                    self.prepared = is_small.then(|| (*next, std::mem::take(state)));
                     return;
                 }
             }
             _ => {}
         }
-        self.writing = Some(writing);
+        self.active_write = Some(attempt);
     }
 
-    /// Whether these requests delete the value first. Clients judge its expiry by this node's time, and repairs by the
-    /// safe time.
+    /// Whether the value has expired and must be deleted before serving `requests`. Client requests use this
+    /// node's clock, and repairs use the safe time.
     fn must_delete(&self, state: &StrongState, requests: &[Request], now: Now) -> bool {
         state.has_expired(now.wall)
-            && (requests.iter().any(Request::is_of_client) || state.has_expired(self.safe_time))
+            && (requests.iter().any(Request::is_from_client) || state.has_expired(self.safe_time))
     }
 
-    /// Carries out requests on the state that a majority has shown. If `is_sure`, a majority has it on disk, so it
-    /// may be shown as it is.
+    /// Applies `requests` to `base`, the newest state among a majority. If `is_committed`, a majority has
+    /// `base` on disk, so it can be returned without an accept.
     fn decide(
         &mut self,
         mut requests: Vec<Request>,
-        tries: u32,
+        retries: u32,
         ballot: Ballot,
-        (base, is_sure): (StrongState, bool),
+        (base, is_committed): (StrongState, bool),
         now: Now,
         step: &mut Step,
     ) {
-        // After a pause of this node, answers may be handled before the timers that are overdue.
-        let late = requests.extract_if(.., |request| request.deadline.expired(now.instant));
-        step.outcomes.extend(late.map(|request| request.timed_out()));
-        if base.has_expired(now.wall) && !base.has_expired(now.undisputed(self.dissent)) {
-            let refused = requests.extract_if(.., |request| request.is_of_client());
+        // If the process was paused, responses may be handled before overdue timers.
+        let expired = requests.extract_if(.., |request| request.deadline.is_expired(now.instant));
+        step.outcomes.extend(expired.map(|request| request.timed_out()));
+        if base.has_expired(now.wall) && !base.has_expired(now.undisputed_time(self.dissent)) {
+            let refused = requests.extract_if(.., |request| request.is_from_client());
             step.outcomes.extend(refused.map(|request| request.failed(Outcome::ClocksDisagree)));
         }
         let mut state = base.clone();
         let mut version = ballot.round;
         if self.must_delete(&state, &requests, now) {
             state.replace(Content::Tombstone);
-            (state.version, state.written) = (version, now.wall);
+            (state.version, state.written_at) = (version, now.wall);
             version += 1;
         }
         let mut outcomes = Vec::with_capacity(requests.len());
@@ -472,44 +500,44 @@ impl Proposer {
                 continue;
             };
             outcomes.push(match write.apply(&mut state, version, now.wall) {
-                Applied::Now => {
+                ApplyOutcome::Applied => {
                     version = version.max(state.version + 1);
                     Outcome::Done(state.clone())
                 }
-                Applied::Before(before) => Outcome::DoneBefore(before),
-                Applied::Refused(why) => Outcome::Refused(why, state.clone()),
-                Applied::Unknown => Outcome::Forgotten,
+                ApplyOutcome::AlreadyApplied(record) => Outcome::AlreadyApplied(record),
+                ApplyOutcome::Refused(refusal) => Outcome::Refused(refusal, state.clone()),
+                ApplyOutcome::Unknown => Outcome::Forgotten,
             });
         }
         let is_changed = state != base;
         if is_changed && ballot.round <= base.version {
             // The new version must be above the old one.
-            self.seen = self.seen.max(base.version);
-            return self.prepare(requests, tries, ballot.draw, now, step);
+            self.highest_round = self.highest_round.max(base.version);
+            return self.prepare(requests, retries, ballot.draw, now, step);
         }
-        if !is_changed && is_sure {
-            let numbers = requests.iter().map(|request| request.number);
-            step.outcomes.extend(numbers.zip(outcomes));
+        if !is_changed && is_committed {
+            let ids = requests.iter().map(|request| request.id);
+            step.outcomes.extend(ids.zip(outcomes));
             return;
         }
         for (request, outcome) in requests.iter_mut().zip(&outcomes) {
             if let (Work::Write(write), Outcome::Done(_)) = (&mut request.work, outcome) {
-                write.may_be_done = true;
+                write.may_be_applied = true;
             }
         }
         state.ballot = ballot;
-        self.seen = self.seen.max(ballot.round).max(state.version) + 1;
-        let next = Ballot { round: self.seen, draw: ballot.draw };
-        let question = Question::Accept { state: EncodedStrong::of(&state), next };
-        let ask = self.ask(self.all_owners(), question, step);
-        let by = NodeSet::default();
-        let phase = Phase::Accepting { state, next, outcomes, by };
-        self.begin_writing(ask, ballot, (requests, tries), phase, now);
+        self.highest_round = self.highest_round.max(ballot.round).max(state.version) + 1;
+        let next = Ballot { round: self.highest_round, draw: ballot.draw };
+        let request = PaxosRequest::Accept { state: EncodedStrong::from_state(&state), next };
+        let rpc_id = self.send(self.all_owners(), request, step);
+        let accepted_by = NodeSet::default();
+        let phase = Phase::Accepting { state, next, outcomes, accepted_by };
+        self.start_write_attempt(rpc_id, ballot, (requests, retries), phase, now);
     }
 }
 
-/// A random pause, which grows with the number of tries.
-fn pause(tries: u32, draw: u64) -> Duration {
-    let longest = Duration::from_millis(8).saturating_mul(1 << tries.min(8)).min(LONGEST_PAUSE);
-    Duration::from_micros(draw % (longest.as_micros() as u64).max(1))
+/// A random backoff that grows exponentially with the number of retries.
+fn backoff(retries: u32, draw: u64) -> Duration {
+    let max_delay = Duration::from_millis(8).saturating_mul(1 << retries.min(8)).min(MAX_BACKOFF);
+    Duration::from_micros(draw % (max_delay.as_micros() as u64).max(1))
 }

@@ -1,8 +1,8 @@
-//! One key under a random schedule: messages are lost, repeated and late, nodes crash with what was not on disk,
-//! and clients repeat writes that nobody answered.
+//! Tests one key under a random schedule: messages are lost, duplicated and delayed, nodes crash and lose
+//! unsynced data, and clients retry writes that got no response.
 //!
-//! Clients append their number to the value, so a value lists all writes before it. Answers must be prefixes of one
-//! another, in the order of time; no number may come twice, and none that was refused.
+//! Clients append their number to the value, so a value lists all earlier writes. Results must be prefixes of
+//! one another, in real-time order. No number may appear twice, and no refused number may appear at all.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,22 +15,22 @@ use crate::object::WriteId;
 use crate::random::Random;
 use crate::time::{Deadline, Instant, Now, WallTime};
 
-const AT: &[u8] = b"key";
+const KEY: &[u8] = b"key";
 const NODES: u64 = 5;
 
-/// Rules that a world can break. Each must be found.
+/// Bugs that can be injected. The checks must detect each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Broken {
-    Nothing,
+enum Bug {
+    None,
     /// Owners acknowledge before the state is on disk.
     AckUnsynced,
-    /// Reads see what is not on disk.
-    ShowUnsynced,
+    /// Reads see unsynced data.
+    ReadUnsynced,
     /// A crash forgets promises.
     NoCeiling,
     /// Two attempts may have the same ballot.
     SameDraw,
-    /// A repeated write looks like a new one.
+    /// A retried write looks like a new one.
     ForgetWrites,
 }
 
@@ -38,53 +38,53 @@ struct Node {
     is_up: bool,
     acceptor: Acceptor,
     ceiling: u64,
-    held: Held,
-    /// Whom to tell once the newest state is on disk.
-    unsynced: Vec<(NodeId, u64)>,
+    held: LocalState,
+    /// The requests to acknowledge once the newest state is on disk.
+    pending_acks: Vec<(NodeId, u64)>,
     proposer: Proposer,
-    /// How often the node has started. Answers to an earlier start are dropped.
+    /// The boot count. Responses to an earlier boot are dropped.
     boot: u64,
     skew: u64,
 }
 
 enum Message {
-    Question(u64, Question),
-    Answer(u64, Answer),
+    Request(u64, PaxosRequest),
+    Response(u64, PaxosResponse),
 }
 
 struct Client {
     node: NodeId,
-    began: u64,
+    started_at: u64,
     write: Option<Write>,
-    /// Whether an earlier request for the same write has no answer.
-    again: bool,
+    /// Whether an earlier request for the same write got no response.
+    is_retry: bool,
 }
 
-/// What a client was told: when it asked, when it knew, and what the value was.
-struct Told {
-    began: u64,
-    ended: u64,
+/// The result that a client received, with the start and end time of its request.
+struct OpResult {
+    started_at: u64,
+    ended_at: u64,
     value: Vec<u8>,
     version: u64,
 }
 
 struct World {
     random: Random,
-    broken: Broken,
+    bug: Bug,
     now: u64,
     nodes: BTreeMap<NodeId, Node>,
     owners: NodeSet,
-    flying: Vec<(NodeId, NodeId, Message)>,
-    loss: u32,
+    in_flight: Vec<(NodeId, NodeId, Message)>,
+    loss_percent: u32,
     clients: BTreeMap<u64, Client>,
     requests: u64,
     writes: u8,
-    told: Vec<Told>,
+    history: Vec<OpResult>,
     refused: BTreeSet<u8>,
 }
 
 impl World {
-    fn new(seed: u64, broken: Broken) -> Self {
+    fn new(seed: u64, bug: Bug) -> Self {
         let mut bytes = [0; 32];
         bytes[..8].copy_from_slice(&seed.to_le_bytes());
         let mut random = Random::from_seed(bytes);
@@ -93,27 +93,27 @@ impl World {
             is_up: true,
             acceptor: Acceptor::default(),
             ceiling: 0,
-            held: Held::default(),
-            unsynced: Vec::new(),
+            held: LocalState::default(),
+            pending_acks: Vec::new(),
             proposer: Proposer::new(id, vec![owners.clone()], 0),
             boot: 0,
             skew: u64::from(random.below(300)),
         };
         let nodes =
             (1..=NODES).map(|id| (NodeId::new(id), node(NodeId::new(id), &mut random))).collect();
-        let loss = [0, 5, 20][random.below(3) as usize];
+        let loss_percent = [0, 5, 20][random.below(3) as usize];
         Self {
             random,
-            broken,
+            bug,
             now: 1_000_000,
             nodes,
             owners,
-            flying: Vec::new(),
-            loss,
+            in_flight: Vec::new(),
+            loss_percent,
             clients: BTreeMap::new(),
             requests: 0,
             writes: 0,
-            told: Vec::new(),
+            history: Vec::new(),
             refused: BTreeSet::new(),
         }
     }
@@ -127,45 +127,45 @@ impl World {
     }
 
     fn draw(&mut self) -> u64 {
-        if self.broken == Broken::SameDraw { 1 } else { self.random.bits() }
+        if self.bug == Bug::SameDraw { 1 } else { self.random.bits() }
     }
 
-    fn any_up(&mut self) -> NodeId {
-        let up: Vec<NodeId> =
+    fn random_live_node(&mut self) -> NodeId {
+        let live_nodes: Vec<NodeId> =
             self.nodes.iter().filter(|(_, node)| node.is_up).map(|(id, _)| *id).collect();
-        // Mostly the first ones, so that a proposer may write several times in a row.
-        let among = if self.chance(60) { up.len().min(2) } else { up.len() };
-        up[self.random.below(among as u32) as usize]
+        // Prefer the first nodes, so that one proposer often writes several times in a row.
+        let candidates = if self.chance(60) { live_nodes.len().min(2) } else { live_nodes.len() };
+        live_nodes[self.random.below(candidates as u32) as usize]
     }
 
     /// Steps a node's proposer.
-    fn propose(&mut self, id: NodeId, act: impl FnOnce(&mut Proposer, u64, Now, &mut Step)) {
+    fn propose(&mut self, id: NodeId, action: impl FnOnce(&mut Proposer, u64, Now, &mut Step)) {
         let (draw, now) = (self.draw(), self.now);
         let node = self.node(id);
         let mut step = Step::default();
         let wall = WallTime::from_millis(now + node.skew);
         let now = Now { instant: Instant::from_micros(now * 1000), wall };
-        act(&mut node.proposer, draw, now, &mut step);
+        action(&mut node.proposer, draw, now, &mut step);
         let boot = node.boot << 32;
-        for Ask { number, to, question } in step.asks {
-            let number = number | boot;
-            let asked =
-                to.iter().copied().map(|to| (id, to, Message::Question(number, question.clone())));
-            self.flying.extend(asked);
+        for Outgoing { id: rpc_id, to, request } in step.outgoing {
+            let rpc_id = rpc_id | boot;
+            let messages =
+                to.iter().copied().map(|to| (id, to, Message::Request(rpc_id, request.clone())));
+            self.in_flight.extend(messages);
         }
         for (request, outcome) in step.outcomes {
-            self.end(request, outcome);
+            self.finish(request, outcome);
         }
     }
 
-    fn begin(&mut self) {
+    fn start_client(&mut self) {
         if self.clients.len() >= 4 || self.writes > 200 {
             return;
         }
         let write = (self.random.below(3) > 0).then(|| {
             self.writes += 1;
             let condition = match self.random.below(4) {
-                0 => Condition::version(self.told.last().map_or(0, |told| told.version)),
+                0 => Condition::version(self.history.last().map_or(0, |result| result.version)),
                 _ => Condition::None,
             };
             let change = match self.random.below(12) {
@@ -174,27 +174,27 @@ impl World {
             };
             Write {
                 id: WriteId(self.writes.into()),
-                is_named: self.writes.is_multiple_of(2),
-                asked: WallTime::from_millis(self.now),
-                may_be_done: false,
+                has_client_id: self.writes.is_multiple_of(2),
+                requested_at: WallTime::from_millis(self.now),
+                may_be_applied: false,
                 condition,
                 fence: None,
                 change,
             }
         });
-        self.ask(write, self.now, false);
+        self.submit(write, self.now, false);
     }
 
-    fn ask(&mut self, write: Option<Write>, began: u64, again: bool) {
+    fn submit(&mut self, write: Option<Write>, started_at: u64, is_retry: bool) {
         self.requests += 1;
-        let (number, node) = (self.requests, self.any_up());
+        let (id, node) = (self.requests, self.random_live_node());
         let work = write.clone().map_or(Work::Read, Work::Write);
-        self.clients.insert(number, Client { node, began, write, again });
-        let request = Request { number, deadline: never(), work };
+        self.clients.insert(id, Client { node, started_at, write, is_retry });
+        let request = Request { id, deadline: no_deadline(), work };
         self.propose(node, |proposer, draw, now, step| proposer.request(request, draw, now, step));
     }
 
-    fn end(&mut self, request: u64, outcome: Outcome) {
+    fn finish(&mut self, request: u64, outcome: Outcome) {
         let Some(client) = self.clients.remove(&request) else { return };
         let number = client.write.as_ref().map(|write| write.id.0 as u8);
         let state = match outcome {
@@ -203,129 +203,131 @@ impl World {
                 self.refused.extend(number);
                 state
             }
-            Outcome::Unavailable if !client.again => return self.refused.extend(number),
-            Outcome::DoneBefore(_)
+            Outcome::Unavailable if !client.is_retry => return self.refused.extend(number),
+            Outcome::AlreadyApplied(_)
             | Outcome::Unavailable
             | Outcome::Indeterminate
             | Outcome::ClocksDisagree
             | Outcome::Forgotten => return,
         };
         let value = state.value().map(|value| value.bytes.to_vec()).unwrap_or_default();
-        let (began, ended, version) = (client.began, self.now, state.version);
-        self.told.push(Told { began, ended, value, version });
+        let (started_at, ended_at, version) = (client.started_at, self.now, state.version);
+        self.history.push(OpResult { started_at, ended_at, value, version });
     }
 
-    /// A client gets no answer in time. It may ask again, elsewhere.
-    fn lose_patience(&mut self, request: u64) {
-        let Some(Client { node, began, write, .. }) = self.clients.get(&request) else { return };
-        let (node, began, write) = (*node, *began, write.clone());
-        let repeated = write.filter(|_| self.chance(60));
-        if repeated.is_some() {
+    /// Times out a client's request. The client may retry on another node.
+    fn time_out(&mut self, request: u64) {
+        let Some(Client { node, started_at, write, .. }) = self.clients.get(&request) else {
+            return;
+        };
+        let (node, started_at, write) = (*node, *started_at, write.clone());
+        let retry = write.filter(|_| self.chance(60));
+        if retry.is_some() {
             self.clients.remove(&request);
         }
-        self.propose(node, |proposer, _, _, step| proposer.give_up(request, step));
-        if let Some(mut write) = repeated {
-            if self.broken == Broken::ForgetWrites {
+        self.propose(node, |proposer, _, _, step| proposer.cancel(request, step));
+        if let Some(mut write) = retry {
+            if self.bug == Bug::ForgetWrites {
                 write.id = WriteId(self.random.bits().into());
             }
-            write.may_be_done = true;
-            self.ask(Some(write), began, true);
+            write.may_be_applied = true;
+            self.submit(Some(write), started_at, true);
         }
     }
 
     fn deliver(&mut self) {
-        if self.flying.is_empty() {
+        if self.in_flight.is_empty() {
             return;
         }
-        let place = self.random.below(self.flying.len() as u32) as usize;
-        let (from, to, message) = self.flying.swap_remove(place);
-        if self.chance(self.loss) {
+        let index = self.random.below(self.in_flight.len() as u32) as usize;
+        let (from, to, message) = self.in_flight.swap_remove(index);
+        if self.chance(self.loss_percent) {
             return;
         }
         if self.chance(3) {
             let copy = match &message {
-                Message::Question(ask, question) => Message::Question(*ask, question.clone()),
-                Message::Answer(ask, answer) => Message::Answer(*ask, answer.clone()),
+                Message::Request(rpc_id, request) => Message::Request(*rpc_id, request.clone()),
+                Message::Response(rpc_id, response) => Message::Response(*rpc_id, response.clone()),
             };
-            self.flying.push((from, to, copy));
+            self.in_flight.push((from, to, copy));
         }
         if !self.nodes[&to].is_up {
             return;
         }
         match message {
-            Message::Question(ask, question) => self.question(from, to, ask, &question),
-            Message::Answer(ask, answer) if ask >> 32 == self.nodes[&to].boot => {
-                let answer = (ask & u64::from(u32::MAX), answer);
+            Message::Request(rpc_id, request) => self.on_request(from, to, rpc_id, &request),
+            Message::Response(rpc_id, response) if rpc_id >> 32 == self.nodes[&to].boot => {
+                let response = (rpc_id & u64::from(u32::MAX), response);
                 self.propose(to, |proposer, draw, now, step| {
-                    proposer.answer(from, answer, draw, now, step);
+                    proposer.on_response(from, response, draw, now, step);
                 });
             }
-            Message::Answer(..) => {}
+            Message::Response(..) => {}
         }
     }
 
-    fn question(&mut self, from: NodeId, to: NodeId, ask: u64, question: &Question) {
-        let broken = self.broken;
+    fn on_request(&mut self, from: NodeId, to: NodeId, rpc_id: u64, on_request: &PaxosRequest) {
+        let bug = self.bug;
         let node = self.node(to);
         let mut held = node.held.clone();
-        if broken == Broken::ShowUnsynced {
+        if bug == Bug::ReadUnsynced {
             held.durable = held.newest.clone();
         }
-        let at = Bytes::from_static(AT);
-        let verdict = match node.acceptor.on(&at, question, &held, 0) {
-            Verdict::Raise(ceiling) => {
+        let key = Bytes::from_static(KEY);
+        let verdict = match node.acceptor.on_request(&key, on_request, &held, 0) {
+            AcceptorAction::RaiseCeiling(ceiling) => {
                 node.ceiling = ceiling;
-                node.acceptor.raised(ceiling);
-                node.acceptor.on(&at, question, &held, 0)
+                node.acceptor.raise_ceiling(ceiling);
+                node.acceptor.on_request(&key, on_request, &held, 0)
             }
             verdict => verdict,
         };
-        let answer = match verdict {
-            Verdict::Answer(answer) => answer,
-            Verdict::Ignore => return,
-            Verdict::Write(state) => {
+        let response = match verdict {
+            AcceptorAction::Respond(response) => response,
+            AcceptorAction::Ignore => return,
+            AcceptorAction::Write(state) => {
                 node.held.newest = state;
-                if matches!(question, Question::Copy(_)) {
+                if matches!(on_request, PaxosRequest::Copy(_)) {
                     return;
                 }
-                node.unsynced.push((from, ask));
-                if broken != Broken::AckUnsynced {
+                node.pending_acks.push((from, rpc_id));
+                if bug != Bug::AckUnsynced {
                     return;
                 }
-                node.unsynced.clear();
-                Answer::Accepted
+                node.pending_acks.clear();
+                PaxosResponse::Accepted
             }
-            Verdict::Await => return node.unsynced.push((from, ask)),
-            Verdict::Raise(_) => panic!("it was raised"),
+            AcceptorAction::AwaitSync => return node.pending_acks.push((from, rpc_id)),
+            AcceptorAction::RaiseCeiling(_) => panic!("it was raised"),
         };
-        self.flying.push((to, from, Message::Answer(ask, answer)));
+        self.in_flight.push((to, from, Message::Response(rpc_id, response)));
     }
 
     fn sync(&mut self, id: NodeId) {
         let node = self.node(id);
         node.held.durable = node.held.newest.clone();
-        for (to, ask) in std::mem::take(&mut node.unsynced) {
-            self.flying.push((id, to, Message::Answer(ask, Answer::Accepted)));
+        for (to, rpc_id) in std::mem::take(&mut node.pending_acks) {
+            self.in_flight.push((id, to, Message::Response(rpc_id, PaxosResponse::Accepted)));
         }
     }
 
     fn crash(&mut self, id: NodeId) {
-        let (owners, broken) = (vec![self.owners.clone()], self.broken);
+        let (owners, bug) = (vec![self.owners.clone()], self.bug);
         let node = self.node(id);
         node.held.newest = node.held.durable.clone();
-        node.unsynced.clear();
+        node.pending_acks.clear();
         node.proposer = Proposer::new(id, owners, 0);
         node.boot += 1;
-        let ceiling = if broken == Broken::NoCeiling { 0 } else { node.ceiling };
-        node.acceptor = Acceptor::restored(ceiling);
+        let ceiling = if bug == Bug::NoCeiling { 0 } else { node.ceiling };
+        node.acceptor = Acceptor::from_ceiling(ceiling);
         node.is_up = !node.is_up;
-        let here = self.clients.iter().filter(|(_, client)| client.node == id);
-        let lost: Vec<u64> = here.map(|(number, _)| *number).collect();
+        let local_clients = self.clients.iter().filter(|(_, client)| client.node == id);
+        let lost: Vec<u64> = local_clients.map(|(number, _)| *number).collect();
         for number in lost {
             let Some(client) = self.clients.remove(&number) else { continue };
             if let Some(mut write) = client.write.filter(|_| self.nodes.values().any(|n| n.is_up)) {
-                write.may_be_done = true;
-                self.ask(Some(write), client.began, true);
+                write.may_be_applied = true;
+                self.submit(Some(write), client.started_at, true);
             }
         }
     }
@@ -335,7 +337,7 @@ impl World {
             self.now += u64::from(self.random.below(20));
             let id = NodeId::new(1 + u64::from(self.random.below(NODES as u32)));
             match self.random.below(100) {
-                0..12 => self.begin(),
+                0..12 => self.start_client(),
                 12..82 => (0..4).for_each(|_| self.deliver()),
                 82..92 => self.sync(id),
                 92..96 if self.nodes[&id].is_up => {
@@ -343,7 +345,7 @@ impl World {
                 }
                 96..98 => {
                     if let Some(request) = self.clients.keys().next().copied() {
-                        self.lose_patience(request);
+                        self.time_out(request);
                     }
                 }
                 98.. => {
@@ -359,16 +361,16 @@ impl World {
         self.check()
     }
 
-    /// All is well again: a read must succeed soon.
+    /// Ends all faults and checks that a read succeeds soon.
     fn heal(&mut self) -> Result<(), String> {
-        self.loss = 0;
+        self.loss_percent = 0;
         for id in (1..=NODES).map(NodeId::new) {
             if !self.nodes[&id].is_up {
                 self.crash(id);
             }
         }
         self.now += 1;
-        self.ask(None, self.now, false);
+        self.submit(None, self.now, false);
         let last = self.requests;
         for round in 0..10_000 {
             if !self.clients.contains_key(&last) {
@@ -387,93 +389,90 @@ impl World {
     }
 
     fn check(&self) -> Result<usize, String> {
-        let mut by_version: Vec<&Told> = self.told.iter().collect();
-        by_version.sort_by_key(|told| (told.version, told.value.len()));
+        let mut by_version: Vec<&OpResult> = self.history.iter().collect();
+        by_version.sort_by_key(|result| (result.version, result.value.len()));
         for pair in by_version.windows(2) {
-            let [one, other] = pair else { continue };
-            if one.version == other.version && one.value != other.value {
-                return Err(format!("version {} stands for two values", one.version));
+            let [first, second] = pair else { continue };
+            if first.version == second.version && first.value != second.value {
+                return Err(format!("version {} stands for two values", first.version));
             }
         }
-        for told in &self.told {
-            let numbers: BTreeSet<u8> = told.value.iter().copied().collect();
-            if numbers.len() < told.value.len() {
-                return Err(format!("carried out twice: {:?}", told.value));
+        for result in &self.history {
+            let numbers: BTreeSet<u8> = result.value.iter().copied().collect();
+            if numbers.len() < result.value.len() {
+                return Err(format!("carried out twice: {:?}", result.value));
             }
             if let Some(number) = numbers.intersection(&self.refused).next() {
                 return Err(format!("{number} was refused and is written"));
             }
         }
-        for earlier in &self.told {
-            for later in self.told.iter().filter(|later| later.began > earlier.ended) {
+        for earlier in &self.history {
+            for later in self.history.iter().filter(|later| later.started_at > earlier.ended_at) {
                 if later.version < earlier.version {
                     return Err(format!("{} after {}", later.version, earlier.version));
                 }
             }
         }
-        Ok(self.told.len())
+        Ok(self.history.len())
     }
 }
 
 #[test]
-fn answers_follow_one_order_whatever_fails() {
-    let mut told = 0;
+fn results_are_totally_ordered_under_faults() {
+    let mut completed = 0;
     let seeds = std::env::var("SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(3000);
     for seed in 0..seeds {
-        told += World::new(seed, Broken::Nothing)
+        completed += World::new(seed, Bug::None)
             .run()
-            .unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+            .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
-    assert!(told > 15_000, "only {told} answers");
+    assert!(completed > 15_000, "only {completed} answers");
 }
 
 #[test]
-fn each_broken_rule_is_found() {
-    for broken in [
-        Broken::AckUnsynced,
-        Broken::ShowUnsynced,
-        Broken::NoCeiling,
-        Broken::SameDraw,
-        Broken::ForgetWrites,
-    ] {
-        let found = (0..20_000).find(|&seed| World::new(seed, broken).run().is_err());
-        assert!(found.is_some(), "{broken:?} was not found");
+fn detects_each_injected_bug() {
+    for bug in
+        [Bug::AckUnsynced, Bug::ReadUnsynced, Bug::NoCeiling, Bug::SameDraw, Bug::ForgetWrites]
+    {
+        let failing_seed = (0..20_000).find(|&seed| World::new(seed, bug).run().is_err());
+        assert!(failing_seed.is_some(), "{bug:?} was not found");
     }
 }
 
-/// Another proposer may have given out more versions than rounds, since it also deletes what has expired.
+/// Another proposer may have used more versions than rounds, because deleting an expired value also takes a
+/// version.
 #[test]
-fn a_new_version_is_above_the_one_that_it_replaces() {
+fn new_version_exceeds_replaced_version() {
     let me = NodeId::new(1);
     let now = Now { instant: Instant::from_micros(1), wall: WallTime::from_millis(1000) };
     let mut proposer = Proposer::new(me, vec![NodeSet::from_iter([me])], 0);
     let write = Write {
         id: WriteId(1 << 64),
-        is_named: false,
-        asked: now.wall,
-        may_be_done: false,
+        has_client_id: false,
+        requested_at: now.wall,
+        may_be_applied: false,
         condition: Condition::None,
         fence: None,
         change: Change::Append("x".into()),
     };
     let mut step = Step::default();
     proposer.request(
-        Request { number: 1, deadline: never(), work: Work::Write(write) },
+        Request { id: 1, deadline: no_deadline(), work: Work::Write(write) },
         7,
         now,
         &mut step,
     );
     let ballot = Ballot { round: 1, draw: 0 };
     let state = StrongState { ballot, version: 50, ..StrongState::default() };
-    let asked = step.asks.pop().expect("it prepares").number;
-    let held = Answer::Has { state, is_durable: true };
-    proposer.answer(me, (asked, held), 7, now, &mut step);
-    let next = step.asks.pop().expect("it asks again").question;
-    assert!(matches!(next, Question::Prepare(ballot) if ballot.round > 50), "{next:?}");
+    let rpc_id = step.outgoing.pop().expect("it prepares").id;
+    let response = PaxosResponse::State { state, is_durable: true };
+    proposer.on_response(me, (rpc_id, response), 7, now, &mut step);
+    let next = step.outgoing.pop().expect("it asks again").request;
+    assert!(matches!(next, PaxosRequest::Prepare(ballot) if ballot.round > 50), "{next:?}");
 }
 
 mod legacy;
 
-fn never() -> Deadline {
+fn no_deadline() -> Deadline {
     Deadline::after(Instant::from_micros(u64::MAX), Deadline::MAX_TIMEOUT)
 }

@@ -6,7 +6,7 @@ use crate::object::ObjectKey;
 
 /// RFC 1321, appendix A.5.
 #[test]
-fn md5_agrees_with_the_test_suite_of_rfc_1321() {
+fn md5_matches_rfc_1321_vectors() {
     let suite: [(&str, &str); 7] = [
         ("", "d41d8cd98f00b204e9800998ecf8427e"),
         ("a", "0cc175b9c0f1b6a831c399e269772661"),
@@ -29,8 +29,8 @@ fn md5_agrees_with_the_test_suite_of_rfc_1321() {
 }
 
 #[test]
-fn the_token_is_the_md5_of_bucket_slash_key() {
-    let key = ObjectKey::named("carts", "alice").expect("short names");
+fn token_is_md5_of_bucket_slash_key() {
+    let key = ObjectKey::from_names("carts", "alice").expect("short names");
     // printf carts/alice | md5sum
     let expected = u128::from_be_bytes(Md5::digest("carts/alice").into());
     assert_eq!(key.token().get(), expected);
@@ -38,7 +38,7 @@ fn the_token_is_the_md5_of_bucket_slash_key() {
 
 proptest! {
     #[test]
-    fn every_token_falls_into_the_partition_whose_range_holds_it(bits in any::<u128>(), power in 0_u32..=20) {
+    fn token_lies_within_its_partition_range(bits in any::<u128>(), power in 0_u32..=20) {
         let count = PartitionCount::new(1 << power).expect("a power of two");
         let partition = count.partition_of(Token(bits));
         let (first, last) = count.range_of(partition);
@@ -47,7 +47,7 @@ proptest! {
     }
 
     #[test]
-    fn only_powers_of_two_are_partition_counts(count in any::<u32>()) {
+    fn partition_count_must_be_power_of_two(count in any::<u32>()) {
         let valid = count.is_power_of_two() && count <= PartitionCount::MAX;
         prop_assert_eq!(PartitionCount::new(count).is_ok(), valid);
     }

@@ -5,11 +5,11 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::{MOST_ENTRIES, REPEATABLE};
+use super::{MAX_ENTRIES, RETRY_WINDOW};
 use crate::object::{Amount, Container, Key, Sketch};
 use crate::time::WallTime;
 
-/// The types. If concurrent updates give an object two of them, the later one in this list is shown.
+/// The type of a value. If concurrent updates give an object two types, the later variant wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     Counter,
@@ -70,30 +70,30 @@ impl fmt::Display for Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Document {
     Counter(Amount),
-    /// Bytes, of which the last write wins.
+    /// A last-write-wins byte string.
     Register(Bytes),
-    /// Switching it on wins over switching it off at the same time.
+    /// Enabling wins over a concurrent disable.
     Flag(bool),
     Min(i64),
     Max(i64),
     Distinct(Sketch),
-    /// An insertion wins over a removal at the same time.
+    /// An insertion wins over a concurrent removal.
     Set(BTreeSet<Bytes>),
-    /// Members with their [`score`] as text. Each merges like a register to which numbers can be added.
+    /// Members with their [`parse_score`] as text. Each merges like a register to which numbers can be added.
     Sorted(BTreeMap<Bytes, Bytes>),
     /// Each field merges by its own type.
     Map(BTreeMap<Bytes, Document>),
 }
 
-/// A change of a typed value. It creates the value if there is none.
+/// An update to a typed value. Creates the value if it doesn't exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Update {
     Add {
         amount: Amount,
-        /// Whether the counter must be a whole number, as for `INCR`.
+        /// Whether the counter must be an integer, as for `INCR`.
         is_whole: bool,
     },
-    /// An increment that counts once, however often it is sent.
+    /// An idempotent increment.
     Tally(Tally),
     Min(i64),
     Max(i64),
@@ -102,21 +102,21 @@ pub enum Update {
     Members(BTreeMap<Bytes, bool>),
     /// For each field of a map, its update; none removes it.
     Fields(BTreeMap<Bytes, Option<Update>>),
-    /// For each member of a sorted set, a register with its score, or what is added to that; none removes it.
+    /// For each member of a sorted set: a register with its score, an increment, or `None` to remove it.
     Scores(BTreeMap<Bytes, Option<Update>>),
-    /// Replaces what is there, of whatever type.
+    /// Replaces the current value, regardless of its type.
     Set(Document),
 }
 
-/// All that one client has added to a counter so far.
+/// One client's cumulative increments to a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tally {
-    /// Random, and used by no other client.
+    /// A random id, unique to the client.
     pub writer: u64,
     /// Counts the writer's increments, from 1.
     pub sequence: u64,
     pub total: Amount,
-    /// When the writer's last acknowledged increment was first sent; for the first one, when that was.
+    /// When the writer first sent its last acknowledged increment, or this increment if it is the first.
     pub since: WallTime,
 }
 
@@ -137,24 +137,29 @@ pub enum TypeError {
     #[error("the sum does not fit into 64 bits")]
     Overflow,
     #[error(
-        "a counter remembers at most {MOST_ENTRIES} writers with ids, and a set or map within a map has at most as many members and 32 MiB: let each client keep its id, or move members to an object of their own"
+        "a counter remembers at most {MAX_ENTRIES} writers with ids, and a set or map within a map has at most as many members and 32 MiB: let each client keep its id, or move members to an object of their own"
     )]
     Full,
-    /// The minting replica can't decide by its own copy, or finds no value to renew.
+    /// The minting replica's own copy is insufficient to decide, or has no value to renew.
     #[error("the replicas differ: try again")]
     Unsure,
-    /// The request itself is wrong, for this reason.
+    /// The request is invalid, for the given reason.
     #[error("{0}")]
     Invalid(String),
-    /// These members run a version without types, or may do so.
+    /// Some members run, or may run, a version without typed objects.
     #[error("{0}")]
     Unsupported(String),
 }
 
-/// The score of a member of a sorted set. It may be infinite.
-pub fn score(text: &[u8]) -> Option<f64> {
+/// Parses a sorted set score, which may be infinite.
+pub fn parse_score(text: &[u8]) -> Option<f64> {
     // Adding zero turns -0 into 0.
-    std::str::from_utf8(text).ok()?.parse().ok().filter(|it: &f64| !it.is_nan()).map(|it| it + 0.0)
+    std::str::from_utf8(text)
+        .ok()?
+        .parse()
+        .ok()
+        .filter(|score: &f64| !score.is_nan())
+        .map(|score| score + 0.0)
 }
 
 impl Document {
@@ -190,7 +195,7 @@ impl Document {
         }
     }
 
-    /// Whether this is a set or a map without members. Such a value does not exist.
+    /// Whether this is a set or map without members, which counts as nonexistent.
     pub fn is_empty(&self) -> bool {
         self.kind().container().is_some() && self.len() == 0
     }
@@ -207,29 +212,31 @@ impl Document {
     /// Adds the members of another collection of the same type.
     pub fn extend(&mut self, other: Self) {
         match (self, other) {
-            (Self::Set(members), Self::Set(more)) => members.extend(more),
-            (Self::Sorted(members), Self::Sorted(more)) => members.extend(more),
-            (Self::Map(fields), Self::Map(more)) => fields.extend(more),
+            (Self::Set(members), Self::Set(other)) => members.extend(other),
+            (Self::Sorted(members), Self::Sorted(other)) => members.extend(other),
+            (Self::Map(fields), Self::Map(other)) => fields.extend(other),
             _ => {}
         }
     }
 
-    /// About how much memory it takes.
+    /// The approximate size in memory.
     pub fn bytes(&self) -> usize {
-        let parts = match self {
+        let heap_bytes = match self {
             Self::Register(bytes) => bytes.len(),
             Self::Distinct(sketch) => sketch.as_bytes().len(),
             Self::Set(members) => members.iter().map(Bytes::len).sum(),
-            Self::Sorted(members) => members.iter().map(|(name, it)| name.len() + it.len()).sum(),
+            Self::Sorted(members) => {
+                members.iter().map(|(name, score)| name.len() + score.len()).sum()
+            }
             Self::Map(fields) => {
                 fields.iter().map(|(name, value)| name.len() + value.bytes()).sum()
             }
             _ => 0,
         };
-        size_of::<Self>() + parts
+        size_of::<Self>() + heap_bytes
     }
 
-    /// Adds a member to a set or a map. `value` is what [`super::member_value`] finds in its row.
+    /// Adds a member to a set or map. `value` comes from [`super::member_value`].
     pub fn insert(&mut self, name: Bytes, value: Self) {
         match self {
             Self::Set(members) => drop(members.insert(name)),
@@ -247,7 +254,7 @@ impl Document {
         }
     }
 
-    /// The number to which an increment is added. Text counts if it is a number.
+    /// The value as a number to increment. Accepts numeric text.
     fn number(&self) -> Result<Amount, TypeError> {
         match self {
             Self::Counter(amount) => Ok(*amount),
@@ -275,14 +282,14 @@ impl Update {
         }
     }
 
-    /// The update that gives a set these members, or a map these fields, beside those that it has.
+    /// An update that adds the members or fields of `document` to the existing ones.
     pub fn with_members_of(document: Document) -> Self {
         match document {
             Document::Set(members) => {
-                Self::Members(members.into_iter().map(|it| (it, true)).collect())
+                Self::Members(members.into_iter().map(|member| (member, true)).collect())
             }
             Document::Map(fields) => Self::Fields(
-                fields.into_iter().map(|(name, it)| (name, Some(Self::Set(it)))).collect(),
+                fields.into_iter().map(|(name, value)| (name, Some(Self::Set(value)))).collect(),
             ),
             Document::Sorted(members) => {
                 let set = |(name, score)| (name, Some(Self::Set(Document::Register(score))));
@@ -299,39 +306,42 @@ impl Update {
         }
     }
 
-    /// A value without the members that this update does not name; none if nothing is left.
+    /// Restricts `value` to the members that this update touches. Returns `None` if none remain.
     pub fn named_in(&self, value: Document) -> Option<Document> {
         self.copy_named(&value)
     }
 
-    /// As [`Self::named_in`], but copies the named members instead of taking the whole value.
+    /// Like [`Self::named_in`], but borrows the value and copies the members.
     pub fn copy_named(&self, value: &Document) -> Option<Document> {
         fn pick<T: Clone>(
-            named: &BTreeMap<Bytes, Option<Update>>,
-            all: &BTreeMap<Bytes, T>,
+            updates: &BTreeMap<Bytes, Option<Update>>,
+            members: &BTreeMap<Bytes, T>,
         ) -> BTreeMap<Bytes, T> {
-            named.keys().filter_map(|name| Some((name.clone(), all.get(name)?.clone()))).collect()
+            updates
+                .keys()
+                .filter_map(|name| Some((name.clone(), members.get(name)?.clone())))
+                .collect()
         }
-        let named = match (self, value) {
-            (Self::Members(named), Document::Set(members)) => Document::Set(
-                named.keys().filter(|name| members.contains(*name)).cloned().collect(),
+        let projection = match (self, value) {
+            (Self::Members(updates), Document::Set(members)) => Document::Set(
+                updates.keys().filter(|name| members.contains(*name)).cloned().collect(),
             ),
-            (Self::Scores(named), Document::Sorted(members)) => {
-                Document::Sorted(pick(named, members))
+            (Self::Scores(updates), Document::Sorted(members)) => {
+                Document::Sorted(pick(updates, members))
             }
-            (Self::Fields(named), Document::Map(fields)) => Document::Map(pick(named, fields)),
+            (Self::Fields(updates), Document::Map(fields)) => Document::Map(pick(updates, fields)),
             _ => value.clone(),
         };
-        Some(named).filter(|named| !named.is_empty())
+        Some(projection).filter(|projection| !projection.is_empty())
     }
 
-    /// Refuses names that are too long, deep nesting, and increments that are repeated too late.
+    /// Rejects overlong names, deep nesting, and increments retried too late.
     pub fn check(&self, now: WallTime) -> Result<(), TypeError> {
-        self.check_at(0, now)
+        self.check_at_depth(0, now)
     }
 
-    fn check_at(&self, depth: u8, now: WallTime) -> Result<(), TypeError> {
-        let invalid = |why: &str| Err(TypeError::Invalid(why.to_owned()));
+    fn check_at_depth(&self, depth: u8, now: WallTime) -> Result<(), TypeError> {
+        let invalid = |reason: &str| Err(TypeError::Invalid(reason.to_owned()));
         let check_name = |name: &Bytes| match name.len() {
             ..=Key::MAX_LEN => Ok(()),
             _ => invalid("the name of a member or field has at most 64 KiB"),
@@ -344,7 +354,7 @@ impl Update {
                 invalid("a sorted set can't be a field: give it a key of its own")
             }
             Self::Scores(members) => members.iter().try_for_each(|(name, update)| match update {
-                Some(Self::Set(Document::Register(text))) if score(text).is_some() => {
+                Some(Self::Set(Document::Register(text))) if parse_score(text).is_some() => {
                     check_name(name)
                 }
                 None | Some(Self::Add { .. }) => check_name(name),
@@ -353,23 +363,23 @@ impl Update {
             Self::Tally(tally) if tally.sequence == 0 => {
                 invalid("the sequence of a tally begins at 1")
             }
-            Self::Tally(tally) if tally.since.after(REPEATABLE) <= now => invalid(
+            Self::Tally(tally) if tally.since.after(RETRY_WINDOW) <= now => invalid(
                 "this increment's id is older than ten minutes (a tally's since is in milliseconds), so nobody can tell whether it has counted: read the counter, and go on with a new id",
             ),
             Self::Members(members) => members.keys().try_for_each(check_name),
             Self::Fields(fields) => fields.iter().try_for_each(|(name, update)| {
                 check_name(name)?;
-                update.iter().try_for_each(|update| update.check_at(depth + 1, now))
+                update.iter().try_for_each(|update| update.check_at_depth(depth + 1, now))
             }),
             Self::Set(document) if document.kind().container().is_some() => {
-                Self::with_members_of(document.clone()).check_at(depth, now)
+                Self::with_members_of(document.clone()).check_at_depth(depth, now)
             }
             _ => Ok(()),
         }
     }
 
-    /// The value after this update, where nobody else writes; none if nothing is left. A tally adds nothing here, since
-    /// only entries know how much of it is new.
+    /// The value after this update in the absence of concurrent writes, or `None` if it is empty. A tally
+    /// adds nothing here, since only the row's entries show how much of it is new.
     pub fn apply(&self, before: Option<Document>) -> Result<Option<Document>, TypeError> {
         let number = || before.as_ref().map_or(Ok(Amount::default()), Document::number);
         let after = match (self, &before) {
@@ -383,8 +393,11 @@ impl Update {
                 Document::Counter(sum.ok_or(TypeError::Overflow)?)
             }
             (Self::Tally(_), _) => Document::Counter(number()?),
-            (_, Some(found)) if found.kind() != self.kind() => {
-                return Err(TypeError::WrongType { found: Some(found.kind()), asked: self.kind() });
+            (_, Some(current)) if current.kind() != self.kind() => {
+                return Err(TypeError::WrongType {
+                    found: Some(current.kind()),
+                    asked: self.kind(),
+                });
             }
             (Self::Min(new), Some(Document::Min(old))) => Document::Min(*new.min(old)),
             (Self::Min(new), _) => Document::Min(*new),
@@ -395,8 +408,11 @@ impl Update {
             }
             (Self::Observe(new), _) => Document::Distinct(new.clone()),
             (Self::Members(changes), _) => {
-                let mut members =
-                    if let Some(Document::Set(it)) = before { it } else { BTreeSet::new() };
+                let mut members = if let Some(Document::Set(members)) = before {
+                    members
+                } else {
+                    BTreeSet::new()
+                };
                 for (name, is_inserted) in changes {
                     if *is_inserted {
                         members.insert(name.clone());
@@ -416,7 +432,7 @@ impl Update {
                     };
                     if let Some(new) = update
                         .as_ref()
-                        .map_or(Ok(None), |it| it.apply(old.map(Document::Register)))?
+                        .map_or(Ok(None), |update| update.apply(old.map(Document::Register)))?
                     {
                         after.insert(name.clone(), new);
                     }
@@ -425,7 +441,7 @@ impl Update {
             }
             (Self::Fields(changes), _) => {
                 let mut fields =
-                    if let Some(Document::Map(it)) = before { it } else { BTreeMap::new() };
+                    if let Some(Document::Map(fields)) = before { fields } else { BTreeMap::new() };
                 for (name, update) in changes {
                     let old = fields.remove(name);
                     if let Some(new) =

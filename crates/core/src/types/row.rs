@@ -1,4 +1,4 @@
-//! The value that the entries of a row have together.
+//! Computes a row's value from its entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,22 +6,22 @@ use bytes::Bytes;
 
 use super::Document;
 use crate::object::{
-    Amount, Cell, ConflictRule, Container, Content, Entry, ObjectState, Sibling, Sketch, Step,
-    Writer,
+    Amount, Cell, ConflictRule, Container, Content, CounterStep, Entry, ObjectState, Sibling,
+    Sketch, Writer,
 };
 use crate::time::{Stamp, WallTime};
 
-/// The entries of a row, and what decides which of them count.
+/// A row's entries, with the delete state that determines which of them are live.
 pub(super) struct Row<'a> {
     entries: &'a [Entry],
-    /// In the row of a member: entries that began up to this stamp were deleted with the whole object.
+    /// For a member's row: entries whose `since` is at most this stamp were deleted with the whole object.
     floor: Option<Stamp>,
     /// The last step of each run that a delete has seen.
-    cleared: BTreeMap<u64, Step>,
+    cleared: BTreeMap<u64, CounterStep>,
 }
 
 impl<'a> Row<'a> {
-    pub(super) fn of(state: &'a ObjectState, floor: Option<Stamp>) -> Self {
+    pub(super) fn new(state: &'a ObjectState, floor: Option<Stamp>) -> Self {
         let mut cleared = BTreeMap::new();
         for entry in state.entries() {
             match &entry.cell {
@@ -30,7 +30,7 @@ impl<'a> Row<'a> {
                         keep_last(&mut cleared, *step);
                     }
                 }
-                // The client may have continued this run at a replica that lacked the entry.
+                // The client may have continued this run at a replica that was missing the entry.
                 Cell::Count(step)
                     if step.writer == Writer::Client && Some(entry.since) <= floor =>
                 {
@@ -45,17 +45,17 @@ impl<'a> Row<'a> {
     /// The newest stamp that a delete of this slot has seen.
     pub(super) fn cleared_upto(&self, slot: Option<&Bytes>) -> Stamp {
         let markers =
-            self.entries.iter().filter(|it| it.slot.is_none() || it.slot.as_ref() == slot);
-        let upto = markers.filter_map(|entry| match entry.cell {
-            Cell::Cleared { upto, .. } => Some(upto),
+            self.entries.iter().filter(|entry| entry.slot.is_none() || entry.slot.as_ref() == slot);
+        let stamps = markers.filter_map(|entry| match entry.cell {
+            Cell::Cleared { up_to, .. } => Some(up_to),
             _ => None,
         });
-        upto.max().unwrap_or_default()
+        stamps.max().unwrap_or_default()
     }
 
-    /// Whether an entry is a part of the row's value.
-    pub(super) fn counts(&self, entry: &Entry) -> bool {
-        let is_cleared = |step: &Step| {
+    /// Whether an entry contributes to the row's value.
+    pub(super) fn is_live(&self, entry: &Entry) -> bool {
+        let is_cleared = |step: &CounterStep| {
             self.cleared.get(&step.run).is_some_and(|cleared| cleared.sequence >= step.sequence)
                 // A delete may have seen the runs, and not yet their sum.
                 || step.writer == Writer::Folded && entry.stamp <= self.cleared_upto(entry.slot.as_ref())
@@ -65,11 +65,12 @@ impl<'a> Row<'a> {
             && !matches!(&entry.cell, Cell::Count(step) if is_cleared(step))
     }
 
-    pub(super) fn live(&self) -> impl Iterator<Item = &'a Entry> {
-        self.entries.iter().filter(|entry| self.counts(entry))
+    pub(super) fn live_entries(&self) -> impl Iterator<Item = &'a Entry> {
+        self.entries.iter().filter(|entry| self.is_live(entry))
     }
 
-    /// What these entries add to a counter: each run from where a delete has seen it to its last step.
+    /// The amount that these entries add to a counter: each run's last total, minus the part that a delete
+    /// has seen.
     pub(super) fn sum(&self, entries: impl Iterator<Item = &'a Entry>) -> Option<Amount> {
         let mut runs = BTreeMap::new();
         for entry in entries {
@@ -81,25 +82,26 @@ impl<'a> Row<'a> {
         (!runs.is_empty()).then(|| runs.iter().map(|(run, step)| step.total - cleared(run)).sum())
     }
 
-    /// The row's whole value. `base` is the number that a plain value has given it.
+    /// The value of the whole row. `base` is a counter's starting amount, taken from a plain value.
     pub(super) fn value(&self, base: Option<Amount>) -> Option<Document> {
         let mut slots: BTreeMap<Option<&Bytes>, Vec<&Entry>> = BTreeMap::new();
-        for entry in self.live() {
+        for entry in self.live_entries() {
             slots.entry(entry.slot.as_ref()).or_default().push(entry);
         }
-        let own = slots.remove(&None).and_then(|entries| self.merged(&entries, base));
+        let top_level = slots.remove(&None).and_then(|entries| self.merge_slot(&entries, base));
         let (mut members, mut fields) = (BTreeSet::new(), BTreeMap::new());
         for (name, entries) in slots {
             let name = name.cloned().unwrap_or_default();
             if entries.iter().all(|entry| entry.cell == Cell::Member) {
                 members.insert(name);
             } else {
-                fields.extend(self.merged(&entries, None).map(|value| (name, value)));
+                fields.extend(self.merge_slot(&entries, None).map(|value| (name, value)));
             }
         }
         let nested = [Document::Set(members), Document::Map(fields)];
-        own.into_iter()
-            .chain(nested.into_iter().filter(|it| !it.is_empty()))
+        top_level
+            .into_iter()
+            .chain(nested.into_iter().filter(|value| !value.is_empty()))
             .max_by_key(Document::kind)
     }
 
@@ -108,11 +110,14 @@ impl<'a> Row<'a> {
         if slot.is_none() {
             return self.value(base);
         }
-        self.merged(&self.live().filter(|it| it.slot.as_ref() == slot).collect::<Vec<_>>(), None)
+        self.merge_slot(
+            &self.live_entries().filter(|entry| entry.slot.as_ref() == slot).collect::<Vec<_>>(),
+            None,
+        )
     }
 
     /// The value of the entries of one slot.
-    fn merged(&self, entries: &[&'a Entry], base: Option<Amount>) -> Option<Document> {
+    fn merge_slot(&self, entries: &[&'a Entry], base: Option<Amount>) -> Option<Document> {
         let mut oldest_first = entries.to_vec();
         oldest_first.sort_by_key(|entry| (entry.stamp, entry.dot));
         let values = oldest_first.iter().filter_map(|entry| match &entry.cell {
@@ -145,38 +150,43 @@ impl<'a> Row<'a> {
     }
 }
 
-fn keep_last(runs: &mut BTreeMap<u64, Step>, step: Step) {
+fn keep_last(runs: &mut BTreeMap<u64, CounterStep>, step: CounterStep) {
     let last = runs.entry(step.run).or_insert(step);
     if (step.sequence, step.total) > (last.sequence, last.total) {
         *last = step;
     }
 }
 
-/// The value in the row of a member, whose head has this floor. That of a set's member is a flag.
+/// The value of a member's row, given its head's floor. A set member's value is a flag.
 pub fn member_value(state: &ObjectState, floor: Stamp) -> Option<Document> {
-    Row::of(state, Some(floor)).value(None)
+    Row::new(state, Some(floor)).value(None)
 }
 
-/// The plain value to which increments are added, and its number. Once a counter has begun that is the oldest one, so
-/// that the total does not fall when a sibling appears. A number that was put after the counter's expiry is no base.
-pub(crate) fn base(state: &ObjectState) -> Option<(&Sibling, Amount)> {
+/// The plain value to which increments are added, and its amount. Once a counter has started, this is the
+/// oldest sibling, so that the total doesn't drop when another appears. Values written after the counter
+/// expired are ignored.
+pub(crate) fn counter_base(state: &ObjectState) -> Option<(&Sibling, Amount)> {
     if state.entries().iter().any(|entry| matches!(entry.cell, Cell::Register(_))) {
         return None;
     }
     let is_counting = state.entries().iter().any(|entry| matches!(entry.cell, Cell::Count(_)));
-    let only = || state.shown(WallTime::default()).only().map(|(sibling, _)| sibling);
-    let is_after_expiry = |sibling: &Sibling| matches!(newest_expiry(state), Some((set, Some(at))) if sibling.stamp > set && sibling.stamp.wall() >= at);
+    let sole_sibling =
+        || state.visible(WallTime::default()).single_value().map(|(sibling, _)| sibling);
+    let is_after_expiry = |sibling: &Sibling| matches!(newest_expiry(state), Some((expiry_stamp, Some(expires_at))) if sibling.stamp > expiry_stamp && sibling.stamp.wall() >= expires_at);
     let values = state
         .siblings()
         .iter()
-        .filter(|it| it.content != Content::Tombstone && !is_after_expiry(it));
-    let keeps_all = state.rule() == ConflictRule::Siblings;
-    let sibling =
-        if is_counting && keeps_all { values.min_by_key(|it| (it.stamp, it.dot)) } else { only() }?;
+        .filter(|sibling| sibling.content != Content::Tombstone && !is_after_expiry(sibling));
+    let keeps_siblings = state.rule() == ConflictRule::Siblings;
+    let sibling = if is_counting && keeps_siblings {
+        values.min_by_key(|sibling| (sibling.stamp, sibling.dot))
+    } else {
+        sole_sibling()
+    }?;
     Some((sibling, Amount::parse(&sibling.live(WallTime::default())?.bytes)?))
 }
 
-/// The expiry entry that counts: its stamp and its time.
+/// The stamp and time of the newest expiry entry.
 fn newest_expiry(state: &ObjectState) -> Option<(Stamp, Option<WallTime>)> {
     let expiries = state.entries().iter().filter_map(|entry| match entry.cell {
         Cell::Expiry(at) => Some((entry.stamp, entry.dot, at)),
@@ -185,59 +195,62 @@ fn newest_expiry(state: &ObjectState) -> Option<(Stamp, Option<WallTime>)> {
     expiries.max().map(|(stamp, _, at)| (stamp, at))
 }
 
-/// What the row under an object's own key says.
+/// The interpreted contents of the row under an object's own key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Head {
-    /// The typed value, also if it has expired. A set or a map is without its members here.
+    /// The typed value, even if it has expired. Sets and maps don't include their members.
     pub value: Option<Document>,
     pub expires_at: Option<WallTime>,
-    /// Members that began up to this stamp are deleted.
+    /// Members whose `since` is at most this stamp are deleted.
     pub floor: Stamp,
 }
 
 impl Head {
-    pub fn of(state: &ObjectState) -> Self {
-        let plain = state.overwritten_upto().unwrap_or_default();
+    pub fn from_state(state: &ObjectState) -> Self {
+        let plain_floor = state.overwritten_up_to().unwrap_or_default();
         if state.entries().is_empty() {
-            return Self { floor: plain, ..Self::default() };
+            return Self { floor: plain_floor, ..Self::default() };
         }
-        let (row, base) = (Row::of(state, None), base(state));
+        let (row, base) = (Row::new(state, None), counter_base(state));
         let value = row.value(base.map(|(_, number)| number));
         let expires_at = match (&value, newest_expiry(state)) {
             (Some(_), Some((_, at))) => at,
             (Some(Document::Counter(_)), None) => {
-                base.and_then(|(it, _)| it.live(WallTime::default())?.metadata.expires_at)
+                base.and_then(|(sibling, _)| sibling.live(WallTime::default())?.metadata.expires_at)
             }
             _ => None,
         };
-        Self { value, expires_at, floor: plain.max(row.cleared_upto(None)) }
+        Self { value, expires_at, floor: plain_floor.max(row.cleared_upto(None)) }
     }
 
-    /// Whether the row has a typed or a plain value, even an expired one. Increments that a marker cancels are none.
+    /// Whether the row has a typed or plain value, even an expired one. Increments cancelled by a delete
+    /// marker don't count.
     pub fn has_any_value(&self, state: &ObjectState) -> bool {
-        self.value.is_some() || state.siblings().iter().any(|it| it.content != Content::Tombstone)
+        self.value.is_some()
+            || state.siblings().iter().any(|sibling| sibling.content != Content::Tombstone)
     }
 
     /// When the typed value expires or, without one, the last plain value.
-    pub fn expiry_of_row(&self, state: &ObjectState) -> Option<WallTime> {
+    pub fn row_expiry(&self, state: &ObjectState) -> Option<WallTime> {
         if self.value.is_some() { self.expires_at } else { state.last_expiry() }
     }
 
     /// The siblings that are independent of the typed value: it neither adds to them nor outranks them.
-    pub(super) fn separate_siblings<'a>(
+    pub(super) fn independent_siblings<'a>(
         &self,
         state: &'a ObjectState,
     ) -> impl Iterator<Item = &'a Sibling> {
-        let added_to = base(state).filter(|_| matches!(self.value, Some(Document::Counter(_))));
+        let base_value =
+            counter_base(state).filter(|_| matches!(self.value, Some(Document::Counter(_))));
         let is_outranked = self.value.is_some() && state.rule() == ConflictRule::LastWriteWins;
         let is_base =
-            move |sibling: &Sibling| added_to.is_some_and(|(it, _)| it.dot == sibling.dot);
+            move |sibling: &Sibling| base_value.is_some_and(|(base, _)| base.dot == sibling.dot);
         state.siblings().iter().filter(move |sibling| !is_outranked && !is_base(sibling))
     }
 
-    /// Whether readers see a plain value at this time, whatever becomes of the typed one.
+    /// Whether readers see a plain value at this time, regardless of the typed one.
     pub fn has_plain_value(&self, state: &ObjectState, at: WallTime) -> bool {
-        self.separate_siblings(state).any(|sibling| sibling.live(at).is_some())
+        self.independent_siblings(state).any(|sibling| sibling.live(at).is_some())
     }
 
     pub fn has_expired(&self, at: WallTime) -> bool {
@@ -253,16 +266,17 @@ impl Head {
         self.live(at)?.kind().container()
     }
 
-    /// The state as clients of plain objects see it: one sibling with this content stands for all entries.
-    pub fn shown_as(&self, state: &ObjectState, content: Content) -> ObjectState {
+    /// The state as clients of plain objects see it, with all entries replaced by one sibling that has this
+    /// content.
+    pub fn to_plain_state(&self, state: &ObjectState, content: Content) -> ObjectState {
         let Some(newest) = state.entries().iter().max_by_key(|entry| (entry.stamp, entry.dot))
         else {
             return state.clone();
         };
-        let mut siblings: Vec<Sibling> = self.separate_siblings(state).cloned().collect();
+        let mut siblings: Vec<Sibling> = self.independent_siblings(state).cloned().collect();
         if content != Content::Tombstone || siblings.is_empty() {
             siblings.push(Sibling { dot: newest.dot, stamp: newest.stamp, content });
         }
-        state.with_only(siblings)
+        state.with_siblings(siblings)
     }
 }

@@ -1,8 +1,9 @@
-//! The runs of a counter: their ids, and which of them the marker of a delete must remember.
+//! Counter runs: their ids, and which of them a delete marker must remember.
 //!
-//! Each step of a run carries the run's whole total. If a marker forgot a run that continues on the other side of a split,
-//! the deleted increments would count again. So neither age nor number ends a run. Only two things do: its actor has begun a
-//! later run in the same slot, or a collection round has found that all replicas know of the delete ([`super::tidied`]).
+//! Each step of a run carries the run's cumulative total. If a marker forgot a run that continues across a
+//! network split, the deleted increments would count again. So runs are never dropped by age or count. A run
+//! ends only when its actor starts a later run in the same slot, or when a collection round finds that all
+//! replicas know of the delete ([`super::compact_row`]).
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -10,7 +11,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::object::{Cell, Entry, ObjectState, Step, Writer};
+use crate::object::{Cell, CounterStep, Entry, ObjectState, Writer};
 use crate::time::Stamp;
 use crate::version::Dot;
 
@@ -23,19 +24,19 @@ pub(super) fn id(dot: Dot, slot: Option<&Bytes>) -> u64 {
     slot.map_or(actor, |name| xxh3_64_with_seed(name, actor)).wrapping_add(dot.counter)
 }
 
-/// The step that follows these entries of a run. Without any, a node begins the run `fresh_id`.
-pub(super) fn next_step(new: Step, fresh_id: u64, earlier: &[Entry]) -> Step {
-    match (new.writer, steps_in(earlier).max_by_key(|step| (step.sequence, step.total))) {
+/// The step that follows a run's `previous` entries. If there are none, a node starts the run `fresh_id`.
+pub(super) fn next_step(new: CounterStep, fresh_id: u64, previous: &[Entry]) -> CounterStep {
+    match (new.writer, steps_in(previous).max_by_key(|step| (step.sequence, step.total))) {
         (Writer::Node, Some(last)) => {
-            Step { sequence: last.sequence + 1, total: last.total + new.total, ..last }
+            CounterStep { sequence: last.sequence + 1, total: last.total + new.total, ..last }
         }
-        (Writer::Node, None) => Step { run: fresh_id, sequence: 1, ..new },
+        (Writer::Node, None) => CounterStep { run: fresh_id, sequence: 1, ..new },
         (_, Some(last)) if last.sequence >= new.sequence => last,
         _ => new,
     }
 }
 
-fn steps_in(entries: &[Entry]) -> impl Iterator<Item = Step> {
+fn steps_in(entries: &[Entry]) -> impl Iterator<Item = CounterStep> {
     entries.iter().filter_map(|entry| match entry.cell {
         Cell::Count(step) => Some(step),
         _ => None,
@@ -43,12 +44,12 @@ fn steps_in(entries: &[Entry]) -> impl Iterator<Item = Step> {
 }
 
 /// The runs that have an entry in a row.
-pub(super) fn present(state: &ObjectState) -> BTreeSet<u64> {
+pub(super) fn present_ids(state: &ObjectState) -> BTreeSet<u64> {
     steps_in(state.entries()).map(|step| step.run).collect()
 }
 
 /// The steps that a row's markers remember, each with the stamp of its delete.
-pub(crate) fn deleted(state: &ObjectState) -> impl Iterator<Item = &(Step, Stamp)> {
+pub(crate) fn deleted(state: &ObjectState) -> impl Iterator<Item = &(CounterStep, Stamp)> {
     state.entries().iter().flat_map(|entry| match &entry.cell {
         Cell::Cleared { steps, .. } => &steps[..],
         _ => &[],
@@ -56,15 +57,20 @@ pub(crate) fn deleted(state: &ObjectState) -> impl Iterator<Item = &(Step, Stamp
 }
 
 /// The steps that a new marker in this row needs: the last one of each run that may continue.
-pub(super) fn continuable(mut steps: Vec<(Step, Stamp)>, row: &ObjectState) -> Vec<(Step, Stamp)> {
-    steps.sort_by_key(|(step, at)| Reverse((step.run, step.sequence, step.total, *at)));
+pub(super) fn continuable_steps(
+    mut steps: Vec<(CounterStep, Stamp)>,
+    row: &ObjectState,
+) -> Vec<(CounterStep, Stamp)> {
+    steps.sort_by_key(|(step, deleted_at)| {
+        Reverse((step.run, step.sequence, step.total, *deleted_at))
+    });
     steps.dedup_by_key(|(step, _)| step.run);
-    let (present, mut higher) = (present(row), None);
+    let (present, mut next_higher_id) = (present_ids(row), None);
     steps.retain(|(step, _)| {
         let has_ended = match step.writer {
-            Writer::Node => {
-                higher.replace(step.run).is_some_and(|id| id - step.run <= MAX_SUCCESSOR_DISTANCE)
-            }
+            Writer::Node => next_higher_id
+                .replace(step.run)
+                .is_some_and(|id| id - step.run <= MAX_SUCCESSOR_DISTANCE),
             Writer::Client => false,
             Writer::Folded => true,
         };

@@ -6,38 +6,38 @@ use bytes::Bytes;
 
 use super::Document;
 
-const SIGN: u64 = 1 << 63;
+const SIGN_BIT: u64 = 1 << 63;
 
-/// A score, as bits that have the same order.
+/// A score in an order-preserving integer encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Score(pub u64);
 
 impl Score {
-    pub fn of(number: f64) -> Self {
+    pub fn new(number: f64) -> Self {
         // Adding zero turns -0 into 0.
         let bits = (number + 0.0).to_bits();
-        Self(if bits & SIGN == 0 { bits | SIGN } else { !bits })
+        Self(if bits & SIGN_BIT == 0 { bits | SIGN_BIT } else { !bits })
     }
 
     pub const fn get(self) -> f64 {
-        f64::from_bits(if self.0 & SIGN == 0 { !self.0 } else { self.0 & !SIGN })
+        f64::from_bits(if self.0 & SIGN_BIT == 0 { !self.0 } else { self.0 & !SIGN_BIT })
     }
 
-    /// The score that a member's row has, as [`super::member_value`] finds it.
-    pub fn of_value(value: &Document) -> Self {
-        Self::of(super::score(&value.score_text()).unwrap_or_default())
+    /// The score of a member, given the result of [`super::member_value`].
+    pub fn from_value(value: &Document) -> Self {
+        Self::new(super::parse_score(&value.score_text()).unwrap_or_default())
     }
 }
 
-/// Parses a bound as Redis writes it: `5`, `(5` without 5 itself, or `-inf`.
+/// Parses a bound in Redis syntax: `5` (inclusive), `(5` (exclusive) or `-inf`.
 pub fn parse_bound(text: &[u8]) -> Option<Bound<f64>> {
     match text.strip_prefix(b"(") {
-        Some(number) => super::score(number).map(Bound::Excluded),
-        None => super::score(text).map(Bound::Included),
+        Some(number) => super::parse_score(number).map(Bound::Excluded),
+        None => super::parse_score(text).map(Bound::Included),
     }
 }
 
-/// A member's place in its set: by score, and then by name.
+/// A member's sort key: score, then name.
 pub type Rank = (Score, Bytes);
 
 /// The members with scores from `min` to `max`, inclusive.
@@ -53,10 +53,10 @@ pub struct ScoreRange {
 
 impl ScoreRange {
     pub fn new(min: Bound<f64>, max: Bound<f64>, is_descending: bool) -> Self {
-        let inclusive = |bound, outermost, inwards| match bound {
-            Bound::Included(number) => Score::of(number),
-            Bound::Excluded(number) => Score(Score::of(number).0.saturating_add_signed(inwards)),
-            Bound::Unbounded => Score(outermost),
+        let inclusive = |bound, unbounded, step| match bound {
+            Bound::Included(number) => Score::new(number),
+            Bound::Excluded(number) => Score(Score::new(number).0.saturating_add_signed(step)),
+            Bound::Unbounded => Score(unbounded),
         };
         Self {
             min: inclusive(min, 0, 1),
@@ -71,8 +71,8 @@ impl ScoreRange {
     }
 
     /// Whether one member comes before another.
-    pub fn precedes(&self, one: &Rank, other: &Rank) -> bool {
-        if self.is_descending { one > other } else { one < other }
+    pub fn precedes(&self, a: &Rank, b: &Rank) -> bool {
+        if self.is_descending { a > b } else { a < b }
     }
 
     pub fn contains(&self, rank: &Rank) -> bool {
@@ -97,18 +97,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scores_keep_their_order_and_open_bounds_leave_out_only_themselves() {
+    fn encoding_preserves_order_and_exclusive_bounds() {
         let numbers =
             [f64::NEG_INFINITY, -2.5, -f64::MIN_POSITIVE, 0.0, 5e-324, 1.0, f64::INFINITY];
-        for (place, &number) in numbers.iter().enumerate() {
-            assert_eq!(Score::of(number).get().to_bits(), number.to_bits());
+        for (index, &number) in numbers.iter().enumerate() {
+            assert_eq!(Score::new(number).get().to_bits(), number.to_bits());
             let members: Vec<Rank> =
-                numbers.iter().map(|&it| (Score::of(it), Bytes::new())).collect();
+                numbers.iter().map(|&score| (Score::new(score), Bytes::new())).collect();
             let select =
                 |min, max| ScoreRange::new(min, max, false).select(members.clone(), usize::MAX);
-            assert_eq!(select(Bound::Excluded(number), Bound::Unbounded), members[place + 1..]);
-            assert_eq!(select(Bound::Unbounded, Bound::Excluded(number)), members[..place]);
+            assert_eq!(select(Bound::Excluded(number), Bound::Unbounded), members[index + 1..]);
+            assert_eq!(select(Bound::Unbounded, Bound::Excluded(number)), members[..index]);
         }
-        assert_eq!(Score::of(-0.0), Score::of(0.0));
+        assert_eq!(Score::new(-0.0), Score::new(0.0));
     }
 }

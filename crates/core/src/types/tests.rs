@@ -14,9 +14,9 @@ const NOW: WallTime = WallTime::from_millis(1_000_000);
 /// The copies of one member's row.
 struct Replicas {
     rows: Vec<ObjectState>,
-    minted: u64,
-    /// The floor and the stamp of the head, as the next update has seen them.
-    within: (Stamp, Stamp),
+    dot_counter: u64,
+    /// The head's floor and stamp, as seen by the next update.
+    head_stamps: (Stamp, Stamp),
     wall: WallTime,
 }
 
@@ -24,45 +24,45 @@ impl Replicas {
     fn new(count: usize) -> Self {
         Self {
             rows: vec![ObjectState::default(); count],
-            minted: 0,
-            within: (Stamp::default(), Stamp::at(NOW)),
+            dot_counter: 0,
+            head_stamps: (Stamp::default(), Stamp::at(NOW)),
             wall: NOW,
         }
     }
 
     /// Updates the row at one replica. None removes the member.
-    fn write(&mut self, at: usize, update: Option<&Update>) -> Result<(), TypeError> {
-        let within = Some(self.within);
-        let mut change = Change { seen: Some(Seen::default()), within, ..Change::default() };
+    fn write(&mut self, replica: usize, update: Option<&Update>) -> Result<(), TypeError> {
+        let head_stamps = Some(self.head_stamps);
+        let mut change = Change { seen: Some(Seen::default()), head_stamps, ..Change::default() };
         match update {
             Some(update) => change.push(None, update),
             None => change.edits.push(Edit::Clear(None)),
         }
         assert_eq!(Change::decode(change.encode()).as_ref(), Ok(&change));
-        let mut row = self.rows[at].clone();
-        let mut dot = || {
-            self.minted += 1;
-            Dot { actor: ActorId::new(at as u64 + 1), counter: self.minted }
+        let mut row = self.rows[replica].clone();
+        let mut next_dot = || {
+            self.dot_counter += 1;
+            Dot { actor: ActorId::new(replica as u64 + 1), counter: self.dot_counter }
         };
         let stamp = Stamp::mint(self.wall, [row.newest_stamp()]).next();
-        row.begin_typed_write(ConflictRule::Siblings, dot());
-        change.apply(&mut row, Minter { dot: &mut dot, stamp, wall: self.wall })?;
-        self.rows[at] = row;
+        row.begin_typed_write(ConflictRule::Siblings, next_dot());
+        change.apply(&mut row, Minter { next_dot: &mut next_dot, stamp, wall: self.wall })?;
+        self.rows[replica] = row;
         Ok(())
     }
 
-    fn update(&mut self, at: usize, update: &Update) {
-        self.write(at, Some(update)).expect("the update fits the type");
+    fn update(&mut self, replica: usize, update: &Update) {
+        self.write(replica, Some(update)).expect("the update fits the type");
     }
 
     fn send(&mut self, from: usize, to: usize) {
         self.rows[to] = self.rows[to].clone().merge(self.rows[from].clone());
     }
 
-    /// The value once every replica has heard from all others.
-    fn settled(&mut self) -> Option<Document> {
-        let all = self.rows.iter().cloned().reduce(ObjectState::merge).expect("a replica");
-        self.rows.fill(all);
+    /// Merges all replicas and returns the resulting value.
+    fn converge(&mut self) -> Option<Document> {
+        let merged_state = self.rows.iter().cloned().reduce(ObjectState::merge).expect("a replica");
+        self.rows.fill(merged_state);
         member_value(&self.rows[0], Stamp::default())
     }
 }
@@ -108,7 +108,7 @@ fn any_update() -> impl Strategy<Value = Option<Update>> {
     ])
 }
 
-/// Updates at three replicas. After each one, a replica hears from another one.
+/// Updates at three replicas, each followed by a merge between two random replicas.
 fn history<T: std::fmt::Debug>(
     update: impl Strategy<Value = T>,
 ) -> impl Strategy<Value = Vec<(usize, T, usize, usize)>> {
@@ -119,64 +119,64 @@ proptest! {
     #[test]
     fn merging_is_commutative_associative_and_idempotent(history in history(any_update())) {
         let mut replicas = Replicas::new(3);
-        for (at, update, from, to) in history {
-            let _ = replicas.write(at, update.as_ref());
+        for (replica, update, from, to) in history {
+            let _ = replicas.write(replica, update.as_ref());
             replicas.send(from, to);
         }
-        let merged = |a: &ObjectState, b: &ObjectState| a.clone().merge(b.clone());
+        let merge = |a: &ObjectState, b: &ObjectState| a.clone().merge(b.clone());
         let [a, b, c] = &replicas.rows[..] else { unreachable!() };
-        prop_assert_eq!(merged(a, b).encode(), merged(b, a).encode());
-        prop_assert_eq!(merged(&merged(a, b), c).encode(), merged(a, &merged(b, c)).encode());
-        prop_assert_eq!(&merged(a, a), a);
-        let all = merged(&merged(a, b), c);
-        prop_assert_eq!(ObjectState::decode(&all.encode()), Ok(all));
+        prop_assert_eq!(merge(a, b).encode(), merge(b, a).encode());
+        prop_assert_eq!(merge(&merge(a, b), c).encode(), merge(a, &merge(b, c)).encode());
+        prop_assert_eq!(&merge(a, a), a);
+        let merged_state = merge(&merge(a, b), c);
+        prop_assert_eq!(ObjectState::decode(&merged_state.encode()), Ok(merged_state));
     }
 
     #[test]
-    fn without_concurrency_a_row_behaves_like_a_variable(history in history(any_update())) {
-        let (mut replicas, mut variable) = (Replicas::new(3), None);
-        for (at, update, ..) in history {
+    fn sequential_updates_match_model(history in history(any_update())) {
+        let (mut replicas, mut model) = (Replicas::new(3), None);
+        for (replica, update, ..) in history {
             // The coordinator refuses these before they reach a row.
-            let Ok(after) = update.as_ref().map_or(Ok(None), |it| it.apply(variable.clone())) else { continue };
-            prop_assert_eq!(replicas.write(at, update.as_ref()), Ok(()));
-            variable = after;
-            prop_assert_eq!(&replicas.settled(), &variable);
+            let Ok(expected) = update.as_ref().map_or(Ok(None), |update| update.apply(model.clone())) else { continue };
+            prop_assert_eq!(replicas.write(replica, update.as_ref()), Ok(()));
+            model = expected;
+            prop_assert_eq!(&replicas.converge(), &model);
         }
     }
 
     #[test]
-    fn a_counter_ends_at_the_sum_of_its_increments(history in history(-99..99_i64)) {
+    fn counter_converges_to_sum_of_increments(history in history(-99..99_i64)) {
         let mut replicas = Replicas::new(3);
-        for (at, number, from, to) in &history {
-            replicas.update(*at, &add(*number));
+        for (replica, number, from, to) in &history {
+            replicas.update(*replica, &add(*number));
             replicas.send(*from, *to);
         }
-        prop_assert_eq!(replicas.settled(), Some(counter(history.iter().map(|it| it.1).sum())));
+        prop_assert_eq!(replicas.converge(), Some(counter(history.iter().map(|step| step.1).sum())));
         prop_assert!(replicas.rows[0].entries().len() <= 3, "one entry for each actor");
     }
 
     #[test]
-    fn a_tally_counts_once_wherever_and_whenever_it_is_repeated(history in history(1..9_u8)) {
+    fn tally_is_idempotent_across_replicas(history in history(1..9_u8)) {
         let mut replicas = Replicas::new(3);
-        for (at, sequence, from, to) in &history {
-            replicas.update(*at, &tally(7, u64::from(*sequence), i64::from(*sequence) * 10));
+        for (replica, sequence, from, to) in &history {
+            replicas.update(*replica, &tally(7, u64::from(*sequence), i64::from(*sequence) * 10));
             replicas.send(*from, *to);
         }
-        let last = history.iter().map(|it| i64::from(it.1)).max().unwrap_or_default();
-        prop_assert_eq!(replicas.settled(), Some(counter(last * 10)));
+        let last = history.iter().map(|step| i64::from(step.1)).max().unwrap_or_default();
+        prop_assert_eq!(replicas.converge(), Some(counter(last * 10)));
     }
 }
 
 #[test]
-fn an_insertion_wins_over_a_removal_that_has_not_seen_it() {
+fn insert_wins_over_concurrent_remove() {
     let mut replicas = Replicas::new(2);
     replicas.update(0, &member("kept", true));
     replicas.update(0, &member("gone", true));
-    replicas.settled();
+    replicas.converge();
     replicas.update(0, &member("kept", true));
     replicas.update(1, &member("kept", false));
     replicas.update(1, &member("gone", false));
-    assert_eq!(replicas.settled(), Some(Document::Set(BTreeSet::from(["kept".into()]))));
+    assert_eq!(replicas.converge(), Some(Document::Set(BTreeSet::from(["kept".into()]))));
 }
 
 #[test]
@@ -192,28 +192,28 @@ fn concurrent_writes_merge_by_their_type() {
         let mut replicas = Replicas::new(2);
         replicas.update(0, &first);
         replicas.update(1, &second);
-        assert_eq!(replicas.settled(), Some(merged));
+        assert_eq!(replicas.converge(), Some(merged));
     }
 }
 
 #[test]
-fn a_reset_removes_only_the_increments_that_it_has_seen() {
+fn reset_removes_only_observed_increments() {
     let mut replicas = Replicas::new(2);
     replicas.update(0, &add(100));
-    replicas.settled();
+    replicas.converge();
     replicas.write(1, None).expect("a removal");
     replicas.update(0, &add(1));
-    assert_eq!(replicas.settled(), Some(counter(1)));
+    assert_eq!(replicas.converge(), Some(counter(1)));
 }
 
 #[test]
-fn an_update_from_before_a_delete_takes_no_later_one_along() {
+fn late_pre_delete_update_preserves_later_updates() {
     let text = Document::Register("text".into());
     for (update, value) in [(add(1), counter(2)), (Update::Set(text.clone()), text)] {
         let mut replicas = Replicas::new(1);
-        let (before, floor) = (replicas.within, Stamp::at(NOW));
-        for within in [(floor, floor.next()), before] {
-            replicas.within = within;
+        let (old_stamps, floor) = (replicas.head_stamps, Stamp::at(NOW));
+        for head_stamps in [(floor, floor.next()), old_stamps] {
+            replicas.head_stamps = head_stamps;
             replicas.update(0, &update);
         }
         assert_eq!(member_value(&replicas.rows[0], floor), Some(value));
@@ -221,110 +221,111 @@ fn an_update_from_before_a_delete_takes_no_later_one_along() {
 }
 
 #[test]
-fn a_tally_that_is_repeated_after_a_reset_does_not_come_back() {
+fn tally_retried_after_reset_stays_deleted() {
     let mut replicas = Replicas::new(1);
     replicas.update(0, &tally(7, 1, 5));
     replicas.write(0, None).expect("a removal");
     replicas.update(0, &tally(7, 1, 5));
-    assert_eq!(replicas.settled(), None);
+    assert_eq!(replicas.converge(), None);
     replicas.update(0, &tally(7, 2, 8));
-    assert_eq!(replicas.settled(), Some(counter(3)));
+    assert_eq!(replicas.converge(), Some(counter(3)));
 }
 
 #[test]
-fn runs_that_have_ended_fold_into_one_entry() {
+fn ended_runs_fold_into_one_entry() {
     let mut replicas = Replicas::new(50);
-    for at in 0..50 {
-        replicas.update(at, &add(1));
-        replicas.update(at, &tally(at as u64, 1, 100));
+    for replica in 0..50 {
+        replicas.update(replica, &add(1));
+        replicas.update(replica, &tally(replica as u64, 1, 100));
     }
-    assert_eq!(replicas.settled(), Some(counter(5050)));
-    let live = BTreeSet::from([ActorId::new(1)]);
-    let tidy = |wall| {
+    assert_eq!(replicas.converge(), Some(counter(5050)));
+    let live_actors = BTreeSet::from([ActorId::new(1)]);
+    let compact_at = |wall| {
         let mint = || Dot { actor: ActorId::new(1), counter: 1000 };
-        tidied(&replicas.rows[0], (Some(Stamp::default()), wall), &live, mint).expect("ended runs")
+        compact_row(&replicas.rows[0], (Some(Stamp::default()), wall), &live_actors, mint)
+            .expect("ended runs")
     };
-    assert_eq!(tidy(NOW).entries().len(), 52, "clients may still repeat their increments");
-    let later = tidy(NOW.after(REMEMBERED));
-    assert_eq!(later.entries().len(), 2, "the live actor's run, and the sum");
-    // A replica that still has the runs brings none of them back.
-    replicas.rows[0] = later;
-    assert_eq!(replicas.settled(), Some(counter(5050)));
+    assert_eq!(compact_at(NOW).entries().len(), 52, "clients may still repeat their increments");
+    let compacted = compact_at(NOW.after(DEDUP_RETENTION));
+    assert_eq!(compacted.entries().len(), 2, "the live actor's run, and the sum");
+    // Merging with a replica that still has the runs must not resurrect them.
+    replicas.rows[0] = compacted;
+    assert_eq!(replicas.converge(), Some(counter(5050)));
 }
 
 #[test]
-fn a_reset_that_has_seen_the_runs_removes_their_sum_and_no_other() {
-    for (has_seen_them, value) in [(true, None), (false, Some(counter(2)))] {
+fn reset_removes_folded_sum_only_if_it_saw_runs() {
+    for (reset_sees_runs, expected) in [(true, None), (false, Some(counter(2)))] {
         let mut replicas = Replicas::new(3);
-        if !has_seen_them {
-            // Its stamps are above those of the runs.
+        if !reset_sees_runs {
+            // Give this reset higher stamps than the runs.
             (0..5).for_each(|_| replicas.update(2, &add(7)));
             replicas.write(2, None).expect("a removal");
         }
         replicas.update(0, &add(1));
         replicas.update(1, &add(1));
-        replicas.settled();
+        replicas.converge();
         let mint = || Dot { actor: ActorId::new(9), counter: 1 };
         let folded =
-            tidied(&replicas.rows[0], (Some(Stamp::default()), NOW), &BTreeSet::new(), mint);
+            compact_row(&replicas.rows[0], (Some(Stamp::default()), NOW), &BTreeSet::new(), mint);
         replicas.rows[0] = folded.expect("two runs have ended");
-        if has_seen_them {
+        if reset_sees_runs {
             replicas.write(2, None).expect("a removal");
         }
-        assert_eq!(replicas.settled(), value);
+        assert_eq!(replicas.converge(), expected);
     }
 }
 
 #[test]
-fn an_increment_during_the_delete_of_a_map_brings_no_earlier_one_back() {
+fn increment_concurrent_with_map_delete_resurrects_nothing() {
     let mut replicas = Replicas::new(1);
     replicas.update(0, &add(100));
-    let floor = replicas.within.1;
-    replicas.within.1 = floor.next();
+    let floor = replicas.head_stamps.1;
+    replicas.head_stamps.1 = floor.next();
     replicas.update(0, &add(1));
     assert_eq!(member_value(&replicas.rows[0], floor), None);
 }
 
 #[test]
-fn a_row_refuses_what_does_not_fit() {
+fn row_rejects_overflow_wrong_type_and_excess_entries() {
     let mut replicas = Replicas::new(1);
     replicas.update(0, &add(i64::MAX));
     assert_eq!(replicas.write(0, Some(&add(1))), Err(TypeError::Overflow));
-    let wrong = TypeError::WrongType { found: Some(Kind::Counter), asked: Kind::Max };
-    assert_eq!(replicas.write(0, Some(&Update::Max(1))), Err(wrong));
-    let names = (0..=MOST_ENTRIES).map(|at| Bytes::from(at.to_string())).collect();
+    let wrong_type = TypeError::WrongType { found: Some(Kind::Counter), asked: Kind::Max };
+    assert_eq!(replicas.write(0, Some(&Update::Max(1))), Err(wrong_type));
+    let names = (0..=MAX_ENTRIES).map(|index| Bytes::from(index.to_string())).collect();
     assert_eq!(replicas.write(0, Some(&Update::Set(Document::Set(names)))), Err(TypeError::Full));
-    assert_eq!(replicas.settled(), Some(counter(i64::MAX)));
+    assert_eq!(replicas.converge(), Some(counter(i64::MAX)));
 }
 
 #[test]
-fn ids_count_against_the_limit_only_while_they_are_remembered() {
-    let (mut replicas, ids) = (Replicas::new(1), MOST_ENTRIES as u64);
+fn expired_client_ids_do_not_count_towards_limit() {
+    let (mut replicas, ids) = (Replicas::new(1), MAX_ENTRIES as u64);
     (0..ids).for_each(|id| replicas.update(0, &tally(id, 1, 1)));
-    replicas.wall = NOW.after(REPEATABLE);
+    replicas.wall = NOW.after(RETRY_WINDOW);
     assert_eq!(replicas.write(0, Some(&tally(ids, 1, 1))), Err(TypeError::Full));
-    replicas.wall = NOW.after(REMEMBERED);
+    replicas.wall = NOW.after(DEDUP_RETENTION);
     replicas.update(0, &tally(ids, 1, 1));
-    assert_eq!(replicas.settled(), Some(counter(1001)));
+    assert_eq!(replicas.converge(), Some(counter(1001)));
 }
 
 #[test]
-fn a_round_forgets_deleted_runs_unless_they_can_continue() {
+fn compaction_drops_deleted_runs_that_cannot_continue() {
     let mut replicas = Replicas::new(30);
-    (0..30).for_each(|at| replicas.update(at, &add(100)));
+    (0..30).for_each(|replica| replicas.update(replica, &add(100)));
     replicas.update(0, &tally(7, 1, 100));
-    replicas.settled();
+    replicas.converge();
     for _ in 0..2 {
         replicas.write(0, None).expect("a removal");
     }
     replicas.update(1, &add(1));
-    assert_eq!(replicas.settled(), Some(counter(1)));
+    assert_eq!(replicas.converge(), Some(counter(1)));
     assert_eq!(deleted_runs(&replicas.rows[0]).count(), 31);
-    for (wall, remembered) in [(NOW, 2), (NOW.after(REMEMBERED), 1)] {
+    for (wall, expected_runs) in [(NOW, 2), (NOW.after(DEDUP_RETENTION), 1)] {
         let mint = || Dot { actor: ActorId::new(99), counter: wall.as_millis() };
-        let tidy = tidied(&replicas.rows[0], (None, wall), &BTreeSet::new(), mint);
-        replicas.rows[0] = tidy.expect("some runs have ended");
-        assert_eq!(replicas.settled(), Some(counter(1)));
-        assert_eq!(deleted_runs(&replicas.rows[0]).count(), remembered);
+        let compacted = compact_row(&replicas.rows[0], (None, wall), &BTreeSet::new(), mint);
+        replicas.rows[0] = compacted.expect("some runs have ended");
+        assert_eq!(replicas.converge(), Some(counter(1)));
+        assert_eq!(deleted_runs(&replicas.rows[0]).count(), expected_runs);
     }
 }

@@ -23,7 +23,7 @@ proptest! {
     }
 
     #[test]
-    fn a_join_covers_exactly_what_either_side_covers(
+    fn join_covers_union_of_both_sides(
         a in vector(), b in vector(), actor in 0_u64..6, counter in 1_u64..6,
     ) {
         let dot = Dot { actor: ActorId::new(actor), counter };
@@ -39,10 +39,10 @@ proptest! {
 }
 
 #[test]
-fn a_vector_from_entries_has_them_all_and_of_two_the_higher() {
-    let [one, two] = [1, 2].map(ActorId::new);
-    let vector = VersionVector::from_entries([(two, 5), (one, 3), (two, 4), (one, 7)]);
-    assert_eq!(vector.entries(), [(one, 7), (two, 5)]);
+fn from_entries_keeps_highest_counter_per_actor() {
+    let [actor1, actor2] = [1, 2].map(ActorId::new);
+    let vector = VersionVector::from_entries([(actor2, 5), (actor1, 3), (actor2, 4), (actor1, 7)]);
+    assert_eq!(vector.entries(), [(actor1, 7), (actor2, 5)]);
     assert!(!vector.is_empty());
-    assert!(VersionVector::from_entries([(one, 0)]).is_empty());
+    assert!(VersionVector::from_entries([(actor1, 0)]).is_empty());
 }

@@ -16,8 +16,8 @@ use stator_core::protocol::effect::{Effect, Effects, Input, Ticket, Timer};
 use stator_core::protocol::mark::Mark;
 use stator_core::protocol::message::ShardMessage;
 use stator_core::protocol::request::{
-    ClientReply, ClientRequest, ClientRequestId, Done, GetReply, Operation, Precedence, PutReply,
-    PutRequest,
+    ClientRequest, ClientRequestId, ClientResult, GetResponse, Operation, Precedence, PutRequest,
+    PutResponse, Response,
 };
 use stator_core::protocol::store::{
     Batch, KeyRange, Keyspace, ReadStore, ScanItem, StoreError, WriteOp,
@@ -126,7 +126,7 @@ pub(crate) struct Cluster<W> {
     effects: Effects,
     encoded: BytesMut,
     requests: u64,
-    reply: Option<ClientReply>,
+    reply: Option<ClientResult>,
 }
 
 impl<W: Watch> Cluster<W> {
@@ -187,7 +187,7 @@ impl<W: Watch> Cluster<W> {
         key: &ObjectKey,
         value: Bytes,
         context: Option<SealedContext>,
-    ) -> PutReply {
+    ) -> PutResponse {
         let request = PutRequest {
             key: key.clone(),
             context,
@@ -196,7 +196,7 @@ impl<W: Watch> Cluster<W> {
             precedence: Precedence::Newest,
         };
         match self.request(coordinator, Operation::Put(Box::new(request))) {
-            Done::Written(reply) => reply,
+            Response::Put(reply) => reply,
             other => panic!("a put was answered with {other:?}"),
         }
     }
@@ -207,16 +207,16 @@ impl<W: Watch> Cluster<W> {
         coordinator: u64,
         key: &ObjectKey,
         with_context: bool,
-    ) -> GetReply {
+    ) -> GetResponse {
         let operation =
             Operation::Get { key: key.clone(), quorum: QuorumOptions::default(), with_context };
         match self.request(coordinator, operation) {
-            Done::Got(reply) => *reply,
+            Response::Get(reply) => *reply,
             other => panic!("a get was answered with {other:?}"),
         }
     }
 
-    fn request(&mut self, coordinator: u64, operation: Operation) -> Done {
+    fn request(&mut self, coordinator: u64, operation: Operation) -> Response {
         self.requests += 1;
         let id = ClientRequestId(self.requests);
         let deadline = Deadline::after(self.now, Duration::from_secs(2));
@@ -320,7 +320,7 @@ fn ring(ids: &[NodeId]) -> Ring {
         weight: Weight::DEFAULT,
     };
     let partitions = PartitionCount::new(PARTITIONS).expect("a power of two");
-    let mut ring = Ring::found(ClusterId::new(1), partitions, 3, ids[0], member(ids[0]));
+    let mut ring = Ring::bootstrap(ClusterId::new(1), partitions, 3, ids[0], member(ids[0]));
     ring.version = ring.version.next();
     ring.members = ids.iter().map(|&id| (id, member(id))).collect();
     let owners = |first: usize| ids.iter().copied().cycle().skip(first % ids.len()).take(3);
@@ -338,16 +338,16 @@ fn node(id: NodeId, ring: &Arc<Ring>, cache_bytes: u64) -> Node {
             BucketFact {
                 cluster_replicas: None,
                 fixed,
-                made: by,
+                created_at: by,
                 mutable,
-                changed: LastChanges::all(by),
+                last_changes: LastChanges::all(by),
             },
         )
     };
     let buckets = Arc::new(BTreeMap::from([made(SIBLINGS), made(LAST_WRITE_WINS)]));
     let view = View { ring: Some(Arc::clone(ring)), buckets, ..View::alone(id) };
     let sealer = Sealer::new(ContextKey::derive(b"secret", ring.cluster), Vec::new());
-    let config = ShardConfig { cache_bytes, ..ShardConfig::usual(id, sealer) };
+    let config = ShardConfig { cache_bytes, ..ShardConfig::new(id, sealer) };
     let random = Random::from_seed([id.get() as u8; 32]);
     let shard = Shard::new(config, random, Arc::new(view));
     Node { shard, disk: Disk::default(), unsynced: VecDeque::new() }

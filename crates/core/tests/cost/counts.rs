@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use stator_core::protocol::effect::Timer;
-use stator_core::protocol::message::{Purpose, ReadAnswer, ReadKind, ShardMessage};
+use stator_core::protocol::message::{Purpose, ReadKind, ReadResponse, ShardMessage};
 use stator_core::protocol::store::{Batch, WriteOp};
 
 use crate::cluster::Watch;
@@ -74,25 +74,27 @@ fn bytes_of(op: &WriteOp) -> u64 {
 
 const fn kind(message: &ShardMessage) -> &'static str {
     match message {
-        ShardMessage::Probe { .. } | ShardMessage::ProbeAnswered { .. } => "probe",
+        ShardMessage::Probe { .. } | ShardMessage::ProbeResponse { .. } => "probe",
         ShardMessage::Replicate { purpose: Purpose::Write, .. } => "write",
         ShardMessage::Replicate { purpose: Purpose::Hint { .. }, .. } => "hint",
         ShardMessage::Replicate { purpose: Purpose::Repair, .. } => "repair",
         ShardMessage::Replicated { .. } => "acknowledged",
         ShardMessage::Read { kind: ReadKind::State, .. } => "read state",
         ShardMessage::Read { kind: ReadKind::Digest, .. } => "read digest",
-        ShardMessage::ReadAnswered { answer: ReadAnswer::State(_), .. } => "state",
-        ShardMessage::ReadAnswered { answer: ReadAnswer::Digest(_), .. } => "digest",
-        ShardMessage::ReadAnswered { .. } => "can't tell",
+        ShardMessage::ReadResponse { response: ReadResponse::State(_), .. } => "state",
+        ShardMessage::ReadResponse { response: ReadResponse::Digest(_), .. } => "digest",
+        ShardMessage::ReadResponse { .. } => "can't tell",
         ShardMessage::ForwardPut { .. } | ShardMessage::ForwardStrong { .. } => "forward",
-        ShardMessage::PutAnswered { .. } | ShardMessage::StrongReplied { .. } => "forward answered",
-        ShardMessage::Keys { .. } | ShardMessage::KeysAnswered { .. } => "keys",
-        ShardMessage::Changes { .. } | ShardMessage::ChangesAnswered { .. } => "changes",
-        ShardMessage::List { .. } | ShardMessage::Listed { .. } => "listing",
-        ShardMessage::Exchange { .. } | ShardMessage::ExchangeAnswered { .. } => "exchange",
-        ShardMessage::Collect { .. } | ShardMessage::Collected { .. } => "collection",
-        ShardMessage::AskStrong { .. } => "question",
-        ShardMessage::StrongAnswered { .. } => "answer",
+        ShardMessage::PutResponse { .. } | ShardMessage::StrongResponse { .. } => {
+            "forward answered"
+        }
+        ShardMessage::Keys { .. } | ShardMessage::KeysResponse { .. } => "keys",
+        ShardMessage::Changes { .. } | ShardMessage::ChangesResponse { .. } => "changes",
+        ShardMessage::List { .. } | ShardMessage::ListResponse { .. } => "listing",
+        ShardMessage::Exchange { .. } | ShardMessage::ExchangeResponse { .. } => "exchange",
+        ShardMessage::Collect { .. } | ShardMessage::CollectResponse { .. } => "collection",
+        ShardMessage::Paxos { .. } => "question",
+        ShardMessage::PaxosResponse { .. } => "answer",
     }
 }
 

@@ -200,7 +200,7 @@ impl Stored {
         let Self { cluster, coordinator, objects } = self;
         let put = |(number, (key, before)): (usize, &(ObjectKey, SealedContext))| {
             let reply = cluster.put(*coordinator, key, value(OBJECTS + number), context(before));
-            assert_eq!((reply.answered.primaries, reply.answered.fallbacks), (2, 0));
+            assert_eq!((reply.replicas.primaries, reply.replicas.fallbacks), (2, 0));
             cluster.watch.take()
         };
         objects.iter().enumerate().map(put).collect()

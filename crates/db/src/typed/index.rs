@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use stator_core::object::Container;
-use stator_core::protocol::members::{Filter, IndexAnswer, IndexPage, IndexQuery, MAX_RANKED};
+use stator_core::protocol::members::{
+    Filter, IndexPage, IndexQuery, IndexResponse, MAX_RANKED_MEMBERS,
+};
 use stator_core::protocol::request::ListPosition;
 use stator_core::token::Token;
 use stator_core::types::{Rank, Score, ScoreRange};
@@ -45,7 +47,7 @@ impl TypedObject<'_> {
         for width in WIDTHS {
             // Members that differ may leave the range, so there are spare ones.
             let asked = wanted.map_or(0, |(_, limit)| {
-                limit.saturating_add(width as usize).min(MAX_RANKED as usize)
+                limit.saturating_add(width as usize).min(MAX_RANKED_MEMBERS as usize)
             });
             let range = wanted.map(|(range, _)| (range.clone(), asked as u32));
             let query = IndexQuery { container, floor: self.head.floor, width, range };
@@ -62,7 +64,7 @@ impl TypedObject<'_> {
             let is_equal = |name: &Bytes| {
                 differing.is_empty()
                     || !differing
-                        .contains_key(&(self.key.of_member(container, name).token().get() as u64))
+                        .contains_key(&(self.key.member_key(container, name).token().get() as u64))
             };
             let equal = first.members.into_iter().filter(|(_, name)| is_equal(name));
             let known = merged
@@ -72,7 +74,7 @@ impl TypedObject<'_> {
             if members.len() == limit || last.is_none() {
                 return Ok(Some(Indexed { count, members }));
             }
-            if asked == MAX_RANKED as usize {
+            if asked == MAX_RANKED_MEMBERS as usize {
                 break;
             }
         }
@@ -86,14 +88,17 @@ impl TypedObject<'_> {
     ) -> Result<Option<(IndexPage, Vec<IndexPage>)>, Error> {
         for _ in 0..MAX_BUILD_STEPS {
             let scope = self.db.budget.scope();
-            let answers =
-                self.ask(&self.db.with_budget(&scope), (None, 1), Some(&query)).await?.answers;
-            if answers.contains(&IndexAnswer::Unavailable) {
+            let answers = self
+                .ask(&self.db.with_budget(&scope), (None, 1), Some(&query))
+                .await?
+                .index_responses;
+            if answers.contains(&IndexResponse::Unavailable) {
                 break;
             }
-            if !answers.contains(&IndexAnswer::Building) {
-                let ready =
-                    |answer| if let IndexAnswer::Ready(page) = answer { Some(page) } else { None };
+            if !answers.contains(&IndexResponse::Building) {
+                let ready = |answer| {
+                    if let IndexResponse::Ready(page) = answer { Some(page) } else { None }
+                };
                 let mut pages = answers.into_iter().filter_map(ready);
                 return Ok(pages.next().map(|first| (first, pages.collect())));
             }
@@ -107,7 +112,7 @@ impl TypedObject<'_> {
         container: Container,
         tokens: &BTreeMap<u64, bool>,
     ) -> Result<Option<Vec<Rank>>, Error> {
-        let upper = self.key.token().members().0.get();
+        let upper = self.key.token().member_range().0.get();
         let tokens: Vec<Token> =
             tokens.keys().map(|&lower| Token::new(upper | u128::from(lower))).collect();
         let mut members = Vec::new();
@@ -125,7 +130,11 @@ impl TypedObject<'_> {
                     return Ok(None);
                 }
                 let score = |value| {
-                    if container == Container::Sorted { Score::of_value(&value) } else { Score(0) }
+                    if container == Container::Sorted {
+                        Score::from_value(&value)
+                    } else {
+                        Score(0)
+                    }
                 };
                 members.extend(
                     member.map(|(name, value)| (score(value), Bytes::copy_from_slice(&name))),

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use stator_core::object::{Amount, Cell, Container, ObjectKey, ObjectState};
 use stator_core::protocol::request::{
-    GetReply, NewValue, Outcome, Precedence, PutReply, RequestError,
+    GetResponse, NewValue, Outcome, Precedence, PutResponse, RequestError,
 };
 use stator_core::time::{Stamp, WallTime};
 use stator_core::types::{Change, Document, Edit, Head, Seen, TypeError, Update, member_value};
@@ -28,7 +28,7 @@ pub struct Updated {
     /// As the minting replicas know it.
     pub after: Option<Document>,
     /// The last acknowledgement; none if there was nothing to write, or the key is strong.
-    pub written: Option<PutReply>,
+    pub written: Option<PutResponse>,
 }
 
 impl Updated {
@@ -58,7 +58,7 @@ pub(crate) async fn expire(
     db: &Db<'_>,
     key: &ObjectKey,
     at: Option<WallTime>,
-) -> Result<PutReply, Error> {
+) -> Result<PutResponse, Error> {
     retry(|| async {
         let seen = Some(db.get_row(key.clone()).await?.seen());
         let edits = vec![Edit::Write(None, Cell::Expiry(at))];
@@ -95,7 +95,7 @@ impl<'a> Updater<'a> {
             change.push(None, self.update);
         }
         let written = put(self.db, self.key.clone(), change).await?;
-        let after = Head::of(&row_of(&written)).live(self.db.now()).cloned();
+        let after = Head::from_state(&row_of(&written)).live(self.db.now()).cloned();
         Ok(Updated { before, after, written: Some(written) })
     }
 
@@ -136,21 +136,21 @@ impl<'a> Updater<'a> {
             change.edits.push(Edit::Write(None, Cell::Head(container)));
             let written = put(self.db, self.key.clone(), change).await?;
             let state = row_of(&written);
-            within = (Head::of(&state).floor, state.newest_stamp());
+            within = (Head::from_state(&state).floor, state.newest_stamp());
             updated.written = Some(written);
         } else if updated.before.is_none() {
             return Ok(updated);
         }
         let change_at = |at: usize| {
             let unread = || Seen { generation: object.reply.generation, ..Seen::default() };
-            let seen = Some(rows.get(at).map_or_else(unread, GetReply::seen));
+            let seen = Some(rows.get(at).map_or_else(unread, GetResponse::seen));
             (
                 names[at].clone(),
-                Change { seen, within: Some(within), ..row_change(update, &names[at]) },
+                Change { seen, head_stamps: Some(within), ..row_change(update, &names[at]) },
             )
         };
         let mut after = Document::empty(container);
-        let written = |name: &Bytes, reply: PutReply| {
+        let written = |name: &Bytes, reply: PutResponse| {
             if let Some(value) = member_value(&row_of(&reply), within.0) {
                 after.insert(name.clone(), value);
             }
@@ -172,12 +172,12 @@ impl<'a> Updater<'a> {
         &self,
         container: Container,
         names: &[Bytes],
-    ) -> Result<(TypedObject<'a>, Vec<GetReply>), Error> {
+    ) -> Result<(TypedObject<'a>, Vec<GetResponse>), Error> {
         let may_be_blind = only_adds(self.update) && self.db.is_sloppy(self.key.bucket());
         let db = if may_be_blind { self.db.first_attempt() } else { self.db.clone() };
         let (head, rows) = match read_rows(&db, self.key, container, names).await {
             Err(error) if may_be_blind && error.is_unavailable() => {
-                (GetReply::unwritten(), Vec::new())
+                (GetResponse::unwritten(), Vec::new())
             }
             read => read?,
         };
@@ -195,11 +195,11 @@ impl<'a> Updater<'a> {
         container: Container,
         mut rows: impl Iterator<Item = (Bytes, Change)>,
         mut has_changed: bool,
-        mut written: impl FnMut(&Bytes, PutReply),
+        mut written: impl FnMut(&Bytes, PutResponse),
     ) -> Result<(), Error> {
         loop {
             let with_key = |(name, change): (Bytes, _)| {
-                (name.clone(), self.key.of_member(container, &name), change)
+                (name.clone(), self.key.member_key(container, &name), change)
             };
             let batch: Vec<_> = rows.by_ref().take(BATCH).map(with_key).collect();
             if batch.is_empty() {
@@ -233,7 +233,7 @@ impl<'a> Updater<'a> {
     }
 
     /// Reads a row once more, and writes it.
-    async fn put_again(&self, key: &ObjectKey, change: &Change) -> Result<PutReply, Error> {
+    async fn put_again(&self, key: &ObjectKey, change: &Change) -> Result<PutResponse, Error> {
         // The change still rests on the head that was read before.
         let generation = change.seen.as_ref().and_then(|seen| seen.generation);
         let seen = Some(Seen { generation, ..self.db.get_row(key.clone()).await?.seen() });
@@ -266,7 +266,7 @@ pub(crate) fn put(
     db: &Db<'_>,
     key: ObjectKey,
     change: Change,
-) -> impl Future<Output = Result<PutReply, Error>> {
+) -> impl Future<Output = Result<PutResponse, Error>> {
     db.put_row(key, None, NewValue::Typed(Box::new(change)), Precedence::Newest)
 }
 
@@ -311,6 +311,6 @@ fn row_change(update: &Update, name: &Bytes) -> Change {
     change
 }
 
-fn row_of(written: &PutReply) -> ObjectState {
+fn row_of(written: &PutResponse) -> ObjectState {
     written.row.as_ref().and_then(|row| ObjectState::decode(row).ok()).unwrap_or_default()
 }

@@ -18,7 +18,7 @@ fn take(shard: &CallReceiver, max: usize) -> (Vec<ClientRequestId>, bool) {
     (batch.iter().map(|request| request.id).collect(), has_more)
 }
 
-fn reply_of(call: &mut Call<'_>) -> Poll<Option<ClientReply>> {
+fn reply_of(call: &mut Call<'_>) -> Poll<Option<ClientResult>> {
     call.poll(&Context::from_waker(Waker::noop())).map(|outcome| Some(outcome?.0))
 }
 

@@ -47,7 +47,7 @@ impl Pauses {
 
     /// Begins the pause after a page.
     pub(super) fn begin(&mut self, now: Instant, took: Took, headroom: Headroom) {
-        let for_headroom = |(busy, idle): (u64, u64)| busy - headroom.of(busy - idle);
+        let for_headroom = |(busy, idle): (u64, u64)| busy - headroom.scale(busy - idle);
         let pause = ((took.disk + took.shard) * for_headroom(PAUSE_PER_WORK) as u32)
             .min(Duration::from_micros(for_headroom(MAX_PAUSE_MICROS)));
         self.ends = Some(now + pause.max(self.back_off(now, took.disk)));
@@ -90,7 +90,7 @@ mod tests {
         let pause = |read_millis, busy_millis| {
             let (mut pauses, took) =
                 (Pauses::default(), Took { disk: millis(read_millis), shard: Duration::ZERO });
-            pauses.begin(now, took, Headroom::after(millis(busy_millis), millis(1_000)));
+            pauses.begin(now, took, Headroom::from_busy_time(millis(busy_millis), millis(1_000)));
             (pauses.ends().expect("it has begun") - now).as_millis()
         };
         assert_eq!([0, 250, 500, 1_000].map(|busy| pause(1, busy)), [1, 8, 15, 15]);

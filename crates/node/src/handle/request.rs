@@ -5,7 +5,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use stator_core::object::BucketName;
-use stator_core::protocol::request::{ClientReply, Done, Operation, RequestError};
+use stator_core::protocol::request::{ClientResult, Operation, RequestError, Response};
 use stator_core::strong::Work;
 use stator_core::time::{Deadline, Instant};
 
@@ -55,13 +55,13 @@ impl<'a> PendingReply<'a> {
                 RequestError::Indeterminate { needed: 1, acked: 0 }
             }
             OperationKind::Get | OperationKind::List => {
-                RequestError::ReadTimeout { needed: 1, answered: 0 }
+                RequestError::ReadTimeout { needed: 1, received: 0 }
             }
         }
     }
 
     /// Counts and logs the request.
-    fn finish(&self, reply: &ClientReply, stages: Option<Stages>) {
+    fn finish(&self, reply: &ClientResult, stages: Option<Stages>) {
         let (NodeHandle { shared, api }, asked) = (self.handle, self.asked);
         let (began, ended) = (self.began, shared.me.clock.instant());
         if let (Ok(Submitted { shard, .. }), Some(counted)) = (&self.submitted, &self.counted) {
@@ -81,7 +81,7 @@ impl<'a> PendingReply<'a> {
         }
     }
 
-    fn count_by_bucket(&self, shard: u8, request: &top::Request, done: Option<&Done>) {
+    fn count_by_bucket(&self, shard: u8, request: &top::Request, done: Option<&Response>) {
         let shared = &self.handle.shared;
         let (bucket, is_write) = (request.key().bucket(), request.is_write());
         let load = BucketLoad { reads: u64::from(!is_write), writes: u64::from(is_write) };
@@ -93,9 +93,9 @@ impl<'a> PendingReply<'a> {
 }
 
 impl Future for PendingReply<'_> {
-    type Output = ClientReply;
+    type Output = ClientResult;
 
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<ClientReply> {
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<ClientResult> {
         let (reply, stages) = match &mut self.submitted {
             Ok(submitted) => match ready!(submitted.call.poll(context)) {
                 Some((reply, stages)) => (reply, Some(stages)),

@@ -47,7 +47,7 @@ pub(crate) fn key(name: &str) -> ObjectKey {
 /// The ring of a new cluster with one partition, whose only member is `n1`.
 pub(crate) fn ring(node: NodeId) -> Ring {
     let partitions = PartitionCount::new(1).expect("a power of two");
-    Ring::found(ClusterId::new(7), partitions, 3, node, member("n1"))
+    Ring::bootstrap(ClusterId::new(7), partitions, 3, node, member("n1"))
 }
 
 fn peer() -> Hello {
@@ -102,7 +102,7 @@ fn a_node_that_has_just_left_is_welcome() {
     ring.version = left.version.next();
     ring.removed.insert(PEER);
     let (left, ring) = (Arc::new(left), Arc::new(ring));
-    let change = Transition::begin(left, Arc::clone(&ring)).expect("its owner changes");
+    let change = Transition::new(left, Arc::clone(&ring)).expect("its owner changes");
     let show = |transition: Option<&Transition>, dead: &[NodeId]| {
         let transition = transition.cloned().map(Arc::new);
         let dead = Arc::new(dead.iter().copied().collect());

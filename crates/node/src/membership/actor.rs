@@ -177,7 +177,7 @@ impl Actor {
             match effect {
                 MembershipEffect::Send { to, message } => self.peers.send(to, &message),
                 MembershipEffect::Introduce(address) => self.peers.introduce(address),
-                MembershipEffect::Reply { id, reply } => {
+                MembershipEffect::Reply { id, result: reply } => {
                     replies.extend(self.operators.remove(&id).map(|operator| (operator, reply)));
                 }
                 MembershipEffect::Save { id, save } => self.save(id, save),

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use stator_core::membership::{Membership, MembershipConfig, Restored};
+use stator_core::membership::{Membership, MembershipConfig, RestoredState};
 use stator_core::random::Random;
 use tokio::sync::mpsc;
 
@@ -23,7 +23,7 @@ pub(crate) struct Setup {
     /// The state machine's settings.
     pub(crate) config: MembershipConfig,
     /// The contents of `identity/`.
-    pub(crate) restored: Restored,
+    pub(crate) restored: RestoredState,
     pub(crate) random: Random,
     pub(crate) mail: mpsc::Receiver<MembershipMail>,
     /// Writes membership's promises to disk.

@@ -12,7 +12,7 @@ use rand::TryRngCore;
 use rand::rngs::OsRng;
 use stator_core::identity::{BootNonce, ClusterId, NodeId};
 use stator_core::membership::facts::Addresses;
-use stator_core::membership::{FoundCluster, MembershipConfig, Restored};
+use stator_core::membership::{BootstrapConfig, MembershipConfig, RestoredState};
 use stator_core::protocol::effect::Input;
 use stator_core::protocol::mark::Mark;
 use stator_core::protocol::store::Store;
@@ -20,7 +20,7 @@ use stator_core::random::Random;
 use stator_core::ring::BucketLimit;
 use stator_core::ring::view::View;
 use stator_core::ring::{Member, Ring};
-use stator_core::shard::StoreStanding;
+use stator_core::shard::StoreCondition;
 use stator_core::token::PartitionCount;
 use stator_store::{MemoryStore, open_on_disk, release_spare};
 
@@ -153,7 +153,7 @@ fn compare(config: &NodeConfig, ring: &Ring) {
         let (now, then) = (config.partitions.get(), ring.partitions.get());
         tracing::warn!("--partitions {now} has no effect: the cluster was founded with {then}");
     }
-    let founding = ring.replica_history.map_or(ring.replicas, |history| history.founding);
+    let founding = ring.replica_history.map_or(ring.replicas, |history| history.initial);
     if ![ring.replicas, founding, DEFAULT_REPLICAS].contains(&config.replicas) {
         let now = config.replicas;
         tracing::warn!(
@@ -214,7 +214,7 @@ fn open_store(
                      incomplete write was removed"
                 );
             }
-            if let Some(percent) = opened.store.stats().moved_percent {
+            if let Some(percent) = opened.store.stats().migrated_percent {
                 tracing::info!(
                     percent,
                     "the store moves to the engine `disk` while the node serves; older versions of \
@@ -275,7 +275,7 @@ struct Parts {
     listener: TcpListener,
     identity: Identity,
     store: Arc<dyn Store>,
-    standing: StoreStanding,
+    standing: StoreCondition,
     random: Random,
 }
 
@@ -421,7 +421,7 @@ impl Parts {
             Founding::No => false,
         };
         let (high, low) = (u128::from(self.random.bits()), u128::from(self.random.bits()));
-        let found = FoundCluster {
+        let found = BootstrapConfig {
             cluster: ClusterId::new(high << 64 | low),
             partitions: config.partitions,
             replicas: config.replicas,
@@ -436,7 +436,7 @@ impl Parts {
             weight: config.weight,
             addresses: advertised(&config.advertise, peer_address),
             seeds: config.join.clone(),
-            found: may_found.then_some(found),
+            bootstrap: may_found.then_some(found),
             heartbeat_interval: MembershipConfig::HEARTBEAT_INTERVAL,
             phi_threshold: MembershipConfig::PHI_THRESHOLD,
             shards: config.shards,
@@ -457,9 +457,9 @@ fn advertised(wanted: &Addresses, peer_address: SocketAddr) -> Addresses {
     addresses
 }
 
-fn restored(identity: Identity) -> Restored {
+fn restored(identity: Identity) -> RestoredState {
     let (cluster, facts) = identity.cluster.unzip();
-    Restored {
+    RestoredState {
         cluster,
         facts: facts.unwrap_or_default(),
         votes: identity.votes.unwrap_or_default(),

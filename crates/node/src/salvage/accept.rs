@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use stator_core::protocol::store::{Batch, Keyspace, Store, StoreError};
 use stator_core::replica::salvage::Ownership;
-use stator_core::replica::{change_log_rows, drop_set_aside, key_index_rows};
+use stator_core::replica::{change_log_rows, drop_lost_objects, key_index_rows};
 use stator_store::{DiskEngine, DiskSettings, open_on_disk};
 
 use super::{Loss, ownership, salvage};
@@ -24,7 +24,7 @@ pub struct AcceptedLoss {
 pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
     let data = DataDir::hold_existing(path)?;
     let identity = Identity::look(&data.identity())?;
-    let Some(ownership) = ownership(&identity).filter(Ownership::has_sole) else {
+    let Some(ownership) = ownership(&identity).filter(Ownership::has_sole_partition) else {
         return Err(StartError::Config(format!(
             "the node of {} has no data that other replicas lack: start it, and they refill what it has lost",
             path.display()
@@ -45,7 +45,7 @@ pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
 
 fn drop_lost(store: &dyn Store, ownership: Ownership<'_>) -> Result<Vec<String>, StoreError> {
     let mut batch = Batch::new();
-    let dropped = drop_set_aside(store, ownership, &mut batch)?;
+    let dropped = drop_lost_objects(store, ownership, &mut batch)?;
     if !dropped.is_empty() {
         // The feed has no entries for these deletions, so its readers must begin anew.
         store.drop_range(Keyspace::Meta, &change_log_rows())?;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use stator_core::protocol::effect::{Effect, Effects, Input, Scan, Ticket, Timer};
 use stator_core::protocol::message::ShardMessage;
-use stator_core::protocol::query::{Answer, Query, QueryId};
+use stator_core::protocol::query::{Query, QueryId, QueryResponse};
 use stator_core::protocol::request::{ClientRequest, RequestError};
 use stator_core::protocol::store::{Batch, NextPage};
 use stator_core::shard::Shard;
@@ -76,7 +76,7 @@ pub(super) struct CoreLoop {
     /// Bytes that background work has sent.
     traffic: Traffic,
     tracer: ShardTracer,
-    queries: HashMap<QueryId, oneshot::Sender<Answer>>,
+    queries: HashMap<QueryId, oneshot::Sender<QueryResponse>>,
     /// Inputs to step next: events from other threads, and those that this turn itself has produced.
     pending: VecDeque<Input>,
     /// Whether requests with default settings could ever be carried out.
@@ -172,7 +172,7 @@ impl CoreLoop {
     async fn leave(&mut self) {
         self.is_leaving = true;
         let _ = timeout(LAST_REQUESTS, async {
-            while self.core.requests() > 0 {
+            while self.core.request_count() > 0 {
                 self.wait().await;
                 self.turn();
             }
@@ -204,7 +204,7 @@ impl CoreLoop {
 
     /// Waits until something is ready. Mail is put where the next turn finds it.
     async fn wait(&mut self) {
-        let next = self.timers.wake_at(|timer| self.core.awaits(timer));
+        let next = self.timers.wake_at(|timer| self.core.needs_timer(timer));
         let next = next.map(|at| self.setup.me.clock.wake_at(at));
         tokio::select! {
             biased;
@@ -310,12 +310,12 @@ impl CoreLoop {
             && let Input::Peer { from, message: ShardMessage::ForwardPut { request, .. } } = input
         {
             let result = Err(RequestError::Overloaded);
-            return self.send(from, ShardMessage::PutAnswered { request, result });
+            return self.send(from, ShardMessage::PutResponse { request, result });
         }
         if let Input::Synced(ticket, _) = input {
             self.unsynced.synced(ticket);
         }
-        if input.is_for_a_client() {
+        if input.is_foreground() {
             self.setup.counters.serves(turn.now.instant);
         }
         self.tracer.takes(&input);
@@ -327,13 +327,13 @@ impl CoreLoop {
                     | Input::Unreachable(_)
                     | Input::View(_)
                     | Input::Timer(Timer::Tick | Timer::Probe)
-                    | Input::Peer { message: ShardMessage::ProbeAnswered { .. }, .. }
+                    | Input::Peer { message: ShardMessage::ProbeResponse { .. }, .. }
             );
         self.core.step(turn.now, input, &self.setup.parts.store, &mut turn.effects);
         for effect in turn.effects.drain() {
             self.apply(effect);
         }
-        if may_serve_now && self.core.serves() {
+        if may_serve_now && self.core.is_ready() {
             self.has_served = true;
             self.mail.has_served.store(true, Ordering::Release);
         }
@@ -357,7 +357,7 @@ impl CoreLoop {
         }
     }
 
-    fn take_query(&mut self, query: Query, reply: oneshot::Sender<Answer>) {
+    fn take_query(&mut self, query: Query, reply: oneshot::Sender<QueryResponse>) {
         if matches!(query, Query::Status) {
             // Metrics read these gauges right after the status.
             let (messages, links) = (self.inbox.len(), self.links.connected());
@@ -391,7 +391,7 @@ impl CoreLoop {
             Effect::SetTimer { at, timer } => self.set_timer(at, timer),
             Effect::Suspect(peer) => membership.suspect(peer),
             Effect::RolledBack { witness } => self.rolled_back(witness),
-            Effect::NewerRing { at, version } => membership.newer_ring(at, version),
+            Effect::NewerRing { peer: at, version } => membership.newer_ring(at, version),
             Effect::BucketCreated(bucket, generation) => {
                 membership.bucket_created((bucket, generation));
             }
@@ -399,7 +399,7 @@ impl CoreLoop {
                 membership.shard_inspected(self.setup.index.0, conversion, is_empty);
             }
             Effect::Moved(progress) => membership.shard_moved(self.setup.index.0, progress),
-            Effect::Answered { id, answer } => self.answer(id, answer),
+            Effect::QueryResponse { id, response: answer } => self.answer(id, answer),
             Effect::Observe(observation) => {
                 let setup = &self.setup;
                 setup.counters.observe(&observation, |node| setup.me.name_of(node));
@@ -413,9 +413,9 @@ impl CoreLoop {
     }
 
     #[cold]
-    fn answer(&mut self, id: QueryId, mut answer: Answer) {
-        if let Answer::Status(status) = &mut answer {
-            self.traffic.tell(&mut status.upkeep);
+    fn answer(&mut self, id: QueryId, mut answer: QueryResponse) {
+        if let QueryResponse::Status(status) = &mut answer {
+            self.traffic.tell(&mut status.background);
         }
         if let Some(reply) = self.queries.remove(&id) {
             // The caller may have gone.

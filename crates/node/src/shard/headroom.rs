@@ -17,6 +17,6 @@ impl HeadroomGauge {
     pub(super) fn measure(&mut self, now: Instant) -> Option<Headroom> {
         let busy = Handle::current().metrics().worker_total_busy_duration(0);
         let (then, busy_then) = self.last.replace((now, busy))?;
-        Some(Headroom::after(busy.saturating_sub(busy_then), now.since(then)))
+        Some(Headroom::from_busy_time(busy.saturating_sub(busy_then), now.since(then)))
     }
 }

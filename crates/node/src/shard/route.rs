@@ -23,10 +23,10 @@ pub(crate) fn home(route: Route<'_>, ring: Option<&Ring>, shards: u8) -> Home {
         }),
         Route::Partition(partition) => Home::Shard(of_partition(partition, shards)),
         Route::Shard(shard) => Home::Shard(ShardIndex(shard % shards)),
-        Route::Answer(request) if request.shard() < shards => {
+        Route::Response(request) if request.shard() < shards => {
             Home::Shard(ShardIndex(request.shard()))
         }
-        Route::Answer(_) => Home::Nowhere,
+        Route::Response(_) => Home::Nowhere,
     }
 }
 
@@ -49,7 +49,7 @@ mod tests {
     #[test]
     fn requests_go_to_their_partitions_shard_and_answers_to_who_asked() {
         let partitions = PartitionCount::new(8).expect("a power of two");
-        let ring = Ring::found(ClusterId::new(1), partitions, 3, NodeId::new(1), member("n1"));
+        let ring = Ring::bootstrap(ClusterId::new(1), partitions, 3, NodeId::new(1), member("n1"));
         for name in 0..32 {
             let key = key(&name.to_string());
             let partition = ring.partition_of(key.token());
@@ -63,8 +63,8 @@ mod tests {
         let answer = |shard| ShardMessage::Replicated {
             request: RequestId::new(shard, 7),
             round: CollectRound::default(),
-            kept_for: None,
-            held: None,
+            hint_owner: None,
+            service_time: None,
             mark: Mark::default(),
             stage: Ok(AckStage::Durable),
         };

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use stator_core::object::context::Sealer;
-use stator_core::protocol::collect::COLLECT_EVERY;
+use stator_core::protocol::collect::COLLECT_INTERVAL;
 use stator_core::random::Random;
-use stator_core::shard::{SCRUB_AT_MOST, ShardConfig};
+use stator_core::shard::{MAX_SCRUB_BYTES, ShardConfig};
 use tokio::runtime::Handle;
 
 use super::ShardParts;
@@ -50,10 +50,10 @@ impl Setup {
             cache_bytes: node.cache_bytes / u64::from(parts.me.shards),
             scrub_interval: node.scrub_interval,
             change_retention: node.change_retention,
-            scrub_at_most: SCRUB_AT_MOST,
-            reads_ahead: matches!(node.engine, Engine::Disk(_)),
-            collect_every: COLLECT_EVERY,
-            background: node.background.of_one_shard(parts.me.shards),
+            max_scrub_bytes: MAX_SCRUB_BYTES,
+            read_ahead: matches!(node.engine, Engine::Disk(_)),
+            collect_interval: COLLECT_INTERVAL,
+            max_background_rate: node.background.per_shard(parts.me.shards),
             max_requests: node.max_requests,
         };
         let disk = match node.engine {

@@ -15,7 +15,7 @@ impl Traffic {
     /// Counts a message of this size that was queued for a peer.
     pub(super) fn sent(&mut self, message: &ShardMessage, bytes: usize) {
         match message {
-            ShardMessage::Exchange { .. } | ShardMessage::ExchangeAnswered { .. } => {
+            ShardMessage::Exchange { .. } | ShardMessage::ExchangeResponse { .. } => {
                 self.exchanges += bytes as u64;
             }
             ShardMessage::Replicate { purpose: Purpose::Repair, .. } => {
@@ -42,7 +42,7 @@ mod tests {
     use stator_core::object::ObjectState;
     use stator_core::protocol::collect::CollectRound;
     use stator_core::protocol::message::{
-        AckMode, Completeness, ExchangeAnswer, ExchangeAsk, RequestId,
+        AckMode, Completeness, ExchangeRequest, ExchangeResponse, RequestId,
     };
     use stator_core::ring::RingVersion;
     use stator_core::ring::transfer::Epoch;
@@ -55,7 +55,7 @@ mod tests {
             round: CollectRound::default(),
             purpose,
             key: key("k"),
-            state: EncodedState::of(&ObjectState::default()),
+            state: EncodedState::from_state(&ObjectState::default()),
             acks: AckMode::Durable,
         }
     }
@@ -68,11 +68,12 @@ mod tests {
             ring: RingVersion(1),
             partition: Partition::new(0),
             round,
-            ask: ExchangeAsk::Root(TreeSum::default()),
+            body: ExchangeRequest::Root(TreeSum::default()),
         };
-        let answer = ExchangeAnswer::Same;
-        let has = Completeness::Whole;
-        let answer = ShardMessage::ExchangeAnswered { request, round, has, answer };
+        let answer = ExchangeResponse::Same;
+        let has = Completeness::Complete;
+        let answer =
+            ShardMessage::ExchangeResponse { request, round, completeness: has, response: answer };
         let mut traffic = Traffic::default();
         traffic.sent(&ask, 10);
         traffic.sent(&answer, 3);

@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use stator_core::object::ObjectState;
-use stator_core::protocol::request::{ClientReply, Done, Operation, RequestError, StrongReply};
+use stator_core::protocol::request::{
+    ClientResult, Operation, RequestError, Response, StrongOutcome,
+};
 use stator_core::strong::Work;
 use stator_core::time::WallTime;
 
@@ -99,21 +101,21 @@ impl RequestOutcome {
         Self::Indeterminate,
     ];
 
-    pub(crate) fn of(kind: OperationKind, reply: &ClientReply, at: WallTime) -> Self {
+    pub(crate) fn of(kind: OperationKind, reply: &ClientResult, at: WallTime) -> Self {
         match reply {
-            Ok(Done::Got(got)) => Self::found(&got.state, at),
-            Ok(Done::Strong(done)) => match &done.reply {
-                StrongReply::Refused(..) => Self::Invalid,
-                StrongReply::State(state) if kind == OperationKind::Get => match &state.legacy {
+            Ok(Response::Get(got)) => Self::found(&got.state, at),
+            Ok(Response::Strong(done)) => match &done.outcome {
+                StrongOutcome::Refused(..) => Self::Invalid,
+                StrongOutcome::State(state) if kind == OperationKind::Get => match &state.legacy {
                     Some(object) => Self::found(object, at),
                     None if state.value().is_none() => Self::NotFound,
                     None => Self::Done,
                 },
-                StrongReply::State(_) | StrongReply::Before { .. } => Self::Done,
+                StrongOutcome::State(_) | StrongOutcome::Duplicate { .. } => Self::Done,
             },
             Ok(_) => Self::Done,
             Err(RequestError::Forgotten) => Self::Indeterminate,
-            Err(error) if error.came_too_late() => Self::Indeterminate,
+            Err(error) if error.is_timeout() => Self::Indeterminate,
             Err(
                 RequestError::Context(_)
                 | RequestError::Quorum(_)
@@ -126,7 +128,7 @@ impl RequestOutcome {
     }
 
     fn found(state: &ObjectState, at: WallTime) -> Self {
-        match state.count_shown(at).values {
+        match state.count_visible(at).values {
             0 => Self::NotFound,
             1 => Self::Done,
             _ => Self::Conflict,

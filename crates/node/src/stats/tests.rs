@@ -4,12 +4,12 @@ use stator_core::version::Dot;
 use super::*;
 use crate::me::tests::key;
 
-fn put(took: u64, result: Result<Answered, RequestError>) -> Observation {
-    Observation::PutFinished { key: key("k"), took: Duration::from_micros(took), result }
+fn put(took: u64, result: Result<ReplicaCounts, RequestError>) -> Observation {
+    Observation::PutFinished { key: key("k"), elapsed: Duration::from_micros(took), result }
 }
 
 fn get(took: u64, result: Result<u32, RequestError>) -> Observation {
-    Observation::GetFinished { key: key("k"), took: Duration::from_micros(took), result }
+    Observation::GetFinished { key: key("k"), elapsed: Duration::from_micros(took), result }
 }
 
 fn observed(shards: &[&[Observation]]) -> NodeStats {
@@ -26,7 +26,8 @@ fn observed(shards: &[&[Observation]]) -> NodeStats {
 
 #[test]
 fn shards_are_added_up_and_each_time_is_counted_once() {
-    let done = Answered { primaries: 3, wanted: 3, existing: 3, ..Answered::default() };
+    let done =
+        ReplicaCounts { primaries: 3, configured: 3, existing: 3, ..ReplicaCounts::default() };
     let first = [put(200, Ok(done)), get(90, Ok(1)), get(30_000, Ok(4))];
     let second = [put(400, Ok(done)), get(3_000_000, Err(RequestError::Overloaded))];
     let stats = observed(&[&first, &second]);
@@ -38,8 +39,10 @@ fn shards_are_added_up_and_each_time_is_counted_once() {
 
 #[test]
 fn a_shortfall_is_counted_by_its_reason_and_nothing_else_is_one() {
-    let fallbacks = Answered { primaries: 1, fallbacks: 1, durable: 2, wanted: 3, existing: 3 };
-    let small = Answered { primaries: 1, fallbacks: 0, durable: 1, wanted: 3, existing: 1 };
+    let fallbacks =
+        ReplicaCounts { primaries: 1, fallbacks: 1, durable: 2, configured: 3, existing: 3 };
+    let small =
+        ReplicaCounts { primaries: 1, fallbacks: 0, durable: 1, configured: 3, existing: 1 };
     let stats = observed(&[&[
         put(1, Ok(fallbacks)),
         put(1, Ok(small)),
@@ -48,8 +51,8 @@ fn a_shortfall_is_counted_by_its_reason_and_nothing_else_is_one() {
         put(1, Err(RequestError::Indeterminate { needed: 3, acked: 2 })),
         put(1, Err(RequestError::Overloaded)),
         get(1, Err(RequestError::NotEnoughReplicas { needed: 2, reachable: 1 })),
-        get(1, Err(RequestError::ReadTimeout { needed: 2, answered: 1 })),
-        get(1, Err(RequestError::ReadTimeout { needed: 2, answered: 0 })),
+        get(1, Err(RequestError::ReadTimeout { needed: 2, received: 1 })),
+        get(1, Err(RequestError::ReadTimeout { needed: 2, received: 0 })),
         get(1, Err(RequestError::Expired)),
     ]]);
     let expected = ShortfallStats {

@@ -1,5 +1,5 @@
 use stator_core::object::{Content, Metadata, Value};
-use stator_core::protocol::request::{ClientReply, Precedence, PutRequest, RequestError};
+use stator_core::protocol::request::{ClientResult, Precedence, PutRequest, RequestError};
 use stator_core::quorum::QuorumOptions;
 
 use super::*;
@@ -20,14 +20,14 @@ fn put(name: &str, value: &'static [u8]) -> Operation {
     }))
 }
 
-const REFUSED: ClientReply = Err(RequestError::Overloaded);
+const REFUSED: ClientResult = Err(RequestError::Overloaded);
 
-fn written() -> Done {
+fn written() -> Response {
     let context = stator_core::object::context::SealedContext::new(Bytes::new());
-    let answered = stator_core::protocol::request::Answered::default();
-    Done::Written(stator_core::protocol::request::PutReply {
+    let answered = stator_core::protocol::request::ReplicaCounts::default();
+    Response::Put(stator_core::protocol::request::PutResponse {
         context,
-        answered,
+        replicas: answered,
         versions: None,
         row: None,
     })
@@ -37,7 +37,7 @@ fn at(minutes: u64) -> Instant {
     Instant::default().after(Duration::from_mins(minutes))
 }
 
-fn count(top: &Top, shard: u8, operation: &Operation, reply: &ClientReply, minutes: u64) {
+fn count(top: &Top, shard: u8, operation: &Operation, reply: &ClientResult, minutes: u64) {
     top.count(
         shard,
         &Request::of(operation).expect("one object"),

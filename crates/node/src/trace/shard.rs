@@ -11,8 +11,8 @@ use std::time::Duration;
 use stator_core::identity::NodeId;
 use stator_core::object::ObjectKey;
 use stator_core::protocol::effect::{Input, Ticket, Timer};
-use stator_core::protocol::message::{AckStage, Purpose, ReadAnswer, RequestId, ShardMessage};
-use stator_core::protocol::request::{ClientReply, ClientRequestId, Done, RequestError};
+use stator_core::protocol::message::{AckStage, Purpose, ReadResponse, RequestId, ShardMessage};
+use stator_core::protocol::request::{ClientRequestId, ClientResult, RequestError, Response};
 use stator_core::time::{Deadline, Instant};
 
 use crate::me::Me;
@@ -106,7 +106,7 @@ impl ShardTracer {
                 self.synced(*ticket);
                 Step::Other
             }
-            Input::Timer(Timer::Deadline(request) | Timer::Again(request)) => {
+            Input::Timer(Timer::Deadline(request) | Timer::Retry(request)) => {
                 self.concerned(*request)
             }
             Input::Timer(Timer::Tick) => {
@@ -127,7 +127,7 @@ impl ShardTracer {
             }
             ShardMessage::Read { request, key, .. } => (*request, "read", Some(key), None),
             ShardMessage::List { request, .. } => (*request, "list keys", None, None),
-            ShardMessage::ForwardPut { request, asked, .. } => {
+            ShardMessage::ForwardPut { request, body: asked, .. } => {
                 self.serves(from, *request, "forwarded put", (Some(&asked.key), None));
                 // The coordination here has its own id and trace.
                 return Step::Begins(
@@ -136,9 +136,9 @@ impl ShardTracer {
                 );
             }
             ShardMessage::Replicated { request, .. }
-            | ShardMessage::ReadAnswered { request, .. }
-            | ShardMessage::PutAnswered { request, .. }
-            | ShardMessage::Listed { request, .. } => return self.concerned(*request),
+            | ShardMessage::ReadResponse { request, .. }
+            | ShardMessage::PutResponse { request, .. }
+            | ShardMessage::ListResponse { request, .. } => return self.concerned(*request),
             // Background work, which no client waits for.
             _ => return Step::Other,
         };
@@ -234,17 +234,17 @@ impl ShardTracer {
                 let refusal = stage.err().map(|refusal| format!("{refusal:?}"));
                 self.has_served(to, *request, refusal);
             }
-            ShardMessage::ReadAnswered { request, answer, .. } => {
-                let can_tell = matches!(answer, ReadAnswer::State(_) | ReadAnswer::Digest(_));
+            ShardMessage::ReadResponse { request, response: answer, .. } => {
+                let can_tell = matches!(answer, ReadResponse::State(_) | ReadResponse::Digest(_));
                 let refusal = (!can_tell).then(|| "it can't tell what it has".to_owned());
                 self.has_served(to, *request, refusal);
             }
-            ShardMessage::Listed { request, page } => {
+            ShardMessage::ListResponse { request, page } => {
                 let refusal = page.is_none().then(|| "it can't tell what it has".to_owned());
                 self.has_served(to, *request, refusal);
             }
-            ShardMessage::PutAnswered { request, result } => {
-                let acked = result.as_ref().map(|reply| Some(reply.answered.total()));
+            ShardMessage::PutResponse { request, result } => {
+                let acked = result.as_ref().map(|reply| Some(reply.replicas.total()));
                 self.has_coordinated(Origin::Node(to, *request), acked);
                 let refusal = result.as_ref().err().map(ToString::to_string);
                 self.has_served(to, *request, refusal);
@@ -277,16 +277,16 @@ impl ShardTracer {
     pub(crate) fn replies(
         &mut self,
         client: ClientRequestId,
-        reply: &ClientReply,
+        reply: &ClientResult,
     ) -> Option<SpanName> {
         if self.coordinated.is_empty() {
             return None;
         }
         let acked = reply.as_ref().map(|done| match done {
-            Done::Got(got) => Some(got.answered.total()),
-            Done::Written(put) => Some(put.answered.total()),
-            Done::Strong(done) => Some(done.answered.total()),
-            Done::Listed(_) | Done::Keys(_) | Done::Changes(_) => None,
+            Response::Get(got) => Some(got.replicas.total()),
+            Response::Put(put) => Some(put.replicas.total()),
+            Response::Strong(done) => Some(done.replicas.total()),
+            Response::List(_) | Response::Keys(_) | Response::Changes(_) => None,
         });
         let first = self.has_coordinated(Origin::Client(client), acked)?;
         Some(SpanName::root(self.me.node, first))

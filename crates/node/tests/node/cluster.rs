@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use stator_core::membership::admin::{AdminDone, AdminRequest, MemberState};
+use stator_core::membership::admin::{AdminRequest, AdminResponse, MemberState};
 use stator_core::object::{Metadata, ObjectKey, Value};
 use stator_core::protocol::request::{
-    Done, Operation, Outcome, RequestError, StrongReply, StrongRequest,
+    Operation, Outcome, RequestError, Response, StrongOutcome, StrongRequest,
 };
 use stator_core::strong::{Change, Condition, Work, Write};
 use stator_core::time::WallTime;
@@ -62,7 +62,7 @@ async fn three_nodes_form_and_what_one_takes_all_have() {
         let reply = put_with(&three.handle(number % 3), &name, value.as_bytes(), None, w(3))
             .await
             .expect("acknowledged");
-        assert_eq!((reply.answered.primaries, reply.answered.durable), (3, 3));
+        assert_eq!((reply.replicas.primaries, reply.replicas.durable), (3, 3));
         for index in 0..3 {
             assert_eq!(values(&three.handle(index), &name).await, [value.clone().into_bytes()]);
         }
@@ -99,7 +99,7 @@ async fn without_one_of_three_w2_is_acknowledged_and_w3_is_not() {
         let name = format!("cart{number}");
         let handle = three.handle(number % 2);
         let reply = put_with(&handle, &name, b"milk", None, w(2)).await.expect("acknowledged");
-        assert_eq!((reply.answered.total(), reply.answered.durable), (2, 2));
+        assert_eq!((reply.replicas.total(), reply.replicas.durable), (2, 2));
         let error = put_with(&handle, &name, b"eggs", None, w(3)).await.expect_err("only two live");
         match error.outcome() {
             Outcome::Refused => {
@@ -111,7 +111,7 @@ async fn without_one_of_three_w2_is_acknowledged_and_w3_is_not() {
     }
     let handle = three.handle(0);
     until("the loss is noticed", async || {
-        let Ok(AdminDone::Status(status)) = handle.admin(AdminRequest::Status, TIMEOUT).await
+        let Ok(AdminResponse::Status(status)) = handle.admin(AdminRequest::Status, TIMEOUT).await
         else {
             return None;
         };
@@ -229,13 +229,13 @@ async fn a_strong_put_returns_its_value_through_every_node() {
             Value { bytes: format!("holder {index}").into(), metadata: Metadata::default() };
         let write =
             Write::new(WallTime::from_millis(1), Condition::None, Change::Put(value.clone()));
-        let key = ObjectKey::named("strong.locks", "job").expect("short names");
+        let key = ObjectKey::from_names("strong.locks", "job").expect("short names");
         let request = StrongRequest { key, work: Work::Write(write), context: None };
         let state = until("the put is done", async || {
             let put = Operation::Strong(Box::new(request.clone()));
             let done = three.handle(index).request(put, TIMEOUT).await;
-            let Ok(Done::Strong(done)) = done else { return None };
-            let StrongReply::State(state) = done.reply else { return None };
+            let Ok(Response::Strong(done)) = done else { return None };
+            let StrongOutcome::State(state) = done.outcome else { return None };
             Some(state)
         })
         .await;

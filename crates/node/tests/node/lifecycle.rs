@@ -30,7 +30,7 @@ async fn a_node_alone_founds_a_cluster_and_keeps_what_it_acknowledged() {
     let (me, cluster) = (handle.me(), handle.view().ring.as_ref().expect("a ring").cluster);
     for number in 0..50 {
         let reply = put(&handle, &format!("cart{number}"), b"milk").await.expect("acknowledged");
-        assert_eq!((reply.answered.total(), reply.answered.durable), (1, 1));
+        assert_eq!((reply.replicas.total(), reply.replicas.durable), (1, 1));
     }
     let stats = handle.stats();
     assert_eq!((stats.puts, stats.minted), (50, 50));
@@ -124,9 +124,9 @@ async fn no_write_counts_as_refused_because_its_shard_hangs() {
     has_begun.await.expect("the shard runs the task");
     let write = Write {
         id: WriteId::default(),
-        is_named: false,
-        asked: WallTime::default(),
-        may_be_done: false,
+        has_client_id: false,
+        requested_at: WallTime::default(),
+        may_be_applied: false,
         condition: Condition::None,
         fence: None,
         change: Change::Delete,
@@ -174,7 +174,7 @@ async fn a_node_that_can_not_keep_its_promises_says_so_and_takes_nothing_more() 
         n: None,
         conflicts: None,
         mutable: MutableProperties::default(),
-        parts: Vec::new(),
+        groups: Vec::new(),
     };
     let _ = handle.admin(set, std::time::Duration::from_millis(100)).await;
     let reason = tokio::time::timeout(TIMEOUT, node.failed()).await.expect("the node fails");

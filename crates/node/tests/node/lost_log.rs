@@ -5,7 +5,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 use stator_core::object::{Metadata, ObjectKey, Value, WriteId};
-use stator_core::protocol::request::{Done, Operation, RequestError, StrongReply, StrongRequest};
+use stator_core::protocol::request::{
+    Operation, RequestError, Response, StrongOutcome, StrongRequest,
+};
 use stator_core::quorum::QuorumOptions;
 use stator_core::strong::{Change, Condition, Work, Write};
 use stator_core::time::WallTime;
@@ -58,18 +60,18 @@ async fn write_strong(
     let value = Value { bytes: Bytes::from(large(text)), metadata: Metadata::default() };
     let write = Write {
         id: WriteId::default(),
-        is_named: false,
-        asked: WallTime::from_millis(1),
-        may_be_done: false,
+        has_client_id: false,
+        requested_at: WallTime::from_millis(1),
+        may_be_applied: false,
         condition,
         fence: None,
         change: Change::Put(value),
     };
-    let key = ObjectKey::named("strong.locks", "job").expect("short names");
+    let key = ObjectKey::from_names("strong.locks", "job").expect("short names");
     let request = StrongRequest { key, work: Work::Write(write), context: None };
     match node.request(Operation::Strong(Box::new(request)), TIMEOUT).await? {
-        Done::Strong(done) => match done.reply {
-            StrongReply::State(state) => Ok(state.version),
+        Response::Strong(done) => match done.outcome {
+            StrongOutcome::State(state) => Ok(state.version),
             other => panic!("the write was answered with {other:?}"),
         },
         other => panic!("the write was answered with {other:?}"),

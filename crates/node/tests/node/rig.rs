@@ -6,12 +6,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stator_core::membership::admin::{AdminDone, AdminRequest};
+use stator_core::membership::admin::{AdminRequest, AdminResponse};
 use stator_core::membership::facts::Addresses;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{BucketName, Content, Key, Metadata, ObjectKey, Value};
 use stator_core::protocol::request::{
-    Done, GetReply, Operation, Precedence, PutReply, PutRequest, RequestError,
+    GetResponse, Operation, Precedence, PutRequest, PutResponse, RequestError, Response,
 };
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::ring::{Plan, Weight};
@@ -98,8 +98,8 @@ pub(crate) async fn until_ready(handle: &NodeHandle) {
 /// Waits until this many changes are staged.
 pub(crate) async fn planned(on: &NodeHandle, changes: usize) -> Plan {
     until("the changes are staged", async || match on.admin(AdminRequest::Plan, TIMEOUT).await {
-        Ok(AdminDone::Plan(plan)) if plan.changes.len() == changes => Some(plan),
-        Ok(AdminDone::Plan(_)) => None,
+        Ok(AdminResponse::Plan(plan)) if plan.changes.len() == changes => Some(plan),
+        Ok(AdminResponse::Plan(_)) => None,
         other => panic!("{other:?}"),
     })
     .await
@@ -111,13 +111,13 @@ pub(crate) async fn commit(nodes: &[Node], changes: usize) {
     let version = planned(&on, changes).await.version();
     let done = on.admin(AdminRequest::Commit { version, give_up: BTreeSet::new() }, TIMEOUT).await;
     assert!(
-        matches!(done, Ok(AdminDone::Committed(ref ring)) if ring.version == version),
+        matches!(done, Ok(AdminResponse::Committed(ref ring)) if ring.version == version),
         "{done:?}"
     );
     for handle in nodes.iter().map(Node::handle) {
         until("the ring is known", async || {
             let view = handle.view();
-            let is_settled = view.transition.as_ref().is_none_or(|moves| moves.is_over());
+            let is_settled = view.transition.as_ref().is_none_or(|moves| moves.is_marked_settled());
             (view.ring.as_ref()?.version == version && is_settled).then_some(())
         })
         .await;
@@ -162,7 +162,7 @@ pub(crate) async fn put(
     node: &NodeHandle,
     name: &str,
     value: &[u8],
-) -> Result<PutReply, RequestError> {
+) -> Result<PutResponse, RequestError> {
     put_with(node, name, value, None, QuorumOptions::default()).await
 }
 
@@ -172,7 +172,7 @@ pub(crate) async fn put_with(
     value: &[u8],
     context: Option<SealedContext>,
     quorum: QuorumOptions,
-) -> Result<PutReply, RequestError> {
+) -> Result<PutResponse, RequestError> {
     let (bytes, metadata) = (Bytes::copy_from_slice(value), Metadata::default());
     let value = Content::Value(Value { bytes, metadata });
     let request = PutRequest {
@@ -183,16 +183,16 @@ pub(crate) async fn put_with(
         precedence: Precedence::Newest,
     };
     match node.request(Operation::Put(Box::new(request)), TIMEOUT).await? {
-        Done::Written(reply) => Ok(reply),
+        Response::Put(reply) => Ok(reply),
         other => panic!("a put was answered with {other:?}"),
     }
 }
 
-pub(crate) async fn get(node: &NodeHandle, name: &str) -> Result<GetReply, RequestError> {
+pub(crate) async fn get(node: &NodeHandle, name: &str) -> Result<GetResponse, RequestError> {
     let operation =
         Operation::Get { key: key(name), quorum: QuorumOptions::default(), with_context: true };
     match node.request(operation, TIMEOUT).await? {
-        Done::Got(reply) => Ok(*reply),
+        Response::Get(reply) => Ok(*reply),
         other => panic!("a get was answered with {other:?}"),
     }
 }

@@ -102,7 +102,7 @@ async fn a_node_works_with_one_that_says_more_than_it_knows() {
             let value = format!("milk{number}").repeat(if number % 5 == 0 { 60_000 } else { 1 });
             let value = value.into_bytes();
             let reply = put_with(&pair.handle(number % 2), &name, &value, None, w(2)).await;
-            assert_eq!(reply.expect("acknowledged").answered.primaries, 2);
+            assert_eq!(reply.expect("acknowledged").replicas.primaries, 2);
             for index in 0..2 {
                 assert_eq!(values(&pair.handle(index), &name).await, std::slice::from_ref(&value));
             }

@@ -3,7 +3,7 @@
 use std::future::ready;
 
 use futures_util::FutureExt;
-use stator_core::access::Right;
+use stator_core::access::Permission;
 
 use crate::Arity::{AtLeast, Exactly};
 use crate::call::Call;
@@ -43,7 +43,7 @@ pub(crate) const SERVER_COMMANDS: &[Command] = &[
     session("ROLE", Exactly(1), "Returns master, as every node accepts writes", Session::Role),
     session("SENTINEL", AtLeast(2), "Names the nodes, as a Sentinel does", Session::Sentinel),
     session("SCRIPT", AtLeast(2), "Keeps scripts, and tells which are known", Session::Script)
-        .rights(Rights::Some(&[Right::Read, Right::Write])),
+        .rights(Rights::Some(&[Permission::Read, Permission::Write])),
 ];
 
 const fn function(

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use futures_util::{FutureExt, StreamExt, stream};
-use stator_core::access::Right;
+use stator_core::access::Permission;
 use stator_core::protocol::request::ListEntry;
 use stator_core::time::{MAX_CLOCK_SKEW, WallTime};
 use stator_db::Scan;
@@ -22,13 +22,13 @@ pub(crate) const COMMANDS: &[Command] = &[
     })
     .keys(Keys::None)
     .access(Access::Clears)
-    .rights(Rights::Database(&[Right::List, Right::Delete])),
+    .rights(Rights::Database(&[Permission::List, Permission::Delete])),
     Command::write("FLUSHALL", AtLeast(1), "Deletes all keys of all databases", |call| {
         flush(call, 0..DATABASES).boxed()
     })
     .keys(Keys::None)
     .access(Access::Clears)
-    .rights(Rights::AllDatabases(&[Right::List, Right::Delete])),
+    .rights(Rights::AllDatabases(&[Permission::List, Permission::Delete])),
 ];
 
 /// Keys requested from a partition at a time.

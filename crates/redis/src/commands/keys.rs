@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::{FutureExt, StreamExt, stream};
-use stator_core::access::Right;
+use stator_core::access::Permission;
 use stator_core::object::{ObjectKey, Value};
 use stator_core::types::Kind;
 use stator_db::json;
@@ -17,7 +17,7 @@ use crate::call::{CONCURRENT_KEYS, Call};
 use crate::{Answer, Command, Failure, Keys, Reply, Rights};
 
 /// A delete says whether there was a value.
-const DELETE: Rights = Rights::Keys(&[Right::Read, Right::Delete]);
+const DELETE: Rights = Rights::Keys(&[Permission::Read, Permission::Delete]);
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::write("DEL", AtLeast(2), "Deletes keys", |call| del(call).boxed())
@@ -33,7 +33,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         rename(call).boxed()
     })
     .keys(Keys::Two)
-    .rights(Rights::Keys(&[Right::Read, Right::Write, Right::Delete])),
+    .rights(Rights::Keys(&[Permission::Read, Permission::Write, Permission::Delete])),
     Command::keyless("RENAMENX", AtLeast(1), "Refused", UNSUPPORTED),
 ];
 

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use stator_core::access::Right;
+use stator_core::access::Permission;
 use stator_core::object::context::{ContextError, SealedContext};
 use stator_core::object::{BucketName, Metadata, ObjectKey, ObjectState, Value};
 use stator_core::time::WallTime;
@@ -27,7 +27,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         put(call).boxed()
     })
     .keys(Keys::OfBucket)
-    .rights(Rights::Keys(&[Right::Write])),
+    .rights(Rights::Keys(&[Permission::Write])),
     Command::write(
         "STATOR.DEL",
         AtLeast(4),
@@ -35,7 +35,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         |call| delete(call).boxed(),
     )
     .keys(Keys::OfBucket)
-    .rights(Rights::Keys(&[Right::Delete])),
+    .rights(Rights::Keys(&[Permission::Delete])),
     session("STATOR.LOCATE", Exactly(3), "Returns where an object is stored", Session::Locate)
         .keys(Keys::OfBucket)
         .access(Access::Reads),
@@ -74,8 +74,8 @@ async fn get(call: Call<'_>) -> Answer {
 }
 
 fn siblings(state: &ObjectState, at: WallTime) -> Vec<Reply> {
-    let shown = state.shown(at);
-    match shown.only() {
+    let shown = state.visible(at);
+    match shown.single_value() {
         Some((_, value)) => vec![Reply::Bulk(value.bytes.clone())],
         None if shown.versions().values == 0 => Vec::new(),
         None => shown

@@ -8,7 +8,7 @@ mod cursor;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
-use stator_core::access::Right;
+use stator_core::access::Permission;
 use stator_core::protocol::request::{ListEntry, ListPosition};
 use stator_core::ring::Ring;
 use stator_core::time::WallTime;
@@ -41,7 +41,7 @@ const fn scans(
     Command::read(name, arity, summary, function)
         .keys(Keys::None)
         .access(Access::Scans)
-        .rights(Rights::Some(&[Right::List]))
+        .rights(Rights::Some(&[Permission::List]))
 }
 
 /// How many keys a `SCAN` examines by default, as in Redis.

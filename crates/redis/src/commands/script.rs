@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use stator_core::access::{Denied, Right};
+use stator_core::access::{Denied, Permission};
 use stator_core::object::ObjectKey;
 use stator_db::{Budget, Draft, Resources};
 use xxhash_rust::xxh3::xxh3_64;
@@ -128,7 +128,7 @@ async fn run(call: Call<'_>, source: &Bytes) -> Answer {
             max_key_bytes: host.max_key_bytes(),
             random: host.random(),
             may_write,
-            may_delete: key.as_ref().map_or(Ok(()), |key| host.check(Right::Delete, key)),
+            may_delete: key.as_ref().map_or(Ok(()), |key| host.check(Permission::Delete, key)),
             memory,
         };
         host.run_script(script, commands)
@@ -229,7 +229,7 @@ impl ScriptCommands {
         if command.access == Access::Writes && !self.may_write {
             return Err(Failure::err("Write commands are not allowed from read-only scripts."));
         }
-        if matches!(command.rights, Rights::Keys(rights) if rights.contains(&Right::Delete)) {
+        if matches!(command.rights, Rights::Keys(rights) if rights.contains(&Permission::Delete)) {
             self.may_delete.clone()?;
         }
         let db = self.draft.db().with_budget(budget);
@@ -271,8 +271,8 @@ impl Host for ScriptCommands {
         self.random
     }
 
-    fn check(&self, right: Right, _key: &ObjectKey) -> Result<(), Denied> {
-        if right == Right::Delete { self.may_delete.clone() } else { Ok(()) }
+    fn check(&self, right: Permission, _key: &ObjectKey) -> Result<(), Denied> {
+        if right == Permission::Delete { self.may_delete.clone() } else { Ok(()) }
     }
 
     fn keep_script(&self, _source: &Bytes) -> Result<(), Failure> {

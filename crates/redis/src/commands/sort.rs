@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
-use stator_core::types::{Kind, score};
+use stator_core::types::{Kind, parse_score};
 use stator_db::has_members;
 
 use super::members;
@@ -121,7 +121,7 @@ async fn sorted(
         all.push(match weight {
             Some(text) if !options.is_text && !text.is_empty() => {
                 let wrong = || Failure::err("One or more scores can't be converted into double");
-                (score(&text).ok_or_else(wrong)?, None, member)
+                (parse_score(&text).ok_or_else(wrong)?, None, member)
             }
             text => (0.0, text.filter(|_| options.is_text), member),
         });

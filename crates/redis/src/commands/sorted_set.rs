@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use stator_core::object::Amount;
-use stator_core::types::{Document, Kind, Update, score};
+use stator_core::types::{Document, Kind, Update, parse_score};
 use stator_db::{MAX_DOCUMENT_BYTES, MEMBER_BYTES, Updated};
 
 use self::range::Order::{Ascending, Descending};
@@ -86,7 +86,7 @@ pub(super) type Scored = (Bytes, f64);
 
 /// Orders members by their scores, and those with the same score by their names.
 pub(super) fn rank(members: &mut [Member]) {
-    let score = |text: &Bytes| score(text).unwrap_or_default();
+    let score = |text: &Bytes| parse_score(text).unwrap_or_default();
     members.sort_by(|one, other| {
         score(&one.1).total_cmp(&score(&other.1)).then_with(|| one.0.cmp(&other.0))
     });
@@ -113,11 +113,11 @@ pub(super) async fn scored(call: Call<'_>, name: &Bytes) -> Result<Vec<Scored>, 
 }
 
 fn score_of(document: Option<&Document>, name: &Bytes) -> Option<f64> {
-    score(&members::value_of(document, name)?)
+    parse_score(&members::value_of(document, name)?)
 }
 
 fn score_reply(text: Option<Bytes>) -> Reply {
-    text.and_then(|text| score(&text)).map_or(Reply::Null, Reply::Score)
+    text.and_then(|text| parse_score(&text)).map_or(Reply::Null, Reply::Score)
 }
 
 fn text_of(score: f64) -> Bytes {
@@ -212,7 +212,7 @@ async fn zadd(call: Call<'_>) -> Answer {
         return Err(Failure::Syntax);
     };
     options.check(pairs.len())?;
-    let scored = |[text, name]: &[Bytes; 2]| Some((name.clone(), score(text)?));
+    let scored = |[text, name]: &[Bytes; 2]| Some((name.clone(), parse_score(text)?));
     let members: Vec<Scored> =
         pairs.iter().map(scored).collect::<Option<_>>().ok_or(Failure::NotAFloat)?;
     if let Some(option) = options.condition().filter(|_| !call.is_strong()) {
@@ -232,8 +232,13 @@ async fn zadd(call: Call<'_>) -> Answer {
 
 /// `ZINCRBY key increment member`.
 async fn zincrby(call: Call<'_>) -> Answer {
-    increment(call, AddOptions(&[]), call.arg(3), score(call.arg(2)).ok_or(Failure::NotAFloat)?)
-        .await
+    increment(
+        call,
+        AddOptions(&[]),
+        call.arg(3),
+        parse_score(call.arg(2)).ok_or(Failure::NotAFloat)?,
+    )
+    .await
 }
 
 /// A strong key adds doubles, as Redis does. Increments that merge must add up in any order, so they are decimal fractions.
@@ -348,7 +353,7 @@ fn weights(mut words: &[Bytes], keys: usize) -> Result<(Vec<f64>, Aggregate), Fa
             .split_at_checked(if is(word, "WEIGHTS") { keys } else { 1 })
             .ok_or(Failure::Syntax)?;
         if is(word, "WEIGHTS") {
-            let given = values.iter().map(|text| score(text)).collect::<Option<_>>();
+            let given = values.iter().map(|text| parse_score(text)).collect::<Option<_>>();
             weights = given.ok_or_else(|| Failure::err("weight value is not a float"))?;
             continue;
         }

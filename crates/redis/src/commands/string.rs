@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
-use stator_core::access::Right;
+use stator_core::access::Permission;
 use stator_core::strong::Condition;
 use stator_core::time::WallTime;
 use stator_db::{Expiry, Found, has_members};
@@ -20,7 +20,7 @@ use crate::command::CONDITIONAL;
 use crate::time::{self, Form};
 use crate::{Answer, Command, Failure, Keys, Reply, Rights};
 
-const WRITE: Rights = Rights::Keys(&[Right::Write]);
+const WRITE: Rights = Rights::Keys(&[Permission::Write]);
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::read("GET", Exactly(2), "Returns a value", |call| get(call).boxed()),
@@ -62,7 +62,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::write("GETDEL", Exactly(2), "Returns a value and deletes it", |call| {
         getdel(call).boxed()
     })
-    .rights(Rights::Keys(&[Right::Read, Right::Delete])),
+    .rights(Rights::Keys(&[Permission::Read, Permission::Delete])),
     Command::read("STRLEN", Exactly(2), "Returns the length of a value", |call| {
         strlen(call).boxed()
     }),

@@ -16,7 +16,7 @@ fn the_first_word_of_an_error_says_what_to_do() {
         (RequestError::DiskReserve, "REFUSED"),
         (RequestError::NotMember, "REFUSED"),
         (RequestError::Expired, "REFUSED"),
-        (RequestError::ReadTimeout { needed: 2, answered: 1 }, "REFUSED"),
+        (RequestError::ReadTimeout { needed: 2, received: 1 }, "REFUSED"),
         (RequestError::Damaged("checksum".to_owned()), "REFUSED"),
         (RequestError::Indeterminate { needed: 2, acked: 1 }, "INDETERMINATE"),
     ] {

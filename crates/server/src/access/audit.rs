@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Map, Value, json};
-use stator_core::access::{ChangeError, Denied, Revoked, Secret, UserName};
+use stator_core::access::{ChangeError, Denied, Revocation, Secret, UserName};
 use stator_core::membership::admin::{AdminError, AdminRequest};
 use stator_core::protocol::request::Operation;
 use stator_node::RequestTag;
@@ -136,8 +136,8 @@ impl Audit {
         denied: &Denied,
     ) {
         let mut more = json!({ "what": what, "why": denied.to_string() });
-        if let Denied::NotSignedIn(grant) | Denied::NoRight { grant, .. } = denied {
-            more["right"] = json!(grant.right.to_string());
+        if let Denied::NotSignedIn(grant) | Denied::NoPermission { grant, .. } = denied {
+            more["right"] = json!(grant.permission.to_string());
         }
         self.note("denied", (caller.name(), from), more);
     }
@@ -239,7 +239,7 @@ pub(super) fn change(request: &AdminRequest) -> Option<String> {
         | AdminRequest::Plan
         | AdminRequest::Bucket(_)
         | AdminRequest::Buckets
-        | AdminRequest::UseTypes => return None,
+        | AdminRequest::EnableTypes => return None,
         AdminRequest::Stage { node, change } => format!("stage {change:?} for node {node}"),
         AdminRequest::Commit { version, .. } | AdminRequest::CommitReviewed { version, .. } => {
             format!("commit ring {}", version.0)
@@ -256,20 +256,22 @@ pub(super) fn change(request: &AdminRequest) -> Option<String> {
             };
             let deed = if change.is_new { "add" } else { "change" };
             let mut text = format!("{deed} user {}", change.name);
-            for (what, grants) in [("grant", &change.granted), ("take back", &change.taken)] {
+            for (what, grants) in
+                [("grant", &change.added_grants), ("take back", &change.revoked_grants)]
+            {
                 if !grants.is_empty() {
                     text = format!("{text}, {what} {}", list(grants));
                 }
             }
-            match &change.revoked {
-                Revoked::None => {}
-                Revoked::These(ids) => {
+            match &change.revoked_secrets {
+                Revocation::None => {}
+                Revocation::Ids(ids) => {
                     for id in ids {
                         text = format!("{text}, remove {id}");
                     }
                 }
-                Revoked::Passwords => text.push_str(", remove all old passwords"),
-                Revoked::All => text.push_str(", remove all old passwords and tokens"),
+                Revocation::Passwords => text.push_str(", remove all old passwords"),
+                Revocation::All => text.push_str(", remove all old passwords and tokens"),
             }
             match &change.secret {
                 Some((id, Secret::Password(_))) => format!("{text}, new password {id}"),
@@ -279,7 +281,7 @@ pub(super) fn change(request: &AdminRequest) -> Option<String> {
         }
         AdminRequest::RemoveUser(name) => format!("remove user {name}"),
         AdminRequest::ResetAccess => "remove all users".to_owned(),
-        AdminRequest::AdoptAccess(_) => "restore users and limits from a backup".to_owned(),
+        AdminRequest::MergeAccess(_) => "restore users and limits from a backup".to_owned(),
         AdminRequest::LimitBucket { bucket, limits } => {
             format!("limit bucket {bucket}: {limits:?}")
         }

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use stator_core::access::{Access, Denied, Grant, Right, Scope, SecretId, UserName};
+use stator_core::access::{Access, Denied, Grant, Permission, Scope, SecretId, UserName};
 use stator_core::object::{BucketName, ObjectKey};
 
 use super::pass::{Session, Shown};
@@ -29,7 +29,7 @@ pub(crate) enum Needs {
     /// To be a user, with whatever rights.
     User,
     /// A right that is about the cluster.
-    Cluster(Right),
+    Cluster(Permission),
 }
 
 /// The keys for which a right is needed.
@@ -42,13 +42,13 @@ pub(crate) enum On<'a> {
 }
 
 impl On<'_> {
-    fn grant(self, right: Right) -> Grant {
+    fn grant(self, right: Permission) -> Grant {
         let scope = match self {
             Self::Key(key) => Scope::bucket(key.bucket().clone()),
             Self::Some(bucket) | Self::All(bucket) => Scope::bucket(bucket.clone()),
             Self::Cluster => Scope::Everything,
         };
-        Grant { right, scope }
+        Grant { permission: right, scope }
     }
 }
 
@@ -83,7 +83,7 @@ impl Caller {
             Self::Anonymous | Self::Operator | Self::Node(_) => return Ok(()),
         };
         let counts = match id {
-            None => access.knows(name),
+            None => access.has_user(name),
             Some(id) => {
                 let secrets = access.user(name).map(|user| &user.secrets);
                 secrets.and_then(|secrets| secrets.get(id)).is_some_and(Option::is_some)
@@ -95,14 +95,14 @@ impl Caller {
     /// Whether the client is a user, with whatever rights.
     pub(crate) fn is_somebody(&self, access: &Access) -> Result<(), Denied> {
         self.check(access)?;
-        if *self == Self::Anonymous && !access.knows(&ANONYMOUS) {
+        if *self == Self::Anonymous && !access.has_user(&ANONYMOUS) {
             return Err(Denied::NoUser);
         }
         Ok(())
     }
 
     /// Whether the client has a right, in a cluster that enforces them.
-    pub(crate) fn may(&self, access: &Access, right: Right, on: On<'_>) -> Result<(), Denied> {
+    pub(crate) fn may(&self, access: &Access, right: Permission, on: On<'_>) -> Result<(), Denied> {
         self.check(access)?;
         let name = match self {
             Self::Operator => return Ok(()),
@@ -113,16 +113,16 @@ impl Caller {
         };
         let has = match on {
             On::Key(key) => access.allows(name, right, key),
-            On::Some(bucket) => access.allows_some(name, right, bucket),
+            On::Some(bucket) => access.allows_any(name, right, bucket),
             On::All(bucket) => access.allows_all(name, right, bucket),
-            On::Cluster => access.allows_of_cluster(name, right),
+            On::Cluster => access.allows_on_cluster(name, right),
         };
         if has {
             return Ok(());
         }
         let grant = on.grant(right);
         Err(match self {
-            Self::User(name, _) => Denied::NoRight { name: name.clone(), grant },
+            Self::User(name, _) => Denied::NoPermission { name: name.clone(), grant },
             _ => Denied::NotSignedIn(grant),
         })
     }

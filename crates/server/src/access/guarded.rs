@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use stator_core::access::{Access, Denied, Right};
+use stator_core::access::{Access, Denied, Permission};
 use stator_core::identity::NodeId;
-use stator_core::membership::admin::{AdminDone, AdminError, AdminReply, AdminRequest};
+use stator_core::membership::admin::{AdminError, AdminRequest, AdminResponse, AdminResult};
 use stator_core::object::context::{ContextError, SealedContext};
 use stator_core::object::{BucketName, Key, ObjectKey};
-use stator_core::protocol::query::{Answer, Answers, Query};
-use stator_core::protocol::request::{Done, NewValue, Operation};
+use stator_core::protocol::query::{Query, QueryResponse, QueryResponses};
+use stator_core::protocol::request::{NewValue, Operation, Response};
 use stator_core::ring::view::View;
 use stator_core::strong::{Change, Condition, Work};
 use stator_db::KeyLock;
@@ -32,20 +32,20 @@ pub(crate) struct Guarded {
 }
 
 /// The rights that following the changes of a key requires.
-pub(crate) const WATCH: &[Right] = &[Right::Read, Right::List];
+pub(crate) const WATCH: &[Permission] = &[Permission::Read, Permission::List];
 
 /// The rights that an operation requires on its key.
-fn rights(operation: &Operation) -> &'static [Right] {
+fn rights(operation: &Operation) -> &'static [Permission] {
     match operation {
-        Operation::Get { .. } => &[Right::Read],
+        Operation::Get { .. } => &[Permission::Read],
         Operation::Put(put) => match put.value {
-            NewValue::Value(_) => &[Right::Write],
-            NewValue::Tombstone => &[Right::Delete],
+            NewValue::Value(_) => &[Permission::Write],
+            NewValue::Tombstone => &[Permission::Delete],
             // Its reply has the value.
-            NewValue::Typed(_) => &[Right::Read, Right::Write],
+            NewValue::Typed(_) => &[Permission::Read, Permission::Write],
         },
-        Operation::Delete { .. } => &[Right::Delete],
-        Operation::List(_) | Operation::Keys(_) => &[Right::List],
+        Operation::Delete { .. } => &[Permission::Delete],
+        Operation::List(_) | Operation::Keys(_) => &[Permission::List],
         Operation::Changes(_) => WATCH,
         Operation::Strong(request) => match &request.work {
             Work::Write(write) => {
@@ -56,15 +56,15 @@ fn rights(operation: &Operation) -> &'static [Right] {
                 match (&write.change, asks) {
                     // The last member of a set goes with its key. Commands that delete have checked that right before.
                     (Change::Delete, _) if matches!(write.condition, Condition::Unchanged(_)) => {
-                        &[Right::Read, Right::Write]
+                        &[Permission::Read, Permission::Write]
                     }
-                    (Change::Put(_), false) => &[Right::Write],
-                    (Change::Delete, false) => &[Right::Delete],
-                    (Change::Delete, true) => &[Right::Read, Right::Delete],
-                    _ => &[Right::Read, Right::Write],
+                    (Change::Put(_), false) => &[Permission::Write],
+                    (Change::Delete, false) => &[Permission::Delete],
+                    (Change::Delete, true) => &[Permission::Read, Permission::Delete],
+                    _ => &[Permission::Read, Permission::Write],
                 }
             }
-            _ => &[Right::Read],
+            _ => &[Permission::Read],
         },
     }
 }
@@ -155,7 +155,7 @@ impl Guarded {
     }
 
     /// Whether the client has all of these rights on some keys.
-    pub(crate) fn may_all(&self, rights: &[Right], on: On<'_>) -> Result<(), Denied> {
+    pub(crate) fn may_all(&self, rights: &[Permission], on: On<'_>) -> Result<(), Denied> {
         let Some(access) = self.enforced() else { return Ok(()) };
         let caller = self.caller.load();
         let checked = rights.iter().try_for_each(|&right| caller.may(&access, right, on));
@@ -167,14 +167,14 @@ impl Guarded {
     }
 
     /// As [`Self::may_all`], for what the client has not asked for by name: a refusal is not audited.
-    pub(crate) fn allows(&self, rights: &[Right], on: On<'_>) -> bool {
+    pub(crate) fn allows(&self, rights: &[Permission], on: On<'_>) -> bool {
         let caller = self.caller.load();
         self.enforced()
             .is_none_or(|access| rights.iter().all(|&right| caller.may(&access, right, on).is_ok()))
     }
 
     /// Whether the client has a right that it may never use, so that a refusal is not audited.
-    pub(crate) fn peek(&self, right: Right, on: On<'_>) -> Result<(), Denied> {
+    pub(crate) fn peek(&self, right: Permission, on: On<'_>) -> Result<(), Denied> {
         self.enforced().map_or(Ok(()), |access| self.caller.load().may(&access, right, on))
     }
 
@@ -186,7 +186,7 @@ impl Guarded {
     /// Whether the client has these rights on all keys with this prefix.
     pub(crate) fn may_on_prefix(
         &self,
-        rights: &[Right],
+        rights: &[Permission],
         bucket: &BucketName,
         prefix: &Bytes,
     ) -> Result<(), Denied> {
@@ -206,7 +206,7 @@ impl Guarded {
             (None, Operation::Changes(request)) => self.may_watch(&request.bucket, &request.prefix),
             (None, Operation::List(request)) if let Some(members) = &request.members => {
                 let key = ObjectKey::new(request.bucket.clone(), members.key.clone());
-                self.may_all(&[Right::Read], On::Key(&key))
+                self.may_all(&[Permission::Read], On::Key(&key))
             }
             (None, _) => self.may_all(rights(operation), On::Some(bucket(operation))),
         }
@@ -224,17 +224,18 @@ impl Guarded {
         };
         let Some(access) = self.enforced() else { return self.node.request(operation, timeout) };
         let caller = self.caller();
-        if caller.may(&access, Right::List, On::All(listed)).is_ok() {
+        if caller.may(&access, Permission::List, On::All(listed)).is_ok() {
             return self.node.request(operation, timeout);
         }
         OperationReply::Right(Box::pin(async move {
             let mut done = self.node.request(operation, timeout).await?;
             let entries = match &mut done {
-                Done::Listed(page) => &mut page.entries,
-                Done::Keys(page) => &mut page.entries,
+                Response::List(page) => &mut page.entries,
+                Response::Keys(page) => &mut page.entries,
                 _ => return Ok(done),
             };
-            entries.retain(|entry| caller.may(&access, Right::List, On::Key(&entry.key)).is_ok());
+            entries
+                .retain(|entry| caller.may(&access, Permission::List, On::Key(&entry.key)).is_ok());
             Ok(done)
         }))
     }
@@ -266,22 +267,24 @@ impl Guarded {
     /// What an operator's request requires.
     pub(crate) fn may_administer(&self, request: &AdminRequest) -> Result<(), Denied> {
         match request {
-            AdminRequest::Status | AdminRequest::Plan => self.may(Needs::Cluster(Right::Monitor)),
-            AdminRequest::Buckets | AdminRequest::UseTypes => self.may(Needs::User),
+            AdminRequest::Status | AdminRequest::Plan => {
+                self.may(Needs::Cluster(Permission::Monitor))
+            }
+            AdminRequest::Buckets | AdminRequest::EnableTypes => self.may(Needs::User),
             AdminRequest::Bucket(bucket) => self.may_see(bucket),
             AdminRequest::DropBucket(bucket) => {
-                self.may_all(&[Right::Admin, Right::Delete], On::All(bucket))
+                self.may_all(&[Permission::Admin, Permission::Delete], On::All(bucket))
             }
             AdminRequest::SetBucket { bucket, .. } | AdminRequest::LimitBucket { bucket, .. } => {
-                self.may_all(&[Right::Admin], On::All(bucket))
+                self.may_all(&[Permission::Admin], On::All(bucket))
             }
-            _ => self.may(Needs::Cluster(Right::Cluster)),
+            _ => self.may(Needs::Cluster(Permission::Cluster)),
         }
     }
 
     /// Whether the client may list all keys of a bucket, and so may learn how many there are.
     pub(crate) fn lists_all(&self, bucket: &BucketName) -> bool {
-        self.allows(&[Right::List], On::All(bucket))
+        self.allows(&[Permission::List], On::All(bucket))
     }
 
     /// Whether the client has any right in a bucket.
@@ -290,23 +293,23 @@ impl Guarded {
         if sees(&self.caller.load(), &access, bucket) {
             return Ok(());
         }
-        self.may_all(&[Right::Read], On::Some(bucket))
+        self.may_all(&[Permission::Read], On::Some(bucket))
     }
 }
 
 pub(super) fn sees(caller: &Caller, access: &Access, bucket: &BucketName) -> bool {
-    let mut rights = Right::ALL.into_iter();
+    let mut rights = Permission::ALL.into_iter();
     rights.any(|right| caller.may(access, right, On::Some(bucket)).is_ok())
 }
 
 /// The right that a query requires, and on what. Keep the match exhaustive, so that no new query goes unchecked.
-const fn required_right(query: &Query) -> Option<(Right, On<'_>)> {
+const fn required_right(query: &Query) -> Option<(Permission, On<'_>)> {
     match query {
         // Each route that shows the status requires its own right. Counts are filtered by bucket instead.
         Query::Status | Query::Stored { .. } => None,
-        Query::OwnCopy(key) => Some((Right::Read, On::Key(key))),
-        Query::Copy(_) => Some((Right::Backup, On::Cluster)),
-        Query::RaiseRounds(_) => Some((Right::Cluster, On::Cluster)),
+        Query::OwnCopy(key) => Some((Permission::Read, On::Key(key))),
+        Query::Copy(_) => Some((Permission::Backup, On::Cluster)),
+        Query::RaiseRounds(_) => Some((Permission::Cluster, On::Cluster)),
     }
 }
 
@@ -333,7 +336,7 @@ impl Backend for Guarded {
         self.node.has_seen(key, found, wanted)
     }
 
-    fn admin(&self, request: AdminRequest, timeout: Duration) -> Reply<'_, AdminReply> {
+    fn admin(&self, request: AdminRequest, timeout: Duration) -> Reply<'_, AdminResult> {
         if let Err(denied) = self.may_administer(&request) {
             return Box::pin(async move { Err(AdminError::Denied(Box::new(denied))) });
         }
@@ -343,7 +346,7 @@ impl Backend for Guarded {
             if let (Some(audit), Some(what)) = (self.control.audit(), what) {
                 audit.changed(&self.caller.load(), self.from, &what, reply.as_ref().err());
             }
-            if let (Ok(AdminDone::Buckets { buckets, .. }), Some(access)) =
+            if let (Ok(AdminResponse::Buckets { buckets, .. }), Some(access)) =
                 (&mut reply, self.enforced())
             {
                 let caller = self.caller.load();
@@ -353,9 +356,9 @@ impl Backend for Guarded {
         })
     }
 
-    fn query(&self, query: Query) -> Reply<'_, Answers> {
+    fn query(&self, query: Query) -> Reply<'_, QueryResponses> {
         if required_right(&query).is_some_and(|(right, on)| self.may_all(&[right], on).is_err()) {
-            return Box::pin(async { Answers::default() });
+            return Box::pin(async { QueryResponses::default() });
         }
         if matches!(query, Query::Copy(_)) {
             self.audit_backup(BackupStep::ReadObjects);
@@ -363,7 +366,7 @@ impl Backend for Guarded {
         Box::pin(async move {
             let mut answers = self.node.query(query).await;
             for answer in &mut answers.received {
-                if let Answer::Stored(part) = answer {
+                if let QueryResponse::Stored(part) = answer {
                     part.buckets.retain(|bucket, _| self.lists_all(bucket));
                 }
             }
@@ -374,7 +377,7 @@ impl Backend for Guarded {
     fn top(&self, most: usize) -> TopKeys {
         match self.enforced() {
             Some(access)
-                if self.caller.load().may(&access, Right::Cluster, On::Cluster).is_err() =>
+                if self.caller.load().may(&access, Permission::Cluster, On::Cluster).is_err() =>
             {
                 TopKeys::default()
             }
@@ -389,7 +392,7 @@ impl Backend for Guarded {
     fn record_backup(&self) -> Reply<'_, io::Result<()>> {
         Box::pin(async move {
             let denied = |denied| io::Error::new(io::ErrorKind::PermissionDenied, denied);
-            self.may(Needs::Cluster(Right::Backup)).map_err(denied)?;
+            self.may(Needs::Cluster(Permission::Backup)).map_err(denied)?;
             self.audit_backup(BackupStep::Complete);
             self.node.record_backup().await
         })

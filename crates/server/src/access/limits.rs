@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use stator_core::access::{Denied, Limits, UserName};
 use stator_core::object::BucketName;
-use stator_core::protocol::request::{ClientReply, Done, NewValue, Operation, StrongReply};
+use stator_core::protocol::request::{ClientResult, NewValue, Operation, Response, StrongOutcome};
 use stator_core::strong::{Change, Condition, Work};
 use stator_node::written_bucket;
 
@@ -69,7 +69,7 @@ impl Admission {
     }
 
     /// Executes an operation within the client's rights and limits.
-    pub(crate) async fn request(&self, operation: Operation, timeout: Duration) -> ClientReply {
+    pub(crate) async fn request(&self, operation: Operation, timeout: Duration) -> ClientResult {
         if self.client.node.is_restricted() {
             Box::pin(self.check(&operation)).await.map_err(Box::new)?;
         }
@@ -88,10 +88,10 @@ impl Admission {
         reply
     }
 
-    fn record(&self, done: &Done) {
+    fn record(&self, done: &Response) {
         self.memory.throttle().record(done);
-        if let Done::Strong(done) = done
-            && let StrongReply::State(state) = &done.reply
+        if let Response::Strong(done) = done
+            && let StrongOutcome::State(state) = &done.outcome
         {
             let bytes = state.value().map_or(0, |value| value.bytes.len() as u64);
             self.read_bytes.store(bytes, Ordering::Relaxed);
@@ -120,7 +120,7 @@ impl Admission {
         let size = self.client.control.0.sizes.of(&*self.client.node, bucket).await;
         let decide = || match size.filter(|bytes| *bytes >= most) {
             Some(bytes) => {
-                Err(self.client.limited(Denied::Full { bucket: bucket.clone(), most, bytes }))
+                Err(self.client.limited(Denied::Full { bucket: bucket.clone(), max: most, bytes }))
             }
             None => Ok(()),
         };
@@ -200,7 +200,7 @@ impl Guarded {
         }
         for (whose, limits) in self.user_limits().into_iter().chain(self.bucket_limits(bucket)) {
             if let Some(most) = limits.object_bytes.filter(|most| bytes > *most) {
-                return Err(self.limited(Denied::TooLarge { whose, most, bytes }));
+                return Err(self.limited(Denied::TooLarge { subject: whose, max: most, bytes }));
             }
         }
         Ok(())

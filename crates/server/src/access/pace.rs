@@ -52,7 +52,11 @@ impl Pace {
             let missing = count.min(limit).max(1.0) - room.left;
             if missing > 0.0 {
                 let seconds = (missing / limit.max(1.0)).ceil() as u32;
-                return Err(Denied::TooFast { whose, most, seconds });
+                return Err(Denied::RateLimited {
+                    subject: whose,
+                    max: most,
+                    retry_after_secs: seconds,
+                });
             }
             after.push((whose, Room { left: room.left - count, ..room }));
         }
@@ -82,7 +86,8 @@ mod tests {
         let (pace, begin) = (Pace::default(), Instant::now());
         let at = |millis| begin + Duration::from_millis(millis);
         assert_eq!(pace.admit(vec![demand("ann", 200, 700)], at(0)), Ok(()));
-        let refused = Denied::TooFast { whose: "ann".to_owned(), most: 200, seconds: 3 };
+        let refused =
+            Denied::RateLimited { subject: "ann".to_owned(), max: 200, retry_after_secs: 3 };
         assert_eq!(
             pace.admit(vec![demand("carts", 1, 1), demand("ann", 200, 1)], at(0)),
             Err(refused)

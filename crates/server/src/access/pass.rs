@@ -15,7 +15,9 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use stator_core::access::{Access, Right, Secret as UserSecret, SecretId, SessionId, UserName};
+use stator_core::access::{
+    Access, Permission, Secret as UserSecret, SecretId, SessionId, UserName,
+};
 use stator_core::object::ObjectKey;
 use stator_wire::secret::Secret;
 
@@ -81,11 +83,11 @@ impl Shown {
         Self::Copy(short)
     }
 
-    pub(super) fn has(self, right: Right, on: On<'_>) -> bool {
+    pub(super) fn has(self, right: Permission, on: On<'_>) -> bool {
         match (self, right, on) {
-            (Self::Condition, Right::Monitor, On::Cluster)
-            | (Self::Stored, Right::List, On::All(_)) => true,
-            (Self::Copy(_), Right::Read, On::Key(key)) => self == Self::copy(key),
+            (Self::Condition, Permission::Monitor, On::Cluster)
+            | (Self::Stored, Permission::List, On::All(_)) => true,
+            (Self::Copy(_), Permission::Read, On::Key(key)) => self == Self::copy(key),
             _ => false,
         }
     }

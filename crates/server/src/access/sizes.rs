@@ -26,7 +26,7 @@ impl Sizes {
         let mut last = self.0.lock().await;
         if last.as_ref().is_none_or(|(at, _)| at.elapsed() > FRESH) {
             let status = node.inspect().await;
-            *last = Some((Instant::now(), status.whole.stored));
+            *last = Some((Instant::now(), status.total.stored));
         }
         let (_, parts) = last.as_ref()?;
         Some(parts.get(bucket)?.estimate(u64::from(partitions))?.bytes)

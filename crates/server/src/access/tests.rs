@@ -1,7 +1,7 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use stator_core::access::{self, Denied, Grant, Revoked, SecretId, UserChange};
+use stator_core::access::{self, Denied, Grant, Revocation, SecretId, UserChange};
 use stator_core::bucket::Moment;
 use stator_core::identity::NodeId;
 use stator_core::object::{BucketName, Key, ObjectKey};
@@ -25,9 +25,9 @@ fn change(is_new: bool) -> UserChange {
         name: "ann".parse().expect("a name"),
         is_new,
         secret: None,
-        revoked: Revoked::None,
-        granted: Vec::new(),
-        taken: Vec::new(),
+        revoked_secrets: Revocation::None,
+        added_grants: Vec::new(),
+        revoked_grants: Vec::new(),
         limits: None,
     }
 }
@@ -36,11 +36,14 @@ fn change(is_new: bool) -> UserChange {
 fn users() -> Access {
     let mut access = Access::default();
     let mut apply = |change: UserChange, when| {
-        let news = access.changed(&change, at(when)).expect("a change");
+        let news = access.change_facts(&change, at(when)).expect("a change");
         access.merge(&news);
     };
     let granted = Grant::parse("read:carts/eu/").expect("a grant");
-    apply(UserChange { secret: Some(password(1, "first")), granted, ..change(true) }, 1);
+    apply(
+        UserChange { secret: Some(password(1, "first")), added_grants: granted, ..change(true) },
+        1,
+    );
     apply(UserChange { secret: Some(password(2, "second")), ..change(false) }, 2);
     let token = (SecretId(3), stator_core::access::Secret::Token(token_digest(b"token")));
     apply(UserChange { secret: Some(token), ..change(false) }, 3);
@@ -95,13 +98,15 @@ async fn a_remembered_password_ends_when_it_is_revoked() {
     let given = Credentials::Password("ann", b"first");
     let caller = control.sign_in(&access, given, HERE).await.expect("it is right");
     let object = object("carts", "eu/7");
-    assert_eq!(caller.may(&access, access::Right::Read, On::Key(&object)), Ok(()));
+    assert_eq!(caller.may(&access, access::Permission::Read, On::Key(&object)), Ok(()));
 
-    let revoked = Revoked::These(vec![SecretId(1)]);
-    let news = access.changed(&UserChange { revoked, ..change(false) }, at(9)).expect("a change");
+    let revoked = Revocation::Ids(vec![SecretId(1)]);
+    let news = access
+        .change_facts(&UserChange { revoked_secrets: revoked, ..change(false) }, at(9))
+        .expect("a change");
     access.merge(&news);
     assert_eq!(control.sign_in(&access, given, HERE).await, Err(Wrong));
-    let refused = caller.may(&access, access::Right::Read, On::Key(&object));
+    let refused = caller.may(&access, access::Permission::Read, On::Key(&object));
     assert_eq!(
         refused,
         Err(Denied::SignedOut("ann".parse().expect("a name"))),
@@ -116,12 +121,12 @@ fn a_user_has_the_rights_that_were_granted_and_no_others() {
     let may = |caller: &Caller, right, bucket, key| {
         caller.may(&access, right, On::Key(&object(bucket, key))).is_ok()
     };
-    assert!(may(&ann(1), access::Right::Read, "carts", "eu/7"));
-    assert!(!may(&ann(1), access::Right::Read, "carts", "us/7"));
-    assert!(!may(&ann(1), access::Right::Read, "cartsy", "eu/7"));
-    assert!(!may(&ann(1), access::Right::Write, "carts", "eu/7"));
-    assert!(!may(&Caller::Anonymous, access::Right::Read, "carts", "eu/7"));
-    assert!(may(&Caller::Operator, access::Right::Write, "other", "k"));
+    assert!(may(&ann(1), access::Permission::Read, "carts", "eu/7"));
+    assert!(!may(&ann(1), access::Permission::Read, "carts", "us/7"));
+    assert!(!may(&ann(1), access::Permission::Read, "cartsy", "eu/7"));
+    assert!(!may(&ann(1), access::Permission::Write, "carts", "eu/7"));
+    assert!(!may(&Caller::Anonymous, access::Permission::Read, "carts", "eu/7"));
+    assert!(may(&Caller::Operator, access::Permission::Write, "other", "k"));
 }
 
 #[test]
@@ -166,10 +171,11 @@ fn a_sign_out_ends_its_session_and_not_the_next_one() {
     let (control, mut access) = (control(b"s3cret"), users());
     for pass in [Pass::Operator, Pass::User("ann".parse().expect("a name"), SecretId(2))] {
         let mut ended = Vec::new();
-        for _ in 0..2 * access::SignOuts::MAX_KEPT {
+        for _ in 0..2 * access::SignOuts::MAX_SESSIONS {
             let cookie = control.sign(&access, &pass);
             let session = control.session(&access, cookie.as_bytes()).expect("a new session");
-            access.merge(&access.signed_out(&session.user(), session.id).expect("not ended yet"));
+            access
+                .merge(&access.sign_out_facts(&session.user(), session.id).expect("not ended yet"));
             ended.push((cookie, Caller::Session(Box::new(session))));
         }
         for (cookie, on_a_live_page) in ended {
@@ -193,15 +199,17 @@ async fn sign_outs_wait_only_for_those_of_the_same_user() {
 fn a_node_shows_another_only_what_it_was_asked_for() {
     let (access, key) = (users(), object("carts", "eu/7"));
     let node = Caller::Node(Shown::copy(&key));
-    assert!(node.may(&access, access::Right::Read, On::Key(&key)).is_ok());
-    assert!(node.may(&access, access::Right::Read, On::Key(&object("carts", "eu/8"))).is_err());
-    assert!(node.may(&access, access::Right::Monitor, On::Cluster).is_err());
+    assert!(node.may(&access, access::Permission::Read, On::Key(&key)).is_ok());
+    assert!(
+        node.may(&access, access::Permission::Read, On::Key(&object("carts", "eu/8"))).is_err()
+    );
+    assert!(node.may(&access, access::Permission::Monitor, On::Cluster).is_err());
 
     // To learn how many keys there are is not to list them.
     let (node, bucket) = (Caller::Node(Shown::Stored), key.bucket());
-    assert!(node.may(&access, access::Right::List, On::All(bucket)).is_ok());
-    assert!(node.may(&access, access::Right::List, On::Some(bucket)).is_err());
-    assert!(node.may(&access, access::Right::Read, On::Key(&key)).is_err());
+    assert!(node.may(&access, access::Permission::List, On::All(bucket)).is_ok());
+    assert!(node.may(&access, access::Permission::List, On::Some(bucket)).is_err());
+    assert!(node.may(&access, access::Permission::Read, On::Key(&key)).is_err());
 }
 
 #[test]

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use stator_core::access::Denied;
 use stator_core::identity::NodeId;
-use stator_core::membership::admin::{AdminReply, AdminRequest};
+use stator_core::membership::admin::{AdminRequest, AdminResult};
 use stator_core::object::context::{ContextError, SealedContext};
 use stator_core::object::{BucketName, ObjectKey};
-use stator_core::protocol::query::{Answers, Query};
+use stator_core::protocol::query::{Query, QueryResponses};
 use stator_core::protocol::request::Operation;
 use stator_core::ring::view::View;
 use stator_db::KeyLock;
@@ -36,7 +36,7 @@ impl Backend for NodeHandle {
         NodeHandle::has_seen(self, key, found, wanted)
     }
 
-    fn admin(&self, request: AdminRequest, timeout: Duration) -> Reply<'_, AdminReply> {
+    fn admin(&self, request: AdminRequest, timeout: Duration) -> Reply<'_, AdminResult> {
         Box::pin(NodeHandle::admin(self, request, timeout))
     }
 
@@ -44,7 +44,7 @@ impl Backend for NodeHandle {
         NodeHandle::admit_bucket(self, bucket)
     }
 
-    fn query(&self, query: Query) -> Reply<'_, Answers> {
+    fn query(&self, query: Query) -> Reply<'_, QueryResponses> {
         Box::pin(NodeHandle::query(self, query))
     }
 

@@ -94,7 +94,7 @@ async fn restore(front: Shared, request: Request) -> Answer {
         proto::decode_access(bytes.into()).map_err(|error| malformed(error.to_string()))
     });
     let users = users.transpose()?;
-    let highest = CollectRound::HIGHEST_REQUESTED.0;
+    let highest = CollectRound::MAX_REQUESTED.0;
     if document.versions_above.is_some_and(|version| version > highest) {
         return Err(malformed(format!("versions_above can be at most {highest}")));
     }
@@ -105,7 +105,7 @@ async fn restore(front: Shared, request: Request) -> Answer {
         return Err(Problem::new(kind::OVERLOADED, detail));
     }
     if let Some(users) = users {
-        let asked = AdminRequest::AdoptAccess(Box::new(users));
+        let asked = AdminRequest::MergeAccess(Box::new(users));
         let done = front.backend.admin(asked, ADMIN_TIMEOUT).await;
         done.map_err(|error| Problem::of_admin(&error))?;
     }
@@ -134,7 +134,7 @@ pub(super) async fn replica(front: Shared, request: Request) -> Answer {
         },
     };
     let round = CollectRound(
-        params.number("round", 0..=CollectRound::HIGHEST_REQUESTED.0)?.unwrap_or_default(),
+        params.number("round", 0..=CollectRound::MAX_REQUESTED.0)?.unwrap_or_default(),
     );
     let query = Query::Copy(Box::new(CopyRequest::new(partition, round, ask)));
     let Some(copied) = front.backend.query(query).await.into_copied() else {

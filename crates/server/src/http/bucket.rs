@@ -8,10 +8,10 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::response::IntoResponse;
 use http::{Method, StatusCode};
-use stator_core::access::{Denied, Limits, Right};
+use stator_core::access::{Denied, Limits, Permission};
 use stator_core::bucket::BucketProperties;
 use stator_core::lifecycle::Databases;
-use stator_core::membership::admin::{AdminDone, AdminError, AdminRequest};
+use stator_core::membership::admin::{AdminError, AdminRequest, AdminResponse};
 use stator_core::object::BucketName;
 use tokio::time::{Instant, sleep};
 
@@ -86,7 +86,7 @@ async fn read(front: Shared, bucket: BucketName, target: Target<'_>) -> Answer {
     let params = QueryParams::parse(target.query, &["timeout"])?;
     let timeout = params.timeout(ADMIN_TIMEOUT)?;
     let done = front.administer(AdminRequest::Bucket(bucket.clone()), timeout).await?;
-    let AdminDone::Bucket { properties, fact } = done else {
+    let AdminResponse::Bucket { properties, fact } = done else {
         return Err(Problem::mismatched(Intent::Read));
     };
     let document = describe(&front, &bucket, &properties, fact.is_some());
@@ -102,7 +102,7 @@ async fn set(front: Shared, bucket: BucketName, request: Request) -> Answer {
     let changes = Changes::parse(&document)?;
 
     let done = front.administer(AdminRequest::Bucket(bucket.clone()), timeout).await?;
-    let AdminDone::Bucket { properties: current, fact } = done else {
+    let AdminResponse::Bucket { properties: current, fact } = done else {
         return Err(Problem::mismatched(Intent::Write));
     };
     let mutable = changes.applied(&current, fact.as_ref())?;
@@ -114,9 +114,9 @@ async fn set(front: Shared, bucket: BucketName, request: Request) -> Answer {
         n: changes.n,
         conflicts: changes.conflicts,
         mutable,
-        parts: changes.parts(),
+        groups: changes.parts(),
     };
-    let AdminDone::BucketSet(held) = with_majority(&front, request, timeout).await? else {
+    let AdminResponse::BucketSet(held) = with_majority(&front, request, timeout).await? else {
         return Err(Problem::mismatched(Intent::Write));
     };
     let mut limits = limits(&front, &bucket);
@@ -132,8 +132,8 @@ async fn set(front: Shared, bucket: BucketName, request: Request) -> Answer {
 
 /// Operators create buckets beyond the limit, so that one team's mistake doesn't lock out the others.
 fn may_create(front: &Front, bucket: &BucketName) -> Result<(), Denied> {
-    front.client.may_all(&[Right::Admin], On::All(bucket))?;
-    if front.client.allows(&[Right::Cluster], On::Cluster) {
+    front.client.may_all(&[Permission::Admin], On::All(bucket))?;
+    if front.client.allows(&[Permission::Cluster], On::Cluster) {
         return Ok(());
     }
     front.unguarded.admit_bucket(bucket)
@@ -164,7 +164,7 @@ pub(super) async fn with_majority(
     front: &Front,
     request: AdminRequest,
     timeout: Duration,
-) -> Result<AdminDone, Problem> {
+) -> Result<AdminResponse, Problem> {
     if let AdminRequest::SetBucket { bucket, .. } | AdminRequest::DropBucket(bucket) = &request {
         front.check_in_use(bucket)?;
     }

@@ -17,10 +17,10 @@ use futures_util::{StreamExt, stream};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use http::{HeaderName, HeaderValue};
 use serde::Serialize;
-use stator_core::feed::{FeedError, FeedEvent, InvalidPosition, Position, Since, Watched};
+use stator_core::feed::{FeedError, FeedEvent, FeedSpec, FeedStart, InvalidPosition, Position};
 use stator_core::identity::{ClusterId, NodeId};
 use stator_core::object::ObjectKey;
-use stator_core::protocol::request::{GetReply, RequestError};
+use stator_core::protocol::request::{GetResponse, RequestError};
 use stator_db::Error;
 
 use self::members::Pending;
@@ -95,7 +95,7 @@ struct Changes {
     front: Shared,
     feed: Feed,
     cluster: ClusterId,
-    watched: Watched,
+    watched: FeedSpec,
     is_sse: bool,
     follows: bool,
     /// Whether the client wants all collections member by member.
@@ -130,13 +130,13 @@ impl Changes {
         let view = front.backend.view();
         let not_member = || Problem::of_request(RequestError::NotMember, Intent::Read);
         let ring = view.ring_as_member().ok_or_else(not_member)?;
-        let (cluster, watched) = (ring.cluster, Watched { bucket, prefix, may_resume: true });
+        let (cluster, watched) = (ring.cluster, FeedSpec { bucket, prefix, may_resume: true });
         // A browser that reconnects repeats the URL, and adds the header.
         let last_event = request.headers().get("last-event-id").and_then(|id| id.to_str().ok());
         let since = match last_event.or(params.get("since")) {
-            None | Some("") => Since::Beginning,
-            Some("now") => Since::Now,
-            Some(text) => Since::Position(position(text, cluster, &watched)?),
+            None | Some("") => FeedStart::Beginning,
+            Some("now") => FeedStart::Now,
+            Some(text) => FeedStart::Position(position(text, cluster, &watched)?),
         };
         let wanted = |kind, subkind| accept::wanted(request.headers(), kind, subkind);
         let is_sse = wanted("text", "event-stream") > wanted("application", "x-ndjson");
@@ -282,7 +282,7 @@ enum Failed {
 async fn read(
     front: &Shared,
     key: &ObjectKey,
-    reply: GetReply,
+    reply: GetResponse,
     by_member: bool,
 ) -> Result<Option<Current>, Error> {
     let options = DbOptions::default();
@@ -293,7 +293,7 @@ async fn read(
     Ok(if front.db(options).is_emptied(key, reply).await? { None } else { current })
 }
 
-fn position(text: &str, cluster: ClusterId, watched: &Watched) -> Result<Position, Problem> {
+fn position(text: &str, cluster: ClusterId, watched: &FeedSpec) -> Result<Position, Problem> {
     let bytes = URL_SAFE_NO_PAD.decode(text.trim()).map_err(|_| InvalidPosition);
     bytes.and_then(|bytes| Position::decode(&bytes, cluster, watched)).map_err(|error| {
         let detail = format!(

@@ -15,7 +15,7 @@ use http::{Method, StatusCode};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use stator_core::membership::admin::{
-    AdminDone, AdminError, AdminRequest, ClusterStatus, PlanDigest,
+    AdminError, AdminRequest, AdminResponse, ClusterStatus, PlanDigest,
 };
 use stator_core::ring::RingVersion;
 use stator_core::ring::view::View;
@@ -31,7 +31,7 @@ pub(super) async fn status(front: Shared, request: Request) -> Answer {
     only(&request, &[Method::GET, Method::HEAD], "GET, HEAD")?;
     let timeout = timeout(&request)?;
     let found = cluster_status(&front, timeout, Intent::Read).await?;
-    let own = status::Own::of(&front.backend.view(), &front.backend.inspect().await.whole);
+    let own = status::Own::of(&front.backend.view(), &front.backend.inspect().await.total);
     Ok(json::response(StatusCode::OK, &status::Document::of(&found, &own)))
 }
 
@@ -39,10 +39,10 @@ pub(super) async fn status(front: Shared, request: Request) -> Answer {
 pub(super) async fn plan(front: Shared, request: Request) -> Answer {
     only(&request, &[Method::GET, Method::HEAD], "GET, HEAD")?;
     let timeout = timeout(&request)?;
-    let AdminDone::Plan(plan) = front.administer(AdminRequest::Plan, timeout).await? else {
+    let AdminResponse::Plan(plan) = front.administer(AdminRequest::Plan, timeout).await? else {
         return Err(Problem::mismatched(Intent::Read));
     };
-    let (view, found) = (front.backend.view(), front.backend.inspect().await.whole);
+    let (view, found) = (front.backend.view(), front.backend.inspect().await.total);
     let own = status::Own::of(&view, &found);
     let document = plan::document(&plan, &view, (own.replica_bytes, found.budget));
     Ok(json::response(StatusCode::OK, &document))
@@ -59,7 +59,7 @@ pub(super) async fn stage(front: Shared, request: Request) -> Answer {
     for (staged, request) in changes.iter().cloned().enumerate() {
         let done = front.administer(request, timeout).await;
         match done.map_err(|problem| problem.with_member("staged", json!(staged)))? {
-            AdminDone::Staged | AdminDone::DeclaredDead { .. } => {}
+            AdminResponse::Staged | AdminResponse::DeclaredDead { .. } => {}
             _ => return Err(Problem::mismatched(Intent::Write)),
         }
     }
@@ -129,12 +129,12 @@ pub(super) enum Committed {
 
 /// The result of a commit. If the commit declared nodes dead, it did nothing else: the plan waits
 /// until the change under way is settled.
-fn committed(done: AdminDone) -> Result<Committed, Problem> {
+fn committed(done: AdminResponse) -> Result<Committed, Problem> {
     match done {
-        AdminDone::Committed(ring) => {
+        AdminResponse::Committed(ring) => {
             Ok(Committed::Ring { ring_version: ring.version.0, members: ring.members.len() })
         }
-        AdminDone::DeclaredDead { names } => Ok(Committed::Dead { declared_dead: names }),
+        AdminResponse::DeclaredDead { names } => Ok(Committed::Dead { declared_dead: names }),
         _ => Err(Problem::mismatched(Intent::Write)),
     }
 }
@@ -158,7 +158,7 @@ pub(super) async fn recover(front: Shared, request: Request) -> Answer {
 pub(super) async fn discard(front: Shared, request: Request) -> Answer {
     only(&request, &[Method::POST], "POST")?;
     let timeout = timeout(&request)?;
-    let AdminDone::Discarded = front.administer(AdminRequest::Discard, timeout).await? else {
+    let AdminResponse::Discarded = front.administer(AdminRequest::Discard, timeout).await? else {
         return Err(Problem::mismatched(Intent::Write));
     };
     let mut response = Response::new(Body::empty());
@@ -172,7 +172,7 @@ impl Front {
         &self,
         request: AdminRequest,
         timeout: Duration,
-    ) -> Result<AdminDone, Problem> {
+    ) -> Result<AdminResponse, Problem> {
         let reply = self.backend.admin(request, timeout).await;
         reply.map_err(|error| problem(&error, &self.backend.view()))
     }
@@ -184,7 +184,7 @@ fn problem(error: &AdminError, view: &View) -> Problem {
     let AdminError::StaleVersion { current, .. } = error else { return problem };
     problem
         .with_member("version", json!(current.version().0))
-        .with_member("digest", json!(PlanDigest::of(current).to_string()))
+        .with_member("digest", json!(PlanDigest::from_plan(current).to_string()))
         .with_member("changes", json!(plan::changes(current, view)))
 }
 
@@ -194,7 +194,7 @@ async fn cluster_status(
     intent: Intent,
 ) -> Result<ClusterStatus, Problem> {
     match front.administer(AdminRequest::Status, timeout).await? {
-        AdminDone::Status(found) => Ok(found),
+        AdminResponse::Status(found) => Ok(found),
         _ => Err(Problem::mismatched(intent)),
     }
 }

@@ -1,12 +1,12 @@
 //! What the nodes have last counted of everything that is stored. [`crate::http::stored`] asks them.
 
 use stator_core::object::BucketName;
-use stator_core::protocol::stored::{Stored, StoredPart};
+use stator_core::protocol::stored::{PartialUsage, StorageUsage};
 use tokio::time::Instant;
 
 pub(super) struct Counted {
     pub(super) at: Instant,
-    pub(super) part: StoredPart,
+    pub(super) part: PartialUsage,
     /// The number of the ring's partitions.
     pub(super) partitions: u64,
     /// Whether a node of an earlier release has left keys and names of members out of its sizes.
@@ -17,8 +17,8 @@ pub(super) struct Counted {
 
 impl Counted {
     /// What a bucket has, and whether all of it was counted; none if nothing was.
-    pub(super) fn stored(&self, bucket: &BucketName) -> Option<(Stored, bool)> {
-        let part = self.part.of(bucket);
+    pub(super) fn stored(&self, bucket: &BucketName) -> Option<(StorageUsage, bool)> {
+        let part = self.part.get(bucket);
         let is_exact = part.partitions == self.partitions && !self.lacks_names;
         Some((part.estimate(self.partitions)?, is_exact))
     }

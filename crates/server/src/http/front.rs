@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use stator_client::StalenessDocument;
-use stator_core::access::Right;
+use stator_core::access::Permission;
 use stator_core::object::{BucketName, ObjectKey};
 use stator_db::{Budget, Db};
 use tokio::runtime::Handle;
@@ -168,7 +168,7 @@ impl Front {
     }
 
     /// Refuses a client without these rights on an object.
-    pub(super) fn may(&self, rights: &[Right], key: &ObjectKey) -> Result<(), Problem> {
+    pub(super) fn may(&self, rights: &[Permission], key: &ObjectKey) -> Result<(), Problem> {
         self.client.may_all(rights, On::Key(key)).map_err(|denied| Problem::from(&denied))
     }
 }

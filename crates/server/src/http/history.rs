@@ -83,10 +83,10 @@ impl History {
         condition: &NodeStatus,
         cluster: &ClusterStatus,
     ) {
-        let whole = &condition.whole;
+        let whole = &condition.total;
         let sample = Sample {
             stats: kept_of(stats),
-            upkeep: whole.upkeep,
+            upkeep: whole.background,
             hints_held: whole.hints.values().map(|held| held.objects).sum(),
             phi: cluster.members.iter().take(PEERS).map(|m| (m.id, m.phi as f32)).collect(),
         };

@@ -18,8 +18,8 @@ use axum::extract::Request;
 use axum::response::Response;
 use http::header::ALLOW;
 use http::{HeaderValue, Method, StatusCode};
-use stator_core::access::Right;
-use stator_core::protocol::request::{Answered, PutReply};
+use stator_core::access::Permission;
+use stator_core::protocol::request::{PutResponse, ReplicaCounts};
 use stator_db::Written;
 
 use crate::http::front::Shared;
@@ -68,12 +68,12 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
 }
 
 /// What a method requires on its object. Conditions require more, which is checked with the whole request.
-fn rights(method: &Method) -> &'static [Right] {
+fn rights(method: &Method) -> &'static [Permission] {
     match *method {
-        Method::GET | Method::HEAD => &[Right::Read],
-        Method::DELETE => &[Right::Delete],
-        Method::POST => &[Right::Read, Right::Write],
-        _ => &[Right::Write],
+        Method::GET | Method::HEAD => &[Permission::Read],
+        Method::DELETE => &[Permission::Delete],
+        Method::POST => &[Permission::Read, Permission::Write],
+        _ => &[Permission::Write],
     }
 }
 
@@ -97,19 +97,19 @@ fn respond(written: Written, is_sum: bool) -> Answer {
     }
 }
 
-fn acknowledged(reply: &PutReply) -> Response {
+fn acknowledged(reply: &PutResponse) -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
     let headers = response.headers_mut();
     headers.insert(headers::CONTEXT, headers::context_value(&reply.context));
-    headers.insert(headers::REPLICAS, replicas(reply.answered, Intent::Write));
+    headers.insert(headers::REPLICAS, replicas(reply.replicas, Intent::Write));
     headers.extend(reply.versions.and_then(headers::versions));
     response
 }
 
 /// The header `Stator-Replicas`: which replicas answered, and how many exist if that is fewer than
 /// the bucket should have.
-fn replicas(answered: Answered, intent: Intent) -> HeaderValue {
+fn replicas(answered: ReplicaCounts, intent: Intent) -> HeaderValue {
     let told = told::Replicas::of(answered, intent);
     HeaderValue::from_str(&told.to_string()).expect("words and numbers are a header's value")
 }

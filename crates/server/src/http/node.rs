@@ -14,7 +14,7 @@ use stator_client::{
 };
 use stator_core::identity::NodeId;
 use stator_core::protocol::status::{
-    BackgroundCounts, Found, NodeStatus, PartitionStatus, ShardStatus,
+    BackgroundCounts, NodeStatus, PartitionStatus, ScrubStats, ShardStatus,
 };
 use stator_core::ring::Ring;
 use stator_core::ring::view::View;
@@ -45,7 +45,7 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
     };
     let status = front.backend.inspect().await;
     let mut node = document(&front, &status, listed);
-    let found = status.whole.partitions.values().map(|partition| &partition.found);
+    let found = status.total.partitions.values().map(|partition| &partition.scrub_stats);
     let replicas = std::mem::take(&mut node.partitions).into_iter().zip(found).map(Replica::of);
     let partitions = (listed == Listed::Yes).then(|| replicas.collect());
     let stats = front.backend.stats();
@@ -124,7 +124,7 @@ struct Replica {
 }
 
 impl Replica {
-    fn of((replica, found): (PartitionDocument, &Found)) -> Self {
+    fn of((replica, found): (PartitionDocument, &ScrubStats)) -> Self {
         Self {
             replica,
             tombstones: found.tombstones,
@@ -136,7 +136,7 @@ impl Replica {
 
 fn document(front: &Front, status: &NodeStatus, listed: Listed) -> NodeDocument {
     let view = front.backend.view();
-    let (whole, stats) = (&status.whole, front.backend.stats());
+    let (whole, stats) = (&status.total, front.backend.stats());
     let those = |of: fn(&PartitionStatus) -> bool| {
         whole.partitions.values().filter(|partition| of(partition)).count() as u64
     };
@@ -154,7 +154,7 @@ fn document(front: &Front, status: &NodeStatus, listed: Listed) -> NodeDocument 
         version: env!("CARGO_PKG_VERSION").to_owned(),
         uptime_seconds: stats.uptime.as_secs(),
         disk_bytes: stats.store.disk_bytes,
-        store_moved_percent: stats.store.moved_percent,
+        store_moved_percent: stats.store.migrated_percent,
         unencrypted: front.config.unencrypted.clone(),
         open_to_all: if view.access.is_enforced() {
             Vec::new()
@@ -176,7 +176,7 @@ fn document(front: &Front, status: &NodeStatus, listed: Listed) -> NodeDocument 
         scrubbed_within_seconds: ages.scrub.as_secs(),
         under_replicated: Some(under_replicated(whole, &view)),
         disk_reserved: whole.disk_reserved,
-        since_start: since_start(&whole.upkeep),
+        since_start: since_start(&whole.background),
         partitions: if listed == Listed::Yes { each() } else { Vec::new() },
     }
 }
@@ -205,7 +205,7 @@ fn in_sync(ring: &Ring, view: &View, shards: &ShardStatus, partition: Partition)
 
 /// Hints, by the node that they are for.
 fn hints(status: &NodeStatus, view: &View) -> Vec<HintsDocument> {
-    let each = status.whole.hints.iter().map(|(&owner, held)| HintsDocument {
+    let each = status.total.hints.iter().map(|(&owner, held)| HintsDocument {
         owner: name_of(view, owner),
         id: owner.to_string(),
         objects: held.objects,
@@ -218,7 +218,7 @@ fn hints(status: &NodeStatus, view: &View) -> Vec<HintsDocument> {
 /// The name of a member or of a node that the change in progress removes. The id of a node that is no
 /// longer a member.
 pub(super) fn name_of(view: &View, node: NodeId) -> String {
-    let change = view.transition.as_ref().filter(|change| !change.is_over());
+    let change = view.transition.as_ref().filter(|change| !change.is_marked_settled());
     let mut rings = view.ring.iter().chain(change.map(|change| change.from()));
     let member = rings.find_map(|ring| ring.members.get(&node));
     member.map_or_else(|| node.to_string(), |member| member.name.clone())

@@ -200,7 +200,7 @@ pub(super) fn object(
 fn object_of(bucket: BucketName, bytes: Bytes, max_key: usize) -> Result<ObjectKey, Problem> {
     let max = max_key.min(Key::MAX_LEN);
     if bytes.len() > max {
-        return Err(NameError::TooLong { what: "key", len: bytes.len(), max }.into());
+        return Err(NameError::TooLong { kind: "key", len: bytes.len(), max }.into());
     }
     Ok(ObjectKey::new(bucket, Key::new(bytes)?))
 }

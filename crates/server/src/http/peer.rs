@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use stator_client::{Client, ClientError};
 use stator_core::membership::admin::{
-    AdminDone, AdminRequest, ClusterStatus, MemberState, MemberStatus,
+    AdminRequest, AdminResponse, ClusterStatus, MemberState, MemberStatus,
 };
 use tokio::time::timeout;
 
@@ -20,7 +20,7 @@ pub(super) const AT_ONCE: usize = 16;
 /// The members, as this node sees them.
 pub(super) async fn cluster(front: &Front) -> Result<ClusterStatus, Problem> {
     match front.unguarded.admin(AdminRequest::Status, PATIENCE).await {
-        Ok(AdminDone::Status(found)) => Ok(found),
+        Ok(AdminResponse::Status(found)) => Ok(found),
         Ok(_) => Err(Problem::mismatched(Intent::Read)),
         Err(error) => Err(Problem::of_admin(&error)),
     }

@@ -10,7 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{Method, StatusCode};
 use stator_client::{EntryDocument, HintDocument, ReplicaDocument, StateDocument, VersionDocument};
-use stator_core::access::Right;
+use stator_core::access::Permission;
 use stator_core::encoded::EncodedState;
 use stator_core::identity::NodeId;
 use stator_core::object::{ConflictRule, Content, ObjectKey, Sibling};
@@ -41,7 +41,7 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
         let detail = "the URL names no key: use /v1/replica/BUCKET/KEY";
         return Err(Problem::new(kind::KEY_EMPTY, detail));
     };
-    front.may(&[Right::Read], &key)?;
+    front.may(&[Permission::Read], &key)?;
     Ok(json::response(StatusCode::OK, &told(&front, key).await?))
 }
 

@@ -46,7 +46,7 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
 fn parse(body: &[u8]) -> Result<(ObjectKey, Seen, IfDoubtful), Box<dyn std::error::Error>> {
     let request: RescueRequest = serde_json::from_slice(body)?;
     let decode = |text: &str| STANDARD.decode(text).map(Bytes::from);
-    let key = ObjectKey::spelled(decode(&request.name[0])?, decode(&request.name[1])?)?;
+    let key = ObjectKey::from_encoded_parts(decode(&request.name[0])?, decode(&request.name[1])?)?;
     let state = ObjectState::decode(&decode(&request.state)?)?;
     if state.entries().is_empty() || key.bucket().is_strong() {
         return Err("it is a plain object or a strong key".into());

@@ -96,10 +96,10 @@ const ANYBODY: Rule =
 /// Reading the cluster's state is ordinary use; changing the cluster is administration.
 const BUCKETS: Rule =
     Rule { class: [RouteClass::Data, RouteClass::Admin], needs: [Needs::User; 2] };
-const MONITOR: Rule = Rule { needs: [Needs::Cluster(access::Right::Monitor); 2], ..BUCKETS };
-const CLUSTER: Rule = Rule { needs: [Needs::Cluster(access::Right::Cluster); 2], ..BUCKETS };
+const MONITOR: Rule = Rule { needs: [Needs::Cluster(access::Permission::Monitor); 2], ..BUCKETS };
+const CLUSTER: Rule = Rule { needs: [Needs::Cluster(access::Permission::Cluster); 2], ..BUCKETS };
 /// Without users, whoever may take a backup may also report it.
-const BACKUP: Rule = Rule { needs: [Needs::Cluster(access::Right::Backup); 2], ..USE };
+const BACKUP: Rule = Rule { needs: [Needs::Cluster(access::Permission::Backup); 2], ..USE };
 const BACKUP_OR_RESTORE: Rule = Rule { needs: [BACKUP.needs[0], CLUSTER.needs[1]], ..CLUSTER };
 
 /// What answers the requests of a route. It has the same type for all routes, so that everything around it

@@ -11,7 +11,9 @@ use stator_client::{
     EstimateDocument, ReplicaDelaysDocument, SpreadDocument, StaleDocument, StalenessDocument,
 };
 use stator_core::random::Random;
-use stator_core::staleness::{Delays, Estimate, Laws, Setting, WriteDelays};
+use stator_core::staleness::{
+    DelayHistogram, Estimate, QuorumSetting, StalenessModel, WriteDelays,
+};
 use tokio::time::Instant;
 
 use crate::http::front::{Front, Shared};
@@ -70,7 +72,7 @@ pub(super) async fn answer(front: Shared, request: Request) -> Answer {
 
 /// The settings and times of an estimate.
 struct Asked {
-    settings: Vec<Setting>,
+    settings: Vec<QuorumSetting>,
     after_ms: Vec<f64>,
 }
 
@@ -79,9 +81,9 @@ fn asked(front: &Front, params: &QueryParams) -> Result<Asked, Problem> {
     let n = n.unwrap_or_else(|| copies(front));
     let after_ms = params.get("after_ms").map_or_else(|| Ok(AFTER_MS.to_vec()), times)?;
     if ["r", "w", "dw"].iter().all(|word| params.get(word).is_none()) {
-        return Ok(Asked { settings: Setting::common(n), after_ms });
+        return Ok(Asked { settings: QuorumSetting::common(n), after_ms });
     }
-    let setting = Setting::of(n, &params.quorum()?)
+    let setting = QuorumSetting::from_options(n, &params.quorum()?)
         .map_err(|impossible| Problem::new(kind::IMPOSSIBLE_QUORUM, impossible.to_string()))?;
     Ok(Asked { settings: vec![setting], after_ms })
 }
@@ -107,7 +109,8 @@ pub(super) async fn told(front: &Front) -> Arc<StalenessDocument> {
     {
         return Arc::clone(document);
     }
-    let asked = Asked { settings: Setting::common(copies(front)), after_ms: AFTER_MS.to_vec() };
+    let asked =
+        Asked { settings: QuorumSetting::common(copies(front)), after_ms: AFTER_MS.to_vec() };
     let document = Arc::new(document(front, asked).await);
     *last = Some((Instant::now(), Arc::clone(&document)));
     document
@@ -121,11 +124,11 @@ fn copies(front: &Front) -> u8 {
 }
 
 async fn document(front: &Front, asked: Asked) -> StalenessDocument {
-    let (view, seen) = (front.backend.view(), front.backend.inspect().await.whole.writes);
+    let (view, seen) = (front.backend.view(), front.backend.inspect().await.total.writes);
     let members = view.ring.as_ref().map_or(1, |ring| ring.members.len());
     let own_sync = spread(&seen.own_syncs);
     let replicas = seen.replicas.iter().filter_map(|(&node, delays)| {
-        let (trip, sync) = (spread(&delays.trips)?, spread(&delays.syncs)?);
+        let (trip, sync) = (spread(&delays.round_trips)?, spread(&delays.syncs)?);
         Some(ReplicaDelaysDocument { node: name_of(&view, node), trip, sync })
     });
     StalenessDocument {
@@ -141,7 +144,7 @@ async fn document(front: &Front, asked: Asked) -> StalenessDocument {
 /// Runs the simulation on a thread where it delays nothing else.
 async fn estimates(seen: WriteDelays, members: usize, asked: Asked) -> Vec<EstimateDocument> {
     let drawn = tokio::task::spawn_blocking(move || {
-        let Some(laws) = Laws::of(&seen) else { return Vec::new() };
+        let Some(laws) = StalenessModel::from_delays(&seen) else { return Vec::new() };
         // The seed never changes, so figures change only if the measurements do.
         let mut random = Random::from_seed([0; 32]);
         let each = |setting| {
@@ -154,10 +157,10 @@ async fn estimates(seen: WriteDelays, members: usize, asked: Asked) -> Vec<Estim
     drawn.await.unwrap_or_default()
 }
 
-fn estimated(setting: Setting, estimate: &Estimate, after_ms: &[f64]) -> EstimateDocument {
+fn estimated(setting: QuorumSetting, estimate: &Estimate, after_ms: &[f64]) -> EstimateDocument {
     let stale = |&after_ms: &f64| StaleDocument {
         after_ms,
-        probability: estimate.stale(Duration::from_secs_f64(after_ms / 1e3)),
+        probability: estimate.stale_probability(Duration::from_secs_f64(after_ms / 1e3)),
     };
     EstimateDocument {
         n: setting.n(),
@@ -165,12 +168,12 @@ fn estimated(setting: Setting, estimate: &Estimate, after_ms: &[f64]) -> Estimat
         w: setting.w(),
         dw: setting.dw(),
         stale: after_ms.iter().map(stale).collect(),
-        seen_by_99_percent_ms: millis(estimate.seen_by(0.99)),
-        seen_by_999_per_mille_ms: millis(estimate.seen_by(0.999)),
+        seen_by_99_percent_ms: millis(estimate.visibility_delay(0.99)),
+        seen_by_999_per_mille_ms: millis(estimate.visibility_delay(0.999)),
     }
 }
 
-fn spread(delays: &Delays) -> Option<SpreadDocument> {
+fn spread(delays: &DelayHistogram) -> Option<SpreadDocument> {
     let of = |share| delays.quantile(share).map(millis);
     Some(SpreadDocument { p50_ms: of(0.5)?, p99_ms: of(0.99)?, p999_ms: of(0.999)? })
 }

@@ -23,7 +23,7 @@ use stator_client::{
 use stator_core::identity::NodeId;
 use stator_core::object::BucketName;
 use stator_core::protocol::query::Query;
-use stator_core::protocol::stored::{BucketPart, Stored};
+use stator_core::protocol::stored::{BucketPart, StorageUsage};
 
 use self::level::{Asked, Level, Reading};
 use crate::http::front::{Front, Shared};
@@ -37,8 +37,8 @@ pub(super) const LEVEL_PARAMS: &[&str] = &[PREFIX, "delimiter", "timeout"];
 /// Query parameters of a request for a node's part.
 pub(super) const PART_PARAMS: &[&str] = &["without"];
 
-pub(super) const fn document(stored: Stored) -> StoredDocument {
-    let Stored { objects, conflicts, deletions, bytes } = stored;
+pub(super) const fn document(stored: StorageUsage) -> StoredDocument {
+    let StorageUsage { objects, conflicts, deletions, bytes } = stored;
     StoredDocument { objects, conflicts, deletions, bytes }
 }
 
@@ -88,7 +88,7 @@ pub(super) async fn level(front: Shared, request: Request) -> Answer {
 }
 
 fn level_document(bucket: &BucketName, level: &Level, reading: &Reading) -> StoredLevelDocument {
-    let whole = |stored: Stored| document(level.estimate(stored, reading));
+    let whole = |stored: StorageUsage| document(level.estimate(stored, reading));
     let prefixes = level.prefixes.iter().map(|(prefix, stored)| StoredPrefixDocument {
         prefix: path::shown_prefix(prefix),
         stored: whole(*stored),
@@ -117,17 +117,17 @@ pub(super) async fn part(front: Shared, request: Request) -> Answer {
             "without= takes the ids of nodes, separated by commas: GET /v1/members has them";
         Problem::new(kind::QUERY_INVALID, detail)
     })?;
-    let part = front.backend.query(Query::Stored { without }).await.into_stored();
+    let part = front.backend.query(Query::Stored { excluded: without }).await.into_stored();
     let bucket = |(bucket, part): (&BucketName, &BucketPart)| BucketPartDocument {
         bucket: bucket.to_string(),
-        stored: document(part.stored),
+        stored: document(part.usage),
         partitions: part.partitions,
     };
     let document = StoredPartDocument {
         name: front.backend.name().to_owned(),
         id: front.backend.me().to_string(),
         buckets: part.buckets.iter().map(bucket).collect(),
-        others_empty: part.others_empty,
+        others_empty: part.complete_partitions,
     };
     Ok(json::response(StatusCode::OK, &StoredPartReport::from(document)))
 }

@@ -11,9 +11,10 @@ use http::{Method, StatusCode};
 use serde_json::Value;
 use stator_client::{SecretDocument, UserChanges, UserDocument, UsersDocument};
 use stator_core::access::{
-    Access, Grant, Limits, Revoked, Right, Scope, Secret, SecretId, User, UserChange, UserName,
+    Access, Grant, Limits, Permission, Revocation, Scope, Secret, SecretId, User, UserChange,
+    UserName,
 };
-use stator_core::membership::admin::{AdminDone, AdminError, AdminRequest};
+use stator_core::membership::admin::{AdminError, AdminRequest, AdminResponse};
 use stator_core::time::Stamp;
 use tokio::time::{Instant, sleep};
 
@@ -56,10 +57,11 @@ pub(super) async fn all(front: Shared, request: Request) -> Answer {
 
 /// `native` as long as nobody has changed or removed it.
 fn usual_native(access: &Access) -> Option<UserDocument> {
-    let usual = |right: Right| Grant { right, scope: Scope::Everything }.to_string();
-    (access.is_enforced() && access.has_usual_native()).then(|| UserDocument {
+    let usual =
+        |right: Permission| Grant { permission: right, scope: Scope::Everything }.to_string();
+    (access.is_enforced() && access.has_default_native()).then(|| UserDocument {
         name: UserName::native().to_string(),
-        grants: Access::USUAL_RIGHTS_OF_NATIVE.map(usual).into(),
+        grants: Access::DEFAULT_NATIVE_PERMISSIONS.map(usual).into(),
         ..UserDocument::default()
     })
 }
@@ -92,7 +94,7 @@ pub(super) async fn one(front: Shared, request: Request) -> Answer {
         Method::PATCH => change(front, name, false, request).await,
         Method::DELETE => {
             let asked = AdminRequest::RemoveUser(name.clone());
-            let after = |access: &Access| access.without(&name, next(access, &front));
+            let after = |access: &Access| access.removal_facts(&name, next(access, &front));
             somebody_can_administer(&front, after)?;
             administer(&front, asked).await?;
             Ok(nothing())
@@ -113,12 +115,12 @@ fn document(name: &UserName, user: &User) -> UserDocument {
             Secret::Password(_) => "password",
             Secret::Token(_) => "token",
         };
-        let created = when::rfc3339(id.created());
+        let created = when::rfc3339(id.created_at());
         Some(SecretDocument { id: id.to_string(), kind: kind.to_owned(), created })
     };
     UserDocument {
         name: name.to_string(),
-        grants: user.granted().map(ToString::to_string).collect(),
+        grants: user.active_grants().map(ToString::to_string).collect(),
         secrets: user.secrets.iter().filter_map(secret).collect(),
         requests_per_second: user.limits.0.requests,
         max_object_bytes: user.limits.0.object_bytes,
@@ -135,16 +137,18 @@ async fn change(front: Shared, name: UserName, is_new: bool, request: Request) -
     let (secret, token) = secret(&name, known.as_ref(), &asked).await?;
     let change = UserChange {
         is_new,
-        revoked: revoked(&asked)?,
-        granted: grants(&asked.grant)?,
-        taken: grants(&asked.revoke)?,
+        revoked_secrets: revoked(&asked)?,
+        added_grants: grants(&asked.grant)?,
+        revoked_grants: grants(&asked.revoke)?,
         limits: limits(known.as_ref(), &asked),
         secret,
         name: name.clone(),
     };
-    somebody_can_administer(&front, |access| access.changed(&change, next(access, &front)))?;
+    somebody_can_administer(&front, |access| access.change_facts(&change, next(access, &front)))?;
     let done = administer(&front, AdminRequest::ChangeUser(Box::new(change))).await?;
-    let AdminDone::UserChanged(user) = done else { return Err(Problem::mismatched(Intent::Write)) };
+    let AdminResponse::UserChanged(user) = done else {
+        return Err(Problem::mismatched(Intent::Write));
+    };
     let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
     Ok(json::response(status, &UserDocument { token, ..self::document(&name, &user) }))
 }
@@ -163,7 +167,7 @@ fn grants(texts: &[String]) -> Result<Vec<Grant>, Problem> {
     Ok(grants.map_err(|error| invalid(error.to_string()))?.concat())
 }
 
-fn revoked(asked: &UserChanges) -> Result<Revoked, Problem> {
+fn revoked(asked: &UserChanges) -> Result<Revocation, Problem> {
     if !asked.remove_secrets.is_empty() {
         if asked.password.is_some() && !asked.keep_passwords {
             return Err(invalid(
@@ -174,10 +178,10 @@ fn revoked(asked: &UserChanges) -> Result<Revoked, Problem> {
             asked.remove_secrets.iter().map(|id| id.parse()).collect();
         let ids =
             ids.map_err(|_| invalid("the id of a password or a token has 16 hexadecimal digits"))?;
-        return Ok(Revoked::These(ids));
+        return Ok(Revocation::Ids(ids));
     }
     let ends_old = asked.password.is_some() && !asked.keep_passwords;
-    Ok(if ends_old { Revoked::Passwords } else { Revoked::None })
+    Ok(if ends_old { Revocation::Passwords } else { Revocation::None })
 }
 
 fn limits(known: Option<&User>, asked: &UserChanges) -> Option<Limits> {
@@ -256,7 +260,7 @@ fn somebody_can_administer<E>(
         // Nobody is `native` without a cluster secret.
         let has_secret =
             user.secrets.values().any(Option::is_some) || *name == UserName::anonymous();
-        has_secret && access.allows_of_cluster(name, Right::Cluster)
+        has_secret && access.allows_on_cluster(name, Permission::Cluster)
     };
     if access.users().any(can) {
         return Ok(());
@@ -267,11 +271,11 @@ fn somebody_can_administer<E>(
 }
 
 /// Repeats a request for a moment, since members may not have been heard yet.
-async fn administer(front: &Front, request: AdminRequest) -> Result<AdminDone, Problem> {
+async fn administer(front: &Front, request: AdminRequest) -> Result<AdminResponse, Problem> {
     let until = Instant::now() + PATIENCE;
     loop {
         match front.backend.admin(request.clone(), ADMIN_TIMEOUT).await {
-            Err(AdminError::Unheard { .. }) if Instant::now() < until => sleep(PAUSE).await,
+            Err(AdminError::VersionUnknown { .. }) if Instant::now() < until => sleep(PAUSE).await,
             reply => return reply.map_err(|error| Problem::of_admin(&error)),
         }
     }

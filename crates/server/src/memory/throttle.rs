@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use stator_core::protocol::request::{Done, NewValue, Operation, RequestError};
+use stator_core::protocol::request::{NewValue, Operation, RequestError, Response};
 use stator_core::strong::Work;
 use stator_db::response_bytes;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -69,7 +69,7 @@ impl Throttle {
     }
 
     /// Learns from a response. The prediction falls by an eighth with each smaller one.
-    pub(crate) fn record(&self, done: &Done) {
+    pub(crate) fn record(&self, done: &Response) {
         let (old, new) = (
             self.read_units.load(Ordering::Relaxed),
             units(response_bytes(done) / self.unit_bytes),

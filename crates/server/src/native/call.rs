@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use stator_core::access::Denied;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Content, Key, Metadata, NameError, ObjectKey, Sibling};
-use stator_core::protocol::request::{GetReply, NewValue, PutReply, PutRequest, RequestError};
+use stator_core::protocol::request::{
+    GetResponse, NewValue, PutRequest, PutResponse, RequestError,
+};
 use stator_core::quorum::QuorumOptions;
 use stator_core::ring::RingVersion;
 use stator_core::time::WallTime;
@@ -151,9 +153,9 @@ impl Asking {
         key: &ObjectKey,
         quorum: QuorumOptions,
         seen: Option<SealedContext>,
-    ) -> Result<GetReply, CallError> {
+    ) -> Result<GetResponse, CallError> {
         let _room = self.room().await?;
-        let includes = |reply: &GetReply| {
+        let includes = |reply: &GetResponse| {
             seen.as_ref().map_or(Ok(true), |seen| {
                 self.front.backend.has_seen(key, reply.context.as_ref(), seen)
             })
@@ -165,7 +167,11 @@ impl Asking {
             .ok_or(CallError::Behind)
     }
 
-    async fn put(&self, request: PutRequest, ttl: Option<Duration>) -> Result<PutReply, CallError> {
+    async fn put(
+        &self,
+        request: PutRequest,
+        ttl: Option<Duration>,
+    ) -> Result<PutResponse, CallError> {
         let PutRequest { key, context, value, quorum, precedence } = request;
         self.check_key(&key)?;
         let _room = self.room().await?;
@@ -191,7 +197,7 @@ impl Asking {
         if len <= max {
             return Ok(());
         }
-        let text = NameError::TooLong { what: "key", len, max }.to_string();
+        let text = NameError::TooLong { kind: "key", len, max }.to_string();
         Err(CallError::TooLarge { what: Large::Key, text })
     }
 }
@@ -214,8 +220,10 @@ fn told(denied: &Denied) -> CallError {
     let why = match denied {
         Denied::NotSignedIn(_) | Denied::NoUser | Denied::SignedOut(_) => Denial::SignIn,
         // Clients repeat a request that has met a limit, but only an operator can create this bucket.
-        Denied::NoRight { .. } | Denied::TooManyBuckets { .. } => Denial::NoRight,
-        Denied::TooFast { .. } | Denied::Full { .. } | Denied::TooManyFeeds { .. } => Denial::Limit,
+        Denied::NoPermission { .. } | Denied::TooManyBuckets { .. } => Denial::NoRight,
+        Denied::RateLimited { .. } | Denied::Full { .. } | Denied::TooManyFeeds { .. } => {
+            Denial::Limit
+        }
         Denied::TooLarge { .. } => return CallError::TooLarge { what: Large::Object, text },
     };
     CallError::Denied { why, text }
@@ -235,14 +243,14 @@ fn size_of_metadata(metadata: &Metadata) -> usize {
 
 /// The result of a get as clients see it: expired values are tombstones, and a single value comes
 /// without concurrent deletions.
-fn got(reply: GetReply, now: WallTime) -> Got {
-    let shown = reply.state.shown(now);
+fn got(reply: GetResponse, now: WallTime) -> Got {
+    let shown = reply.state.visible(now);
     let told = |sibling: &Sibling| GotSibling {
         dot: sibling.dot,
         written_at: sibling.stamp.wall(),
         content: sibling.live(now).cloned().map_or(Content::Tombstone, Content::Value),
     };
-    let (siblings, deletions) = match shown.only() {
+    let (siblings, deletions) = match shown.single_value() {
         Some((only, _)) => (vec![told(only)], shown.versions().deletions),
         None => (shown.siblings().iter().copied().map(told).collect(), 0),
     };
@@ -250,7 +258,7 @@ fn got(reply: GetReply, now: WallTime) -> Got {
         siblings,
         digest: shown.digest(&reply.digest, "native"),
         context: reply.context,
-        answered: reply.answered,
+        answered: reply.replicas,
         deletions,
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use stator_core::membership::admin::{
-    AdminDone, AdminRequest, ClusterStatus, MemberState, MemberStatus,
+    AdminRequest, AdminResponse, ClusterStatus, MemberState, MemberStatus,
 };
 use stator_core::protocol::request::RequestError;
 use stator_core::ring::view::View;
@@ -21,7 +21,7 @@ const BUCKETS: usize = 10_000;
 pub(super) async fn of(asking: &Asking, within: Duration) -> Result<Answer, CallError> {
     let reply = asking.front.backend.admin(AdminRequest::Status, within).await;
     match reply {
-        Ok(AdminDone::Status(status)) => {
+        Ok(AdminResponse::Status(status)) => {
             let picture = draw(&status, &asking.front.backend.view());
             Ok(Answer::Ring(Box::new(picture)))
         }

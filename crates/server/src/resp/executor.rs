@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use stator_core::access::{Denied, Right};
-use stator_core::membership::admin::AdminReply;
+use stator_core::access::{Denied, Permission};
+use stator_core::membership::admin::AdminResult;
 use stator_core::object::{BucketName, ObjectKey};
-use stator_core::protocol::request::{ClientReply, NewValue, Operation};
+use stator_core::protocol::request::{ClientResult, NewValue, Operation};
 use stator_core::ring::view::View;
 use stator_core::strong::Work;
 use stator_core::time::{Instant, WallTime};
@@ -178,7 +178,7 @@ impl Queue {
 }
 
 impl Node for CommandNode<'_> {
-    fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientReply> {
+    fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult> {
         let (queue, Executor { front, window, .. }) = (Queue::of(&operation), self.executor);
         Box::pin(async move {
             let place = if queue == Queue::Row { None } else { Some(window.enter().await) };
@@ -206,7 +206,7 @@ impl Node for CommandNode<'_> {
         self.executor.client.check_value(bucket, bytes as u64)
     }
 
-    fn enable_types(&self, timeout: Duration) -> BoxFuture<'_, AdminReply> {
+    fn enable_types(&self, timeout: Duration) -> BoxFuture<'_, AdminResult> {
         self.executor.local.enable_types(timeout)
     }
 
@@ -240,7 +240,7 @@ impl Host for Executor {
         rand::random()
     }
 
-    fn check(&self, right: Right, key: &ObjectKey) -> Result<(), Denied> {
+    fn check(&self, right: Permission, key: &ObjectKey) -> Result<(), Denied> {
         self.client.peek(right, On::Key(key))
     }
 

@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use stator_core::feed::{FeedError, FeedEvent, Since, Watched};
+use stator_core::feed::{FeedError, FeedEvent, FeedSpec, FeedStart};
 use stator_core::object::{BucketName, Content, ObjectKey, ObjectState};
-use stator_core::protocol::request::GetReply;
+use stator_core::protocol::request::GetResponse;
 use stator_core::time::WallTime;
 use stator_db::outline;
 use tokio::runtime::Handle;
@@ -125,11 +125,11 @@ impl Follower {
 
 impl Database {
     async fn run(self, stage: watch::Sender<Stage>) {
-        let mut since = Since::Now;
+        let mut since = FeedStart::Now;
         while *stage.borrow() == Stage::Waiting
             && !self.backend.view().buckets.contains_key(&self.bucket)
         {
-            since = Since::Beginning;
+            since = FeedStart::Beginning;
             sleep(PAUSE).await;
         }
         let learn = async {
@@ -139,9 +139,9 @@ impl Database {
         tokio::join!(self.follow(since, &stage), learn, self.expire());
     }
 
-    async fn follow(&self, mut since: Since, stage: &watch::Sender<Stage>) {
+    async fn follow(&self, mut since: FeedStart, stage: &watch::Sender<Stage>) {
         let watched =
-            Watched { bucket: self.bucket.clone(), prefix: Bytes::new(), may_resume: false };
+            FeedSpec { bucket: self.bucket.clone(), prefix: Bytes::new(), may_resume: false };
         while let Some(ring) = self.backend.view().ring.clone() {
             let asked = (watched.clone(), since.clone());
             let mut feed = Feed::new(Arc::clone(&self.backend), asked, &ring, self.timeout);
@@ -153,14 +153,16 @@ impl Database {
                         let is_emptied = self.is_emptied(&key, &reply).await;
                         self.changed(&key, &outline(reply.state, is_emptied));
                     }
-                    Ok(FeedEvent::Position { position, .. }) => since = Since::Position(position),
+                    Ok(FeedEvent::Position { position, .. }) => {
+                        since = FeedStart::Position(position)
+                    }
                     Err(error) => break error,
                 }
             };
             match error {
-                FeedError::Expired => since = Since::Now,
+                FeedError::Expired => since = FeedStart::Now,
                 FeedError::Dropped => {
-                    (since, *self.expiries()) = (Since::Beginning, Expiries::default());
+                    (since, *self.expiries()) = (FeedStart::Beginning, Expiries::default());
                 }
                 _ => {}
             }
@@ -169,7 +171,7 @@ impl Database {
     }
 
     /// Whether a set or a map has lost its last member. A failed read is repeated, since it tells neither.
-    async fn is_emptied(&self, key: &ObjectKey, head: &GetReply) -> bool {
+    async fn is_emptied(&self, key: &ObjectKey, head: &GetResponse) -> bool {
         let node = LocalNode::Own(Arc::clone(&self.backend));
         while !head.state.entries().is_empty() {
             match node.reader(self.timeout).is_emptied(key, head.clone()).await {

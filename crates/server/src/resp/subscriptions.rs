@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stator_core::access::Right;
+use stator_core::access::Permission;
 use stator_redis::{Failure, Reply, glob};
 use tokio::sync::broadcast::Receiver;
 use tokio::time::timeout;
@@ -202,11 +202,11 @@ async fn next_messages(
     {
         let key = channels::key(&channel)?;
         // A pattern may match channels of others. A client that has lost what it subscribed with is closed.
-        if pattern.is_some() && !node.allows(&[Right::Read], On::Key(&key)) {
-            node.may_all(&[Right::Read], On::Some(key.bucket()))?;
+        if pattern.is_some() && !node.allows(&[Permission::Read], On::Key(&key)) {
+            node.may_all(&[Permission::Read], On::Some(key.bucket()))?;
             continue;
         }
-        node.may_all(&[Right::Read], On::Key(&key))?;
+        node.may_all(&[Permission::Read], On::Key(&key))?;
         let kind = Reply::text(if pattern.is_some() { "pmessage" } else { "message" });
         let parts = pattern.into_iter().chain([channel, payload]).map(Reply::Bulk);
         messages.push(Reply::Push([kind].into_iter().chain(parts).collect()));

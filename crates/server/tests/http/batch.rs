@@ -106,7 +106,7 @@ async fn a_get_tells_one_object_or_all_siblings() {
             b"again" => vec![Content::Tombstone, value(b"x"), value(b"x")],
             _ => vec![value(b"x"), Content::Tombstone, value(b"y")],
         };
-        Ok(stator_core::protocol::request::Done::Got(Box::new(found(state(versions)))))
+        Ok(stator_core::protocol::request::Response::Get(Box::new(found(state(versions)))))
     });
     let api = Api::open(fake).await;
     let gets: Vec<_> =
@@ -328,9 +328,9 @@ async fn values_that_there_is_no_room_for_are_refused_one_by_one() {
         let is_large =
             matches!(operation, Operation::Get { key, .. } if key.key().as_bytes() == "1");
         let bytes = if is_large { 2048 * 1024 } else { 64 * 1024 };
-        Ok(stator_core::protocol::request::Done::Got(Box::new(crate::fake::found(state([value(
-            &vec![7; bytes],
-        )])))))
+        Ok(stator_core::protocol::request::Response::Get(Box::new(crate::fake::found(state([
+            value(&vec![7; bytes]),
+        ])))))
     });
     let config =
         HttpConfig { memory: stator_server::Memory::of(6 * 1024 * 1024), ..HttpConfig::default() };

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use serde_json::json;
 use stator_core::bucket::{
-    BucketFact, BucketProperties, FixedProperties, LastChanges, MutableProperties, Part,
+    BucketFact, BucketProperties, FixedProperties, LastChanges, MutableProperties, PropertyGroup,
 };
-use stator_core::membership::admin::{AdminDone, AdminError, AdminRequest};
+use stator_core::membership::admin::{AdminError, AdminRequest, AdminResponse};
 use stator_core::object::ConflictRule;
 use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
 use stator_core::time::Stamp;
@@ -32,17 +32,17 @@ fn made() -> Arc<Fake> {
             let fact = BucketFact {
                 cluster_replicas: None,
                 fixed: FIXED,
-                made: stamp,
+                created_at: stamp,
                 mutable,
-                changed: LastChanges::all(stamp),
+                last_changes: LastChanges::all(stamp),
             };
-            Ok(AdminDone::Bucket { properties: current(), fact: Some(fact) })
+            Ok(AdminResponse::Bucket { properties: current(), fact: Some(fact) })
         }
         AdminRequest::SetBucket { bucket, n: Some(2), .. } => {
             Err(AdminError::BucketFixed { bucket: bucket.clone(), fixed: FIXED })
         }
         AdminRequest::SetBucket { mutable, .. } => {
-            Ok(AdminDone::BucketSet(BucketProperties { fixed: FIXED, mutable: *mutable }))
+            Ok(AdminResponse::BucketSet(BucketProperties { fixed: FIXED, mutable: *mutable }))
         }
         other => panic!("{other:?}"),
     })
@@ -64,9 +64,9 @@ async fn all_buckets_are_listed_with_who_could_not_be_asked() {
     for not_asked in [vec![], vec!["n3".to_owned()]] {
         let missing = not_asked.clone();
         let fake = Fake::administered(move |request| match request {
-            AdminRequest::Buckets => Ok(AdminDone::Buckets {
+            AdminRequest::Buckets => Ok(AdminResponse::Buckets {
                 buckets: vec![(key("carts", b"k").bucket().clone(), current())],
-                not_asked: missing.clone(),
+                unreachable: missing.clone(),
             }),
             other => panic!("{other:?}"),
         });
@@ -100,7 +100,7 @@ async fn what_is_named_changes_and_the_rest_stays() {
         n: None,
         conflicts: Some(ConflictRule::Siblings),
         mutable: MutableProperties { quorum, ttl: None, max_siblings: 50 },
-        parts: vec![Part::Mode, Part::Ttl, Part::Writes],
+        groups: vec![PropertyGroup::Mode, PropertyGroup::Ttl, PropertyGroup::Writes],
     };
     assert_eq!(fake.orders()[1], expected);
 }

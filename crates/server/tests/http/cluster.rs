@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::json;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{
-    AdminDone, AdminError, AdminRequest, ChangeStatus, MemberState, MemberStatus, PlanDigest,
+    AdminError, AdminRequest, AdminResponse, ChangeStatus, MemberState, MemberStatus, PlanDigest,
 };
 use stator_core::membership::facts::Addresses;
 use stator_core::ring::{Change, Move, Plan, RingVersion, StagedChange, Weight};
@@ -72,12 +72,12 @@ fn obedient(
         }
         match request {
             AdminRequest::Status => Ok(status(nodes())),
-            AdminRequest::Stage { .. } => Ok(AdminDone::Staged),
-            AdminRequest::Plan => Ok(AdminDone::Plan(plan())),
+            AdminRequest::Stage { .. } => Ok(AdminResponse::Staged),
+            AdminRequest::Plan => Ok(AdminResponse::Plan(plan())),
             AdminRequest::Commit { .. } | AdminRequest::CommitReviewed { .. } => {
-                Ok(AdminDone::Committed(Arc::new(plan().ring)))
+                Ok(AdminResponse::Committed(Arc::new(plan().ring)))
             }
-            AdminRequest::Discard => Ok(AdminDone::Discarded),
+            AdminRequest::Discard => Ok(AdminResponse::Discarded),
             other => panic!("{other:?}"),
         }
     })
@@ -103,7 +103,7 @@ async fn a_plan_says_what_would_change_and_move() {
     let answer = Api::open(obedient(|_| None)).await.get("/v1/cluster/plan").await;
     let expected = json!({
         "version": 2,
-        "digest": PlanDigest::of(&plan()).to_string(),
+        "digest": PlanDigest::from_plan(&plan()).to_string(),
         "changes": [{
             "kind": "join", "node": "n2", "id": "00000000000000b2", "zone": "z", "weight": 100,
         }],
@@ -215,7 +215,7 @@ async fn a_commit_may_name_the_changes_that_are_meant() {
     let shown = api.get("/v1/cluster/plan").await.json();
     let body = json!({ "version": shown["version"], "digest": shown["digest"] });
     assert_eq!(api.post("/v1/cluster/commit", &body.to_string()).await.status, 202);
-    let (version, digest) = (RingVersion(2), PlanDigest::of(&plan()));
+    let (version, digest) = (RingVersion(2), PlanDigest::from_plan(&plan()));
     let reviewed = AdminRequest::CommitReviewed { version, digest, give_up: BTreeSet::new() };
     assert_eq!(fake.orders().last(), Some(&reviewed));
 }
@@ -224,7 +224,7 @@ async fn a_commit_may_name_the_changes_that_are_meant() {
 async fn a_stale_version_is_answered_with_the_plan_that_holds() {
     let fake = obedient(|request| match request {
         AdminRequest::Commit { version, .. } => {
-            Some(AdminError::StaleVersion { asked: *version, current: Box::new(plan()) })
+            Some(AdminError::StaleVersion { requested: *version, current: Box::new(plan()) })
         }
         _ => None,
     });
@@ -238,11 +238,12 @@ async fn a_stale_version_is_answered_with_the_plan_that_holds() {
 #[tokio::test]
 async fn every_administrative_error_has_its_status() {
     let names = vec!["n3".to_owned()];
-    let under_way = AdminError::UnderWay { version: RingVersion(2), partitions_left: 5, names };
+    let under_way =
+        AdminError::ChangeInProgress { version: RingVersion(2), partitions_left: 5, names };
     for (error, status, slug, outcome) in [
         (AdminError::NotMember, 503, "not-member", "refused"),
         (AdminError::NothingStaged, 409, "nothing-staged", "refused"),
-        (AdminError::Overtaken { chosen: RingVersion(2) }, 409, "stale-version", "refused"),
+        (AdminError::Superseded { chosen: RingVersion(2) }, 409, "stale-version", "refused"),
         (under_way, 409, "change-under-way", "refused"),
         (
             AdminError::Unreachable { names: vec!["n3".to_owned()] },
@@ -251,7 +252,7 @@ async fn every_administrative_error_has_its_status() {
             "indeterminate",
         ),
         (AdminError::InvalidChange("no".to_owned()), 400, "change-invalid", "refused"),
-        (AdminError::NotBuilt("replace"), 501, "not-built", "refused"),
+        (AdminError::Unsupported("replace"), 501, "not-built", "refused"),
         (AdminError::InvalidBucket("no".to_owned()), 400, "bucket-invalid", "refused"),
         (AdminError::Busy, 409, "commit-under-way", "refused"),
     ] {
@@ -266,7 +267,7 @@ async fn every_administrative_error_has_its_status() {
 #[tokio::test]
 async fn what_moves_is_told_with_whom_it_waits_for() {
     let fake = Fake::administered(|_| {
-        let AdminDone::Status(mut found) = status(nodes()) else { panic!("a status") };
+        let AdminResponse::Status(mut found) = status(nodes()) else { panic!("a status") };
         found.change = Some(ChangeStatus {
             version: RingVersion(2),
             partitions: 8,
@@ -274,7 +275,7 @@ async fn what_moves_is_told_with_whom_it_waits_for() {
             replicas_left: 3,
             waits_for: vec![NEW, NodeId::new(0xe5)],
         });
-        Ok(AdminDone::Status(found))
+        Ok(AdminResponse::Status(found))
     });
     let answer = Api::open(fake).await.get("/v1/cluster").await;
     let expected = json!({
@@ -286,7 +287,7 @@ async fn what_moves_is_told_with_whom_it_waits_for() {
 
 #[tokio::test]
 async fn a_commit_that_only_declares_somebody_dead_says_so() {
-    let declared = AdminDone::DeclaredDead { names: vec!["n3".to_owned()] };
+    let declared = AdminResponse::DeclaredDead { names: vec!["n3".to_owned()] };
     let fake = Fake::administered(move |_| Ok(declared.clone()));
     let answer = Api::open(fake).await.post("/v1/cluster/commit", r#"{"version":3}"#).await;
     assert_eq!(answer.status, 202);

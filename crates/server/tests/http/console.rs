@@ -6,12 +6,12 @@ use std::time::Duration;
 use stator_core::encoded::EncodedState;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{
-    AdminDone, AdminReply, AdminRequest, MemberState, MemberStatus,
+    AdminRequest, AdminResponse, AdminResult, MemberState, MemberStatus,
 };
 use stator_core::membership::facts::Addresses;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{Content, Metadata, Value};
-use stator_core::protocol::request::{ClientReply, Done, NewValue, Operation, PutRequest};
+use stator_core::protocol::request::{ClientResult, NewValue, Operation, PutRequest, Response};
 use stator_core::protocol::status::OwnCopy;
 use stator_core::quorum::Level;
 use stator_core::ring::{RingVersion, StagedChange, Weight};
@@ -38,11 +38,11 @@ fn members() -> Vec<MemberStatus> {
     }]
 }
 
-fn administered(request: &AdminRequest) -> AdminReply {
+fn administered(request: &AdminRequest) -> AdminResult {
     match request {
         AdminRequest::Status => Ok(fake::status(members())),
-        AdminRequest::Discard => Ok(AdminDone::Discarded),
-        AdminRequest::Stage { .. } => Ok(AdminDone::Staged),
+        AdminRequest::Discard => Ok(AdminResponse::Discarded),
+        AdminRequest::Stage { .. } => Ok(AdminResponse::Staged),
         _ => Err(stator_core::membership::admin::AdminError::NothingStaged),
     }
 }
@@ -50,10 +50,10 @@ fn administered(request: &AdminRequest) -> AdminReply {
 /// A node whose objects all have these versions.
 fn having(versions: Vec<Content>) -> std::sync::Arc<Fake> {
     let fake = Fake::administered(administered);
-    fake.set_answers(move |operation: &Operation| -> ClientReply {
+    fake.set_answers(move |operation: &Operation| -> ClientResult {
         match operation {
             Operation::Get { .. } => {
-                Ok(Done::Got(Box::new(fake::found(fake::state(versions.clone())))))
+                Ok(Response::Get(Box::new(fake::found(fake::state(versions.clone())))))
             }
             other => Ok(acknowledged(other)),
         }
@@ -194,7 +194,7 @@ async fn a_key_leads_with_its_value() {
 async fn a_value_that_equal_copies_do_not_show_is_read_but_not_by_updates() {
     let versions = vec![value(b"milk"), value(b"tea")];
     let fake = having(versions.clone());
-    let state = Ok(Some(EncodedState::of(&fake::state(versions))));
+    let state = Ok(Some(EncodedState::from_state(&fake::state(versions))));
     fake.set_own_copy(OwnCopy { state, ..copy(value(b"milk")) });
     let api = Api::open(fake.clone()).await;
     first_event(&api, "/console/events/key?bucket=carts&key=alice").await;

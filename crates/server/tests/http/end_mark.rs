@@ -1,6 +1,6 @@
 //! The line that shows a streamed response to be complete.
 
-use stator_core::protocol::request::{Done, ListPage, Operation, RequestError};
+use stator_core::protocol::request::{ListPage, Operation, RequestError, Response};
 
 use crate::client::Api;
 use crate::fake::Fake;
@@ -33,7 +33,7 @@ async fn only_streams_have_an_end_mark_and_only_on_request() {
 async fn a_failed_stream_has_no_end_mark() {
     let fake = Fake::answering(|operation| match operation {
         Operation::List(request) if request.partition.get() == 0 => {
-            Ok(Done::Listed(ListPage::default()))
+            Ok(Response::List(ListPage::default()))
         }
         _ => Err(RequestError::NotMember),
     });

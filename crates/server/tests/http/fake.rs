@@ -6,19 +6,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use stator_core::identity::{ActorId, ClusterId, NodeId};
 use stator_core::membership::admin::{
-    AdminDone, AdminError, AdminReply, AdminRequest, ClusterStatus,
+    AdminError, AdminRequest, AdminResponse, AdminResult, ClusterStatus,
 };
 use stator_core::object::context::{Context, ContextError, SealedContext};
 use stator_core::object::{
     BucketName, ConflictRule, Content, Key, Metadata, ObjectDigest, ObjectKey, ObjectState,
     Sibling, Value,
 };
-use stator_core::protocol::query::{self, Answer, Query};
+use stator_core::protocol::query::{self, Query, QueryResponse};
 use stator_core::protocol::request::{
-    Answered, ClientReply, Done, GetReply, ListPage, Operation, PutReply, RequestError,
+    ClientResult, GetResponse, ListPage, Operation, PutResponse, ReplicaCounts, RequestError,
+    Response,
 };
 use stator_core::protocol::status::{NodeStatus, OwnCopy};
-use stator_core::protocol::stored::StoredPart;
+use stator_core::protocol::stored::PartialUsage;
 use stator_core::ring::view::View;
 use stator_core::ring::{Member, Ring, Weight};
 use stator_core::time::{Stamp, WallTime};
@@ -37,15 +38,15 @@ pub(crate) struct Fake {
     pub(crate) gate: Gate,
     operations: Mutex<Vec<(Operation, Duration)>>,
     orders: Mutex<Vec<AdminRequest>>,
-    answers: Answers<Operation, ClientReply>,
-    admin_answers: Answers<AdminRequest, AdminReply>,
+    answers: Answers<Operation, ClientResult>,
+    admin_answers: Answers<AdminRequest, AdminResult>,
     view: Mutex<View>,
     readiness: Mutex<Readiness>,
     condition: Mutex<NodeStatus>,
     top: Mutex<TopKeys>,
     asked_top: Mutex<Vec<usize>>,
     own_copy: Mutex<Option<OwnCopy>>,
-    stored: Mutex<StoredPart>,
+    stored: Mutex<PartialUsage>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
@@ -73,7 +74,7 @@ impl Fake {
     }
 
     pub(crate) fn answering(
-        answers: impl FnMut(&Operation) -> ClientReply + Send + 'static,
+        answers: impl FnMut(&Operation) -> ClientResult + Send + 'static,
     ) -> Arc<Self> {
         let fake = Self::new();
         fake.set_answers(answers);
@@ -85,11 +86,11 @@ impl Fake {
     }
 
     pub(crate) fn having(state: ObjectState) -> Arc<Self> {
-        Self::answering(move |_| Ok(Done::Got(Box::new(found(state.clone())))))
+        Self::answering(move |_| Ok(Response::Get(Box::new(found(state.clone())))))
     }
 
     pub(crate) fn administered(
-        answers: impl FnMut(&AdminRequest) -> AdminReply + Send + 'static,
+        answers: impl FnMut(&AdminRequest) -> AdminResult + Send + 'static,
     ) -> Arc<Self> {
         let fake = Self::new();
         *lock(&fake.admin_answers) = Box::new(answers);
@@ -104,7 +105,7 @@ impl Fake {
 
     pub(crate) fn set_answers(
         &self,
-        answers: impl FnMut(&Operation) -> ClientReply + Send + 'static,
+        answers: impl FnMut(&Operation) -> ClientResult + Send + 'static,
     ) {
         *lock(&self.answers) = Box::new(answers);
     }
@@ -148,7 +149,7 @@ impl Fake {
     }
 
     /// What the node counts.
-    pub(crate) fn set_stored(&self, stored: StoredPart) {
+    pub(crate) fn set_stored(&self, stored: PartialUsage) {
         *lock(&self.stored) = stored;
     }
 
@@ -181,26 +182,28 @@ impl Backend for Fake {
         Ok(found == Some(wanted))
     }
 
-    fn admin(&self, request: AdminRequest, _timeout: Duration) -> Reply<'_, AdminReply> {
+    fn admin(&self, request: AdminRequest, _timeout: Duration) -> Reply<'_, AdminResult> {
         let answer = lock(&self.admin_answers)(&request);
         lock(&self.orders).push(request);
         Box::pin(std::future::ready(answer))
     }
 
-    fn query(&self, query: Query) -> Reply<'_, query::Answers> {
-        let one = query::Answers::one;
+    fn query(&self, query: Query) -> Reply<'_, query::QueryResponses> {
+        let one = query::QueryResponses::single;
         let answers = match query {
             Query::Status => {
                 // The first shard reports everything.
-                let NodeStatus { shards, silent_shards, whole } = lock(&self.condition).clone();
-                let mut received = vec![Answer::Status(Box::new(whole))];
-                received.resize((shards - silent_shards).into(), Answer::Status(Box::default()));
-                query::Answers { expected: shards, received }
+                let NodeStatus { shards, silent_shards, total: whole } =
+                    lock(&self.condition).clone();
+                let mut received = vec![QueryResponse::Status(Box::new(whole))];
+                received
+                    .resize((shards - silent_shards).into(), QueryResponse::Status(Box::default()));
+                query::QueryResponses { expected: shards, received }
             }
-            Query::Stored { without } if without.contains(&ME) => one(None),
-            Query::Stored { .. } => one(Some(Answer::Stored(lock(&self.stored).clone()))),
+            Query::Stored { excluded: without } if without.contains(&ME) => one(None),
+            Query::Stored { .. } => one(Some(QueryResponse::Stored(lock(&self.stored).clone()))),
             Query::OwnCopy(_) => {
-                one(Some(Answer::OwnCopy(lock(&self.own_copy).clone().map(Box::new))))
+                one(Some(QueryResponse::OwnCopy(lock(&self.own_copy).clone().map(Box::new))))
             }
             Query::Copy(_) | Query::RaiseRounds(_) => one(None),
         };
@@ -239,7 +242,7 @@ pub(crate) fn member(name: &str) -> Member {
 
 pub(crate) fn ring() -> Ring {
     let partitions = PartitionCount::new(4).expect("a power of two");
-    Ring::found(ClusterId::new(7), partitions, 3, ME, member("n1"))
+    Ring::bootstrap(ClusterId::new(7), partitions, 3, ME, member("n1"))
 }
 
 pub(crate) fn sealed() -> SealedContext {
@@ -249,31 +252,42 @@ pub(crate) fn sealed() -> SealedContext {
 /// [`sealed`] as clients see it.
 pub(crate) const SEALED: &str = "__5jb250ZXh0";
 
-pub(crate) fn acknowledged(operation: &Operation) -> Done {
-    let answered = Answered { primaries: 2, fallbacks: 1, durable: 3, wanted: 3, existing: 3 };
+pub(crate) fn acknowledged(operation: &Operation) -> Response {
+    let answered =
+        ReplicaCounts { primaries: 2, fallbacks: 1, durable: 3, configured: 3, existing: 3 };
     match operation {
-        Operation::Get { .. } => Done::Got(Box::new(GetReply {
+        Operation::Get { .. } => Response::Get(Box::new(GetResponse {
             state: ObjectState::default(),
             context: None,
             digest: ObjectDigest::new([0; 16]),
-            answered: Answered { durable: 0, ..answered },
+            replicas: ReplicaCounts { durable: 0, ..answered },
             round: stator_core::protocol::collect::CollectRound(0),
             generation: None,
         })),
-        Operation::Keys(_) => Done::Keys(Box::default()),
-        Operation::Changes(_) => Done::Changes(Box::default()),
-        Operation::List(_) => Done::Listed(ListPage::default()),
-        _ => Done::Written(PutReply { context: sealed(), answered, versions: None, row: None }),
+        Operation::Keys(_) => Response::Keys(Box::default()),
+        Operation::Changes(_) => Response::Changes(Box::default()),
+        Operation::List(_) => Response::List(ListPage::default()),
+        _ => Response::Put(PutResponse {
+            context: sealed(),
+            replicas: answered,
+            versions: None,
+            row: None,
+        }),
     }
 }
 
 /// A get's answer that found this state.
-pub(crate) fn found(state: ObjectState) -> GetReply {
-    GetReply {
+pub(crate) fn found(state: ObjectState) -> GetResponse {
+    GetResponse {
         context: (!state.is_unwritten()).then(sealed),
         state,
         digest: ObjectDigest::new([0xd1; 16]),
-        answered: Answered { primaries: 2, wanted: 3, existing: 3, ..Answered::default() },
+        replicas: ReplicaCounts {
+            primaries: 2,
+            configured: 3,
+            existing: 3,
+            ..ReplicaCounts::default()
+        },
         round: stator_core::protocol::collect::CollectRound(0),
         generation: None,
     }
@@ -309,6 +323,6 @@ pub(crate) fn key(bucket: &str, key: &[u8]) -> ObjectKey {
     ObjectKey::new(bucket, Key::new(Bytes::copy_from_slice(key)).expect("a key"))
 }
 
-pub(crate) fn status(members: Vec<stator_core::membership::admin::MemberStatus>) -> AdminDone {
-    AdminDone::Status(ClusterStatus { ring: Some(Arc::new(ring())), members, change: None })
+pub(crate) fn status(members: Vec<stator_core::membership::admin::MemberStatus>) -> AdminResponse {
+    AdminResponse::Status(ClusterStatus { ring: Some(Arc::new(ring())), members, change: None })
 }

@@ -1,6 +1,6 @@
 //! Who may ask.
 
-use stator_core::membership::admin::{AdminDone, AdminRequest};
+use stator_core::membership::admin::{AdminRequest, AdminResponse};
 use stator_server::{ConnectionLimits, HttpConfig};
 
 use crate::client::Api;
@@ -8,7 +8,7 @@ use crate::fake::{Fake, status};
 
 fn discarding() -> std::sync::Arc<Fake> {
     Fake::administered(|request| match request {
-        AdminRequest::Discard => Ok(AdminDone::Discarded),
+        AdminRequest::Discard => Ok(AdminResponse::Discarded),
         _ => Ok(status(Vec::new())),
     })
 }

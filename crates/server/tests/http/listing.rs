@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde_json::Value;
 use stator_core::object::{Content, ObjectState};
 use stator_core::protocol::request::{
-    Done, ListEntry, ListPage, ListPosition, ListRequest, Operation, RequestError,
+    ListEntry, ListPage, ListPosition, ListRequest, Operation, RequestError, Response,
 };
 use stator_core::token::{Partition, PartitionCount};
 
@@ -58,7 +58,7 @@ fn page(request: &ListRequest) -> ListPage {
 
 fn listing() -> std::sync::Arc<Fake> {
     Fake::answering(|operation| match operation {
-        Operation::List(request) => Ok(Done::Listed(page(request))),
+        Operation::List(request) => Ok(Response::List(page(request))),
         other => panic!("{other:?}"),
     })
 }
@@ -146,8 +146,10 @@ async fn a_listing_goes_on_behind_any_cursor() {
 #[tokio::test]
 async fn a_listing_that_stops_half_way_can_not_be_taken_for_the_whole() {
     let fake = Fake::answering(|operation| match operation {
-        Operation::List(request) if request.partition.get() < 2 => Ok(Done::Listed(page(request))),
-        _ => Err(RequestError::ReadTimeout { needed: 2, answered: 1 }),
+        Operation::List(request) if request.partition.get() < 2 => {
+            Ok(Response::List(page(request)))
+        }
+        _ => Err(RequestError::ReadTimeout { needed: 2, received: 1 }),
     });
     let answer = Api::open(fake).await.get("/v1/kv/b").await;
     assert_eq!((answer.status, answer.whole), (200, false), "the connection is cut");
@@ -185,7 +187,7 @@ async fn a_listed_key_can_stand_in_a_url() {
         let fake = Fake::answering(move |operation| match operation {
             Operation::List(request) if request.partition == Partition::new(0) => {
                 let entries = vec![entry(key("b", name), state([value(b"")]))];
-                Ok(Done::Listed(ListPage { entries, next: None, ..ListPage::default() }))
+                Ok(Response::List(ListPage { entries, next: None, ..ListPage::default() }))
             }
             other => Ok(crate::fake::acknowledged(other)),
         });

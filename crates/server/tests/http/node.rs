@@ -10,7 +10,8 @@ use stator_core::membership::facts::Addresses;
 use stator_core::merkle::TreeSum;
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::status::{
-    BackgroundCounts, Compared, Found, HeldHints, NodeStatus, PartitionStatus, ShardStatus,
+    BackgroundCounts, HintStats, LastComparison, NodeStatus, PartitionStatus, ScrubStats,
+    ShardStatus,
 };
 use stator_core::ring::transfer::Transition;
 use stator_core::ring::{Ring, RingVersion, Weight};
@@ -31,24 +32,24 @@ fn replica(root: Option<u128>, counts: bool, quarantined: u32) -> PartitionStatu
         quarantined,
         bytes: 100,
         round: CollectRound::default(),
-        found: Found::default(),
-        scrubbed: None,
-        compared: Compared::ByOthers,
+        scrub_stats: ScrubStats::default(),
+        scrubbed_at: None,
+        last_comparison: LastComparison::ByPeers,
     }
 }
 
 fn condition() -> NodeStatus {
     let hints = BTreeMap::from([
-        (SECOND, HeldHints { objects: 3, bytes: 30, oldest: Some(WallTime::from_millis(9)) }),
-        (GONE, HeldHints { objects: 1, bytes: 4, oldest: None }),
+        (SECOND, HintStats { objects: 3, bytes: 30, oldest: Some(WallTime::from_millis(9)) }),
+        (GONE, HintStats { objects: 1, bytes: 4, oldest: None }),
     ]);
     let partitions = BTreeMap::from([
         (Partition::new(0), replica(Some(0xab), true, 0)),
         (Partition::new(2), replica(None, false, 5)),
     ]);
     let upkeep = BackgroundCounts { exchanges: 7, read_repairs: 2, ..BackgroundCounts::default() };
-    let shard = ShardStatus { partitions, hints, upkeep, ..ShardStatus::default() };
-    NodeStatus::of(2, [shard])
+    let shard = ShardStatus { partitions, hints, background: upkeep, ..ShardStatus::default() };
+    NodeStatus::from_shards(2, [shard])
 }
 
 fn with_condition() -> Arc<Fake> {
@@ -106,7 +107,8 @@ async fn a_node_tells_what_it_holds_and_how_far_its_replicas_are() {
 async fn a_peer_that_is_up_and_has_not_caught_up_is_no_copy() {
     let fake = with_condition();
     let mut condition = condition();
-    condition.whole.behind = BTreeMap::from([(Partition::new(0), BTreeSet::from([SECOND]))]);
+    condition.total.lagging_owners =
+        BTreeMap::from([(Partition::new(0), BTreeSet::from([SECOND]))]);
     fake.set_condition(condition);
     let api = Api::open(fake).await;
     let document = api.get("/v1/node").await.json();
@@ -130,7 +132,7 @@ async fn a_node_keeps_its_name_while_it_is_being_replaced() {
         from.version = RingVersion(0);
         from.members.insert(GONE, member("n3"));
         from.table[0] = vec![GONE];
-        view.transition = Transition::begin(Arc::new(from), to).map(Arc::new);
+        view.transition = Transition::new(Arc::new(from), to).map(Arc::new);
     });
     let api = Api::open(fake).await;
     assert_eq!(api.get("/v1/node").await.json()["hints"][1]["for"], "n3");

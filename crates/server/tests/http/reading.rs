@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use stator_core::object::{Content, Metadata, Value};
-use stator_core::protocol::request::{Answered, Done, Operation, RequestError};
+use stator_core::protocol::request::{Operation, ReplicaCounts, RequestError, Response};
 use stator_core::quorum::{Level, QuorumMode, QuorumOptions};
 use stator_node::Readiness;
 
@@ -68,8 +68,9 @@ async fn a_query_reaches_the_coordinator() {
 async fn fewer_replicas_than_wanted_are_told() {
     let fake = Fake::answering(|_| {
         let mut reply = found(state([value(b"v")]));
-        reply.answered = Answered { primaries: 1, wanted: 3, existing: 1, ..Answered::default() };
-        Ok(Done::Got(Box::new(reply)))
+        reply.replicas =
+            ReplicaCounts { primaries: 1, configured: 3, existing: 1, ..ReplicaCounts::default() };
+        Ok(Response::Get(Box::new(reply)))
     });
     let answer = Api::open(fake).await.get("/v1/kv/b/k").await;
     let told = "answered=1; primaries=1; fallbacks=0; n=1; wanted=3";
@@ -329,7 +330,7 @@ async fn a_single_object_ignores_what_the_request_accepts() {
 #[tokio::test]
 async fn a_read_that_fails_says_how() {
     for (error, status, slug) in [
-        (RequestError::ReadTimeout { needed: 2, answered: 1 }, 504, "read-timeout"),
+        (RequestError::ReadTimeout { needed: 2, received: 1 }, 504, "read-timeout"),
         (RequestError::NotEnoughReplicas { needed: 2, reachable: 1 }, 503, "not-enough-replicas"),
         (RequestError::Overloaded, 503, "overloaded"),
         (RequestError::NotMember, 503, "not-member"),

@@ -15,7 +15,7 @@ use crate::fake::{Fake, state, value};
 
 /// A replica with this state, and with a hint of it for somebody who is no member.
 pub(crate) fn copy(content: Content) -> OwnCopy {
-    let state = EncodedState::of(&state([content]));
+    let state = EncodedState::from_state(&state([content]));
     OwnCopy {
         partition: Partition::new(3),
         is_replica: true,

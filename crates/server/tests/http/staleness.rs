@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use stator_core::identity::NodeId;
 use stator_core::protocol::status::{NodeStatus, ShardStatus};
-use stator_core::staleness::{Delays, ReplicaDelays, WriteDelays};
+use stator_core::staleness::{DelayHistogram, ReplicaDelays, WriteDelays};
 
 use crate::client::Api;
 use crate::fake::Fake;
@@ -13,14 +13,14 @@ use crate::fake::Fake;
 /// A node whose sync takes 1 ms, and each of whose two peers is 10 ms away.
 fn seen() -> NodeStatus {
     let always = |micros| {
-        let mut delays = Delays::default();
-        (0..50).for_each(|_| delays.add(Duration::from_micros(micros)));
+        let mut delays = DelayHistogram::default();
+        (0..50).for_each(|_| delays.record(Duration::from_micros(micros)));
         delays
     };
-    let peer = ReplicaDelays { trips: always(20_000), syncs: always(1000) };
+    let peer = ReplicaDelays { round_trips: always(20_000), syncs: always(1000) };
     let replicas = [2, 3].map(|id| (NodeId::new(id), peer.clone())).into();
     let writes = WriteDelays { own_syncs: always(1000), replicas };
-    NodeStatus::of(1, [ShardStatus { writes, ..ShardStatus::default() }])
+    NodeStatus::from_shards(1, [ShardStatus { writes, ..ShardStatus::default() }])
 }
 
 fn probabilities(estimate: &Value) -> Vec<(f64, f64)> {

@@ -11,9 +11,9 @@ use stator_core::membership::admin::{AdminError, AdminRequest, MemberState, Memb
 use stator_core::membership::facts::Addresses;
 use stator_core::object::{ConflictRule, Content, ObjectKey};
 use stator_core::protocol::request::{
-    Done, ListEntry, ListPage, ListPosition, ListRequest, Operation,
+    ListEntry, ListPage, ListPosition, ListRequest, Operation, Response,
 };
-use stator_core::protocol::stored::{BucketPart, Stored, StoredPart};
+use stator_core::protocol::stored::{BucketPart, PartialUsage, StorageUsage};
 use stator_core::ring::{RingVersion, Weight};
 use stator_core::time::Stamp;
 use stator_core::token::PartitionCount;
@@ -63,7 +63,7 @@ fn having(objects: Vec<(Vec<u8>, Vec<Content>)>) -> Arc<Fake> {
         .collect();
     entries.sort_by(|a, b| a.position.cmp(&b.position));
     fake.set_answers(move |operation| match operation {
-        Operation::List(asked) => Ok(Done::Listed(page(&entries, asked))),
+        Operation::List(asked) => Ok(Response::List(page(&entries, asked))),
         other => panic!("{other:?}"),
     });
     fake
@@ -167,7 +167,7 @@ async fn what_can_not_be_read_in_time_is_estimated() {
     fake.set_answers(move |operation| match operation {
         Operation::List(request) => {
             std::thread::sleep(Duration::from_millis(5));
-            Ok(Done::Listed(page(&entries, request)))
+            Ok(Response::List(page(&entries, request)))
         }
         other => panic!("{other:?}"),
     });
@@ -184,19 +184,19 @@ async fn what_can_not_be_read_in_time_is_estimated() {
 async fn buckets_are_exact_estimated_or_not_counted() {
     let fake = having(Vec::new());
     let part = |objects, partitions| BucketPart {
-        stored: Stored { objects, bytes: 10 * objects, ..Stored::default() },
+        usage: StorageUsage { objects, bytes: 10 * objects, ..StorageUsage::default() },
         partitions,
     };
     let name = |name: &str| key(name, b"k").bucket().clone();
     let buckets = BTreeMap::from([(name("all"), part(7, 4)), (name("half"), part(7, 2))]);
-    fake.set_stored(StoredPart { buckets, others_empty: 0 });
+    fake.set_stored(PartialUsage { buckets, complete_partitions: 0 });
     let api = Api::open(Arc::<Fake>::clone(&fake)).await;
     let fact = BucketFact {
         cluster_replicas: None,
         fixed: FixedProperties { n: 3, conflicts: ConflictRule::Siblings },
-        made: (Stamp::default(), ME),
+        created_at: (Stamp::default(), ME),
         mutable: MutableProperties::default(),
-        changed: LastChanges::all((Stamp::default(), ME)),
+        last_changes: LastChanges::all((Stamp::default(), ME)),
     };
     fake.set_view(|view| {
         view.buckets = Arc::new(BTreeMap::from([(name("late"), fact)]));

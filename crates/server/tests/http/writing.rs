@@ -114,9 +114,9 @@ async fn a_value_expires_as_its_put_or_its_bucket_says() {
         let fact = BucketFact {
             cluster_replicas: None,
             fixed: FixedProperties { n: 3, conflicts: ConflictRule::Siblings },
-            made: (Stamp::default(), ME),
+            created_at: (Stamp::default(), ME),
             mutable: MutableProperties { ttl, ..MutableProperties::default() },
-            changed: LastChanges::all((Stamp::default(), ME)),
+            last_changes: LastChanges::all((Stamp::default(), ME)),
         };
         Arc::make_mut(&mut view.buckets).insert(key("b", b"k").bucket().clone(), fact);
     });
@@ -177,7 +177,7 @@ async fn a_write_that_fails_says_what_is_known_of_it() {
     use stator_core::object::context::ContextError;
     use stator_core::quorum::ImpossibleQuorum;
     use stator_core::token::Partition;
-    let impossible = ImpossibleQuorum::MoreThanReplicas { name: "w", asked: 4, n: 3 };
+    let impossible = ImpossibleQuorum::MoreThanReplicas { name: "w", requested: 4, n: 3 };
     for (error, status, slug, outcome) in [
         (RequestError::Context(ContextError::Forged), 400, "context-invalid", "refused"),
         (RequestError::Quorum(impossible), 422, "impossible-quorum", "refused"),
@@ -203,7 +203,7 @@ async fn a_write_that_fails_says_what_is_known_of_it() {
             "indeterminate",
             "indeterminate",
         ),
-        (RequestError::ReadTimeout { needed: 2, answered: 0 }, 503, "read-timeout", "refused"),
+        (RequestError::ReadTimeout { needed: 2, received: 0 }, 503, "read-timeout", "refused"),
         (RequestError::Damaged("checksum".to_owned()), 503, "damaged", "refused"),
     ] {
         let api = Api::open(Fake::refusing(error)).await;

@@ -57,7 +57,7 @@ impl fmt::Display for Choice {
             Self::Fire(node, Timer::Hedge(_)) => {
                 write!(f, "n{} waits for a read no longer than usual", node + 1)
             }
-            Self::Fire(node, Timer::Again(_)) => write!(f, "n{} tries again", node + 1),
+            Self::Fire(node, Timer::Retry(_)) => write!(f, "n{} tries again", node + 1),
             Self::Fire(node, Timer::Tick) => write!(f, "n{} looks around", node + 1),
             Self::Fire(node, Timer::Move) => write!(f, "n{} goes on moving", node + 1),
             Self::Fire(node, Timer::Budget) => write!(f, "n{} goes on", node + 1),

@@ -266,8 +266,8 @@ impl Cluster {
     fn drop_what_nobody_waits_for(&mut self) {
         let hosts = &self.hosts;
         self.flights.retain(|flight| {
-            let request = flight.message.request().to_bits();
-            !flight.message.is_answer() || hosts[flight.to.node].requests.contains_key(&request)
+            let request = flight.message.request_id().to_bits();
+            !flight.message.is_response() || hosts[flight.to.node].requests.contains_key(&request)
         });
     }
 

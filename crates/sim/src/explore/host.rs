@@ -75,7 +75,7 @@ impl Host {
             outdated: Arc::new(layout.nodes.iter().copied().collect()),
             ..View::alone(me)
         };
-        let config = ShardConfig::usual(me, layout.sealer.clone());
+        let config = ShardConfig::new(me, layout.sealer.clone());
         // The generator is the same in every world, and everything drawn from it is part of the state.
         // So equal states also draw the same from now on.
         let draw = Draw::of_seed(0).child(&format!("node {} boot {}", self.place, self.boot));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use stator_core::protocol::effect::{Effect, Effects, Input, Timer};
 use stator_core::protocol::message::ShardMessage;
 use stator_core::protocol::request::{
-    ClientReply, ClientRequest, ClientRequestId, Done, Operation, Precedence, PutRequest,
+    ClientRequest, ClientRequestId, ClientResult, Operation, Precedence, PutRequest, Response,
 };
 use stator_core::time::{Deadline, Instant, Now, WallTime};
 
@@ -93,7 +93,7 @@ impl Cluster {
             | Effect::Inspected { .. }
             | Effect::Moved(_)
             | Effect::ReadAhead { .. }
-            | Effect::Answered { .. }
+            | Effect::QueryResponse { .. }
             | Effect::Observe(_) => {}
         }
         None
@@ -105,7 +105,7 @@ impl Cluster {
         peer: usize,
         message: ShardMessage,
     ) -> Option<(usize, ShardMessage)> {
-        let (request, asks) = (message.request().to_bits(), !message.is_answer());
+        let (request, asks) = (message.request_id().to_bits(), !message.is_response());
         let host = &self.hosts[at];
         let call = if asks { host.requests.get(&request).copied() } else { None };
         let from = host.process();
@@ -213,7 +213,7 @@ impl Cluster {
     }
 
     /// Passes a node's answer to the client, which knows it at once.
-    fn reply(&mut self, at: usize, call: CallId, reply: ClientReply) {
+    fn reply(&mut self, at: usize, call: CallId, reply: ClientResult) {
         let host = self.host(at);
         host.forget(call);
         if !host.open.remove(&call) {
@@ -221,19 +221,21 @@ impl Cluster {
             return;
         }
         match reply {
-            Ok(Done::Got(got)) => {
+            Ok(Response::Get(got)) => {
                 let seen = self.read(call, &got.state);
                 self.hold(call, got.context.map(|context| Held { context, seen }));
                 self.conclude(call, Fate::Done);
             }
-            Ok(Done::Written(reply)) => {
+            Ok(Response::Put(reply)) => {
                 let Some((_, place)) = self.history.write_of(call) else { return };
                 self.count_disks(place);
                 let seen = self.history.seen_by_writer(KEY, place);
                 self.hold(call, Some(Held { context: reply.context, seen }));
                 self.conclude(call, Fate::Done);
             }
-            Ok(Done::Listed(_) | Done::Keys(_) | Done::Changes(_) | Done::Strong(..)) => {
+            Ok(
+                Response::List(_) | Response::Keys(_) | Response::Changes(_) | Response::Strong(..),
+            ) => {
                 self.conclude(call, Fate::Done);
             }
             Err(error) => self.conclude(call, Fate::of(&error)),

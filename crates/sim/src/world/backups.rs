@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stator_core::backup::{CopiedLeaf, HintsReport, Next, PartitionCopy, Survey};
+use stator_core::backup::{CopiedLeaf, CopyAction, HintsReport, PartitionCopy, Survey};
 use stator_core::identity::NodeId;
 use stator_core::merkle::{LEAVES, LeafIndex, TreeSum};
 use stator_core::object::ObjectState;
@@ -91,7 +91,7 @@ impl World {
             && let Some(&partition) = under_way.left.last()
         {
             let statuses = self.statuses();
-            under_way.survey.look(&self.reports(&statuses));
+            under_way.survey.record(&self.reports(&statuses));
             let has_it = |(_, status): &(&NodeId, &Option<ShardStatus>)| {
                 status.as_ref().is_some_and(|status| status.partitions.contains_key(&partition))
             };
@@ -104,17 +104,17 @@ impl World {
         if let (Some(copy), Some(&partition)) = (&mut under_way.copy, under_way.left.last()) {
             let kept = backups.kept.entry(partition).or_default();
             match copy.step() {
-                Next::Keep(leaves) => {
+                CopyAction::Store(leaves) => {
                     kept.leaves.extend(leaves.into_iter().map(|leaf| (leaf.leaf, leaf)));
                 }
-                Next::Ask(node, asked) => {
+                CopyAction::Send(node, asked) => {
                     let is_lost = backups.draw.happens(Chance::percent(2));
                     self.backups = Some(backups);
                     let answer = self.ask_for_copy(node, asked).filter(|_| !is_lost);
-                    copy.answered(node, answer);
+                    copy.on_response(node, answer);
                     backups = self.backups.take().expect("it was put there");
                 }
-                Next::Done => {
+                CopyAction::Done => {
                     // A node whose store was lost had a copy, too.
                     let struck = self.struck.map(|place| self.layout.nodes[place]);
                     let is_new = struck.is_some_and(|node| !copy.missing().contains(&node));
@@ -122,7 +122,7 @@ impl World {
                     under_way.copy = None;
                     under_way.left.pop();
                 }
-                Next::Missing(_) => {
+                CopyAction::Missing(_) => {
                     under_way.copy = None;
                     pause = backups.draw.wait(Duration::from_secs(1));
                 }
@@ -144,7 +144,7 @@ impl World {
         let status = |place: usize| {
             let shards = self.nodes[place].shards.iter().map(Shard::status);
             let whole = shards.reduce(|mut all, one| {
-                all.absorb(one);
+                all.merge(one);
                 all
             });
             (self.layout.nodes[place], whole.filter(|_| self.answers(place)))
@@ -162,7 +162,7 @@ impl World {
                 ring: view.ring.map(|ring| ring.version).unwrap_or_default(),
                 owners: status.hints.keys().copied().collect(),
                 is_misplaced: status.misplaced_hints,
-                lacks_data: status.partitions.values().any(|replica| !replica.is_readable),
+                is_missing_data: status.partitions.values().any(|replica| !replica.is_readable),
             }
         };
         let all = statuses.iter();
@@ -193,7 +193,7 @@ impl World {
             let partitions = self.layout.ring.partitions;
             let partition = partitions.partition_of(key.token());
             let Some(Kept { leaves, missing }) = kept.get(&partition) else { continue };
-            let leaf = leaves.get(&LeafIndex::of(partitions, key.token()));
+            let leaf = leaves.get(&LeafIndex::for_token(partitions, key.token()));
             let found = leaf.and_then(|leaf| leaf.objects.iter().find(|(name, _)| name == key));
             let state = found.map(|(_, state)| state.decode().expect("nodes send whole states"));
             let state: ObjectState = state.unwrap_or_default();

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use stator_core::protocol::effect::{Effect, Input, Timer};
-use stator_core::protocol::message::{ExchangeAsk, Purpose, ShardMessage};
+use stator_core::protocol::message::{ExchangeRequest, Purpose, ShardMessage};
 use stator_core::protocol::observe::Observation;
 use stator_core::time::{BytesPerSecond, Instant};
 
@@ -95,13 +95,15 @@ const fn is_background(input: &Input) -> bool {
     matches!(
         input,
         Input::Timer(Timer::Tick | Timer::Budget | Timer::Move)
-            | Input::Peer { message: ShardMessage::ExchangeAnswered { .. }, .. }
+            | Input::Peer { message: ShardMessage::ExchangeResponse { .. }, .. }
     )
 }
 
 /// The size of the states that a turn receives, unless it stores none: the shard may no longer await the answer.
 fn pulled_bytes(input: &Input, effects: &[Effect]) -> usize {
-    let Input::Peer { message: ShardMessage::ExchangeAnswered { answer, .. }, .. } = input else {
+    let Input::Peer { message: ShardMessage::ExchangeResponse { response: answer, .. }, .. } =
+        input
+    else {
         return 0;
     };
     let states = answer.states().iter().filter(|_| tokens_written(effects).next().is_some());
@@ -115,7 +117,8 @@ fn pushed_bytes(message: &ShardMessage) -> Option<usize> {
             Some(state.as_bytes().len())
         }
         ShardMessage::Exchange {
-            ask: ExchangeAsk::States(_) | ExchangeAsk::Ranges { .. }, ..
+            body: ExchangeRequest::States(_) | ExchangeRequest::Ranges { .. },
+            ..
         } => Some(0),
         _ => None,
     }

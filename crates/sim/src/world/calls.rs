@@ -5,8 +5,8 @@ use std::time::Duration;
 use stator_core::identity::NodeId;
 use stator_core::object::Content;
 use stator_core::protocol::request::{
-    ClientReply, ClientRequest, ClientRequestId, Done, Operation, Precedence, PutRequest,
-    RequestError,
+    ClientRequest, ClientRequestId, ClientResult, Operation, Precedence, PutRequest, RequestError,
+    Response,
 };
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::time::Deadline;
@@ -139,7 +139,7 @@ impl World {
         self.after(Duration::ZERO, Event::turn(at, shard, input));
     }
 
-    pub(super) fn reply(&mut self, at: Process, call: CallId, reply: ClientReply) {
+    pub(super) fn reply(&mut self, at: Process, call: CallId, reply: ClientResult) {
         if !self.nodes[at.node].open.remove(&call) {
             self.history.answered_twice.push(call);
             return;
@@ -149,23 +149,23 @@ impl World {
             self.history.require_majority(call);
         }
         let existing = self.history.call(call).existing;
-        if let Ok(Done::Written(written)) = &reply {
+        if let Ok(Response::Put(written)) = &reply {
             self.count_disks(call);
             if let Some((key, place)) = self.history.write_of(call) {
                 let write = &mut self.history.keys[key].writes[place];
                 write.existing_at_ack = existing;
-                write.answers_at_ack = Some(written.answered.total());
-                write.primaries_at_ack = Some(written.answered.primaries);
+                write.answers_at_ack = Some(written.replicas.total());
+                write.primaries_at_ack = Some(written.replicas.primaries);
             }
         }
         match reply {
-            Ok(Done::Got(ref got)) => {
+            Ok(Response::Get(ref got)) => {
                 self.judge_get(at.node, call, got);
                 if let Asked::Get { r, pr, .. } = self.history.call(call).asked
-                    && (got.answered.total() < r.min(existing)
-                        || got.answered.primaries < pr.min(existing))
+                    && (got.replicas.total() < r.min(existing)
+                        || got.replicas.primaries < pr.min(existing))
                 {
-                    let (n, of) = (got.answered.total(), got.answered.primaries);
+                    let (n, of) = (got.replicas.total(), got.replicas.primaries);
                     let amiss = format!(
                         "the get #{} was answered by {n} nodes, {of} of them primaries: it needs r={r}, pr={pr}",
                         call.0
@@ -221,14 +221,14 @@ impl World {
         self.judge_awaited((key, place), disks);
     }
 
-    pub(super) fn answer(&mut self, call: CallId, reply: ClientReply) {
+    pub(super) fn answer(&mut self, call: CallId, reply: ClientResult) {
         if self.history.call(call).fate != Fate::Open {
             return;
         }
         let client = self.history.call(call).client;
         let key = self.history.call(call).key;
         match reply {
-            Ok(Done::Got(got)) => {
+            Ok(Response::Get(got)) => {
                 let held = self.read(call, &got.state).zip(got.context);
                 let held = held.map(|(seen, context)| Held { context, seen });
                 if !self.last {
@@ -236,13 +236,15 @@ impl World {
                 }
                 self.conclude(call, Fate::Done);
             }
-            Ok(Done::Written(reply)) => {
+            Ok(Response::Put(reply)) => {
                 let Asked::Write(place) = self.history.call(call).asked else { return };
                 let seen = self.history.seen_by_writer(key, place);
                 self.clients[client].wrote(key, Held { context: reply.context, seen });
                 self.conclude(call, Fate::Done);
             }
-            Ok(Done::Listed(_) | Done::Keys(_) | Done::Changes(_) | Done::Strong(..)) => {
+            Ok(
+                Response::List(_) | Response::Keys(_) | Response::Changes(_) | Response::Strong(..),
+            ) => {
                 self.conclude(call, Fate::Done);
             }
             Err(error) => self.conclude(call, Fate::of(&error)),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use stator_core::protocol::effect::Effect;
 use stator_core::protocol::message::ShardMessage;
 use stator_core::protocol::observe::Observation;
-use stator_core::strong::Question;
+use stator_core::strong::PaxosRequest;
 use stator_core::time::{MAX_CLOCK_SKEW, Stamp, WallTime};
 
 use super::World;
@@ -103,11 +103,11 @@ impl World {
     /// Checks the time by which a node proposes changes of strong keys, and so lets them expire.
     pub(super) fn judge_proposals(&mut self, node: usize, effects: &[Effect]) {
         for effect in effects {
-            if let Effect::Send { message: ShardMessage::AskStrong { question, .. }, .. } = effect
-                && let Question::Accept { state, .. } = &**question
+            if let Effect::Send { message: ShardMessage::Paxos { body: question, .. }, .. } = effect
+                && let PaxosRequest::Accept { state, .. } = &**question
                 && let Ok(state) = state.decode()
             {
-                self.judge_time(node, state.written);
+                self.judge_time(node, state.written_at);
             }
         }
     }

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use stator_core::feed::{Asked, FeedError, FeedEvent, Position, Reader, Since, Watched};
+use stator_core::feed::{
+    FeedError, FeedEvent, FeedSpec, FeedStart, OperationTag, Position, Reader,
+};
 use stator_core::object::{Content, ObjectKey, ObjectState};
 use stator_core::protocol::effect::Input;
-use stator_core::protocol::request::{ClientReply, ClientRequest, ClientRequestId, Operation};
+use stator_core::protocol::request::{ClientRequest, ClientRequestId, ClientResult, Operation};
 use stator_core::time::{Deadline, Instant};
 
 use super::World;
@@ -32,7 +34,7 @@ pub(super) struct Consumers {
 #[derive(Debug)]
 struct Consumer {
     draw: Draw,
-    watched: Watched,
+    watched: FeedSpec,
     /// What outlives a kill.
     copy: BTreeMap<ObjectKey, Vec<Content>>,
     saved: Option<Bytes>,
@@ -46,7 +48,7 @@ struct Connection {
     to: Process,
     reader: Reader,
     killed_at: Instant,
-    open: BTreeMap<u64, Asked>,
+    open: BTreeMap<u64, OperationTag>,
     is_caught_up: bool,
 }
 
@@ -58,7 +60,7 @@ impl Consumers {
             let name = key.key().as_bytes();
             let prefix = name.slice(..name.len().min(*draw.pick(&[0, 0, 0, 5])));
             Consumer {
-                watched: Watched { bucket: key.bucket().clone(), prefix, may_resume: true },
+                watched: FeedSpec { bucket: key.bucket().clone(), prefix, may_resume: true },
                 copy: BTreeMap::new(),
                 saved: None,
                 lifetime: Duration::from_secs(*draw.pick(&[2, 10, 60])),
@@ -108,9 +110,9 @@ impl World {
             return;
         }
         let Some(ring) = node.view(&self.layout).ring_as_member().cloned() else { return };
-        let since = consumer.saved.as_ref().map_or(Since::Beginning, |saved| {
+        let since = consumer.saved.as_ref().map_or(FeedStart::Beginning, |saved| {
             let position = Position::decode(saved, ring.cluster, &consumer.watched);
-            Since::Position(position.expect("a reader has encoded it"))
+            FeedStart::Position(position.expect("a reader has encoded it"))
         });
         consumer.connection = Some(Connection {
             to: node.process(),
@@ -121,12 +123,12 @@ impl World {
         });
     }
 
-    pub(super) fn consumer_reply(&mut self, request: u64, reply: ClientReply) {
+    pub(super) fn consumer_reply(&mut self, request: u64, reply: ClientResult) {
         for number in 0..self.consumers.all.len() {
             let Some(connection) = &mut self.consumers.all[number].connection else { continue };
             let Some(asked) = connection.open.remove(&request) else { continue };
             let now = self.nodes[connection.to.node].now(self.now).instant;
-            connection.reader.answered(now, asked, reply);
+            connection.reader.on_response(now, asked, reply);
             return self.step_consumer(number);
         }
     }
@@ -193,7 +195,7 @@ impl World {
             self.run_until(self.now.after(Duration::from_secs(2)));
         }
         for consumer in std::mem::take(&mut self.consumers.all) {
-            let Watched { bucket, prefix, .. } = &consumer.watched;
+            let FeedSpec { bucket, prefix, .. } = &consumer.watched;
             if is_behind(&consumer) {
                 self.history.feed.push(format!("the consumer of {bucket} never catches up"));
                 continue;

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use stator_core::identity::NodeId;
 use stator_core::object::ObjectKey;
-use stator_core::protocol::effect::{DiskRoom, Input};
+use stator_core::protocol::effect::{DiskLevel, Input};
 use stator_core::protocol::store::Batch;
 use stator_core::replica::{StoreKey, readable};
 use stator_core::token::Partition;
@@ -85,7 +85,7 @@ impl World {
         let Some(&other) = self.victims.iter().find(|&&victim| victim != lost) else { return };
         for key in 0..self.layout.keys.len() {
             if self.is_only_at(other, key) && self.draw.happens(Chance::percent(50)) {
-                let at = StoreKey::of(&self.layout.keys[key]).as_bytes().clone();
+                let at = StoreKey::for_object(&self.layout.keys[key]).as_bytes().clone();
                 if self.nodes[other].disk.corrupt_at(&at) {
                     self.faults.count(FaultKind::CorruptObject);
                     let loss = self.loss(other, [key]);
@@ -151,12 +151,12 @@ impl World {
         // Mostly objects that will soon be written again, since damage is worst when it meets a write.
         let hot = self.draw.index(self.layout.hot_keys.min(self.layout.keys.len()));
         let hot = self.draw.happens(Chance::percent(60)).then(|| &self.layout.keys[hot]);
-        let hot = hot.map(|name| StoreKey::of(name).as_bytes().clone());
+        let hot = hot.map(|name| StoreKey::for_object(name).as_bytes().clone());
         let disk = &mut self.nodes[node].disk;
         let damaged = hot.filter(|at| disk.corrupt_at(at)).or_else(|| disk.corrupt(nth));
         let Some(at) = damaged else { return false };
         (self.struck, self.struck_at) = (Some(node), self.now);
-        let is_it = |name| *StoreKey::of(name).as_bytes() == at;
+        let is_it = |name| *StoreKey::for_object(name).as_bytes() == at;
         if let Some(key) = self.layout.keys.iter().position(is_it) {
             self.excuse(key, node);
             if !self.is_elastic() {
@@ -182,7 +182,7 @@ impl World {
             return false;
         }
         self.nodes[node].disk_reserved = true;
-        self.tell_all_shards(node, &Input::Disk(DiskRoom::Reserve));
+        self.tell_all_shards(node, &Input::Disk(DiskLevel::Reserve));
         let lasting = self.draw.wait(Duration::from_secs(20));
         self.after(lasting, Event::Recover(node));
         true

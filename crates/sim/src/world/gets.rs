@@ -2,7 +2,7 @@
 //! primary returns at least what every primary had when it began, and only a primary can say "never written".
 
 use stator_core::object::ObjectState;
-use stator_core::protocol::request::GetReply;
+use stator_core::protocol::request::GetResponse;
 
 use super::World;
 use crate::history::Asked;
@@ -29,9 +29,9 @@ impl World {
     }
 
     /// Checks the result of a get.
-    pub(super) fn judge_get(&mut self, node: usize, call: CallId, got: &GetReply) {
+    pub(super) fn judge_get(&mut self, node: usize, call: CallId, got: &GetResponse) {
         let due = self.due_reads.remove(&call).unwrap_or_default();
-        if got.answered.primaries == 0 {
+        if got.replicas.primaries == 0 {
             if got.state.is_unwritten() {
                 let what = format!("answered \"never written\" to #{} without a primary", call.0);
                 self.amiss(node, &what);

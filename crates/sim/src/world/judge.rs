@@ -29,7 +29,7 @@ impl World {
             _ => false,
         };
         let core = &self.nodes[node].shards[usize::from(shard)];
-        let unawaited = matches!(input, Input::Timer(timer) if !core.awaits(*timer));
+        let unawaited = matches!(input, Input::Timer(timer) if !core.needs_timer(*timer));
         Watched { shard, may_tell: self.may_tell(at, shard, input), must_refuse, unawaited }
     }
 

@@ -5,7 +5,7 @@ use stator_core::encoded::EncodedState;
 use stator_core::object::ObjectKey;
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::effect::{Effect, Input};
-use stator_core::protocol::message::{Purpose, ReadAnswer, RequestId, ShardMessage};
+use stator_core::protocol::message::{Purpose, ReadResponse, RequestId, ShardMessage};
 use stator_core::protocol::store::{Keyspace, WriteOp};
 use stator_core::replica::{StoreKey, decode_record};
 use stator_core::token::Partition;
@@ -47,13 +47,13 @@ impl World {
                 let partition = self.layout.ring.partition_of(key.token());
                 Some(Brought::States { partition, round: *round, by: By::Sender })
             }
-            ShardMessage::ExchangeAnswered { round, answer, .. } => {
+            ShardMessage::ExchangeResponse { round, response: answer, .. } => {
                 let (key, _) = answer.states().first()?;
                 let partition = self.layout.ring.partition_of(key.token());
                 Some(Brought::States { partition, round: *round, by: By::Asked })
             }
-            ShardMessage::ReadAnswered { request, round, answer }
-                if !matches!(answer, ReadAnswer::Unknown | ReadAnswer::Behind(_)) =>
+            ShardMessage::ReadResponse { request, round, response: answer }
+                if !matches!(answer, ReadResponse::Unknown | ReadResponse::Behind(_)) =>
             {
                 Some(Brought::Answer(*request, *round))
             }
@@ -91,7 +91,7 @@ impl World {
     /// Whether a node has this state of an object, on disk or on the way there. Always true for nodes
     /// that can only have hints for it.
     fn has_now(&self, node: usize, key: &ObjectKey, state: &EncodedState) -> bool {
-        let at = StoreKey::of(key);
+        let at = StoreKey::for_object(key);
         let record = self.nodes[node].disk.latest(Keyspace::Objects, at.as_bytes());
         let now = record.and_then(|record| decode_record(&at, record).ok());
         let is_owner = self.owners_of(key).contains(&self.layout.nodes[node]);

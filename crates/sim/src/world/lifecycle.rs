@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stator_core::lifecycle::Databases;
-use stator_core::membership::admin::{AdminDone, AdminId, AdminReply, AdminRequest};
+use stator_core::membership::admin::{AdminId, AdminRequest, AdminResponse, AdminResult};
 use stator_core::object::{BucketName, Generation, ObjectKey};
 use stator_core::protocol::effect::Input;
 use stator_core::protocol::store::Keyspace;
@@ -132,7 +132,7 @@ impl World {
         let dropped = match draw.below(8) {
             0..=2 => Some(bucket(SHOP)),
             3 => Some(bucket(LOCKS)),
-            4 => Some(BucketName::of_redis_database(database)),
+            4 => Some(BucketName::for_redis_database(database)),
             _ => None,
         };
         match (through, dropped) {
@@ -200,9 +200,10 @@ impl World {
     }
 
     /// Checks that a drop has ended a generation that no earlier one had ended.
-    pub(super) fn note_drop(&mut self, id: AdminId, reply: &AdminReply) {
+    pub(super) fn note_drop(&mut self, id: AdminId, reply: &AdminResult) {
         let asked = self.lifecycle.as_mut().and_then(|lifecycle| lifecycle.drops.remove(&id));
-        let (Some((node, bucket, before)), Ok(AdminDone::BucketDropped)) = (asked, reply) else {
+        let (Some((node, bucket, before)), Ok(AdminResponse::BucketDropped)) = (asked, reply)
+        else {
             return;
         };
         self.deeds.buckets_dropped += 1;
@@ -222,7 +223,7 @@ impl World {
         self.drop_during_move(view);
         let Some(database) = self.lifecycle.as_ref().map(Lifecycle::database) else { return };
         if view.lifecycles.strong_databases.contains(database) {
-            let generation = self.latest_generation(&BucketName::of_redis_database(database));
+            let generation = self.latest_generation(&BucketName::for_redis_database(database));
             if let Some(lifecycle) = &mut self.lifecycle {
                 lifecycle.converted.entry(database).or_insert(generation);
                 self.deeds.databases_converted = lifecycle.converted.len() as u64;

@@ -39,7 +39,7 @@ impl World {
         let log = self.logs.entry((at, shard)).or_default();
         log.unsynced.retain(|row| node.disk.durable(Keyspace::Meta, row).is_none());
         log.unsynced.extend(written(effects).filter_map(entry_row).cloned());
-        if let Input::Peer { message: ShardMessage::Changes { asked, .. }, .. } = input
+        if let Input::Peer { message: ShardMessage::Changes { body: asked, .. }, .. } = input
             && let Some(page) = sent(effects).find_map(page_in)
         {
             log.read_at.insert(asked.bucket.clone(), node.wall(self.now));
@@ -81,7 +81,7 @@ impl World {
 }
 
 fn page_in(message: &ShardMessage) -> Option<&ChangesPage> {
-    let ShardMessage::ChangesAnswered { page, .. } = message else { return None };
+    let ShardMessage::ChangesResponse { page, .. } = message else { return None };
     page.as_deref()
 }
 

@@ -84,7 +84,7 @@ impl World {
     pub(super) fn judge_healed(&mut self, node: usize, name: &ObjectKey, effects: &[Effect]) {
         let Some(key) = self.layout.keys.iter().position(|key| key == name) else { return };
         let Some(loss) = self.damaged.get(&(node, key)).cloned() else { return };
-        let at = StoreKey::of(name);
+        let at = StoreKey::for_object(name);
         let of_turn = written(effects).filter_map(|op| match op {
             WriteOp::Put { keyspace: Keyspace::Objects, key, value } if key == at.as_bytes() => {
                 Some(value)

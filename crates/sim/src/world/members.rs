@@ -52,7 +52,7 @@ impl World {
                     }
                     self.queue.push(due, Event::Tick(at, due));
                 }
-                MembershipEffect::Reply { id, reply } => self.operator_hears(id, reply),
+                MembershipEffect::Reply { id, result: reply } => self.operator_hears(id, reply),
                 MembershipEffect::Stop(why) => self.amiss(node, &format!("stops: {why}")),
                 MembershipEffect::Introduce(_) | MembershipEffect::Observe(_) => {}
             }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use stator_core::identity::{ActorId, NodeId};
 use stator_core::object::ObjectKey;
 use stator_core::protocol::effect::{Effect, Input};
-use stator_core::protocol::message::{ReadAnswer, ShardMessage};
+use stator_core::protocol::message::{ReadResponse, ShardMessage};
 use stator_core::protocol::observe::Observation;
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::{Epoch, MoveLevel, Transition};
@@ -114,7 +114,7 @@ impl World {
         let view = self.view_of_shard(at, self.layout.shard_of(at.node, name))?;
         let partition = self.layout.ring.partition_of(name.token());
         view.transition.as_deref().filter(|change| {
-            change.leaves(view.me, partition) && change.level(partition) == Some(MoveLevel::New)
+            change.is_leaving(view.me, partition) && change.level(partition) == Some(MoveLevel::New)
         })
     }
 
@@ -172,7 +172,10 @@ fn check_answer(view: &View, request: &ShardMessage, effects: &[Effect]) -> Opti
     let is_served = |answer: &ShardMessage| {
         matches!(
             answer,
-            ShardMessage::ReadAnswered { answer: ReadAnswer::State(_) | ReadAnswer::Digest(_), .. }
+            ShardMessage::ReadResponse {
+                response: ReadResponse::State(_) | ReadResponse::Digest(_),
+                ..
+            }
         )
     };
     if let ShardMessage::Read { epoch, .. } = request
@@ -196,8 +199,8 @@ fn check_answer(view: &View, request: &ShardMessage, effects: &[Effect]) -> Opti
             let refuses = sent(effects).any(|answer| {
                 matches!(
                     answer,
-                    ShardMessage::ReadAnswered {
-                        answer: ReadAnswer::Behind(_) | ReadAnswer::Unknown,
+                    ShardMessage::ReadResponse {
+                        response: ReadResponse::Behind(_) | ReadResponse::Unknown,
                         ..
                     }
                 )
@@ -205,9 +208,9 @@ fn check_answer(view: &View, request: &ShardMessage, effects: &[Effect]) -> Opti
             (level(key) >= Some(moved.level) && *epoch < moved && !refuses)
                 .then_some("answered a read of the old owners after reads had moved")
         }
-        ShardMessage::List { asked, epoch, .. } => {
+        ShardMessage::List { body: asked, epoch, .. } => {
             let answers = sent(effects)
-                .any(|answer| matches!(answer, ShardMessage::Listed { page: Some(_), .. }));
+                .any(|answer| matches!(answer, ShardMessage::ListResponse { page: Some(_), .. }));
             (change.level(asked.partition) >= Some(moved.level) && *epoch < moved && answers)
                 .then_some("answered a listing of the old owners after reads had moved")
         }
@@ -220,7 +223,7 @@ const fn named_ring(message: &ShardMessage) -> Option<RingVersion> {
         ShardMessage::Replicate { epoch, .. }
         | ShardMessage::Read { epoch, .. }
         | ShardMessage::List { epoch, .. }
-        | ShardMessage::AskStrong { epoch, .. } => Some(epoch.ring),
+        | ShardMessage::Paxos { epoch, .. } => Some(epoch.ring),
         ShardMessage::ForwardPut { ring, .. }
         | ShardMessage::ForwardStrong { ring, .. }
         | ShardMessage::Exchange { ring, .. }

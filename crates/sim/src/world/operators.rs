@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use stator_core::membership::admin::{AdminDone, AdminError, AdminId, AdminReply, AdminRequest};
+use stator_core::membership::admin::{
+    AdminError, AdminId, AdminRequest, AdminResponse, AdminResult,
+};
 use stator_core::membership::effect::MembershipInput;
 use stator_core::protocol::store::Keyspace;
 use stator_core::replica::StoreKey;
@@ -238,16 +240,16 @@ impl World {
         self.tell_membership(node, MembershipInput::Admin { id, request, deadline });
     }
 
-    pub(super) fn operator_hears(&mut self, id: AdminId, reply: AdminReply) {
+    pub(super) fn operator_hears(&mut self, id: AdminId, reply: AdminResult) {
         self.note_drop(id, &reply);
         match reply {
-            Ok(AdminDone::Committed(_)) => self.deeds.committed += 1,
-            Ok(AdminDone::DeclaredDead { names }) => {
+            Ok(AdminResponse::Committed(_)) => self.deeds.committed += 1,
+            Ok(AdminResponse::DeclaredDead { names }) => {
                 self.deeds.declared_dead += names.len() as u64;
             }
-            Err(AdminError::UnderWay { .. }) => self.deeds.told_to_wait += 1,
-            Err(AdminError::Overtaken { .. }) => self.deeds.overtaken += 1,
-            Ok(AdminDone::UserChanged(_)) => self.deeds.users_changed += 1,
+            Err(AdminError::ChangeInProgress { .. }) => self.deeds.told_to_wait += 1,
+            Err(AdminError::Superseded { .. }) => self.deeds.overtaken += 1,
+            Ok(AdminResponse::UserChanged(_)) => self.deeds.users_changed += 1,
             Ok(_) | Err(_) => {}
         }
     }

@@ -7,7 +7,7 @@ use stator_core::object::{Ballot, ObjectKey};
 use stator_core::protocol::effect::{Effect, Input};
 use stator_core::protocol::message::{RequestId, ShardMessage};
 use stator_core::ring::RingVersion;
-use stator_core::strong::{Answer, Question};
+use stator_core::strong::{PaxosRequest, PaxosResponse};
 
 use super::World;
 use crate::event::Process;
@@ -40,11 +40,13 @@ impl World {
             self.promises.note(at, message);
         }
         for message in sent(effects) {
-            let ShardMessage::StrongAnswered { request, number, answer, .. } = message else {
+            let ShardMessage::PaxosResponse { request, number, response: answer, .. } = message
+            else {
                 continue;
             };
             let proposal = self.promises.in_flight.remove(&(at, *request, *number));
-            let (Some(proposal), Ok(Answer::Has { .. } | Answer::Accepted)) = (proposal, &**answer)
+            let (Some(proposal), Ok(PaxosResponse::State { .. } | PaxosResponse::Accepted)) =
+                (proposal, &**answer)
             else {
                 continue;
             };
@@ -52,7 +54,7 @@ impl World {
                 self.amiss(at.node, "agreed to a ballot below one that it had promised");
             }
             let (_, _, key) = &proposal.owner;
-            if **answer == Ok(Answer::Accepted)
+            if **answer == Ok(PaxosResponse::Accepted)
                 && durable_strong(&self.nodes[at.node].disk, key)
                     .is_none_or(|state| state.ballot < proposal.ballot)
             {
@@ -85,13 +87,14 @@ impl World {
 
 impl Promises {
     fn note(&mut self, at: Process, message: &ShardMessage) {
-        let ShardMessage::AskStrong { request, number, epoch, key, question, .. } = message else {
+        let ShardMessage::Paxos { request, number, epoch, key, body: question, .. } = message
+        else {
             return;
         };
         let (ballot, next) = match &**question {
-            Question::Prepare(ballot) => (*ballot, *ballot),
-            Question::Accept { state, next } => (state.ballot(), *next),
-            Question::Read | Question::ReadBallot | Question::Copy(_) => return,
+            PaxosRequest::Prepare(ballot) => (*ballot, *ballot),
+            PaxosRequest::Accept { state, next } => (state.ballot(), *next),
+            PaxosRequest::Read | PaxosRequest::ReadBallot | PaxosRequest::Copy(_) => return,
         };
         let owner = (at.node, epoch.ring, key.clone());
         let is_outbid = self.highest.get(&owner).is_some_and(|highest| ballot < *highest);

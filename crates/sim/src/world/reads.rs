@@ -5,7 +5,7 @@
 use stator_core::encoded::EncodedState;
 use stator_core::object::{ObjectDigest, ObjectKey, ObjectState};
 use stator_core::protocol::effect::{Effect, Input};
-use stator_core::protocol::message::{ReadAnswer, ShardMessage};
+use stator_core::protocol::message::{ReadResponse, ShardMessage};
 use stator_core::protocol::store::{Keyspace, ReadStore};
 use stator_core::replica::{StoreKey, quarantine_row};
 
@@ -41,7 +41,7 @@ impl World {
                 if self.is_elastic() { self.layout.nodes.clone() } else { self.owners_of(key) };
             let held = owners.iter().filter_map(|&owner| hint_coming(disk, key, owner));
             let held = held.filter_map(|state| state.decode().ok()).reduce(ObjectState::merge);
-            return MayTell::Exactly(held.map(|state| EncodedState::of(&state).digest()));
+            return MayTell::Exactly(held.map(|state| EncodedState::from_state(&state).digest()));
         }
         let partition = self.layout.ring.partition_of(key.token());
         if self.unsettled.contains_key(&(node, partition)) {
@@ -54,8 +54,8 @@ impl World {
         }
         // Cached objects, and those on their way to the disk, are not read from the disk, so damage
         // isn't noticed. The node may return the correct state or say that it can't tell.
-        let in_memory =
-            self.pace.cache_bytes > 0 || self.nodes[node].shards[usize::from(shard)].unsynced() > 0;
+        let in_memory = self.pace.cache_bytes > 0
+            || self.nodes[node].shards[usize::from(shard)].unsynced_count() > 0;
         if self.is_damaged(node, key) && !in_memory {
             return MayTell::Nothing("told a reader of an object that can't be read");
         }
@@ -65,30 +65,31 @@ impl World {
 
     /// Whether a node's replica has marked an object as damaged.
     pub(super) fn is_set_aside(&self, node: usize, key: &ObjectKey) -> bool {
-        let row = quarantine_row(&StoreKey::of(key));
+        let row = quarantine_row(&StoreKey::for_object(key));
         self.nodes[node].disk.latest(Keyspace::Meta, &row).is_some()
     }
 
     /// Whether an object on a node's disk can't be read.
     pub(super) fn is_damaged(&self, node: usize, key: &ObjectKey) -> bool {
-        self.nodes[node].disk.get(Keyspace::Objects, StoreKey::of(key).as_bytes()).is_err()
+        self.nodes[node].disk.get(Keyspace::Objects, StoreKey::for_object(key).as_bytes()).is_err()
     }
 
     /// Checks what a turn told a reader.
     pub(super) fn judge_told(&mut self, node: usize, may: &MayTell, effects: &[Effect]) {
-        let answers: Vec<&ReadAnswer> = effects
+        let answers: Vec<&ReadResponse> = effects
             .iter()
             .filter_map(|effect| match effect {
-                Effect::Send { message: ShardMessage::ReadAnswered { answer, .. }, .. } => {
-                    Some(answer)
-                }
+                Effect::Send {
+                    message: ShardMessage::ReadResponse { response: answer, .. },
+                    ..
+                } => Some(answer),
                 _ => None,
             })
             .collect();
         let told = answers.iter().filter_map(|answer| match answer {
-            ReadAnswer::State(state) => Some(state.as_ref().map(EncodedState::digest)),
-            ReadAnswer::Digest(digest) => Some(*digest),
-            ReadAnswer::Unknown | ReadAnswer::Behind(_) => None,
+            ReadResponse::State(state) => Some(state.as_ref().map(EncodedState::digest)),
+            ReadResponse::Digest(digest) => Some(*digest),
+            ReadResponse::Unknown | ReadResponse::Behind(_) => None,
         });
         let told: Vec<Option<ObjectDigest>> = told.collect();
         match may {

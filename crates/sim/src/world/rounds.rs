@@ -18,12 +18,12 @@ use stator_core::encoded::EncodedState;
 use stator_core::hints::{Hint, HintKey};
 use stator_core::identity::{ActorId, NodeId};
 use stator_core::object::{ObjectKey, ObjectState};
-use stator_core::protocol::collect::{CollectAnswer, CollectAsk, CollectRound};
+use stator_core::protocol::collect::{CollectRequest, CollectResponse, CollectRound};
 use stator_core::protocol::effect::Effect;
 use stator_core::protocol::message::{RequestId, ShardMessage};
 use stator_core::protocol::observe::Observation;
 use stator_core::protocol::store::{Keyspace, WriteOp};
-use stator_core::replica::{Entry, StoreKey, decode_entry, decode_record, entry_key};
+use stator_core::replica::{RoundRecord, StoreKey, decode_entry, decode_record, entry_key};
 use stator_core::token::{Partition, Token};
 use stator_core::version::Dot;
 
@@ -183,8 +183,8 @@ impl World {
     }
 
     /// Checks a change of a node's round.
-    fn judge_entry(&mut self, node: usize, shard: u8, (partition, new): (Partition, Entry)) {
-        if new.known {
+    fn judge_entry(&mut self, node: usize, shard: u8, (partition, new): (Partition, RoundRecord)) {
+        if new.is_known {
             self.rounds.lost.remove(&(node, partition));
         }
         let before = latest_entry(&self.nodes[node].disk, partition);
@@ -284,7 +284,7 @@ impl World {
             // The node may have learned the round again after the loss without having it on disk. After
             // another crash it knows no round.
             let lost =
-                node.store_lost || !own.known || self.rounds.lost.contains(&(place, partition));
+                node.store_lost || !own.is_known || self.rounds.lost.contains(&(place, partition));
             if !lost && own.round < round {
                 let (own, round) = (own.round.0, round.0);
                 self.amiss(place, &format!("is at round {own} when round {round} is carried out"));
@@ -310,7 +310,10 @@ impl World {
 pub(super) fn has_agreed(effects: &[Effect]) -> bool {
     effects.iter().any(|effect| {
         let Effect::Send { message, .. } = effect else { return false };
-        matches!(message, ShardMessage::Collected { answer: CollectAnswer::Agreed { .. }, .. })
+        matches!(
+            message,
+            ShardMessage::CollectResponse { response: CollectResponse::Agreed { .. }, .. }
+        )
     })
 }
 
@@ -318,8 +321,8 @@ pub(super) fn has_agreed(effects: &[Effect]) -> bool {
 pub(super) fn is_of_a_round(effects: &[Effect]) -> bool {
     effects.iter().any(|effect| match effect {
         Effect::Send { message, .. } => match message {
-            ShardMessage::Collect { ask, .. } => *ask != CollectAsk::Round,
-            ShardMessage::Collected { .. } => true,
+            ShardMessage::Collect { body: ask, .. } => *ask != CollectRequest::Round,
+            ShardMessage::CollectResponse { .. } => true,
             _ => false,
         },
         Effect::Observe(Observation::Collected { .. }) => true,
@@ -328,14 +331,14 @@ pub(super) fn is_of_a_round(effects: &[Effect]) -> bool {
 }
 
 /// A partition's round according to the newest batch handed over.
-pub(super) fn latest_entry(disk: &Disk, partition: Partition) -> Entry {
+pub(super) fn latest_entry(disk: &Disk, partition: Partition) -> RoundRecord {
     let key = entry_key(partition);
     let value = disk.latest(Keyspace::Meta, &key).cloned();
     value.and_then(|value| decode_entry(&key, value)).map(|(_, entry)| entry).unwrap_or_default()
 }
 
 /// A partition's round as a crash would leave it.
-fn durable_entry(disk: &Disk, partition: Partition) -> Entry {
+fn durable_entry(disk: &Disk, partition: Partition) -> RoundRecord {
     let key = entry_key(partition);
     let value = disk.durable(Keyspace::Meta, &key);
     value.and_then(|value| decode_entry(&key, value)).map(|(_, entry)| entry).unwrap_or_default()

@@ -176,7 +176,7 @@ impl World {
     }
 
     fn stores_bytes_of(&self, key: &ObjectKey) -> bool {
-        let rows = [key.clone(), key.of_member(Container::Map, FIELD.as_bytes())];
+        let rows = [key.clone(), key.member_key(Container::Map, FIELD.as_bytes())];
         self.living_members().into_iter().any(|node| {
             let mut states =
                 rows.iter().filter_map(|row| durable_object(&self.nodes[node].disk, row));

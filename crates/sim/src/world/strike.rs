@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use stator_core::protocol::effect::{DiskRoom, Input};
+use stator_core::protocol::effect::{DiskLevel, Input};
 
 use super::World;
 use crate::disk::Cut;
@@ -207,7 +207,7 @@ impl World {
         self.nodes[node].slowness = Duration::ZERO;
         self.nodes[node].disk_slowness = Duration::ZERO;
         if std::mem::take(&mut self.nodes[node].disk_reserved) && self.nodes[node].is_up() {
-            self.tell_all_shards(node, &Input::Disk(DiskRoom::Enough));
+            self.tell_all_shards(node, &Input::Disk(DiskLevel::Enough));
         }
         self.nodes[node].troubled_at = self.now;
         if was_paused {

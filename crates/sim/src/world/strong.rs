@@ -7,8 +7,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use stator_core::object::{BucketName, Key, ObjectKey, StrongState, WriteId};
 use stator_core::protocol::effect::Input;
 use stator_core::protocol::request::{
-    ClientReply, ClientRequest, ClientRequestId, Done, Operation, Outcome, RequestError,
-    StrongReply, StrongRequest,
+    ClientRequest, ClientRequestId, ClientResult, Operation, Outcome, RequestError, Response,
+    StrongOutcome, StrongRequest,
 };
 use stator_core::strong::{Change, Condition, Work, Write};
 use stator_core::time::Deadline;
@@ -186,9 +186,9 @@ impl World {
         let write = |condition, change| {
             Work::Write(Write {
                 id,
-                is_named: true,
-                asked: self.nodes[0].wall(now),
-                may_be_done: false,
+                has_client_id: true,
+                requested_at: self.nodes[0].wall(now),
+                may_be_applied: false,
                 condition,
                 fence: None,
                 change,
@@ -238,11 +238,11 @@ impl World {
     }
 
     /// A node has answered.
-    pub(super) fn strong_reply(&mut self, id: u64, reply: ClientReply) {
+    pub(super) fn strong_reply(&mut self, id: u64, reply: ClientResult) {
         let request = self.strong.open.get(&(id - FIRST));
         let key = request.map(|request| self.history.strong.calls[request.call].key);
-        if let (Some(key), Ok(Done::Strong(done))) = (key, &reply)
-            && let StrongReply::State(state) | StrongReply::Refused(_, state) = &done.reply
+        if let (Some(key), Ok(Response::Strong(done))) = (key, &reply)
+            && let StrongOutcome::State(state) | StrongOutcome::Refused(_, state) = &done.outcome
             && self.history.strong.only_grows[key]
         {
             self.judge_shown(&self.strong.keys[key].clone(), state.version);
@@ -251,17 +251,17 @@ impl World {
         self.after(back, Event::StrongAnswer(id - FIRST, Box::new(reply)));
     }
 
-    pub(super) fn strong_answer(&mut self, number: u64, reply: ClientReply) {
+    pub(super) fn strong_answer(&mut self, number: u64, reply: ClientResult) {
         let Some(request) = self.strong.open.remove(&number) else { return };
         if let (Err(RequestError::NotEnoughReplicas { .. }), Some(node)) = (&reply, request.node) {
             let key = self.strong.keys[self.history.strong.calls[request.call].key].clone();
             self.judge_strong_refusal(node, &key);
         }
         let told = match reply {
-            Ok(Done::Strong(done)) => match done.reply {
-                StrongReply::State(state) => Told::State(state_of(&state)),
-                StrongReply::Refused(_, state) => Told::Broken(state_of(&state)),
-                StrongReply::Before { .. } => Told::Before,
+            Ok(Response::Strong(done)) => match done.outcome {
+                StrongOutcome::State(state) => Told::State(state_of(&state)),
+                StrongOutcome::Refused(_, state) => Told::Broken(state_of(&state)),
+                StrongOutcome::Duplicate { .. } => Told::Before,
             },
             Err(error) if error.outcome() == Outcome::Refused && !request.is_repeated => {
                 Told::Refused
@@ -282,7 +282,7 @@ impl World {
     fn strong_failed(&mut self, mut request: Request) {
         if self.last || self.strong.draw.happens(Chance::percent(60)) && !self.healing {
             if let Work::Write(write) = &mut request.work {
-                write.may_be_done = true;
+                write.may_be_applied = true;
             }
             request.is_repeated = true;
             return self.strong_request(request);

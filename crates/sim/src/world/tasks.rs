@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use stator_core::membership::admin::{AdminDone, AdminReply};
+use stator_core::membership::admin::{AdminResponse, AdminResult};
 use stator_core::object::ObjectKey;
 use stator_core::protocol::effect::Input;
-use stator_core::protocol::request::{ClientReply, ClientRequest, ClientRequestId, Operation};
+use stator_core::protocol::request::{ClientRequest, ClientRequestId, ClientResult, Operation};
 use stator_core::ring::view::View;
 use stator_core::time::{Deadline, Instant, Now, WallTime};
 use stator_db::{Db, Error, KeyLock, Node};
@@ -79,7 +79,7 @@ struct Slot {
     /// Until the world has taken it. Without an operation, the task sleeps.
     wait: Option<(Option<Operation>, Duration)>,
     is_over: bool,
-    reply: Option<ClientReply>,
+    reply: Option<ClientResult>,
     waker: Option<Waker>,
 }
 
@@ -92,7 +92,7 @@ impl SimulatedNode {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn wait(&self, operation: Option<Operation>, duration: Duration) -> Option<ClientReply> {
+    async fn wait(&self, operation: Option<Operation>, duration: Duration) -> Option<ClientResult> {
         let slot = {
             let slots = &mut self.mailbox().slots;
             slots.push(Slot { wait: Some((operation, duration)), ..Slot::default() });
@@ -115,14 +115,14 @@ pub(super) async fn read_text(db: &Db<'_>, key: &ObjectKey) -> Result<String, Er
 }
 
 impl Node for SimulatedNode {
-    fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientReply> {
+    fn request(&self, operation: Operation, timeout: Duration) -> BoxFuture<'_, ClientResult> {
         self.wait(Some(operation), timeout)
             .map(|reply| reply.expect("a request has a reply"))
             .boxed()
     }
 
-    fn enable_types(&self, _timeout: Duration) -> BoxFuture<'_, AdminReply> {
-        ready(Ok(AdminDone::TypesUsed)).boxed()
+    fn enable_types(&self, _timeout: Duration) -> BoxFuture<'_, AdminResult> {
+        ready(Ok(AdminResponse::TypesEnabled)).boxed()
     }
 
     /// Without a lock, clients of one node conflict like those of different nodes.
@@ -219,7 +219,7 @@ impl World {
     }
 
     /// A request of a task has its reply, or a sleep is over.
-    pub(super) fn resume_task(&mut self, wait: u64, reply: Option<ClientReply>) {
+    pub(super) fn resume_task(&mut self, wait: u64, reply: Option<ClientResult>) {
         let Some((id, number)) = self.tasks.waits.remove(&wait) else { return };
         let Some(task) = self.tasks.open.remove(&id) else { return };
         let waker = {

@@ -6,9 +6,9 @@ use stator_core::identity::NodeId;
 use stator_core::membership::effect::MembershipInput;
 use stator_core::object::ObjectKey;
 use stator_core::protocol::effect::{Effect, Effects, Input, Timer};
-use stator_core::protocol::message::{ExchangeAnswer, ExchangeAsk, Purpose, ShardMessage};
+use stator_core::protocol::message::{ExchangeRequest, ExchangeResponse, Purpose, ShardMessage};
 use stator_core::protocol::observe::Observation;
-use stator_core::protocol::query::Answer;
+use stator_core::protocol::query::QueryResponse;
 
 use super::rounds::{has_agreed, is_of_a_round};
 use super::strong::FIRST;
@@ -168,8 +168,8 @@ impl World {
                 collections.pruned += u64::from(pruned);
             }
             // Without membership, every node knows the only ring and all buckets.
-            Effect::NewerRing { at: peer, version } => {
-                self.tell_membership(at.node, MembershipInput::NewerRing { at: peer, version });
+            Effect::NewerRing { peer, version } => {
+                self.tell_membership(at.node, MembershipInput::NewerRing { peer, version });
             }
             Effect::BucketCreated(bucket, generation) => {
                 self.tell_membership(
@@ -187,8 +187,10 @@ impl World {
                 self.tell_membership(at.node, MembershipInput::ShardMoved { shard, progress });
             }
             Effect::RolledBack { .. } => self.set_store_aside(at.node),
-            Effect::Answered { answer: Answer::Copy(copied), .. } => self.copied(*copied),
-            Effect::Answered { .. } | Effect::Observe(_) => {}
+            Effect::QueryResponse { response: QueryResponse::Copy(copied), .. } => {
+                self.copied(*copied)
+            }
+            Effect::QueryResponse { .. } | Effect::Observe(_) => {}
         }
     }
 
@@ -201,14 +203,14 @@ impl World {
         message: ShardMessage,
     ) {
         let peer = self.layout.place_of(to);
-        let (request, asks) = (message.request().to_bits(), !message.is_answer());
+        let (request, asks) = (message.request_id().to_bits(), !message.is_response());
         let call = call.or_else(|| match &message {
-            ShardMessage::ForwardPut { asked, remaining, .. } => self
+            ShardMessage::ForwardPut { body: asked, remaining, .. } => self
                 .delete_with_deadline(at, &asked.key, *remaining)
                 .or_else(|| self.delete_that_read(at, &asked.key)),
             _ => None,
         });
-        if let (ShardMessage::ForwardPut { asked, .. }, Some(call)) = (&message, call)
+        if let (ShardMessage::ForwardPut { body: asked, .. }, Some(call)) = (&message, call)
             && self.forwarded.insert(call)
         {
             self.judge_target((at, shard), peer, &asked.key);
@@ -382,16 +384,16 @@ fn is_a_check(message: &ShardMessage) -> bool {
     matches!(
         message,
         ShardMessage::Collect { .. }
-            | ShardMessage::Collected { .. }
+            | ShardMessage::CollectResponse { .. }
             | ShardMessage::Probe { .. }
-            | ShardMessage::ProbeAnswered { .. }
+            | ShardMessage::ProbeResponse { .. }
             | ShardMessage::Keys { .. }
-            | ShardMessage::KeysAnswered { .. }
+            | ShardMessage::KeysResponse { .. }
             | ShardMessage::Changes { .. }
-            | ShardMessage::ChangesAnswered { .. }
-            | ShardMessage::Exchange { ask: ExchangeAsk::Root(_), .. }
-            | ShardMessage::ExchangeAnswered {
-                answer: ExchangeAnswer::Same | ExchangeAnswer::NotReady,
+            | ShardMessage::ChangesResponse { .. }
+            | ShardMessage::Exchange { body: ExchangeRequest::Root(_), .. }
+            | ShardMessage::ExchangeResponse {
+                response: ExchangeResponse::Same | ExchangeResponse::NotReady,
                 ..
             }
     )

@@ -9,7 +9,7 @@ use std::time::Duration;
 use stator_core::protocol::request::Outcome;
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::time::{Instant, WallTime};
-use stator_core::types::{REPEATABLE, Tally};
+use stator_core::types::{RETRY_WINDOW, Tally};
 use stator_db::Error;
 
 use self::call::{Shown, Wish};
@@ -130,7 +130,7 @@ impl World {
                 // Ids are remembered for minutes, which a clock that jumps by an hour cuts short.
                 let has_id = is_counter && chosen < 15 && !self.faults.is_on(FaultKind::ClockJump);
                 let now = self.nodes[0].wall(self.now);
-                let is_recent = |last: &Tally| last.since.after(REPEATABLE / 2) > now;
+                let is_recent = |last: &Tally| last.since.after(RETRY_WINDOW / 2) > now;
                 let last = tallies.remove(&(client, place)).filter(is_recent);
                 let new = Tally { writer: draw.bits(), sequence: 0, total: 0.into(), since: now };
                 let update = Object::write(history, number, has_id.then(|| last.unwrap_or(new)));

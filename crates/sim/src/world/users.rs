@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use stator_core::access::{
-    Access, Grant, Limits, Revoked, Right, Scope as Keys, Secret, SecretId, UserChange, UserName,
+    Access, Grant, Limits, Permission, Revocation, Scope as Keys, Secret, SecretId, UserChange,
+    UserName,
 };
 use stator_core::membership::admin::AdminRequest;
 
@@ -48,27 +49,28 @@ impl Users {
     /// The next request of an operator.
     fn request(&mut self) -> AdminRequest {
         let name: UserName = self.draw.pick(&NAMES).parse().expect("a name");
-        let granted = Grant { right: *self.draw.pick(&Right::ALL), scope: Keys::Everything };
+        let granted =
+            Grant { permission: *self.draw.pick(&Permission::ALL), scope: Keys::Everything };
         let mut change = UserChange {
             name,
             is_new: false,
             secret: None,
-            revoked: Revoked::None,
-            granted: Vec::new(),
-            taken: Vec::new(),
+            revoked_secrets: Revocation::None,
+            added_grants: Vec::new(),
+            revoked_grants: Vec::new(),
             limits: None,
         };
         match self.draw.below(10) {
             0 | 1 => return AdminRequest::RemoveUser(change.name),
             2 if self.draw.below(4) == 0 => return AdminRequest::ResetAccess,
             2..=4 => change.is_new = true,
-            5 => change.revoked = Revoked::All,
-            6 => change.taken.push(granted.clone()),
+            5 => change.revoked_secrets = Revocation::All,
+            6 => change.revoked_grants.push(granted.clone()),
             7 => change.limits = Some(Limits { requests: Some(self.tokens), ..Limits::default() }),
             _ => {}
         }
-        if change.taken.is_empty() {
-            change.granted.push(granted);
+        if change.revoked_grants.is_empty() {
+            change.added_grants.push(granted);
         }
         self.tokens += 1;
         change.secret = Some((SecretId(self.tokens.into()), secret(self.tokens)));

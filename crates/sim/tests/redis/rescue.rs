@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use stator_core::object::{Amount, Cell, Container, ObjectKey, Step, Writer};
+use stator_core::object::{Amount, Cell, Container, CounterStep, ObjectKey, Writer};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::effect::Input;
 use stator_core::protocol::query::{Query, QueryId};
@@ -28,11 +28,11 @@ fn finished<T>(call: impl Future<Output = Result<T, stator_db::Error>>) -> T {
 }
 
 fn head() -> ObjectKey {
-    ObjectKey::named("redis.0", "k").expect("a name")
+    ObjectKey::from_names("redis.0", "k").expect("a name")
 }
 
 fn member(container: Container, name: &str) -> ObjectKey {
-    head().of_member(container, name.as_bytes())
+    head().member_key(container, name.as_bytes())
 }
 
 /// Sends commands, each a millisecond after the last.
@@ -120,7 +120,7 @@ fn increments_that_may_be_in_a_folded_sum_are_never_added() {
     let pair = Pair::new();
     send(&pair.removed, &["INCRBY k 5"]);
     let total = Amount::parse(b"5").expect("a number");
-    let sum = Cell::Count(Step { writer: Writer::Folded, run: 1, sequence: 1, total });
+    let sum = Cell::Count(CounterStep { writer: Writer::Folded, run: 1, sequence: 1, total });
     let change = Box::new(Change { edits: vec![Edit::Write(None, sum)], ..Change::default() });
     finished(db(&pair.cluster).put_row(head(), None, NewValue::Typed(change), Precedence::Newest));
     pair.pass_collection_round();

@@ -194,7 +194,7 @@ impl Threads {
     pub(super) fn count(&self, batches: &[Batch]) {
         self.shared
             .freed
-            .fetch_add(batches.iter().map(|batch| batch.freed).sum(), Ordering::Relaxed);
+            .fetch_add(batches.iter().map(|batch| batch.freed_bytes).sum(), Ordering::Relaxed);
         self.shared
             .written
             .fetch_add(batches.iter().map(Batch::bytes).sum::<usize>() as u64, Ordering::Relaxed);

@@ -157,7 +157,7 @@ fn progress(dir: &Path) -> (usize, Bytes) {
 
 /// Whether the disk has room for more than the new store needs for its own work.
 fn has_room(stores: &Stores) -> bool {
-    let needed = stores.spare_bytes.max(2 * stores.new.stats().upkeep_bytes);
+    let needed = stores.spare_bytes.max(2 * stores.new.stats().compaction_bytes);
     file_system::space(&stores.dir).is_ok_and(|disk| disk.free_bytes > needed)
 }
 

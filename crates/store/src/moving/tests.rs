@@ -103,7 +103,7 @@ fn a_spoiled_record_of_progress_skips_nothing() {
     fs::write(dir.path().join(copy::PROGRESS), [2, 0, 0, 0, 0, 0]).expect("written");
     let store = open(dir.path());
     check(&store, &model, &mut Random::from_seed([7; 32]));
-    while store.stats().moved_percent.is_some() {
+    while store.stats().migrated_percent.is_some() {
         thread::sleep(Duration::from_millis(5));
     }
     drop(store);

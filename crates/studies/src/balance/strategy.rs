@@ -157,7 +157,8 @@ pub fn grown(partitions: PartitionCount, size: Size, draw: &mut Draw) -> Ring {
         weight: Weight::DEFAULT,
     };
     let founder = NodeId::new(draw.bits());
-    let mut ring = Ring::found(ClusterId::new(1), partitions, size.replicas, founder, member(0));
+    let mut ring =
+        Ring::bootstrap(ClusterId::new(1), partitions, size.replicas, founder, member(0));
     for place in 1..size.nodes {
         let changes = [Change { node: NodeId::new(draw.bits()), change: member(place).into() }];
         ring = plan(&ring, &changes).expect("64 random bits differ, and names do").ring;

@@ -9,7 +9,7 @@ use stator_core::membership::effect::{
     Introduction, MembershipEffect, MembershipInput, Save, SaveId,
 };
 use stator_core::membership::facts::{Addresses, Facts};
-use stator_core::membership::{Membership, MembershipConfig, MembershipMessage, Restored};
+use stator_core::membership::{Membership, MembershipConfig, MembershipMessage, RestoredState};
 use stator_core::ring::{Member, Ring, Weight};
 use stator_core::time::{Instant, Now, WallTime};
 use stator_core::token::PartitionCount;
@@ -101,7 +101,7 @@ fn ring(nodes: usize) -> Ring {
         weight: Weight::DEFAULT,
     };
     let whole = PartitionCount::new(1).expect("1 is a power of two");
-    let mut ring = Ring::found(CLUSTER, whole, 3, id(0), member(0));
+    let mut ring = Ring::bootstrap(CLUSTER, whole, 3, id(0), member(0));
     ring.members.extend((1..nodes).map(|node| (id(node), member(node))));
     ring
 }
@@ -164,13 +164,13 @@ impl Cluster {
             weight: Weight::DEFAULT,
             addresses: Addresses::default(),
             seeds: Vec::new(),
-            found: None,
+            bootstrap: None,
             heartbeat_interval: MembershipConfig::HEARTBEAT_INTERVAL,
             phi_threshold: self.threshold,
             shards: 1,
         };
         let facts = this.saved.clone();
-        let restored = Restored { cluster: Some(CLUSTER), facts, ..Restored::default() };
+        let restored = RestoredState { cluster: Some(CLUSTER), facts, ..RestoredState::default() };
         let mut machine = Membership::new(config, restored, random);
         let mut effects = Vec::new();
         machine.start(clock(self.now), &mut effects);

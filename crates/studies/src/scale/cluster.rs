@@ -13,7 +13,7 @@ use std::time::Duration;
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use stator_core::membership::effect::{MembershipEffect, MembershipInput, SaveId};
 use stator_core::membership::facts::{Addresses, FactVersion, Facts, NodeFact};
-use stator_core::membership::{Membership, MembershipConfig, MembershipMessage, Restored};
+use stator_core::membership::{Membership, MembershipConfig, MembershipMessage, RestoredState};
 use stator_core::ring::transfer::MoveReport;
 use stator_core::ring::{Change, Member, Ring, RingVersion, Weight, plan};
 use stator_core::time::Instant;
@@ -71,7 +71,8 @@ impl Cluster {
             // Only a node itself speaks for itself; it will say what the others know of it.
             let mut known = facts.clone();
             known.nodes.remove(&ids[place]);
-            let restored = Restored { cluster: Some(CLUSTER), facts: known, ..Restored::default() };
+            let restored =
+                RestoredState { cluster: Some(CLUSTER), facts: known, ..RestoredState::default() };
             Machine {
                 membership: Membership::new(config(ids[place], place), restored, random),
                 timer: None,
@@ -127,12 +128,12 @@ impl Cluster {
     /// What a machine has said comes back from a mirror as the mirror's own word.
     fn mirror(&mut self, from: usize, to: usize, message: MembershipMessage) {
         let message = match message {
-            MembershipMessage::Heartbeat { sequence, supports, clock, .. } => {
+            MembershipMessage::Heartbeat { sequence, feature_level: supports, clock, .. } => {
                 MembershipMessage::Heartbeat {
                     sequence,
-                    heard: sequence,
-                    wants_answer: false,
-                    supports,
+                    echo: sequence,
+                    wants_response: false,
+                    feature_level: supports,
                     clock,
                 }
             }
@@ -202,7 +203,7 @@ fn config(me: NodeId, place: usize) -> MembershipConfig {
         weight: Weight::DEFAULT,
         addresses: addresses(place),
         seeds: Vec::new(),
-        found: None,
+        bootstrap: None,
         heartbeat_interval: MembershipConfig::HEARTBEAT_INTERVAL,
         phi_threshold: MembershipConfig::PHI_THRESHOLD,
         shards: 2,
@@ -234,7 +235,7 @@ fn facts(ids: &[NodeId], partitions: PartitionCount) -> Facts {
 /// The ring after all have joined at once.
 fn ring(ids: &[NodeId], partitions: PartitionCount) -> Ring {
     let member = |place| Member { name: name(place), zone: zone(place), weight: Weight::DEFAULT };
-    let alone = Ring::found(CLUSTER, partitions, 3, ids[0], member(0));
+    let alone = Ring::bootstrap(CLUSTER, partitions, 3, ids[0], member(0));
     let join =
         |(place, node): (usize, &NodeId)| Change { node: *node, change: member(place).into() };
     let joins: Vec<Change> = ids.iter().enumerate().skip(1).map(join).collect();

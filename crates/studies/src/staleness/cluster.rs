@@ -6,7 +6,7 @@ use std::time::Duration;
 use stator_core::protocol::effect::{Effect, Effects, Input};
 use stator_core::protocol::mark::Mark;
 use stator_core::protocol::message::ShardMessage;
-use stator_core::protocol::request::{ClientReply, ClientRequest, ClientRequestId, Operation};
+use stator_core::protocol::request::{ClientRequest, ClientRequestId, ClientResult, Operation};
 use stator_core::staleness::WriteDelays;
 use stator_core::time::{Deadline, Instant};
 
@@ -36,7 +36,7 @@ pub struct Cluster {
     /// Drawn apart, since they are no part of the study.
     probes: Draw,
     disks: Draw,
-    replies: Vec<(ClientRequestId, ClientReply)>,
+    replies: Vec<(ClientRequestId, ClientResult)>,
 }
 
 #[derive(Debug)]
@@ -95,7 +95,7 @@ impl Cluster {
     }
 
     /// Lets the next thing happen, if there is one until then, and returns what was answered.
-    pub fn step(&mut self, until: Instant) -> Option<Vec<(ClientRequestId, ClientReply)>> {
+    pub fn step(&mut self, until: Instant) -> Option<Vec<(ClientRequestId, ClientResult)>> {
         let (at, event) = self.agenda.pop(until)?;
         self.now = at;
         match event {

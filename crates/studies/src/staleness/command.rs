@@ -1,7 +1,7 @@
 //! `stator-studies staleness`: what it is asked, and what it prints.
 
 use clap::{Args, ValueEnum};
-use stator_core::staleness::Setting;
+use stator_core::staleness::QuorumSetting;
 use stator_sim::faults::name_of;
 
 use super::path::Path;
@@ -32,8 +32,8 @@ impl Staleness {
     pub fn run(&self, print: impl Fn(&str)) -> bool {
         let paths =
             if self.path.is_empty() { Path::value_variants().to_vec() } else { self.path.clone() };
-        let mut settings = Setting::common(3);
-        settings.extend(Setting::new(3, 1, 1, Some(0)));
+        let mut settings = QuorumSetting::common(3);
+        settings.extend(QuorumSetting::new(3, 1, 1, Some(0)));
         if !self.json {
             print(&format!(
                 "{:<12} {:>2} {:>2} {:>2} {:>3} {:>9} {:>8} {:>10} {:>10}",

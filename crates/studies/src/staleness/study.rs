@@ -6,11 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use stator_core::object::{BucketName, Key, ObjectKey};
 use stator_core::protocol::request::{
-    ClientReply, ClientRequestId, Done, Operation, Precedence, PutRequest,
+    ClientRequestId, ClientResult, Operation, Precedence, PutRequest, Response,
 };
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::random::Random;
-use stator_core::staleness::{Laws, Setting};
+use stator_core::staleness::{QuorumSetting, StalenessModel};
 use stator_core::time::Instant;
 
 use super::cluster::Cluster;
@@ -39,7 +39,7 @@ pub struct Study {
     /// How long frames are under way.
     pub path: Path,
     /// Quorums of writes and reads.
-    pub settings: Vec<Setting>,
+    pub settings: Vec<QuorumSetting>,
     /// Writes for each setting and each time after it.
     pub writes: u32,
 }
@@ -49,7 +49,7 @@ pub struct Study {
 pub struct Row {
     /// How long frames were under way.
     pub path: Path,
-    pub setting: Setting,
+    pub setting: QuorumSetting,
     /// When reads began, after the acknowledgement.
     pub after: Duration,
     pub reads: u32,
@@ -110,14 +110,16 @@ impl Study {
     }
 
     fn rows(&self, run: &Run<'_>, cluster: &Cluster, mut random: Random) -> Vec<Row> {
-        let laws: Vec<Laws> = cluster.seen().iter().filter_map(Laws::of).collect();
+        let laws: Vec<StalenessModel> =
+            cluster.seen().iter().filter_map(StalenessModel::from_delays).collect();
         let mut rows = Vec::new();
         for (place, &setting) in self.settings.iter().enumerate() {
             let estimates: Vec<_> =
                 laws.iter().map(|laws| laws.estimate(setting, self.nodes, &mut random)).collect();
             for (step, after) in AFTER_MS.map(Duration::from_millis).into_iter().enumerate() {
                 let cell = place * AFTER_MS.len() + step;
-                let sum: f64 = estimates.iter().map(|estimate| estimate.stale(after)).sum();
+                let sum: f64 =
+                    estimates.iter().map(|estimate| estimate.stale_probability(after)).sum();
                 rows.push(Row {
                     path: self.path,
                     setting,
@@ -143,7 +145,7 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    fn setting_of(&self, cell: usize) -> Setting {
+    fn setting_of(&self, cell: usize) -> QuorumSetting {
         self.study.settings[cell / AFTER_MS.len()]
     }
 
@@ -177,15 +179,15 @@ impl Run<'_> {
         }
     }
 
-    fn answered(&mut self, call: u64, reply: ClientReply, cluster: &mut Cluster) {
+    fn answered(&mut self, call: u64, reply: ClientResult, cluster: &mut Cluster) {
         let trial = self.trials.remove(&call).expect("every call is answered once");
         match reply.expect("nothing fails") {
-            Done::Written(_) => self.read(call, trial, cluster),
-            Done::Got(found) => {
+            Response::Put(_) => self.read(call, trial, cluster),
+            Response::Get(found) => {
                 self.reads[trial.cell] += 1;
                 self.stale[trial.cell] += u32::from(found.state.is_unwritten());
             }
-            Done::Listed(_) | Done::Keys(_) | Done::Changes(_) | Done::Strong(..) => {
+            Response::List(_) | Response::Keys(_) | Response::Changes(_) | Response::Strong(..) => {
                 unreachable!("nobody asks for that")
             }
         }

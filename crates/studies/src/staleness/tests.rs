@@ -1,13 +1,13 @@
 //! What the nodes estimate is what reads meet.
 
 use clap::ValueEnum;
-use stator_core::staleness::Setting;
+use stator_core::staleness::QuorumSetting;
 
 use super::path::Path;
 use super::study::{Row, Study};
 
 fn study(path: Path, seed: u64, writes: u32) -> Study {
-    Study { seed, nodes: 3, path, settings: Setting::common(3), writes }
+    Study { seed, nodes: 3, path, settings: QuorumSetting::common(3), writes }
 }
 
 fn of(rows: &[Row], r: u8, w: u8) -> Vec<&Row> {

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use stator_core::access::{
-    Access, Grant, Known, Limits, PasswordHash, Right, Scope, Secret, SecretId, SessionId, User,
-    UserName,
+    Access, Grant, Limits, PasswordHash, Permission, Scope, Secret, SecretId, SessionId, User,
+    UserEntry, UserName,
 };
 use stator_core::bucket::Moment;
 
@@ -25,14 +25,14 @@ impl From<&Access> for AccessMessage {
     fn from(access: &Access) -> Self {
         let names = access.names.iter().map(|(name, known)| NameEntry {
             name: name.to_string(),
-            removed: known.removed.map(MomentMessage::from),
+            removed: known.removed_at.map(MomentMessage::from),
             user: known.user.as_ref().map(UserMessage::from),
         });
         let limits = access.limits.iter().map(|(bucket, limits)| BucketLimits {
             bucket: bucket.as_bytes().clone(),
             limits: Some(LimitsMessage::from(limits)),
         });
-        let reset = access.reset.map(MomentMessage::from);
+        let reset = access.reset_at.map(MomentMessage::from);
         let operator_sign_outs = access.operator_sign_outs.sessions().map(|id| id.0).collect();
         Self { names: names.collect(), limits: limits.collect(), reset, operator_sign_outs }
     }
@@ -46,7 +46,7 @@ impl TryFrom<AccessMessage> for Access {
             let name: UserName =
                 entry.name.parse().map_err(|_| WireError::UnknownKind { field: "access.name" })?;
             let user = entry.user.map(User::try_from).transpose()?;
-            Ok((name, Known { removed: optional("access.removed", entry.removed)?, user }))
+            Ok((name, UserEntry { removed_at: optional("access.removed", entry.removed)?, user }))
         };
         let limits = |entry: BucketLimits| {
             let limits = required("access.limits", entry.limits)?.try_into()?;
@@ -55,7 +55,7 @@ impl TryFrom<AccessMessage> for Access {
         Ok(Self {
             names: distinct("access.names", message.names.into_iter().map(name))?,
             limits: distinct("access.limits", message.limits.into_iter().map(limits))?,
-            reset: optional("access.reset", message.reset)?,
+            reset_at: optional("access.reset", message.reset)?,
             operator_sign_outs: message.operator_sign_outs.into_iter().map(SessionId).collect(),
         })
     }
@@ -71,7 +71,7 @@ impl From<&User> for UserMessage {
         let secrets =
             secrets.map(|(id, secret)| SecretEntry { id: id.0, secret: Some(secret.into()) });
         Self {
-            made: Some(user.made.into()),
+            made: Some(user.created_at.into()),
             secrets: secrets.collect(),
             grants: user.grants.iter().map(GrantEntry::from).collect(),
             limits: Some((&user.limits).into()),
@@ -88,7 +88,7 @@ impl TryFrom<UserMessage> for User {
             Ok((SecretId(entry.id), known("access.secret", entry.secret)?.try_into()?))
         };
         Ok(Self {
-            made: moment("access.made", message.made)?,
+            created_at: moment("access.made", message.made)?,
             secrets: distinct("access.secrets", message.secrets.into_iter().map(secret))?,
             grants: distinct("access.grants", message.grants.into_iter().map(TryInto::try_into))?,
             limits: required("access.user_limits", message.limits)?.try_into()?,
@@ -139,11 +139,13 @@ fn exactly<const LENGTH: usize>(field: Field, bytes: &Bytes) -> Result<[u8; LENG
 impl From<(&Grant, &(bool, Moment))> for GrantEntry {
     fn from((grant, (is_granted, at)): (&Grant, &(bool, Moment))) -> Self {
         let (bucket, prefix) = match &grant.scope {
-            _ if grant.right == Right::Backup => (Some(BACKUP_BUCKET.into()), Bytes::new()),
+            _ if grant.permission == Permission::Backup => {
+                (Some(BACKUP_BUCKET.into()), Bytes::new())
+            }
             Scope::Everything => (None, Bytes::new()),
             Scope::Keys { bucket, prefix } => (Some(bucket.as_bytes().clone()), prefix.clone()),
         };
-        let (right, at) = (right_code(grant.right), Some((*at).into()));
+        let (right, at) = (right_code(grant.permission), Some((*at).into()));
         Self { right, bucket, prefix, is_granted: *is_granted, at }
     }
 }
@@ -159,27 +161,30 @@ impl TryFrom<GrantEntry> for (Grant, (bool, Moment)) {
                 Scope::Keys { bucket: bucket("access.grant_bucket", name)?, prefix: entry.prefix }
             }
         };
-        let right = if is_backup { Right::Backup } else { right_of_code(entry.right)? };
-        Ok((Grant { right, scope }, (entry.is_granted, moment("access.granted", entry.at)?)))
+        let right = if is_backup { Permission::Backup } else { right_of_code(entry.right)? };
+        Ok((
+            Grant { permission: right, scope },
+            (entry.is_granted, moment("access.granted", entry.at)?),
+        ))
     }
 }
 
-const fn right_code(right: Right) -> u32 {
+const fn right_code(right: Permission) -> u32 {
     match right {
-        Right::Read => 1,
-        Right::Write => 2,
-        Right::Delete => 3,
-        Right::List => 4,
-        Right::Admin => 5,
-        Right::Monitor | Right::Backup => MONITOR,
-        Right::Cluster => 7,
+        Permission::Read => 1,
+        Permission::Write => 2,
+        Permission::Delete => 3,
+        Permission::List => 4,
+        Permission::Admin => 5,
+        Permission::Monitor | Permission::Backup => MONITOR,
+        Permission::Cluster => 7,
     }
 }
 
-fn right_of_code(code: u32) -> Result<Right, WireError> {
-    let has_code = |right: &Right| *right != Right::Backup && right_code(*right) == code;
+fn right_of_code(code: u32) -> Result<Permission, WireError> {
+    let has_code = |right: &Permission| *right != Permission::Backup && right_code(*right) == code;
     let unknown = WireError::UnknownValue { field: "access.right", value: code.into() };
-    Right::ALL.into_iter().find(has_code).ok_or(unknown)
+    Permission::ALL.into_iter().find(has_code).ok_or(unknown)
 }
 
 impl From<&(Limits, Moment)> for LimitsMessage {
@@ -208,7 +213,7 @@ mod tests {
 
     #[test]
     fn backup_is_sent_as_a_right_that_older_versions_know() {
-        let grant = Grant { right: Right::Backup, scope: Scope::Everything };
+        let grant = Grant { permission: Permission::Backup, scope: Scope::Everything };
         let state = (true, (Stamp::default(), NodeId::new(1)));
         let entry = GrantEntry::from((&grant, &state));
         assert_eq!((entry.right, entry.bucket.as_deref()), (6, Some(&b"backup"[..])));

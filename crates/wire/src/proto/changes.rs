@@ -16,14 +16,14 @@ use super::generated::peer::{
 use crate::error::WireError;
 
 impl From<Checkpoint> for CheckpointMessage {
-    fn from(Checkpoint { offset, written }: Checkpoint) -> Self {
+    fn from(Checkpoint { offset, written_at: written }: Checkpoint) -> Self {
         Self { boot: offset.boot, micros: offset.micros, written: written.as_millis() }
     }
 }
 
 impl From<CheckpointMessage> for Checkpoint {
     fn from(CheckpointMessage { boot, micros, written }: CheckpointMessage) -> Self {
-        Self { offset: Offset { boot, micros }, written: WallTime::from_millis(written) }
+        Self { offset: Offset { boot, micros }, written_at: WallTime::from_millis(written) }
     }
 }
 
@@ -68,7 +68,7 @@ impl TryFrom<Changes> for ShardMessage {
             checkpoint: message.checkpoint.map(Into::into),
             may_resume: message.may_resume,
         };
-        Ok(Self::Changes { request: RequestId::from_bits(message.request), asked: Box::new(asked) })
+        Ok(Self::Changes { request: RequestId::from_bits(message.request), body: Box::new(asked) })
     }
 }
 
@@ -86,9 +86,9 @@ impl ChangesAnswered {
             shards: page.shards.into(),
             entries: page.entries.iter().map(entry).collect(),
             partitions: page.partitions.iter().map(|partition| partition.get()).collect(),
-            reached: Some(page.reached.into()),
+            reached: Some(page.end_offset.into()),
             has_more: page.has_more,
-            may_lack_deletions: page.may_lack_deletions,
+            may_lack_deletions: page.may_miss_deletions,
             checkpoint: page.checkpoint.map(Into::into),
             is_rolled_back: page.is_rolled_back,
         });
@@ -101,7 +101,7 @@ impl TryFrom<ChangesAnswered> for ShardMessage {
 
     fn try_from(message: ChangesAnswered) -> Result<Self, WireError> {
         let page = message.page.map(page).transpose()?;
-        Ok(Self::ChangesAnswered {
+        Ok(Self::ChangesResponse {
             request: RequestId::from_bits(message.request),
             page: page.map(Box::new),
         })
@@ -114,9 +114,9 @@ fn page(page: Page) -> Result<ChangesPage, WireError> {
         shards: positive_byte("changes_page.shards", page.shards)?,
         entries: page.entries.into_iter().map(entry).collect::<Result<_, _>>()?,
         partitions: partitions.collect::<Result<_, _>>()?,
-        reached: required("changes_page.reached", page.reached)?.into(),
+        end_offset: required("changes_page.reached", page.reached)?.into(),
         has_more: page.has_more,
-        may_lack_deletions: page.may_lack_deletions,
+        may_miss_deletions: page.may_lack_deletions,
         checkpoint: page.checkpoint.map(Into::into),
         is_rolled_back: page.is_rolled_back,
     })

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use stator_core::identity::ActorId;
 use stator_core::merkle::TreeSum;
 use stator_core::protocol::collect::{
-    Candidate, CollectAnswer, CollectAsk, CollectRound, MAX_CANDIDATES,
+    Candidate, CollectRequest, CollectResponse, CollectRound, MAX_CANDIDATES,
 };
 use stator_core::protocol::message::{RequestId, ShardMessage};
 use stator_core::ring::RingVersion;
@@ -29,13 +29,13 @@ impl Collect {
     pub(super) fn of(
         request: RequestId,
         (ring, partition, round): (RingVersion, Partition, CollectRound),
-        ask: &CollectAsk,
+        ask: &CollectRequest,
     ) -> Self {
         let ask = match ask {
-            CollectAsk::Round => Ask::GetRound(()),
-            CollectAsk::Agree(candidates) => Ask::Agree(from_candidates(candidates)),
-            CollectAsk::Confirm => Ask::Confirm(()),
-            CollectAsk::Drop { candidates, live } => Ask::Drop(Drop {
+            CollectRequest::Round => Ask::GetRound(()),
+            CollectRequest::Agree(candidates) => Ask::Agree(from_candidates(candidates)),
+            CollectRequest::Confirm => Ask::Confirm(()),
+            CollectRequest::Drop { candidates, live } => Ask::Drop(Drop {
                 candidates: from_candidates(candidates),
                 live: live.iter().map(|actor| actor.get()).collect(),
             }),
@@ -55,12 +55,12 @@ impl TryFrom<Collect> for ShardMessage {
 
     fn try_from(message: Collect) -> Result<Self, WireError> {
         let ask = match known("collect.ask", message.ask)? {
-            Ask::GetRound(()) => CollectAsk::Round,
-            Ask::Agree(candidates) => CollectAsk::Agree(candidates_of(&candidates)?),
-            Ask::Confirm(()) => CollectAsk::Confirm,
+            Ask::GetRound(()) => CollectRequest::Round,
+            Ask::Agree(candidates) => CollectRequest::Agree(candidates_of(&candidates)?),
+            Ask::Confirm(()) => CollectRequest::Confirm,
             Ask::Drop(Drop { candidates, live }) => {
                 bounded("collect.live", live.len(), MAX_LIVE)?;
-                CollectAsk::Drop {
+                CollectRequest::Drop {
                     candidates: candidates_of(&candidates)?,
                     live: live.into_iter().map(ActorId::new).collect(),
                 }
@@ -71,7 +71,7 @@ impl TryFrom<Collect> for ShardMessage {
             ring: RingVersion(message.ring),
             partition: Partition::new(message.partition),
             round: CollectRound(message.round),
-            ask,
+            body: ask,
         })
     }
 }
@@ -80,12 +80,12 @@ impl Collected {
     pub(super) fn of(
         request: RequestId,
         (partition, round): (Partition, CollectRound),
-        answer: &CollectAnswer,
+        answer: &CollectResponse,
     ) -> Self {
         let answer = match answer {
-            CollectAnswer::Declined => Answer::Declined(()),
-            CollectAnswer::Round => Answer::AtRound(()),
-            CollectAnswer::Agreed { same, live, pinned } => Answer::Agreed(Agreed {
+            CollectResponse::Declined => Answer::Declined(()),
+            CollectResponse::Round => Answer::AtRound(()),
+            CollectResponse::Agreed { matches: same, live, pinned } => Answer::Agreed(Agreed {
                 same: (0..)
                     .zip(same)
                     .map(|(index, &same)| same && !pinned.contains_key(&index))
@@ -96,8 +96,8 @@ impl Collected {
                     .map(|(&index, actor)| PinnedCandidate { index, actor: actor.get() })
                     .collect(),
             }),
-            CollectAnswer::Confirmed => Answer::Confirmed(()),
-            CollectAnswer::Dropped => Answer::Dropped(()),
+            CollectResponse::Confirmed => Answer::Confirmed(()),
+            CollectResponse::Dropped => Answer::Dropped(()),
         };
         let (request, partition, round) = (request.to_bits(), partition.get(), round.0);
         Self { request, partition, round, answer: Some(answer) }
@@ -109,24 +109,24 @@ impl TryFrom<Collected> for ShardMessage {
 
     fn try_from(message: Collected) -> Result<Self, WireError> {
         let answer = match known("collected.answer", message.answer)? {
-            Answer::Declined(()) => CollectAnswer::Declined,
-            Answer::AtRound(()) => CollectAnswer::Round,
+            Answer::Declined(()) => CollectResponse::Declined,
+            Answer::AtRound(()) => CollectResponse::Round,
             Answer::Agreed(Agreed { mut same, live, pinned }) => {
                 bounded("collected.same", same.len(), MAX_CANDIDATES)?;
                 for candidate in &pinned {
                     *known("collected.pinned", same.get_mut(candidate.index as usize))? = true;
                 }
                 let pinned = pinned.iter().map(|it| (it.index, ActorId::new(it.actor))).collect();
-                CollectAnswer::Agreed { same, live: live.map(ActorId::new), pinned }
+                CollectResponse::Agreed { matches: same, live: live.map(ActorId::new), pinned }
             }
-            Answer::Confirmed(()) => CollectAnswer::Confirmed,
-            Answer::Dropped(()) => CollectAnswer::Dropped,
+            Answer::Confirmed(()) => CollectResponse::Confirmed,
+            Answer::Dropped(()) => CollectResponse::Dropped,
         };
-        Ok(Self::Collected {
+        Ok(Self::CollectResponse {
             request: RequestId::from_bits(message.request),
             partition: Partition::new(message.partition),
             round: CollectRound(message.round),
-            answer,
+            response: answer,
         })
     }
 }
@@ -166,7 +166,7 @@ mod tests {
     #[test]
     fn a_pinned_candidate_differs_for_a_node_that_knows_no_pins() {
         let pinned = [(1, ActorId::new(7))].into();
-        let answer = CollectAnswer::Agreed { same: vec![true, true], live: None, pinned };
+        let answer = CollectResponse::Agreed { matches: vec![true, true], live: None, pinned };
         let message =
             Collected::of(RequestId::from_bits(1), (Partition::new(0), CollectRound(1)), &answer);
         assert!(

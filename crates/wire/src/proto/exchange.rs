@@ -10,8 +10,8 @@ use stator_core::merkle::{BranchSet, FAN_OUT, LEAVES, LeafIndex, TreeSum};
 use stator_core::object::ObjectKey;
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::message::{
-    Completeness, ExchangeAnswer, ExchangeAsk, LeafItem, MAX_LEAVES_ASKED, MAX_RANGES_ASKED,
-    MAX_STATES_ASKED, RequestId, ShardMessage,
+    Completeness, ExchangeRequest, ExchangeResponse, LeafItem, MAX_LEAVES_PER_REQUEST,
+    MAX_RANGES_PER_REQUEST, MAX_STATES_PER_REQUEST, RequestId, ShardMessage,
 };
 use stator_core::ring::RingVersion;
 use stator_core::token::{Partition, Token};
@@ -32,17 +32,17 @@ impl Exchange {
     pub(super) fn of(
         request: RequestId,
         (ring, partition, round): (RingVersion, Partition, CollectRound),
-        ask: &ExchangeAsk,
+        ask: &ExchangeRequest,
     ) -> Self {
         let ask = match ask {
-            ExchangeAsk::Root(sum) => Ask::Root(from_sum(*sum)),
-            ExchangeAsk::Leaves(branches) => Ask::Leaves(branches.0),
-            ExchangeAsk::Items(leaves) => {
+            ExchangeRequest::Root(sum) => Ask::Root(from_sum(*sum)),
+            ExchangeRequest::Leaves(branches) => Ask::Leaves(branches.0),
+            ExchangeRequest::Items(leaves) => {
                 let numbers = leaves.iter().map(|leaf| leaf.get().into()).collect();
                 Ask::Items(Numbers { numbers })
             }
-            ExchangeAsk::States(tokens) => Ask::States(from_tokens(tokens.iter().copied())),
-            ExchangeAsk::Ranges { ranges, page_bytes } => {
+            ExchangeRequest::States(tokens) => Ask::States(from_tokens(tokens.iter().copied())),
+            ExchangeRequest::Ranges { ranges, page_bytes } => {
                 let tokens = from_tokens(ranges.iter().flat_map(|&(first, last)| [first, last]));
                 Ask::Ranges(Ranges { tokens, page_bytes: *page_bytes })
             }
@@ -62,17 +62,19 @@ impl TryFrom<Exchange> for ShardMessage {
 
     fn try_from(message: Exchange) -> Result<Self, WireError> {
         let ask = match known("exchange.ask", message.ask)? {
-            Ask::Root(sum) => ExchangeAsk::Root(one_sum("exchange.root", &sum)?),
-            Ask::Leaves(branches) => ExchangeAsk::Leaves(BranchSet(branches)),
-            Ask::Items(leaves) => ExchangeAsk::Items(leaf_indices(&leaves.numbers)?),
-            Ask::States(tokens) => {
-                ExchangeAsk::States(take_tokens("exchange.states", &tokens, (1, MAX_STATES_ASKED))?)
-            }
+            Ask::Root(sum) => ExchangeRequest::Root(one_sum("exchange.root", &sum)?),
+            Ask::Leaves(branches) => ExchangeRequest::Leaves(BranchSet(branches)),
+            Ask::Items(leaves) => ExchangeRequest::Items(leaf_indices(&leaves.numbers)?),
+            Ask::States(tokens) => ExchangeRequest::States(take_tokens(
+                "exchange.states",
+                &tokens,
+                (1, MAX_STATES_PER_REQUEST),
+            )?),
             Ask::Ranges(Ranges { tokens, page_bytes }) => {
-                let ends = take_tokens("exchange.ranges", &tokens, (2, MAX_RANGES_ASKED))?;
+                let ends = take_tokens("exchange.ranges", &tokens, (2, MAX_RANGES_PER_REQUEST))?;
                 let ranges =
                     ends.as_chunks().0.iter().map(|&[first, last]| (first, last)).collect();
-                ExchangeAsk::Ranges { ranges, page_bytes }
+                ExchangeRequest::Ranges { ranges, page_bytes }
             }
         };
         Ok(Self::Exchange {
@@ -80,7 +82,7 @@ impl TryFrom<Exchange> for ShardMessage {
             ring: RingVersion(message.ring),
             partition: Partition::new(message.partition),
             round: CollectRound(message.round),
-            ask,
+            body: ask,
         })
     }
 }
@@ -90,19 +92,19 @@ impl ExchangeAnswered {
         request: RequestId,
         round: CollectRound,
         has: Completeness,
-        answer: &ExchangeAnswer,
+        answer: &ExchangeResponse,
     ) -> Self {
         let answer = match answer {
-            ExchangeAnswer::NotReady => Answer::NotReady(()),
-            ExchangeAnswer::Same => Answer::Same(()),
-            ExchangeAnswer::Branches(sums) => Answer::Branches(from_sums(sums)),
-            ExchangeAnswer::Leaves(sums) => Answer::Leaves(from_sums(sums)),
-            ExchangeAnswer::Items(items) => Answer::Items(from_items(items)),
-            ExchangeAnswer::States { answered, states } => {
+            ExchangeResponse::NotReady => Answer::NotReady(()),
+            ExchangeResponse::Same => Answer::Same(()),
+            ExchangeResponse::Branches(sums) => Answer::Branches(from_sums(sums)),
+            ExchangeResponse::Leaves(sums) => Answer::Leaves(from_sums(sums)),
+            ExchangeResponse::Items(items) => Answer::Items(from_items(items)),
+            ExchangeResponse::States { token_count: answered, states } => {
                 let states = states.iter().map(|(key, state)| named(key, state)).collect();
                 Answer::States(States { answered: *answered, states })
             }
-            ExchangeAnswer::Page { states, next } => {
+            ExchangeResponse::Page { states, next } => {
                 let states = states.iter().map(|(key, state)| named(key, state)).collect();
                 Answer::Page(RangePage { states, next: from_tokens(next.iter().copied()) })
             }
@@ -117,7 +119,7 @@ impl ExchangeAnswered {
             was_reset: matches!(has, Completeness::Reset(_)),
             lost_at_boot: match has {
                 Completeness::Lost(boot) | Completeness::Reset(boot) => boot.0,
-                Completeness::Whole | Completeness::Damaged => 0,
+                Completeness::Complete | Completeness::Damaged => 0,
             },
         }
     }
@@ -128,36 +130,36 @@ impl TryFrom<ExchangeAnswered> for ShardMessage {
 
     fn try_from(message: ExchangeAnswered) -> Result<Self, WireError> {
         let answer = match known("exchange_answered.answer", message.answer)? {
-            Answer::NotReady(()) => ExchangeAnswer::NotReady,
-            Answer::Same(()) => ExchangeAnswer::Same,
+            Answer::NotReady(()) => ExchangeResponse::NotReady,
+            Answer::Same(()) => ExchangeResponse::Same,
             Answer::Branches(sums) => {
-                ExchangeAnswer::Branches(sums_of("exchange_answered.branches", &sums, FAN_OUT)?)
+                ExchangeResponse::Branches(sums_of("exchange_answered.branches", &sums, FAN_OUT)?)
             }
             Answer::Leaves(sums) => {
-                ExchangeAnswer::Leaves(sums_of("exchange_answered.leaves", &sums, LEAVES)?)
+                ExchangeResponse::Leaves(sums_of("exchange_answered.leaves", &sums, LEAVES)?)
             }
-            Answer::Items(items) => ExchangeAnswer::Items(items_of(&items)?),
+            Answer::Items(items) => ExchangeResponse::Items(items_of(&items)?),
             Answer::States(States { answered, states }) => {
                 let states = states.into_iter().map(unnamed).collect::<Result<_, _>>()?;
-                ExchangeAnswer::States { answered, states }
+                ExchangeResponse::States { token_count: answered, states }
             }
-            Answer::Page(RangePage { states, next }) => ExchangeAnswer::Page {
+            Answer::Page(RangePage { states, next }) => ExchangeResponse::Page {
                 states: states.into_iter().map(unnamed).collect::<Result<_, _>>()?,
                 next: take_tokens("exchange_answered.next", &next, (1, 1))?.pop(),
             },
         };
-        Ok(Self::ExchangeAnswered {
+        Ok(Self::ExchangeResponse {
             request: RequestId::from_bits(message.request),
             round: CollectRound(message.round),
-            has: match (message.counts, message.leaves_out_damaged) {
+            completeness: match (message.counts, message.leaves_out_damaged) {
                 (false, _) => Completeness::Lost(BootNumber(message.lost_at_boot)),
                 (true, true) => Completeness::Damaged,
                 (true, false) if message.was_reset => {
                     Completeness::Reset(BootNumber(message.lost_at_boot))
                 }
-                (true, false) => Completeness::Whole,
+                (true, false) => Completeness::Complete,
             },
-            answer,
+            response: answer,
         })
     }
 }
@@ -213,7 +215,7 @@ fn one_sum(field: &'static str, bytes: &Bytes) -> Result<TreeSum, WireError> {
 }
 
 fn leaf_indices(numbers: &[u32]) -> Result<Vec<LeafIndex>, WireError> {
-    bounded("exchange.items", numbers.len(), MAX_LEAVES_ASKED)?;
+    bounded("exchange.items", numbers.len(), MAX_LEAVES_PER_REQUEST)?;
     let leaf = |&number: &u32| u16::try_from(number).ok().and_then(LeafIndex::new);
     let unknown =
         |number: u32| WireError::UnknownValue { field: "exchange.items", value: number.into() };

@@ -149,8 +149,8 @@ impl From<&ConversionFact> for ConversionMessage {
                 .collect()
         };
         Self {
-            database: fact.led.map(|led| led.database.into()),
-            id: fact.led.map_or(0, |led| led.id),
+            database: fact.leading.map(|led| led.database.into()),
+            id: fact.leading.map_or(0, |led| led.id),
             empty: ids(true),
             occupied: ids(false),
         }
@@ -169,7 +169,7 @@ impl TryFrom<ConversionMessage> for ConversionFact {
             .map(|&id| (id, true))
             .chain(message.occupied.iter().map(|&id| (id, false)));
         Ok(Self {
-            led: database.map(|database| Conversion { database, id: message.id }),
+            leading: database.map(|database| Conversion { database, id: message.id }),
             verdicts: verdicts.collect(),
         })
     }

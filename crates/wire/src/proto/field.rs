@@ -76,7 +76,8 @@ pub(crate) fn bucket(field: Field, bytes: Bytes) -> Result<BucketName, WireError
 
 /// The name of an object or of a member's row, which shares the frame's bytes.
 pub(crate) fn object_key(field: Field, names: (Bytes, Bytes)) -> Result<ObjectKey, WireError> {
-    ObjectKey::spelled(names.0, names.1).map_err(|source| WireError::Name { field, source })
+    ObjectKey::from_encoded_parts(names.0, names.1)
+        .map_err(|source| WireError::Name { field, source })
 }
 
 pub(crate) fn key(field: Field, bytes: Bytes) -> Result<Key, WireError> {
@@ -84,6 +85,6 @@ pub(crate) fn key(field: Field, bytes: Bytes) -> Result<Key, WireError> {
 }
 
 pub(crate) fn from_object_key(key: &ObjectKey) -> (Bytes, Bytes) {
-    let (first, second) = key.spelling();
+    let (first, second) = key.encoded_parts();
     (first.clone(), second.clone())
 }

@@ -51,7 +51,7 @@ impl TryFrom<Keys> for ShardMessage {
             partitions: partitions("keys.partitions", &message.partitions)?,
             unmoved: partitions("keys.unmoved", &message.unmoved)?,
         };
-        Ok(Self::Keys { request: RequestId::from_bits(message.request), asked: Box::new(asked) })
+        Ok(Self::Keys { request: RequestId::from_bits(message.request), body: Box::new(asked) })
     }
 }
 
@@ -63,7 +63,7 @@ impl KeysAnswered {
             is_building: page.is_building,
             partitions: numbers(&page.partitions),
             entries: page.entries.iter().map(Into::into).collect(),
-            reached: page.reached.as_ref().map(|reached| reached.as_bytes().clone()),
+            reached: page.end_key.as_ref().map(|reached| reached.as_bytes().clone()),
             evidence: page.evidence.as_ref().map(Into::into),
         });
         Self { request: request.to_bits(), page }
@@ -80,7 +80,7 @@ impl TryFrom<KeysPageMessage> for KeysPage {
             is_building: page.is_building,
             partitions: partitions("keys_page.partitions", &page.partitions)?,
             entries: page.entries.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
-            reached: page.reached.map(|reached| key("keys_page.reached", reached)).transpose()?,
+            end_key: page.reached.map(|reached| key("keys_page.reached", reached)).transpose()?,
             evidence: page.evidence.map(TryInto::try_into).transpose()?,
         })
     }
@@ -91,6 +91,6 @@ impl TryFrom<KeysAnswered> for ShardMessage {
 
     fn try_from(message: KeysAnswered) -> Result<Self, WireError> {
         let page = message.page.map(KeysPage::try_from).transpose()?.map(Box::new);
-        Ok(Self::KeysAnswered { request: RequestId::from_bits(message.request), page })
+        Ok(Self::KeysResponse { request: RequestId::from_bits(message.request), page })
     }
 }

@@ -1,7 +1,9 @@
 //! Questions to the index of a collection, and its answers.
 
 use stator_core::object::Container;
-use stator_core::protocol::members::{Filter, IndexAnswer, IndexPage, IndexQuery, MAX_RANKED};
+use stator_core::protocol::members::{
+    Filter, IndexPage, IndexQuery, IndexResponse, MAX_RANKED_MEMBERS,
+};
 use stator_core::time::Stamp;
 use stator_core::types::{Rank, Score, ScoreRange};
 
@@ -51,7 +53,10 @@ impl TryFrom<IndexQueryMessage> for IndexQuery {
                     is_descending,
                     after: after.map(rank),
                 };
-                Ok::<_, WireError>((range, within("index_query.limit", limit, 0, MAX_RANKED)?))
+                Ok::<_, WireError>((
+                    range,
+                    within("index_query.limit", limit, 0, MAX_RANKED_MEMBERS)?,
+                ))
             });
         Ok(Self {
             container: known(
@@ -66,17 +71,17 @@ impl TryFrom<IndexQueryMessage> for IndexQuery {
     }
 }
 
-impl From<&IndexAnswer> for IndexAnswerMessage {
-    fn from(answer: &IndexAnswer) -> Self {
-        let IndexAnswer::Ready(page) = answer else {
-            return Self { is_building: *answer == IndexAnswer::Building, ..Self::default() };
+impl From<&IndexResponse> for IndexAnswerMessage {
+    fn from(answer: &IndexResponse) -> Self {
+        let IndexResponse::Ready(page) = answer else {
+            return Self { is_building: *answer == IndexResponse::Building, ..Self::default() };
         };
         let members = page.members.iter().map(Into::into).collect();
         Self { is_building: false, filter: Some(page.filter.encode()), count: page.count, members }
     }
 }
 
-impl From<IndexAnswerMessage> for IndexAnswer {
+impl From<IndexAnswerMessage> for IndexResponse {
     fn from(answer: IndexAnswerMessage) -> Self {
         match answer.filter.as_deref().and_then(Filter::decode) {
             Some(filter) => {

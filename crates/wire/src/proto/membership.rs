@@ -14,7 +14,7 @@ use super::generated::peer::{
 use crate::error::WireError;
 
 impl From<ClockSample> for Clock {
-    fn from(ClockSample { sent, echo }: ClockSample) -> Self {
+    fn from(ClockSample { sent_at: sent, echo }: ClockSample) -> Self {
         let echo = echo.map(Instant::as_micros);
         Self { instant: sent.instant.as_micros(), wall: sent.wall.as_millis(), echo }
     }
@@ -24,14 +24,20 @@ impl From<Clock> for ClockSample {
     fn from(Clock { instant, wall, echo }: Clock) -> Self {
         let sent =
             Now { instant: Instant::from_micros(instant), wall: WallTime::from_millis(wall) };
-        Self { sent, echo: echo.map(Instant::from_micros) }
+        Self { sent_at: sent, echo: echo.map(Instant::from_micros) }
     }
 }
 
 impl From<&MembershipMessage> for MembershipFrame {
     fn from(message: &MembershipMessage) -> Self {
         let kind = match message {
-            &MembershipMessage::Heartbeat { sequence, heard, wants_answer, supports, clock } => {
+            &MembershipMessage::Heartbeat {
+                sequence,
+                echo: heard,
+                wants_response: wants_answer,
+                feature_level: supports,
+                clock,
+            } => {
                 let clock = clock.map(Into::into);
                 MembershipKind::Heartbeat(Heartbeat {
                     sequence,
@@ -50,7 +56,7 @@ impl From<&MembershipMessage> for MembershipFrame {
             MembershipMessage::Push { number, facts } => {
                 MembershipKind::Push(Push { number: *number, facts: Some(facts.as_ref().into()) })
             }
-            MembershipMessage::Pushed { number } => MembershipKind::Pushed(*number),
+            MembershipMessage::PushAck { number } => MembershipKind::Pushed(*number),
             MembershipMessage::Register { base, message } => {
                 MembershipKind::Register(Register { base: base.0, message: Some(message.into()) })
             }
@@ -72,9 +78,9 @@ impl TryFrom<MembershipFrame> for MembershipMessage {
                 clock,
             }) => Self::Heartbeat {
                 sequence,
-                heard,
-                wants_answer,
-                supports,
+                echo: heard,
+                wants_response: wants_answer,
+                feature_level: supports,
                 clock: clock.map(Into::into),
             },
             MembershipKind::Probe(fingerprint) => Self::Probe { fingerprint },
@@ -86,7 +92,7 @@ impl TryFrom<MembershipFrame> for MembershipMessage {
             MembershipKind::Push(Push { number, facts }) => {
                 Self::Push { number, facts: Box::new(required("push.facts", facts)?.try_into()?) }
             }
-            MembershipKind::Pushed(number) => Self::Pushed { number },
+            MembershipKind::Pushed(number) => Self::PushAck { number },
             MembershipKind::Register(Register { base, message }) => Self::Register {
                 base: RingVersion(base),
                 message: required("register.message", message)?.try_into()?,

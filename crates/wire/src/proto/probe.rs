@@ -3,7 +3,7 @@
 use stator_core::identity::BootNumber;
 use stator_core::protocol::mark::Mark;
 use stator_core::protocol::message::{RequestId, ShardMessage};
-use stator_core::protocol::probe::{ProbeAnswer, ProcessTime};
+use stator_core::protocol::probe::{ProbeResponse, ProcessTime};
 use stator_core::time::Instant;
 
 use super::generated::peer::{MarkMessage, Probe, ProbeAnswered, ProcessTimeMessage};
@@ -43,7 +43,7 @@ impl From<Probe> for ShardMessage {
 }
 
 impl ProbeAnswered {
-    pub(super) fn of(request: RequestId, answer: ProbeAnswer) -> Self {
+    pub(super) fn of(request: RequestId, answer: ProbeResponse) -> Self {
         Self {
             request: request.to_bits(),
             shard: answer.shard.into(),
@@ -56,12 +56,12 @@ impl ProbeAnswered {
 
 impl From<ProbeAnswered> for ShardMessage {
     fn from(message: ProbeAnswered) -> Self {
-        let answer = ProbeAnswer {
+        let answer = ProbeResponse {
             shard: message.shard as u8,
             shards: message.shards as u8,
             time: message.time.map(Into::into).unwrap_or_default(),
             witnessed: mark(message.witnessed),
         };
-        Self::ProbeAnswered { request: RequestId::from_bits(message.request), answer }
+        Self::ProbeResponse { request: RequestId::from_bits(message.request), response: answer }
     }
 }

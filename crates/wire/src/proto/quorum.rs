@@ -73,21 +73,24 @@ fn level(field: Field, value: Option<u32>) -> Result<Option<Level>, WireError> {
 impl From<&ImpossibleQuorum> for ImpossibleQuorumMessage {
     fn from(impossible: &ImpossibleQuorum) -> Self {
         let kind = match *impossible {
-            ImpossibleQuorum::MoreThanReplicas { name, asked, n } => {
+            ImpossibleQuorum::MoreThanReplicas { name, requested: asked, n } => {
                 ImpossibleKind::MoreThanReplicas(MoreThanReplicas {
                     name: name.to_owned(),
                     asked: asked.into(),
                     n: n.into(),
                 })
             }
-            ImpossibleQuorum::MoreThanWhole { name, asked, whole_name, whole } => {
-                ImpossibleKind::MoreThanWhole(MoreThanWhole {
-                    name: name.to_owned(),
-                    asked: asked.into(),
-                    whole_name: whole_name.to_owned(),
-                    whole: whole.into(),
-                })
-            }
+            ImpossibleQuorum::MoreThanTotal {
+                name,
+                requested: asked,
+                total_name: whole_name,
+                total: whole,
+            } => ImpossibleKind::MoreThanWhole(MoreThanWhole {
+                name: name.to_owned(),
+                asked: asked.into(),
+                whole_name: whole_name.to_owned(),
+                whole: whole.into(),
+            }),
             ImpossibleQuorum::Zero { name } => ImpossibleKind::Zero(name.to_owned()),
         };
         Self { kind: Some(kind) }
@@ -101,14 +104,14 @@ impl TryFrom<ImpossibleQuorumMessage> for ImpossibleQuorum {
         match known("impossible_quorum.kind", message.kind)? {
             ImpossibleKind::MoreThanReplicas(part) => Ok(Self::MoreThanReplicas {
                 name: name("impossible_quorum.name", &part.name)?,
-                asked: byte("impossible_quorum.asked", part.asked)?,
+                requested: byte("impossible_quorum.asked", part.asked)?,
                 n: byte("impossible_quorum.n", part.n)?,
             }),
-            ImpossibleKind::MoreThanWhole(part) => Ok(Self::MoreThanWhole {
+            ImpossibleKind::MoreThanWhole(part) => Ok(Self::MoreThanTotal {
                 name: name("impossible_quorum.name", &part.name)?,
-                asked: byte("impossible_quorum.asked", part.asked)?,
-                whole_name: name("impossible_quorum.whole_name", &part.whole_name)?,
-                whole: byte("impossible_quorum.whole", part.whole)?,
+                requested: byte("impossible_quorum.asked", part.asked)?,
+                total_name: name("impossible_quorum.whole_name", &part.whole_name)?,
+                total: byte("impossible_quorum.whole", part.whole)?,
             }),
             ImpossibleKind::Zero(text) => {
                 Ok(Self::Zero { name: name("impossible_quorum.name", &text)? })

@@ -1,11 +1,11 @@
 //! Requests that one shard passes to another, and their results.
 
 use stator_core::object::context::SealedContext;
-use stator_core::object::{Generation, ObjectState, Versions};
+use stator_core::object::{Generation, ObjectState, VersionCounts};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::request::{
-    Answered, Evidence, ListEntry, ListPage, ListPosition, ListRequest, MembersOf, Precedence,
-    PutReply, PutRequest,
+    Evidence, ListEntry, ListPage, ListPosition, ListRequest, MemberListing, Precedence,
+    PutRequest, PutResponse, ReplicaCounts,
 };
 
 use super::field::{bucket, byte, from_object_key, key, object_key, partition, required, within};
@@ -48,10 +48,10 @@ impl TryFrom<PutRequestMessage> for PutRequest {
     }
 }
 
-impl From<&PutReply> for PutReplyMessage {
-    fn from(reply: &PutReply) -> Self {
-        let Versions { values, deletions } = reply.versions.unwrap_or_default();
-        let answered = Some((&reply.answered).into());
+impl From<&PutResponse> for PutReplyMessage {
+    fn from(reply: &PutResponse) -> Self {
+        let VersionCounts { values, deletions } = reply.versions.unwrap_or_default();
+        let answered = Some((&reply.replicas).into());
         Self {
             context: reply.context.to_bytes(),
             answered,
@@ -62,29 +62,35 @@ impl From<&PutReply> for PutReplyMessage {
     }
 }
 
-impl TryFrom<PutReplyMessage> for PutReply {
+impl TryFrom<PutReplyMessage> for PutResponse {
     type Error = WireError;
 
     fn try_from(reply: PutReplyMessage) -> Result<Self, WireError> {
         let answered = required("put_reply.answered", reply.answered)?.try_into()?;
-        let versions = Versions { values: reply.values, deletions: reply.deletions }.several();
-        Ok(Self { context: SealedContext::new(reply.context), answered, versions, row: reply.row })
+        let versions =
+            VersionCounts { values: reply.values, deletions: reply.deletions }.if_multiple();
+        Ok(Self {
+            context: SealedContext::new(reply.context),
+            replicas: answered,
+            versions,
+            row: reply.row,
+        })
     }
 }
 
-impl From<&Answered> for AnsweredMessage {
-    fn from(answered: &Answered) -> Self {
+impl From<&ReplicaCounts> for AnsweredMessage {
+    fn from(answered: &ReplicaCounts) -> Self {
         Self {
             primaries: answered.primaries.into(),
             fallbacks: answered.fallbacks.into(),
             durable: answered.durable.into(),
-            wanted: answered.wanted.into(),
+            wanted: answered.configured.into(),
             existing: answered.existing.into(),
         }
     }
 }
 
-impl TryFrom<AnsweredMessage> for Answered {
+impl TryFrom<AnsweredMessage> for ReplicaCounts {
     type Error = WireError;
 
     fn try_from(message: AnsweredMessage) -> Result<Self, WireError> {
@@ -95,7 +101,7 @@ impl TryFrom<AnsweredMessage> for Answered {
             primaries,
             fallbacks: within("answered.fallbacks", message.fallbacks, 0, rest)? as u8,
             durable: byte("answered.durable", message.durable)?,
-            wanted: byte("answered.wanted", message.wanted)?,
+            configured: byte("answered.wanted", message.wanted)?,
             existing: byte("answered.existing", message.existing)?,
         })
     }
@@ -127,7 +133,7 @@ impl TryFrom<ListRequestMessage> for ListRequest {
         let of = asked.members.map(|name| key("list_order.members", name)).transpose()?;
         let query = asked.query.map(TryInto::try_into).transpose()?;
         Ok(Self {
-            members: of.map(|key| MembersOf { key, round: CollectRound(asked.round), query }),
+            members: of.map(|key| MemberListing { key, round: CollectRound(asked.round), query }),
             bucket: bucket("list_order.bucket", asked.bucket)?,
             partition: partition("list_order.partition", asked.partition)?,
             after: asked.after.map(ListPosition),
@@ -144,7 +150,7 @@ impl From<&ListPage> for ListPageMessage {
             next: page.next.as_ref().map(|position| position.0.clone()),
             round: page.round.0,
             generation: page.generation.0,
-            answers: page.answers.iter().map(Into::into).collect(),
+            answers: page.index_responses.iter().map(Into::into).collect(),
             evidence: page.evidence.as_deref().map(Into::into),
         }
     }
@@ -161,7 +167,7 @@ impl TryFrom<ListPageMessage> for ListPage {
             next: page.next.map(ListPosition),
             round: CollectRound(page.round),
             generation: Generation(page.generation),
-            answers: page.answers.into_iter().map(Into::into).collect(),
+            index_responses: page.answers.into_iter().map(Into::into).collect(),
             evidence: page.evidence.map(Evidence::try_from).transpose()?.map(Box::new),
         })
     }

@@ -78,7 +78,7 @@ impl From<&RequestError> for RequestErrorMessage {
             RequestError::Indeterminate { needed, acked } => {
                 ErrorKind::Indeterminate(Shortfall::new(needed, acked))
             }
-            RequestError::ReadTimeout { needed, answered } => {
+            RequestError::ReadTimeout { needed, received: answered } => {
                 ErrorKind::ReadTimeout(Shortfall::new(needed, answered))
             }
             RequestError::Damaged(ref what) => ErrorKind::Damaged(what.clone()),
@@ -91,7 +91,7 @@ impl From<&RequestError> for RequestErrorMessage {
             RequestError::BucketDropped => ErrorKind::BucketDropped(()),
             RequestError::Converting => ErrorKind::Converting(()),
             RequestError::Converted => ErrorKind::Converted(()),
-            RequestError::Partly(_) => ErrorKind::Indeterminate(Shortfall::new(1, 0)),
+            RequestError::Partial(_) => ErrorKind::Indeterminate(Shortfall::new(1, 0)),
             // An error without an encoding is sent without a kind. The receiver ignores the message, and
             // the put ends as indeterminate.
             _ => return Self::default(),
@@ -129,7 +129,7 @@ impl TryFrom<RequestErrorMessage> for RequestError {
             }
             ErrorKind::ReadTimeout(shortfall) => {
                 let (needed, answered) = shortfall.numbers()?;
-                Self::ReadTimeout { needed, answered }
+                Self::ReadTimeout { needed, received: answered }
             }
             ErrorKind::Damaged(what) => Self::Damaged(what),
             ErrorKind::DiskReserve(()) => Self::DiskReserve,

@@ -30,7 +30,7 @@ impl From<&Ring> for RingMessage {
             dead: ring.dead.iter().map(|node| node.get()).collect(),
             forced: ring.forced.iter().map(|version| version.0).collect(),
             strong_databases: ring.strong_databases,
-            founding_replicas: ring.replica_history.map_or(0, |history| history.founding.into()),
+            founding_replicas: ring.replica_history.map_or(0, |history| history.initial.into()),
             lowest_replicas: ring.replica_history.map_or(0, |history| history.lowest.into()),
         }
     }
@@ -75,7 +75,7 @@ impl TryFrom<RingMessage> for Ring {
         let replica_history = match (message.founding_replicas, message.lowest_replicas) {
             (0, 0) => None,
             (founding, lowest) => Some(ReplicaHistory {
-                founding: positive_byte("ring.founding_replicas", founding)?,
+                initial: positive_byte("ring.founding_replicas", founding)?,
                 lowest: positive_byte("ring.lowest_replicas", lowest)?,
             }),
         };

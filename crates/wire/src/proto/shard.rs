@@ -6,7 +6,7 @@ mod read;
 mod strong;
 
 use stator_core::identity::NodeId;
-use stator_core::protocol::message::{Purpose, ReadAnswer, ReplicateRefusal, ShardMessage};
+use stator_core::protocol::message::{Purpose, ReadResponse, ReplicateRefusal, ShardMessage};
 use stator_core::ring::transfer::Epoch;
 
 use super::code::{Code, from_refusal};
@@ -47,23 +47,28 @@ impl From<&ShardMessage> for ShardKind {
                     },
                 })
             }
-            ShardMessage::Replicated { request, round, kept_for, held, stage, mark } => {
-                Self::Replicated(Replicated {
-                    request: request.to_bits(),
-                    round: round.0,
-                    stage: Some(match stage {
-                        Ok(stage) => Stage::Reached(stage.code()),
-                        Err(refusal) => Stage::Refused(from_refusal(*refusal)),
-                    }),
-                    behind: match stage {
-                        Err(ReplicateRefusal::Behind(epoch)) => Some((*epoch).into()),
-                        Ok(_) | Err(_) => None,
-                    },
-                    kept_for: kept_for.map(NodeId::get),
-                    mark: from_mark(*mark),
-                    held: held.map(|held| u64::try_from(held.as_micros()).unwrap_or(u64::MAX)),
-                })
-            }
+            ShardMessage::Replicated {
+                request,
+                round,
+                hint_owner: kept_for,
+                service_time: held,
+                stage,
+                mark,
+            } => Self::Replicated(Replicated {
+                request: request.to_bits(),
+                round: round.0,
+                stage: Some(match stage {
+                    Ok(stage) => Stage::Reached(stage.code()),
+                    Err(refusal) => Stage::Refused(from_refusal(*refusal)),
+                }),
+                behind: match stage {
+                    Err(ReplicateRefusal::Behind(epoch)) => Some((*epoch).into()),
+                    Ok(_) | Err(_) => None,
+                },
+                kept_for: kept_for.map(NodeId::get),
+                mark: from_mark(*mark),
+                held: held.map(|held| u64::try_from(held.as_micros()).unwrap_or(u64::MAX)),
+            }),
             ShardMessage::Read { request, epoch, round, key, kind } => {
                 let (bucket, key) = from_object_key(key);
                 Self::Read(Read {
@@ -76,14 +81,14 @@ impl From<&ShardMessage> for ShardKind {
                     round: round.0,
                 })
             }
-            ShardMessage::ReadAnswered { request, round, answer } => {
+            ShardMessage::ReadResponse { request, round, response: answer } => {
                 Self::ReadAnswered(ReadAnswered {
                     request: request.to_bits(),
                     round: round.0,
                     answer: Some(answer.into()),
                 })
             }
-            ShardMessage::ForwardPut { request, ring, asked, remaining, expires } => {
+            ShardMessage::ForwardPut { request, ring, body: asked, remaining, expires } => {
                 Self::ForwardPut(ForwardPut {
                     request: request.to_bits(),
                     ring: ring.0,
@@ -92,52 +97,57 @@ impl From<&ShardMessage> for ShardKind {
                     expires: expires.map(Into::into),
                 })
             }
-            ShardMessage::PutAnswered { request, result } => Self::PutAnswered(PutAnswered {
+            ShardMessage::PutResponse { request, result } => Self::PutAnswered(PutAnswered {
                 request: request.to_bits(),
                 result: Some(match result {
                     Ok(reply) => PutResult::Done(reply.into()),
                     Err(error) => PutResult::Failed(error.into()),
                 }),
             }),
-            ShardMessage::List { request, epoch, asked } => Self::List(List {
+            ShardMessage::List { request, epoch, body: asked } => Self::List(List {
                 request: request.to_bits(),
                 ring: epoch.ring.0,
                 level: epoch.level.code(),
                 asked: Some(asked.as_ref().into()),
             }),
-            ShardMessage::Listed { request, page } => Self::Listed(Listed {
+            ShardMessage::ListResponse { request, page } => Self::Listed(Listed {
                 request: request.to_bits(),
                 page: page.as_ref().map(ListPageMessage::from),
             }),
-            ShardMessage::Keys { request, asked } => Self::Keys(Keys::of(*request, asked)),
-            ShardMessage::KeysAnswered { request, page } => {
+            ShardMessage::Keys { request, body: asked } => Self::Keys(Keys::of(*request, asked)),
+            ShardMessage::KeysResponse { request, page } => {
                 Self::KeysAnswered(KeysAnswered::of(*request, page.as_deref()))
             }
-            ShardMessage::Changes { request, asked } => Self::Changes(Changes::of(*request, asked)),
-            ShardMessage::ChangesAnswered { request, page } => {
+            ShardMessage::Changes { request, body: asked } => {
+                Self::Changes(Changes::of(*request, asked))
+            }
+            ShardMessage::ChangesResponse { request, page } => {
                 Self::ChangesAnswered(ChangesAnswered::of(*request, page.as_deref()))
             }
-            ShardMessage::Exchange { request, ring, partition, round, ask } => {
+            ShardMessage::Exchange { request, ring, partition, round, body: ask } => {
                 let place = (*ring, *partition, *round);
                 Self::Exchange(Exchange::of(*request, place, ask))
             }
-            ShardMessage::ExchangeAnswered { request, round, has, answer } => {
-                Self::ExchangeAnswered(ExchangeAnswered::of(*request, *round, *has, answer))
-            }
-            ShardMessage::Collect { request, ring, partition, round, ask } => {
+            ShardMessage::ExchangeResponse {
+                request,
+                round,
+                completeness: has,
+                response: answer,
+            } => Self::ExchangeAnswered(ExchangeAnswered::of(*request, *round, *has, answer)),
+            ShardMessage::Collect { request, ring, partition, round, body: ask } => {
                 let place = (*ring, *partition, *round);
                 Self::Collect(Collect::of(*request, place, ask))
             }
-            ShardMessage::AskStrong { request, number, epoch, round, key, question } => {
+            ShardMessage::Paxos { request, number, epoch, round, key, body: question } => {
                 Self::AskStrong(AskStrong::of((*request, *number), (*epoch, *round), key, question))
             }
-            ShardMessage::StrongAnswered { request, number, answer, mark } => {
+            ShardMessage::PaxosResponse { request, number, response: answer, mark } => {
                 Self::StrongAnswered(StrongAnswered::of(*request, *number, answer, *mark))
             }
             ShardMessage::ForwardStrong {
                 request,
                 ring,
-                asked,
+                body: asked,
                 remaining,
                 expires,
                 keeps_value,
@@ -147,16 +157,16 @@ impl From<&ShardMessage> for ShardKind {
                 (asked, *keeps_value),
                 (*remaining, *expires),
             )),
-            ShardMessage::StrongReplied { request, result } => {
+            ShardMessage::StrongResponse { request, result } => {
                 Self::StrongReplied(StrongReplied::of(*request, result))
             }
             ShardMessage::Probe { request, shard, mark } => {
                 Self::Probe(Probe::of(*request, *shard, *mark))
             }
-            ShardMessage::ProbeAnswered { request, answer } => {
+            ShardMessage::ProbeResponse { request, response: answer } => {
                 Self::ProbeAnswered(ProbeAnswered::of(*request, *answer))
             }
-            ShardMessage::Collected { request, partition, round, answer } => {
+            ShardMessage::CollectResponse { request, partition, round, response: answer } => {
                 Self::Collected(Collected::of(*request, (*partition, *round), answer))
             }
         }
@@ -169,15 +179,15 @@ impl From<Epoch> for FootingMessage {
     }
 }
 
-impl From<&ReadAnswer> for Answer {
-    fn from(answer: &ReadAnswer) -> Self {
+impl From<&ReadResponse> for Answer {
+    fn from(answer: &ReadResponse) -> Self {
         match answer {
-            ReadAnswer::State(Some(state)) => Self::State(state.as_bytes().clone()),
-            ReadAnswer::State(None) => Self::NoState(()),
-            ReadAnswer::Digest(Some(digest)) => Self::Digest(from_digest(digest)),
-            ReadAnswer::Digest(None) => Self::NoDigest(()),
-            ReadAnswer::Unknown => Self::Unknown(()),
-            ReadAnswer::Behind(epoch) => Self::Behind((*epoch).into()),
+            ReadResponse::State(Some(state)) => Self::State(state.as_bytes().clone()),
+            ReadResponse::State(None) => Self::NoState(()),
+            ReadResponse::Digest(Some(digest)) => Self::Digest(from_digest(digest)),
+            ReadResponse::Digest(None) => Self::NoDigest(()),
+            ReadResponse::Unknown => Self::Unknown(()),
+            ReadResponse::Behind(epoch) => Self::Behind((*epoch).into()),
         }
     }
 }

@@ -23,7 +23,8 @@ use stator_core::merkle::LeafIndex;
 use stator_core::object::{BucketName, Key, ObjectKey};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::message::{
-    AckMode, ExchangeAsk, MAX_LEAVES_ASKED, MAX_STATES_ASKED, Purpose, ReadAnswer, RequestId,
+    AckMode, ExchangeRequest, MAX_LEAVES_PER_REQUEST, MAX_STATES_PER_REQUEST, Purpose,
+    ReadResponse, RequestId,
 };
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
@@ -118,12 +119,12 @@ fn a_turns_answers_share_one_frame_and_one_mark() {
     use stator_core::identity::BootNumber;
     use stator_core::protocol::mark::Mark;
     use stator_core::protocol::message::RequestId;
-    use stator_core::strong::Answer;
+    use stator_core::strong::PaxosResponse;
 
-    let accepted = |number| ShardMessage::StrongAnswered {
+    let accepted = |number| ShardMessage::PaxosResponse {
         request: RequestId::from_bits(1),
         number,
-        answer: Box::new(Ok(Answer::Accepted)),
+        response: Box::new(Ok(PaxosResponse::Accepted)),
         mark: Mark { boot: BootNumber(2), syncs: 300 },
     };
     let (mut queue, mut encoder) = (FrameQueue::new(true), ShardEncoder::new(4));
@@ -286,13 +287,13 @@ fn keys_and_states_share_the_bytes_of_their_frame() {
 #[test]
 fn a_state_that_was_read_shares_the_bytes_of_its_frame() {
     let state = EncodedState::from_bytes(Bytes::from(vec![7; 100_000]));
-    let sent = ShardMessage::ReadAnswered {
+    let sent = ShardMessage::ReadResponse {
         request: RequestId::new(3, 4),
         round: CollectRound(6),
-        answer: ReadAnswer::State(Some(state)),
+        response: ReadResponse::State(Some(state)),
     };
     let frame = encoded(&sent, encode_shard);
-    let Ok(ShardMessage::ReadAnswered { answer: ReadAnswer::State(Some(state)), .. }) =
+    let Ok(ShardMessage::ReadResponse { response: ReadResponse::State(Some(state)), .. }) =
         decode_shard(frame.clone())
     else {
         panic!("another kind of message came back");
@@ -322,7 +323,7 @@ fn large_ring() -> Ring {
     let node = |number: u64| NodeId::new(number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let replicas = |partition: u64| (0..3).map(|next| node((partition + next) % 20)).collect();
     let partitions = PartitionCount::new(4096).unwrap();
-    let founded = Ring::found(ClusterId::new(9), partitions, 3, node(0), member(0));
+    let founded = Ring::bootstrap(ClusterId::new(9), partitions, 3, node(0), member(0));
     Ring {
         walks: Walks::default(),
         members: (0..20).map(|number| (node(number), member(number))).collect(),
@@ -356,17 +357,17 @@ fn an_exchange_that_asks_for_too_much_is_refused() {
         ring: RingVersion(2),
         partition: Partition::new(3),
         round: CollectRound(4),
-        ask,
+        body: ask,
     };
     let refused = |ask| {
         let bytes = encoded(&exchange(ask), encode_shard);
         matches!(decode_shard(bytes), Err(WireError::Length { .. }))
     };
     let leaf = LeafIndex::new(0).unwrap();
-    assert!(!refused(ExchangeAsk::Items(vec![leaf; MAX_LEAVES_ASKED])));
-    assert!(refused(ExchangeAsk::Items(vec![leaf; MAX_LEAVES_ASKED + 1])));
-    assert!(!refused(ExchangeAsk::States(vec![Token::new(0); MAX_STATES_ASKED])));
-    assert!(refused(ExchangeAsk::States(vec![Token::new(0); MAX_STATES_ASKED + 1])));
+    assert!(!refused(ExchangeRequest::Items(vec![leaf; MAX_LEAVES_PER_REQUEST])));
+    assert!(refused(ExchangeRequest::Items(vec![leaf; MAX_LEAVES_PER_REQUEST + 1])));
+    assert!(!refused(ExchangeRequest::States(vec![Token::new(0); MAX_STATES_PER_REQUEST])));
+    assert!(refused(ExchangeRequest::States(vec![Token::new(0); MAX_STATES_PER_REQUEST + 1])));
 }
 
 proptest! {

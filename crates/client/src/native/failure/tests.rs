@@ -47,7 +47,7 @@ fn what_is_wrong_with_the_request_is_wrong_everywhere() {
 /// A delete without a context reads first. If that read fails, nothing was written.
 #[test]
 fn a_write_that_could_not_read_is_refused() {
-    let late = error(RequestError::ReadTimeout { needed: 2, answered: 1 });
+    let late = error(RequestError::ReadTimeout { needed: 2, received: 1 });
     let told = problem(&late, Effect::Write);
     assert_eq!((told.status, told.outcome), (503, Outcome::Refused));
     assert_eq!(problem(&late, Effect::Read).status, 504);

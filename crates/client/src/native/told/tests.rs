@@ -1,7 +1,7 @@
 use bytes::Bytes;
 use stator_core::identity::ActorId;
 use stator_core::object::ObjectDigest;
-use stator_core::protocol::request::Answered;
+use stator_core::protocol::request::ReplicaCounts;
 use stator_core::version::Dot;
 
 use super::*;
@@ -25,7 +25,7 @@ fn got(contents: impl IntoIterator<Item = Content>) -> Got {
         siblings: (1..).zip(contents).map(sibling).collect(),
         context: Some(SealedContext::new(Bytes::from_static(b"\xff\xfecontext"))),
         digest: ObjectDigest::new([0xd1; 16]),
-        answered: Answered::default(),
+        answered: ReplicaCounts::default(),
         deletions: 0,
     }
 }

@@ -1,7 +1,7 @@
 //! Restarts a get: at a later epoch while its partition moves (rule 17), or at a later collection round (rule 13).
 //!
-//! A state that was read before a round may contain what the round has removed from states that were read
-//! after it. Merging the two would bring that back into the reply
+//! A state read before a round may contain data that the round has since removed. Merging it with a state
+//! read after the round would resurrect that data
 //! (`docs/internals/decisions/0005-collection-rounds-are-lines-in-time.md`).
 
 use super::{Get, GetProgress};
@@ -12,26 +12,26 @@ use crate::protocol::message::RequestId;
 use crate::protocol::request::RequestError;
 use crate::ring::Ring;
 use crate::ring::transfer::Epoch;
-use crate::turn::Turn;
+use crate::step::StepContext;
 
 impl Get {
-    /// Asks all replicas again, at the epoch and collection round that the answers require. The get has a new
-    /// id, so that answers to the old requests don't count.
-    pub(in crate::coordinator) fn again(
+    /// Restarts the get at the required epoch and collection round. It uses a new id, so that responses to
+    /// the old requests are ignored.
+    pub(in crate::coordinator) fn restart(
         &self,
         id: RequestId,
         ring: &Ring,
-        turn: &mut Turn<'_>,
+        cx: &mut StepContext<'_>,
     ) -> Result<(Box<Self>, GetProgress), RequestError> {
         let info = RequestInfo { id, ..self.info };
-        let required = self.required.filter(|required| required.ring <= ring.version);
-        Self::start_at(required, self.at_least, info, self.key.clone(), &self.quorum, ring, turn)
+        let required = self.required_epoch.filter(|required| required.ring <= ring.version);
+        Self::start_at(required, self.min_round, info, self.key.clone(), &self.quorum, ring, cx)
     }
 
-    /// The view has changed: restarts the get if the ring that it waits for is known now.
+    /// Restarts the get if the new view has the ring that it was waiting for.
     pub(super) fn on_view_changed(&self, ring: &Ring) -> GetProgress {
-        match self.required {
-            Some(required) if required.ring <= ring.version => GetProgress::AskAgain,
+        match self.required_epoch {
+            Some(required) if required.ring <= ring.version => GetProgress::Restart,
             Some(_) | None => GetProgress::Waiting,
         }
     }
@@ -42,33 +42,33 @@ impl Get {
         from: NodeId,
         required: Epoch,
         ring: &Ring,
-        turn: &mut Turn<'_>,
+        cx: &mut StepContext<'_>,
     ) -> GetProgress {
         if required <= self.epoch {
             self.fail(from);
-            return self.advance(turn);
+            return self.advance(cx);
         }
-        self.required = self.required.max(Some(required));
+        self.required_epoch = self.required_epoch.max(Some(required));
         if required.ring > ring.version {
-            turn.ask_for_newer_ring(from);
+            cx.request_newer_ring(from);
         }
         self.on_view_changed(ring)
     }
 
-    /// The latest round of any answer, if an earlier answer differs from those read at that round. `None` if
-    /// replicas were already asked to read at that round: a replica that still answers from an earlier one
-    /// doesn't know that request field, and its answer is accepted as it is.
+    /// Returns the latest round among the responses if a response from an earlier round differs from those at
+    /// that round. Returns `None` if that round was already requested: a replica that still responds from an
+    /// earlier one doesn't support the request field, so its response is accepted as is.
     pub(super) fn crossed_round(&self) -> Option<CollectRound> {
-        let latest = self.replies.heard().map(|(_, round, _)| round).max()?;
-        if latest <= self.at_least {
+        let latest = self.responses.iter().map(|(_, round, _)| round).max()?;
+        if latest <= self.min_round {
             return None;
         }
         let is_known_at_latest = |digest| {
-            let mut at_latest = self.replies.heard().filter(|(_, round, _)| *round == latest);
-            at_latest.any(|(_, _, heard)| heard.digest() == Some(digest))
+            let mut at_latest = self.responses.iter().filter(|(_, round, _)| *round == latest);
+            at_latest.any(|(_, _, payload)| payload.digest() == Some(digest))
         };
-        let earlier = self.replies.heard().filter(|(_, round, _)| *round < latest);
-        let mut seen = earlier.filter_map(|(_, _, heard)| heard.digest());
-        seen.any(|digest| !is_known_at_latest(digest)).then_some(latest)
+        let earlier = self.responses.iter().filter(|(_, round, _)| *round < latest);
+        let mut digests = earlier.filter_map(|(_, _, payload)| payload.digest());
+        digests.any(|digest| !is_known_at_latest(digest)).then_some(latest)
     }
 }

@@ -1,7 +1,7 @@
-//! Merges the pages of a quorum, in either order (rule 26).
+//! Merges the pages of a quorum, in token or key order (rule 26).
 //!
-//! Outlines of plain values merge like their states. Wherever that might not give the result of a get, the key is
-//! *disputed*, and the reader gets it.
+//! Outlines of plain values merge like their states. Where the result might differ from that of a get, the
+//! key is marked *disputed*, and the reader resolves it with a get.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -12,11 +12,11 @@ use crate::time::WallTime;
 use crate::token::{Partition, PartitionCount};
 use crate::types::Head;
 
-/// The pages so far, sorted by `K`.
+/// Accumulates page entries, sorted by `K`.
 #[derive(Debug)]
 pub struct PageMerge<K> {
     partitions: PartitionCount,
-    order: fn(&ListEntry) -> K,
+    sort_key: fn(&ListEntry) -> K,
     rows: BTreeMap<K, Row>,
     coverage: BTreeMap<Partition, Coverage>,
 }
@@ -31,12 +31,12 @@ pub struct MergedEntry {
 struct Row {
     entry: ListEntry,
     copies: usize,
-    are_copies_equal: bool,
+    all_equal: bool,
     /// None unless all copies have the same first member.
     first_member: Option<u64>,
 }
 
-/// The pages that count for a partition.
+/// Summary of the pages that cover a partition.
 #[derive(Clone, Copy, Debug, Default)]
 struct Coverage {
     pages: usize,
@@ -45,8 +45,8 @@ struct Coverage {
 }
 
 impl<K: Ord> PageMerge<K> {
-    pub fn new(partitions: PartitionCount, order: fn(&ListEntry) -> K) -> Self {
-        Self { partitions, order, rows: BTreeMap::new(), coverage: BTreeMap::new() }
+    pub fn new(partitions: PartitionCount, sort_key: fn(&ListEntry) -> K) -> Self {
+        Self { partitions, sort_key, rows: BTreeMap::new(), coverage: BTreeMap::new() }
     }
 
     /// Adds one replica's page of these partitions.
@@ -57,28 +57,29 @@ impl<K: Ord> PageMerge<K> {
         evidence: Option<&Evidence>,
     ) {
         for partition in partitions {
-            let round = evidence.and_then(|it| it.rounds.get(partition).copied());
+            let round = evidence.and_then(|evidence| evidence.rounds.get(partition).copied());
             let coverage = self.coverage.entry(*partition).or_insert(Coverage { pages: 0, round });
             coverage.pages += 1;
             coverage.round = round.filter(|_| round == coverage.round);
         }
         for entry in entries {
             let first_member =
-                evidence.and_then(|it| it.first_members.get(entry.key.key()).copied());
-            match self.rows.entry((self.order)(&entry)) {
+                evidence.and_then(|evidence| evidence.first_members.get(entry.key.key()).copied());
+            match self.rows.entry((self.sort_key)(&entry)) {
                 Entry::Occupied(mut row) => row.get_mut().merge(entry, first_member),
                 Entry::Vacant(row) => {
-                    row.insert(Row { entry, copies: 1, are_copies_equal: true, first_member });
+                    row.insert(Row { entry, copies: 1, all_equal: true, first_member });
                 }
             }
         }
     }
 
-    /// The entries up to `end`, where the shortest page ends. Beyond it, a replica may have keys that no page shows.
+    /// Returns the entries up to `end`, the end of the shortest page. Beyond it, a replica may have keys that
+    /// no page includes.
     pub fn finish(self, end: Option<K>) -> impl Iterator<Item = MergedEntry> {
         let Self { partitions, rows, coverage, .. } = self;
         let complete =
-            rows.into_iter().take_while(move |(at, _)| end.as_ref().is_none_or(|end| at <= end));
+            rows.into_iter().take_while(move |(key, _)| end.as_ref().is_none_or(|end| key <= end));
         complete.map(move |(_, row)| {
             let coverage = coverage.get(&partitions.partition_of(row.entry.key.token()));
             MergedEntry {
@@ -93,7 +94,7 @@ impl Row {
     fn merge(&mut self, other: ListEntry, first_member: Option<u64>) {
         let entry = &mut self.entry;
         if entry.outline != other.outline {
-            self.are_copies_equal = false;
+            self.all_equal = false;
             entry.outline = std::mem::take(&mut entry.outline).merge(other.outline);
         }
         entry.bytes = entry.bytes.max(other.bytes);
@@ -105,14 +106,14 @@ impl Row {
     fn is_disputed(&self, coverage: Coverage) -> bool {
         let ListEntry { key, outline, is_emptied, .. } = &self.entry;
         if key.is_member() {
-            // Members come with their whole states, from one round.
+            // Member rows carry full states, all from the same round.
             return false;
         }
-        if self.are_copies_equal && self.copies == coverage.pages {
+        if self.all_equal && self.copies == coverage.pages {
             // Each replica may have a member whose removal only the other has seen.
             return !is_emptied
                 && self.first_member.is_none()
-                && Head::of(outline).container(WallTime::default()).is_some();
+                && Head::from_state(outline).container(WallTime::default()).is_some();
         }
         // An outline lacks a strong key's ballot and a typed object's other rows. Across a collection round, one replica
         // may have dropped the tombstone of the other's value (rule 13).

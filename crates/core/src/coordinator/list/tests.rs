@@ -5,16 +5,16 @@ use crate::object::{ObjectKey, ObjectState};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::request::{Evidence, ListEntry, ListPosition};
 
-const WHOLE: Partition = Partition::new(0);
+const PARTITION: Partition = Partition::new(0);
 
 fn merge(pages: Vec<ListPage>, limit: u32) -> ListPage {
-    merge_pages(pages, PartitionCount::new(1).expect("a power of two"), WHOLE, limit)
+    merge_pages(pages, PartitionCount::new(1).expect("a power of two"), PARTITION, limit)
 }
 
 fn entry(name: &str) -> ListEntry {
     ListEntry {
         position: ListPosition(Bytes::copy_from_slice(name.as_bytes())),
-        key: ObjectKey::named("b", name.to_owned()).expect("short names"),
+        key: ObjectKey::from_names("b", name.to_owned()).expect("short names"),
         outline: ObjectState::default(),
         bytes: 0,
         is_emptied: false,
@@ -37,36 +37,39 @@ fn names(page: &ListPage) -> Vec<String> {
 /// One replica has reached c and the other e. Keys beyond c are left for the next page, since the first
 /// replica may have keys there that the second lacks.
 #[test]
-fn a_page_ends_where_all_replicas_have_got() {
+fn merged_page_ends_at_shortest_page() {
     let merged = merge(vec![page(&["a", "c"], Some("c")), page(&["b", "e"], Some("e"))], 10);
     assert_eq!(names(&merged), ["a", "b", "c"]);
     assert_eq!(merged.next, Some(ListPosition("c".into())));
 }
 
 #[test]
-fn pages_that_are_done_end_the_listing() {
+fn final_pages_end_listing() {
     let merged = merge(vec![page(&["a"], None), page(&["a", "b"], None)], 10);
     assert_eq!(names(&merged), ["a", "b"]);
     assert_eq!(merged.next, None);
 }
 
 #[test]
-fn a_union_above_the_limit_is_cut_where_it_can_go_on() {
+fn merged_page_is_truncated_to_limit() {
     let merged = merge(vec![page(&["a", "c"], None), page(&["b", "d"], None)], 3);
     assert_eq!(names(&merged), ["a", "b", "c"]);
     assert_eq!(merged.next, Some(ListPosition("c".into())));
 }
 
 #[test]
-fn a_key_that_one_replica_lacks_is_disputed_unless_both_name_the_same_round() {
-    let at = |round: Option<u64>, names: &[&str]| {
+fn missing_key_is_disputed_unless_rounds_match() {
+    let page_at_round = |round: Option<u64>, names: &[&str]| {
         let evidence = |round| Evidence {
-            rounds: [(WHOLE, CollectRound(round))].into(),
+            rounds: [(PARTITION, CollectRound(round))].into(),
             ..Evidence::default()
         };
         ListPage { evidence: round.map(evidence).map(Box::new), ..page(names, None) }
     };
-    let disputed =
-        |round| merge(vec![at(Some(1), &["a", "b"]), at(round, &["a"])], 10).take_disputed().len();
+    let disputed = |round| {
+        merge(vec![page_at_round(Some(1), &["a", "b"]), page_at_round(round, &["a"])], 10)
+            .take_disputed()
+            .len()
+    };
     assert_eq!([Some(1), Some(2), None].map(disputed), [0, 1, 1]);
 }

@@ -1,4 +1,4 @@
-//! Assigns fallbacks to the primaries of one put that can't take it (the paper, 4.6; rule 8, quorums).
+//! Assigns fallbacks to the unavailable primaries of a put (the paper, 4.6; rule 8, quorums).
 
 use std::collections::BTreeMap;
 
@@ -12,33 +12,33 @@ pub(super) struct Fallback {
     pub(super) owner: NodeId,
 }
 
-/// How well a fallback suits its task, best first.
+/// A fallback's suitability, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Fit {
+pub(super) enum Suitability {
     Healthy,
-    Doubted,
+    Suspected,
     Unsuitable,
 }
 
 /// Rates a fallback, given the primaries of its ring.
-pub(super) trait Rate: Fn(Fallback, &[NodeId]) -> Fit {}
+pub(super) trait RateFallback: Fn(Fallback, &[NodeId]) -> Suitability {}
 
-impl<F: Fn(Fallback, &[NodeId]) -> Fit> Rate for F {}
+impl<F: Fn(Fallback, &[NodeId]) -> Suitability> RateFallback for F {}
 
 /// The fallbacks of one put in one ring. Each is used once, and each primary has one at a time.
 #[derive(Clone, Debug)]
 pub(super) struct Fallbacks {
     primaries: Nodes,
-    /// Fallbacks that have not been asked, best first.
-    left: Vec<NodeId>,
-    /// The owner for which each fallback that was asked stores the put, if it ever accepts it.
+    /// Unassigned fallbacks, in order of preference.
+    unassigned: Vec<NodeId>,
+    /// The owner assigned to each contacted fallback, whether or not it has accepted the hint.
     owners: BTreeMap<NodeId, NodeId>,
-    /// For each owner, the fallback that was asked last.
+    /// The most recently assigned fallback of each owner.
     current: BTreeMap<NodeId, NodeId>,
 }
 
 impl Fallbacks {
-    /// No fallback stands in yet, except the node that mints the put if it is one.
+    /// Starts with no assignments, except for the minting node if it is a fallback.
     pub(super) fn new(
         primaries: &[NodeId],
         fallbacks: Vec<NodeId>,
@@ -46,25 +46,29 @@ impl Fallbacks {
     ) -> Self {
         let mut fallbacks = Self {
             primaries: Nodes::from_slice(primaries),
-            left: fallbacks,
+            unassigned: fallbacks,
             owners: BTreeMap::new(),
             current: BTreeMap::new(),
         };
         if let Some(minter) = minter {
-            fallbacks.appoint(minter);
+            fallbacks.assign(minter);
         }
         fallbacks
     }
 
-    fn appoint(&mut self, Fallback { node, owner }: Fallback) {
+    fn assign(&mut self, Fallback { node, owner }: Fallback) {
         self.owners.insert(node, owner);
         self.current.insert(owner, node);
     }
 
-    /// The next fallback for `node`, which is a primary or stands in for one, and the owner for which it is
-    /// to store the state. `None` if another fallback stands in already, or no suitable one is left.
-    pub(super) fn next_for(&mut self, node: NodeId, rate: impl Rate) -> Option<Fallback> {
-        if self.left.is_empty() {
+    /// Assigns the next fallback for `node`, which is a primary or a primary's fallback. Returns `None` if
+    /// another fallback is already assigned, or no suitable one remains.
+    pub(super) fn assign_next(
+        &mut self,
+        node: NodeId,
+        rate: impl RateFallback,
+    ) -> Option<Fallback> {
+        if self.unassigned.is_empty() {
             return None;
         }
         let is_primary = self.primaries.contains(&node);
@@ -72,15 +76,17 @@ impl Fallbacks {
         if self.current.get(&owner).is_some_and(|&current| current != node) {
             return None;
         }
-        let rated = self.left.iter().map(|&node| rate(Fallback { node, owner }, &self.primaries));
-        let (_, next) = rated.zip(0..).filter(|(fit, _)| *fit != Fit::Unsuitable).min()?;
-        let next = Fallback { node: self.left.remove(next), owner };
-        self.appoint(next);
+        let ratings =
+            self.unassigned.iter().map(|&node| rate(Fallback { node, owner }, &self.primaries));
+        let (_, index) =
+            ratings.zip(0..).filter(|(rating, _)| *rating != Suitability::Unsuitable).min()?;
+        let next = Fallback { node: self.unassigned.remove(index), owner };
+        self.assign(next);
         Some(next)
     }
 
-    /// The primary for which a node was asked to stand in, even if another fallback has taken its place.
-    /// `None` for primaries.
+    /// The primary to which a fallback was assigned, even if it has since been replaced. `None` for
+    /// primaries.
     pub(super) fn owner_of(&self, fallback: NodeId) -> Option<NodeId> {
         self.owners.get(&fallback).copied()
     }
@@ -89,9 +95,9 @@ impl Fallbacks {
         &self.primaries
     }
 
-    /// Whether there are fallbacks that have not been asked.
-    pub(super) fn any_left(&self) -> bool {
-        !self.left.is_empty()
+    /// Whether any fallback is still unassigned.
+    pub(super) fn has_unassigned(&self) -> bool {
+        !self.unassigned.is_empty()
     }
 }
 
@@ -103,67 +109,76 @@ mod tests {
         ids.map(NodeId::new)
     }
 
-    fn all(_: Fallback, _: &[NodeId]) -> Fit {
-        Fit::Healthy
+    fn all_healthy(_: Fallback, _: &[NodeId]) -> Suitability {
+        Suitability::Healthy
     }
 
-    fn doubting(node: NodeId) -> impl Rate {
+    fn suspecting(node: NodeId) -> impl RateFallback {
         move |fallback: Fallback, _: &[NodeId]| {
-            if fallback.node == node { Fit::Doubted } else { Fit::Healthy }
+            if fallback.node == node { Suitability::Suspected } else { Suitability::Healthy }
         }
     }
 
     #[test]
-    fn an_unsuitable_fallback_is_kept_for_later() {
+    fn unsuitable_fallback_stays_available() {
         let [p1, p2, f1] = nodes([1, 2, 11]);
         let mut fallbacks = Fallbacks::new(&[p1, p2], vec![f1], None);
-        assert_eq!(fallbacks.next_for(p2, |_: Fallback, _: &[NodeId]| Fit::Unsuitable), None);
-        assert_eq!(fallbacks.next_for(p2, all), Some(Fallback { node: f1, owner: p2 }));
+        assert_eq!(
+            fallbacks.assign_next(p2, |_: Fallback, _: &[NodeId]| Suitability::Unsuitable),
+            None
+        );
+        assert_eq!(fallbacks.assign_next(p2, all_healthy), Some(Fallback { node: f1, owner: p2 }));
     }
 
     #[test]
-    fn each_primary_has_one_fallback_and_each_fallback_one_owner() {
+    fn fallbacks_are_assigned_one_to_one() {
         let [p1, p2, p3, f1, f2, f3] = nodes([1, 2, 3, 11, 12, 13]);
         let mut fallbacks = Fallbacks::new(&[p1, p2, p3], vec![f1, f2, f3], None);
-        assert_eq!(fallbacks.next_for(p3, all), Some(Fallback { node: f1, owner: p3 }));
-        assert_eq!(fallbacks.next_for(p3, all), None, "it has one");
-        assert_eq!(fallbacks.next_for(p2, all), Some(Fallback { node: f2, owner: p2 }));
+        assert_eq!(fallbacks.assign_next(p3, all_healthy), Some(Fallback { node: f1, owner: p3 }));
+        assert_eq!(fallbacks.assign_next(p3, all_healthy), None, "it has one");
+        assert_eq!(fallbacks.assign_next(p2, all_healthy), Some(Fallback { node: f2, owner: p2 }));
         assert_eq!(
-            fallbacks.next_for(f1, all),
+            fallbacks.assign_next(f1, all_healthy),
             Some(Fallback { node: f3, owner: p3 }),
             "its fallback has failed too"
         );
-        assert_eq!(fallbacks.next_for(f2, all), None, "none is left");
-        assert!(!fallbacks.any_left());
+        assert_eq!(fallbacks.assign_next(f2, all_healthy), None, "none is left");
+        assert!(!fallbacks.has_unassigned());
     }
 
     #[test]
-    fn a_fallback_keeps_its_owner_when_another_one_takes_its_place() {
+    fn replaced_fallback_keeps_its_owner() {
         let [p1, p2, f1, f2, f3] = nodes([1, 2, 11, 12, 13]);
         let mut fallbacks = Fallbacks::new(&[p1, p2], vec![f1, f2, f3], None);
-        assert_eq!(fallbacks.next_for(p2, all), Some(Fallback { node: f1, owner: p2 }));
-        assert_eq!(fallbacks.next_for(f1, all), Some(Fallback { node: f2, owner: p2 }));
+        assert_eq!(fallbacks.assign_next(p2, all_healthy), Some(Fallback { node: f1, owner: p2 }));
+        assert_eq!(fallbacks.assign_next(f1, all_healthy), Some(Fallback { node: f2, owner: p2 }));
         assert_eq!(fallbacks.owner_of(f1), Some(p2), "it may take the hint yet");
-        assert_eq!(fallbacks.next_for(f1, all), None, "f2 is asked already");
-        assert_eq!(fallbacks.next_for(p2, all), None, "and so for the primary itself");
-        assert_eq!(fallbacks.next_for(f3, all), None, "nobody has asked it");
+        assert_eq!(fallbacks.assign_next(f1, all_healthy), None, "f2 is asked already");
+        assert_eq!(fallbacks.assign_next(p2, all_healthy), None, "and so for the primary itself");
+        assert_eq!(fallbacks.assign_next(f3, all_healthy), None, "nobody has asked it");
     }
 
     #[test]
-    fn one_that_is_not_healthy_is_used_last() {
+    fn suspected_fallback_is_used_last() {
         let [p1, p2, f1, f2] = nodes([1, 2, 11, 12]);
         let mut fallbacks = Fallbacks::new(&[p1, p2], vec![f1, f2], None);
-        assert_eq!(fallbacks.next_for(p2, doubting(f1)), Some(Fallback { node: f2, owner: p2 }));
-        assert_eq!(fallbacks.next_for(f2, doubting(f1)), Some(Fallback { node: f1, owner: p2 }));
-        assert!(!fallbacks.any_left());
+        assert_eq!(
+            fallbacks.assign_next(p2, suspecting(f1)),
+            Some(Fallback { node: f2, owner: p2 })
+        );
+        assert_eq!(
+            fallbacks.assign_next(f2, suspecting(f1)),
+            Some(Fallback { node: f1, owner: p2 })
+        );
+        assert!(!fallbacks.has_unassigned());
     }
 
     #[test]
-    fn the_minting_node_stands_in_for_its_owner_from_the_start() {
+    fn minting_fallback_is_preassigned() {
         let [p1, p2, f1, f2] = nodes([1, 2, 11, 12]);
         let mut fallbacks =
             Fallbacks::new(&[p1, p2], vec![f2], Some(Fallback { node: f1, owner: p1 }));
-        assert_eq!(fallbacks.next_for(p1, all), None);
-        assert_eq!(fallbacks.next_for(p2, all), Some(Fallback { node: f2, owner: p2 }));
+        assert_eq!(fallbacks.assign_next(p1, all_healthy), None);
+        assert_eq!(fallbacks.assign_next(p2, all_healthy), Some(Fallback { node: f2, owner: p2 }));
     }
 }

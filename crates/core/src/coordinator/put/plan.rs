@@ -1,28 +1,28 @@
-//! Where a put goes: the replicas of one ring, or of two while its partition moves (rule 17, moving partitions).
-//! Quorum, ownership and disk space are checked here; `mint` checks the object. Nothing is written before both have
-//! passed (rule 9, three outcomes).
+//! Chooses the replicas of a put: those of one ring, or of two while the partition moves (rule 17, moving
+//! partitions). Quorum, ownership and disk space are checked here; `mint` checks the object. Nothing is
+//! written until both have passed (rule 9, three outcomes).
 
 use crate::bucket::BucketProperties;
-use crate::coordinator::tally::Needs;
+use crate::coordinator::tally::Thresholds;
 use crate::identity::NodeId;
-use crate::protocol::effect::DiskRoom;
+use crate::protocol::effect::DiskLevel;
 use crate::protocol::request::{PutRequest, RequestError};
 use crate::quorum::{QuorumMode, QuorumOptions, WriteQuorum};
 use crate::ring::transfer::Epoch;
 use crate::ring::view::View;
 use crate::ring::{Ring, RingVersion};
+use crate::step::StepContext;
 use crate::token::Partition;
-use crate::turn::Turn;
 
 /// The replicas of a put, and the quorum that it needs.
 pub(super) struct WritePlan<'a> {
     pub(super) partition: Partition,
     pub(super) epoch: Epoch,
-    /// The replicas in the ring that serves reads. They are all that the put needs, unless the partition moves.
+    /// The replicas in the ring that serves reads. They suffice unless the partition is moving.
     pub(super) serving: Replicas<'a>,
     /// The replicas in the other ring, while the partition moves.
     pub(super) other: Option<Replicas<'a>>,
-    pub(super) minter: MintersCopy,
+    pub(super) minter: MinterRole,
     pub(super) properties: BucketProperties,
 }
 
@@ -31,34 +31,35 @@ pub(super) struct WritePlan<'a> {
 pub(super) struct Replicas<'a> {
     pub(super) ring: RingVersion,
     pub(super) primaries: &'a [NodeId],
-    /// Nodes that may stand in for primaries, best first. Empty for a strict quorum.
+    /// Fallback candidates, in order of preference. Empty for a strict quorum.
     pub(super) fallbacks: Vec<NodeId>,
     pub(super) quorum: WriteQuorum,
 }
 
-/// If the minting node is a fallback: the primary that it stands in for, in each ring.
+/// For a minting node that is a fallback, the primary that it substitutes for in each ring.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct MintersCopy {
+pub(super) struct MinterRole {
     /// The owner of its hint, if the node is a primary of neither ring.
-    pub(super) hint_for: Option<NodeId>,
-    /// The primary of the other ring for which its copy counts there, if the node is a fallback in that ring.
-    pub(super) other_for: Option<NodeId>,
+    pub(super) hint_owner: Option<NodeId>,
+    /// The primary that the node substitutes for in the other ring, if it is a fallback there.
+    pub(super) other_ring_owner: Option<NodeId>,
 }
 
-impl MintersCopy {
-    /// A hint is delivered to a single node, so it is stored for a primary of both rings if there is one. A
-    /// copy of the node's own counts in the other ring in place of the first primary there: the two count as
-    /// one copy, so that a read that asks only the new owners finds the write.
-    pub(super) fn by(me: NodeId, serving: &Replicas<'_>, other: Option<&Replicas<'_>>) -> Self {
-        let others = other.map_or(&[][..], |other| other.primaries);
-        let is_primary = serving.primaries.contains(&me) || others.contains(&me);
-        let shared = serving.primaries.iter().find(|node| others.contains(node));
-        let first = shared.or(serving.primaries.first()).copied();
-        let hint_for = if is_primary { None } else { first };
-        let is_fallback_also = other.is_some_and(|other| other.fallbacks.contains(&me));
-        let same = hint_for.filter(|owner| others.contains(owner));
-        let other_for = same.or(others.first().copied()).filter(|_| is_fallback_also);
-        Self { hint_for, other_for }
+impl MinterRole {
+    /// A hint is delivered to a single node, so a primary of both rings is preferred as its owner. If the
+    /// node stores its own copy, it substitutes for the other ring's first primary. The two count as one
+    /// copy, so that a read from only the new owners finds the write.
+    pub(super) fn new(me: NodeId, serving: &Replicas<'_>, other: Option<&Replicas<'_>>) -> Self {
+        let other_primaries = other.map_or(&[][..], |other| other.primaries);
+        let is_primary = serving.primaries.contains(&me) || other_primaries.contains(&me);
+        let shared = serving.primaries.iter().find(|node| other_primaries.contains(node));
+        let preferred = shared.or(serving.primaries.first()).copied();
+        let hint_owner = if is_primary { None } else { preferred };
+        let is_other_fallback = other.is_some_and(|other| other.fallbacks.contains(&me));
+        let shared_owner = hint_owner.filter(|owner| other_primaries.contains(owner));
+        let other_ring_owner =
+            shared_owner.or(other_primaries.first().copied()).filter(|_| is_other_fallback);
+        Self { hint_owner, other_ring_owner }
     }
 }
 
@@ -66,27 +67,27 @@ impl MintersCopy {
 pub(super) fn plan_write<'r>(
     request: &PutRequest,
     ring: &'r Ring,
-    turn: &Turn<'r>,
+    cx: &StepContext<'r>,
 ) -> Result<WritePlan<'r>, RequestError> {
-    let view: &'r View = turn.view;
+    let view: &'r View = cx.view;
     let partition = ring.partition_of(request.key.token());
-    let place = view.placement(ring, partition, None);
+    let placement = view.placement(ring, partition, None);
     let properties = view.bucket(request.key.bucket());
     let bucket = (&properties, &request.quorum);
-    let mut serving = Replicas::of(place.reads, partition, bucket)?;
-    let other = place.second.map(|ring| Replicas::of(ring, partition, bucket));
+    let mut serving = Replicas::new(placement.read_ring, partition, bucket)?;
+    let other = placement.second_ring.map(|ring| Replicas::new(ring, partition, bucket));
     let mut other = other.transpose()?;
     if let Some(other) = &mut other {
         // While a cluster grows, one of the two rings may have fewer nodes than the put needs.
-        let (mine, others) = (serving.primaries.len(), other.primaries.len());
-        if mine != others {
-            let smaller = if mine < others { &mut serving } else { other };
-            let existing = smaller.primaries.len() as u8;
-            let asked = request.quorum.lowered_to(existing);
-            smaller.quorum = properties.write_quorum(existing, &asked)?;
+        let (serving_count, other_count) = (serving.primaries.len(), other.primaries.len());
+        if serving_count != other_count {
+            let smaller = if serving_count < other_count { &mut serving } else { other };
+            let primary_count = smaller.primaries.len() as u8;
+            let options = request.quorum.capped_to(primary_count);
+            smaller.quorum = properties.write_quorum(primary_count, &options)?;
         }
     }
-    if turn.disk != DiskRoom::Enough && request.value.needs_room() {
+    if cx.disk != DiskLevel::Enough && request.value.needs_space() {
         return Err(RequestError::DiskReserve);
     }
     let me = view.me;
@@ -94,27 +95,26 @@ pub(super) fn plan_write<'r>(
     if !is_primary && !serving.fallbacks.contains(&me) {
         return Err(RequestError::Moving { partition });
     }
-    // While a partition moves, this node may stand in for a primary in each ring, and its copy counts once in
-    // each.
-    let minter = MintersCopy::by(me, &serving, other.as_ref());
-    let may_answer = |node: NodeId| node != me && turn.peers.reachable(view, node);
-    serving.check_reachable(me, may_answer, usize::from(!is_primary))?;
+    // While a partition moves, this node may be a fallback in both rings, and its copy counts once in each.
+    let minter = MinterRole::new(me, &serving, other.as_ref());
+    let is_reachable = |node: NodeId| node != me && cx.peers.is_reachable(view, node);
+    serving.check_reachable(me, is_reachable, usize::from(!is_primary))?;
     if let Some(other) = &mut other {
-        other.check_reachable(me, may_answer, usize::from(minter.other_for.is_some()))?;
+        other.check_reachable(me, is_reachable, usize::from(minter.other_ring_owner.is_some()))?;
     }
-    Ok(WritePlan { partition, epoch: place.epoch, serving, other, minter, properties })
+    Ok(WritePlan { partition, epoch: placement.epoch, serving, other, minter, properties })
 }
 
 impl<'a> Replicas<'a> {
     /// The replicas of a ring for a bucket, and the quorum that the request needs there.
-    pub(super) fn of(
+    pub(super) fn new(
         ring: &'a Ring,
         partition: Partition,
-        (properties, asked): (&BucketProperties, &QuorumOptions),
+        (properties, options): (&BucketProperties, &QuorumOptions),
     ) -> Result<Self, RequestError> {
         let n = properties.fixed.n;
         let primaries = ring.primaries(partition, n);
-        let quorum = properties.write_quorum(primaries.len() as u8, asked)?;
+        let quorum = properties.write_quorum(primaries.len() as u8, options)?;
         let fallbacks = match quorum.mode() {
             QuorumMode::Sloppy => ring.fallbacks(partition, n).to_vec(),
             QuorumMode::Strict => Vec::new(),
@@ -122,24 +122,24 @@ impl<'a> Replicas<'a> {
         Ok(Self { ring: ring.version, primaries, fallbacks, quorum })
     }
 
-    /// Removes fallbacks that will not answer, and fails if fewer nodes can be reached than the quorum needs.
-    /// `standing_in` is 1 if this node, which mints the put, is itself a fallback in this ring, otherwise 0.
+    /// Removes unreachable fallbacks, and fails if too few nodes remain for the quorum. `local_fallbacks` is
+    /// 1 if this node is itself a fallback in this ring, and 0 otherwise.
     fn check_reachable(
         &mut self,
         me: NodeId,
-        may_answer: impl Fn(NodeId) -> bool,
-        standing_in: usize,
+        is_reachable: impl Fn(NodeId) -> bool,
+        local_fallbacks: usize,
     ) -> Result<(), RequestError> {
-        self.fallbacks.retain(|&node| may_answer(node));
-        let others = self.primaries.iter().filter(|&&node| may_answer(node)).count();
-        let needs = Needs::from(self.quorum);
-        let primaries = others + usize::from(self.primaries.contains(&me));
-        let reachable = (standing_in + primaries + self.fallbacks.len()) as u8;
-        if reachable < needs.total {
-            return Err(RequestError::NotEnoughReplicas { needed: needs.total, reachable });
+        self.fallbacks.retain(|&node| is_reachable(node));
+        let remote_primaries = self.primaries.iter().filter(|&&node| is_reachable(node)).count();
+        let thresholds = Thresholds::from(self.quorum);
+        let primaries = remote_primaries + usize::from(self.primaries.contains(&me));
+        let reachable = (local_fallbacks + primaries + self.fallbacks.len()) as u8;
+        if reachable < thresholds.total {
+            return Err(RequestError::NotEnoughReplicas { needed: thresholds.total, reachable });
         }
-        if primaries < usize::from(needs.primaries) {
-            let (needed, reachable) = (needs.primaries, primaries as u8);
+        if primaries < usize::from(thresholds.primaries) {
+            let (needed, reachable) = (thresholds.primaries, primaries as u8);
             return Err(RequestError::NotEnoughReplicas { needed, reachable });
         }
         Ok(())

@@ -1,35 +1,34 @@
-//! Resends a minted put, until its deadline, to replicas that can't take it yet, and continues it at a later epoch
-//! while its partition moves (rule 17). Resending is safe, since a replica merges what it receives, however often
-//! it arrives.
+//! Resends a minted put to replicas that can't accept it yet, until its deadline, and continues it at a later
+//! epoch while its partition moves (rule 17). Resending is safe because merging is idempotent.
 //!
-//! These obstacles are temporary: a connection that is being made, a replica that joined or lost its store
-//! and has yet to learn the partition's collection round, a replica that is stopping, and a ring that this
-//! node doesn't know yet. Meanwhile a fallback stands in, if there is one.
+//! The transient conditions are: a pending connection, a replica that joined or lost its store and doesn't
+//! know the partition's collection round yet, a replica that is stopping, and a ring that this node doesn't
+//! know yet. Meanwhile a hint goes to a fallback, if there is one.
 
 use super::Put;
 use super::plan::Replicas;
 use crate::coordinator::Progress;
-use crate::coordinator::postponed::next_try;
+use crate::coordinator::postponed::next_retry;
 use crate::identity::NodeId;
 use crate::protocol::effect::Timer;
 use crate::protocol::request::RequestError;
 use crate::ring::Ring;
 use crate::ring::transfer::{Epoch, MoveLevel};
-use crate::turn::Turn;
+use crate::step::StepContext;
 
-/// The replicas that the put has yet to be sent to. There are hardly ever any, and an empty list takes no memory.
+/// The replicas that the put has yet to be sent to. Almost always empty, in which case it doesn't allocate.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Unsent {
+pub(super) struct PendingSends {
     nodes: Vec<NodeId>,
-    /// Nodes to which the put was already resent once without a pause.
-    sent_again: Vec<NodeId>,
-    /// Whether the timer for these nodes is set.
-    is_timed: bool,
+    /// Nodes that have already had one immediate resend.
+    resent: Vec<NodeId>,
+    /// Whether the retry timer is set.
+    has_timer: bool,
 }
 
-impl Unsent {
+impl PendingSends {
     pub(super) fn add(&mut self, node: NodeId) {
-        if !self.has(node) {
+        if !self.contains(node) {
             self.nodes.push(node);
         }
     }
@@ -38,38 +37,38 @@ impl Unsent {
         self.nodes.retain(|unsent| *unsent != node);
     }
 
-    pub(super) fn has(&self, node: NodeId) -> bool {
+    pub(super) fn contains(&self, node: NodeId) -> bool {
         self.nodes.contains(&node)
     }
 }
 
 impl Put {
-    /// Resends the put to a node, once for each purpose that the node was asked for.
-    pub(super) fn send_again(&self, node: NodeId, turn: &mut Turn<'_>) {
+    /// Resends the put to a node, once for each of the node's roles.
+    pub(super) fn resend(&self, node: NodeId, cx: &mut StepContext<'_>) {
         for purpose in self.sets.purposes_of(node) {
-            self.send(node, purpose, turn);
+            self.send(node, purpose, cx);
         }
     }
 
-    /// Schedules the put to be sent again to a node that can't take it now.
-    pub(super) fn send_later(&mut self, node: NodeId, turn: &mut Turn<'_>) {
+    /// Schedules a resend to a node that can't accept the put now.
+    pub(super) fn schedule_resend(&mut self, node: NodeId, cx: &mut StepContext<'_>) {
         self.unsent.add(node);
-        self.cover(node, turn);
-        if !self.unsent.is_timed && turn.peers.connected(node) {
-            self.unsent.is_timed = true;
-            let at = next_try(turn.now.instant, self.info.began);
-            turn.set_timer(at, Timer::Again(self.info.id));
+        self.send_hint(node, cx);
+        if !self.unsent.has_timer && cx.peers.is_connected(node) {
+            self.unsent.has_timer = true;
+            let at = next_retry(cx.now.instant, self.info.started_at);
+            cx.set_timer(at, Timer::Retry(self.info.id));
         }
     }
 
-    /// The timer has expired: resends the put to the nodes that couldn't take it.
-    pub(super) fn on_again(&mut self, turn: &mut Turn<'_>) {
-        self.unsent.is_timed = false;
+    /// Resends the put to the pending nodes when the retry timer fires.
+    pub(super) fn on_retry(&mut self, cx: &mut StepContext<'_>) {
+        self.unsent.has_timer = false;
         let mut nodes = std::mem::take(&mut self.unsent.nodes);
         nodes.retain(|&node| self.sets.awaits(node));
         for node in nodes {
-            if turn.peers.connected(node) {
-                self.send_again(node, turn);
+            if cx.peers.is_connected(node) {
+                self.resend(node, cx);
             } else {
                 self.unsent.add(node);
             }
@@ -77,49 +76,49 @@ impl Put {
     }
 
     /// A replica that joined or lost its store accepts nothing until it knows the partition's collection
-    /// round (rule 13, collection). It asked this node for the round together with its refusal, and gets the
-    /// answer before it gets the put again.
-    pub(super) fn on_round_unknown(&mut self, node: NodeId, turn: &mut Turn<'_>) {
-        if self.unsent.sent_again.contains(&node) {
-            return self.send_later(node, turn);
+    /// round (rule 13, collection). It requested the round along with its refusal, so it receives the round
+    /// before the resent put.
+    pub(super) fn on_round_unknown(&mut self, node: NodeId, cx: &mut StepContext<'_>) {
+        if self.unsent.resent.contains(&node) {
+            return self.schedule_resend(node, cx);
         }
-        self.unsent.sent_again.push(node);
-        self.send_again(node, turn);
+        self.unsent.resent.push(node);
+        self.resend(node, cx);
     }
 
     /// The put was not sent to a peer, or the connection that carried it is lost.
-    pub(super) fn on_link_lost(&mut self, peer: NodeId, turn: &mut Turn<'_>) {
-        if !turn.peers.may_answer_yet(turn.view, peer) {
-            self.on_unreachable(peer, turn);
+    pub(super) fn on_link_lost(&mut self, peer: NodeId, cx: &mut StepContext<'_>) {
+        if !cx.peers.may_still_respond(cx.view, peer) {
+            self.on_unreachable(peer, cx);
         } else if self.sets.awaits(peer) {
-            self.send_later(peer, turn);
+            self.schedule_resend(peer, cx);
         }
     }
 
-    pub(super) fn on_link_up(&mut self, peer: NodeId, turn: &mut Turn<'_>) {
-        if self.unsent.has(peer) && self.sets.awaits(peer) {
+    pub(super) fn on_link_up(&mut self, peer: NodeId, cx: &mut StepContext<'_>) {
+        if self.unsent.contains(peer) && self.sets.awaits(peer) {
             self.unsent.remove(peer);
-            self.send_again(peer, turn);
+            self.resend(peer, cx);
         }
     }
 
     /// Whether the put will continue in a ring that this node doesn't know yet.
     pub(super) fn awaits_ring(&self) -> bool {
-        self.required.is_some_and(|required| required.ring > self.epoch.ring)
+        self.required_epoch.is_some_and(|required| required.ring > self.epoch.ring)
     }
 
-    /// A node is no replica in the newer ring that it knows. The put continues in that ring.
+    /// Handles a refusal from a node that is not a replica in its newer ring. The put continues in that ring.
     pub(super) fn on_stale_ring(
         &mut self,
         from: NodeId,
         ring: &Ring,
-        turn: &mut Turn<'_>,
+        cx: &mut StepContext<'_>,
     ) -> Progress {
-        turn.ask_for_newer_ring(from);
-        self.failed(from, turn);
+        cx.request_newer_ring(from);
+        self.fail_over(from, cx);
         let next = Epoch { ring: self.epoch.ring.next(), level: MoveLevel::Old };
-        self.required = self.required.max(Some(next));
-        self.on_view_changed(ring, turn)
+        self.required_epoch = self.required_epoch.max(Some(next));
+        self.on_view_changed(ring, cx)
     }
 
     /// A replica requires a later epoch.
@@ -128,56 +127,59 @@ impl Put {
         from: NodeId,
         required: Epoch,
         ring: &Ring,
-        turn: &mut Turn<'_>,
+        cx: &mut StepContext<'_>,
     ) -> Progress {
-        self.required = self.required.max(Some(required));
+        self.required_epoch = self.required_epoch.max(Some(required));
         if required.ring > ring.version {
-            turn.ask_for_newer_ring(from);
+            cx.request_newer_ring(from);
         }
-        self.on_view_changed(ring, turn)
+        self.on_view_changed(ring, cx)
     }
 
-    /// Continues the put at the later epoch that a replica requires, as soon as this node knows its ring.
-    /// Acknowledgements stay valid in every set that has their nodes as primaries. All others, primaries and
-    /// fallbacks, are sent the write again.
-    pub(super) fn on_view_changed(&mut self, ring: &Ring, turn: &mut Turn<'_>) -> Progress {
-        let is_known = |it: &Epoch| *it > self.epoch && it.ring <= ring.version;
-        let Some(required) = self.required.filter(is_known) else { return self.count(turn) };
-        let (me, view) = (turn.view.me, turn.view);
-        let place = view.placement(ring, self.partition, Some(required));
-        let others_in = |ring| {
+    /// Continues the put at the required epoch as soon as this node knows its ring. An acknowledgement stays
+    /// valid in every set in which its node is a primary. The write is resent to all other primaries and
+    /// fallbacks.
+    pub(super) fn on_view_changed(&mut self, ring: &Ring, cx: &mut StepContext<'_>) -> Progress {
+        let is_known = |epoch: &Epoch| *epoch > self.epoch && epoch.ring <= ring.version;
+        let Some(required) = self.required_epoch.filter(is_known) else {
+            return self.check_quorum(cx);
+        };
+        let (me, view) = (cx.view.me, cx.view);
+        let placement = view.placement(ring, self.partition, Some(required));
+        let replicas_in = |ring| {
             let properties = view.bucket(self.key.bucket());
-            let mut replicas = Replicas::of(ring, self.partition, (&properties, &self.asked))?;
+            let mut replicas =
+                Replicas::new(ring, self.partition, (&properties, &self.requested_quorum))?;
             // This node has the write already.
             replicas.fallbacks.retain(|&node| node != me);
             Ok::<_, RequestError>(replicas)
         };
         let (Ok(serving), Ok(other)) =
-            (others_in(place.reads), place.second.map(others_in).transpose())
+            (replicas_in(placement.read_ring), placement.second_ring.map(replicas_in).transpose())
         else {
-            return self.answer(Err(self.sets.indeterminate(self.n)), turn);
+            return self.finish(Err(self.sets.indeterminate(self.n)), cx);
         };
-        let is_hedged = self.sets.any_fallback_left();
-        self.epoch = place.epoch.max(required);
+        let has_hedge_timer = self.sets.has_spare_fallback();
+        self.epoch = placement.epoch.max(required);
         self.sets.move_to(&serving, other.as_ref());
-        for node in self.sets.silent() {
+        for node in self.sets.pending_nodes() {
             if node == me {
                 continue;
             }
-            if turn.peers.connected(node) {
-                self.send_again(node, turn);
-            } else if turn.peers.connecting(view, node) {
+            if cx.peers.is_connected(node) {
+                self.resend(node, cx);
+            } else if cx.peers.is_connecting(view, node) {
                 self.unsent.add(node);
             } else {
-                self.failed(node, turn);
+                self.fail_over(node, cx);
             }
         }
-        self.cover_unhealthy(turn);
-        // A hedge timer is already running if any fallback was left. A second one would fire before the
-        // fallbacks of the first could answer.
-        if !is_hedged {
-            self.set_hedge(turn);
+        self.hint_unhealthy_primaries(cx);
+        // If any fallback was left, a hedge timer is already running. A second timer would fire before the
+        // first one's fallbacks could respond.
+        if !has_hedge_timer {
+            self.set_hedge_timer(cx);
         }
-        self.count(turn)
+        self.check_quorum(cx)
     }
 }

@@ -2,21 +2,21 @@
 //! are two, one for each ring, and the put needs its quorum in both (rules 8 and 17).
 
 use crate::collections::Nodes;
-use crate::coordinator::tally::{Needs, Role, Tally, Verdict};
+use crate::coordinator::tally::{Role, Tally, Thresholds, Verdict};
 use crate::identity::NodeId;
 use crate::protocol::message::Purpose;
-use crate::protocol::request::{Answered, RequestError};
+use crate::protocol::request::{ReplicaCounts, RequestError};
 use crate::ring::RingVersion;
 
-use super::fallbacks::{Fallback, Fallbacks, Rate};
-use super::plan::{MintersCopy, Replicas};
+use super::fallbacks::{Fallback, Fallbacks, RateFallback};
+use super::plan::{MinterRole, Replicas};
 
 /// A copy that a node has acknowledged.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct HeldCopy {
+pub(super) struct AckedCopy {
     pub(super) holder: NodeId,
-    /// The owner for whom the copy is stored as a hint; `None` if it is the holder's own.
-    pub(super) kept_for: Option<NodeId>,
+    /// The owner, if the copy is a hint; `None` for the holder's own copy.
+    pub(super) hint_owner: Option<NodeId>,
 }
 
 #[derive(Clone, Debug)]
@@ -28,43 +28,44 @@ pub(super) struct WriteSets {
 }
 
 impl WriteSets {
-    /// Sets in which only `me`, which mints the put, has been asked.
+    /// Creates sets that expect only the minting node `me`.
     pub(super) fn new(
         me: NodeId,
         (serving, other): (&Replicas<'_>, Option<&Replicas<'_>>),
-        copy: MintersCopy,
+        minter: MinterRole,
     ) -> Self {
-        let stands_in = |owner: Option<NodeId>| owner.map(|owner| Fallback { node: me, owner });
-        let set = |replicas, owner| {
-            let mut set = WriteSet::new(replicas, stands_in(owner));
+        let as_fallback = |owner: Option<NodeId>| owner.map(|owner| Fallback { node: me, owner });
+        let new_set = |replicas, owner| {
+            let mut set = WriteSet::new(replicas, as_fallback(owner));
             set.expect_minter(me);
             set
         };
         Self {
-            serving: set(serving, copy.hint_for),
-            other: other.map(|other| Box::new(set(other, copy.other_for))),
+            serving: new_set(serving, minter.hint_owner),
+            other: other.map(|other| Box::new(new_set(other, minter.other_ring_owner))),
         }
     }
 
-    /// Continues in the rings of a later epoch. The set of a ring that was in use stays as it is. In a new one,
-    /// acknowledgements count if their nodes are primaries there too.
+    /// Switches to the rings of a later epoch. The set of a ring that was already in use is kept. A new set
+    /// inherits the acknowledgements of nodes that are also its primaries.
     pub(super) fn move_to(&mut self, serving: &Replicas<'_>, other: Option<&Replicas<'_>>) {
-        let set = |replicas: &Replicas<'_>| {
-            let known = self.all().find(|set| set.ring == replicas.ring);
-            known.cloned().unwrap_or_else(|| {
+        let set_for = |replicas: &Replicas<'_>| {
+            let existing = self.iter().find(|set| set.ring == replicas.ring);
+            existing.cloned().unwrap_or_else(|| {
                 let mut set = WriteSet::new(replicas, None);
-                self.all().for_each(|before| set.count_as_in(before));
+                self.iter().for_each(|old_set| set.inherit_acks(old_set));
                 set
             })
         };
-        *self = Self { serving: set(serving), other: other.map(|other| Box::new(set(other))) };
+        *self =
+            Self { serving: set_for(serving), other: other.map(|other| Box::new(set_for(other))) };
     }
 
-    fn all(&self) -> impl Iterator<Item = &WriteSet> {
+    fn iter(&self) -> impl Iterator<Item = &WriteSet> {
         std::iter::once(&self.serving).chain(self.other.as_deref())
     }
 
-    fn all_mut(&mut self) -> impl Iterator<Item = &mut WriteSet> {
+    fn iter_mut(&mut self) -> impl Iterator<Item = &mut WriteSet> {
         std::iter::once(&mut self.serving).chain(self.other.as_deref_mut())
     }
 
@@ -74,27 +75,27 @@ impl WriteSets {
     }
 
     /// Whether a node is a primary of the ring that is read from.
-    pub(super) fn reads_from(&self, node: NodeId) -> bool {
+    pub(super) fn is_serving_primary(&self, node: NodeId) -> bool {
         self.serving.primaries().contains(&node)
     }
 
-    /// The primaries of all sets for which `so` is true.
-    pub(super) fn primaries(&self, so: impl Fn(NodeId) -> bool) -> Nodes {
-        let mut found = Nodes::new();
-        for set in self.all() {
+    /// The distinct primaries of all sets that match `predicate`.
+    pub(super) fn primaries(&self, predicate: impl Fn(NodeId) -> bool) -> Nodes {
+        let mut primaries = Nodes::new();
+        for set in self.iter() {
             for &node in set.primaries() {
-                if so(node) && found.iter().all(|&other| other != node) {
-                    found.push(node);
+                if predicate(node) && primaries.iter().all(|&other| other != node) {
+                    primaries.push(node);
                 }
             }
         }
-        found
+        primaries
     }
 
-    /// Records that these primaries are asked.
-    pub(super) fn expect(&mut self, asked: &[NodeId]) {
-        for set in self.all_mut() {
-            for &node in asked {
+    /// Expects acknowledgements from these primaries.
+    pub(super) fn expect(&mut self, nodes: &[NodeId]) {
+        for set in self.iter_mut() {
+            for &node in nodes {
                 if set.primaries().contains(&node) {
                     set.tally.expect(node, Role::Primary);
                 }
@@ -102,80 +103,84 @@ impl WriteSets {
         }
     }
 
-    /// Chooses the next fallback for a node in each set, unless another one stands in there already. `node` is
-    /// a primary, or the fallback that stood in for it.
-    pub(super) fn cover(&mut self, node: NodeId, rate: impl Rate) -> Vec<Fallback> {
-        distinct(self.all_mut().filter_map(|set| set.cover(node, &rate)))
+    /// Assigns the next fallback for `node` in each set that doesn't already have one. `node` is a primary or
+    /// its previous fallback.
+    pub(super) fn assign_fallbacks(
+        &mut self,
+        node: NodeId,
+        rate: impl RateFallback,
+    ) -> Vec<Fallback> {
+        distinct(self.iter_mut().filter_map(|set| set.assign_fallback(node, &rate)))
     }
 
-    /// Why a node was sent the put: as a primary, or as a fallback for one owner in either ring.
+    /// The roles in which a node receives the put: as a primary, or as a fallback for one owner per ring.
     pub(super) fn purposes_of(&self, node: NodeId) -> Vec<Purpose> {
-        if self.all().any(|set| set.primaries().contains(&node)) {
+        if self.iter().any(|set| set.primaries().contains(&node)) {
             return vec![Purpose::Write];
         }
-        let owners = self.all().filter_map(|set| set.fallbacks.owner_of(node));
+        let owners = self.iter().filter_map(|set| set.fallbacks.owner_of(node));
         distinct(owners.map(|owner| Purpose::Hint { owner }))
     }
 
-    /// Whether there are fallbacks that have not been asked.
-    pub(super) fn any_fallback_left(&self) -> bool {
-        self.all().any(|set| set.fallbacks.any_left())
+    /// Whether any fallback is still unassigned.
+    pub(super) fn has_spare_fallback(&self) -> bool {
+        self.iter().any(|set| set.fallbacks.has_unassigned())
     }
 
-    /// A copy is in memory.
-    pub(super) fn received(&mut self, copy: HeldCopy) {
-        let counting = self.all_mut().filter(|set| set.counts(copy));
-        counting.for_each(|set| set.tally.received(copy.holder));
+    /// Records that a copy is in memory.
+    pub(super) fn mark_received(&mut self, copy: AckedCopy) {
+        let sets = self.iter_mut().filter(|set| set.counts(copy));
+        sets.for_each(|set| set.tally.mark_received(copy.holder));
     }
 
-    /// A copy is on disk.
-    pub(super) fn durable(&mut self, copy: HeldCopy) {
-        let counting = self.all_mut().filter(|set| set.counts(copy));
-        counting.for_each(|set| set.tally.durable(copy.holder));
+    /// Records that a copy is on disk.
+    pub(super) fn mark_durable(&mut self, copy: AckedCopy) {
+        let sets = self.iter_mut().filter(|set| set.counts(copy));
+        sets.for_each(|set| set.tally.mark_durable(copy.holder));
     }
 
-    /// A node will not acknowledge the put any more.
-    pub(super) fn failed(&mut self, node: NodeId) {
-        self.all_mut().for_each(|set| set.tally.failed(node));
+    /// Records that a node will not acknowledge the put.
+    pub(super) fn mark_failed(&mut self, node: NodeId) {
+        self.iter_mut().for_each(|set| set.tally.mark_failed(node));
     }
 
     pub(super) fn awaits(&self, node: NodeId) -> bool {
-        self.all().any(|set| set.tally.awaits(node))
+        self.iter().any(|set| set.tally.awaits(node))
     }
 
-    /// The nodes that were asked and have not answered. A node may come twice.
+    /// The nodes that have not responded yet. May contain duplicates.
     pub(super) fn outstanding(&self) -> impl Iterator<Item = NodeId> {
-        self.all().flat_map(|set| set.tally.outstanding())
+        self.iter().flat_map(|set| set.tally.outstanding())
     }
 
-    /// The same, each node once.
-    pub(super) fn silent(&self) -> Vec<NodeId> {
+    /// Like [`Self::outstanding`], but without duplicates.
+    pub(super) fn pending_nodes(&self) -> Vec<NodeId> {
         distinct(self.outstanding())
     }
 
     pub(super) fn verdict(&self) -> Verdict {
-        let other = self.other.as_ref().map_or(Verdict::Enough, |other| other.tally.verdict());
+        let other = self.other.as_ref().map_or(Verdict::Met, |other| other.tally.verdict());
         self.serving.tally.verdict().and(other)
     }
 
-    /// How many replicas have answered. With two sets, this describes the one in which more primaries are
-    /// missing, since a later read may use either. One ring may have fewer nodes than the other.
-    pub(super) fn answered(&self, wanted: u8) -> Answered {
+    /// Counts the replicas that have responded. With two sets, reports the one with more missing primaries,
+    /// since a later read may use either. The rings may differ in size.
+    pub(super) fn replica_counts(&self, n: u8) -> ReplicaCounts {
         if !self.is_moving() {
-            return self.serving.answered(wanted);
+            return self.serving.replica_counts(n);
         }
-        let sets = self.all().map(|set| set.answered(wanted));
-        let lacks = |answered: &Answered| {
-            (answered.existing.saturating_sub(answered.primaries), answered.existing)
+        let sets = self.iter().map(|set| set.replica_counts(n));
+        let missing = |counts: &ReplicaCounts| {
+            (counts.existing.saturating_sub(counts.primaries), counts.existing)
         };
-        sets.max_by_key(lacks).unwrap_or_default()
+        sets.max_by_key(missing).unwrap_or_default()
     }
 
-    /// The error of a put that has too few acknowledgements. The put was minted, so at least one node may
-    /// have it: the outcome is indeterminate, never refused (rule 9, three outcomes). With two sets, the error
-    /// describes the one in which more answers are missing.
-    pub(super) fn indeterminate(&self, wanted: u8) -> RequestError {
-        let count = |set: &WriteSet| (set.tally.needs().total, set.answered(wanted).total());
+    /// The error for a put with too few acknowledgements. The put was minted, so at least one node may have
+    /// it, and the outcome is indeterminate rather than refused (rule 9, three outcomes). With two sets,
+    /// reports the one with more missing acknowledgements.
+    pub(super) fn indeterminate(&self, n: u8) -> RequestError {
+        let count = |set: &WriteSet| (set.tally.thresholds().total, set.replica_counts(n).total());
         let missing = |(needed, acked): (u8, u8)| needed.saturating_sub(acked);
         let (serving, other) = (count(&self.serving), self.other.as_deref().map(count));
         let worse = other.filter(|&other| missing(other) > missing(serving));
@@ -193,12 +198,12 @@ struct WriteSet {
 }
 
 impl WriteSet {
-    /// A set in which nobody has been asked. `minter` is the node that mints the put with the primary that it
-    /// stands in for, if it is no primary itself.
+    /// Creates a set that expects no acknowledgements yet. `minter` is the minting node's assignment, if it
+    /// is a fallback.
     fn new(replicas: &Replicas<'_>, minter: Option<Fallback>) -> Self {
         Self {
             ring: replicas.ring,
-            tally: Tally::new(Needs::from(replicas.quorum)),
+            tally: Tally::new(Thresholds::from(replicas.quorum)),
             fallbacks: Fallbacks::new(replicas.primaries, replicas.fallbacks.clone(), minter),
         }
     }
@@ -216,31 +221,31 @@ impl WriteSet {
         }
     }
 
-    fn cover(&mut self, node: NodeId, rate: impl Rate) -> Option<Fallback> {
-        let next = self.fallbacks.next_for(node, rate)?;
+    fn assign_fallback(&mut self, node: NodeId, rate: impl RateFallback) -> Option<Fallback> {
+        let next = self.fallbacks.assign_next(node, rate)?;
         self.tally.expect_fallback(next.node, next.owner);
         Some(next)
     }
 
-    /// Whether a copy counts here. A hint counts only if its holder stands in for that same owner in this ring.
-    /// Otherwise two hints could count that will be delivered to one owner.
-    fn counts(&self, copy: HeldCopy) -> bool {
-        copy.kept_for.is_none_or(|owner| self.fallbacks.owner_of(copy.holder) == Some(owner))
+    /// Whether a copy counts in this set. A hint counts only if its holder is assigned to the same owner in
+    /// this ring. Otherwise two hints for one owner could both count.
+    fn counts(&self, copy: AckedCopy) -> bool {
+        copy.hint_owner.is_none_or(|owner| self.fallbacks.owner_of(copy.holder) == Some(owner))
     }
 
-    /// Takes over the acknowledgements in `other` of nodes that are primaries in both sets.
-    fn count_as_in(&mut self, other: &Self) {
+    /// Inherits the acknowledgements in `other` from nodes that are primaries in both sets.
+    fn inherit_acks(&mut self, other: &Self) {
         for &node in self.fallbacks.primaries() {
-            self.tally.expect_as_in(node, &other.tally);
+            self.tally.inherit(node, &other.tally);
         }
     }
 
-    fn answered(&self, wanted: u8) -> Answered {
-        self.tally.answered(wanted, self.primaries().len() as u8)
+    fn replica_counts(&self, n: u8) -> ReplicaCounts {
+        self.tally.replica_counts(n, self.primaries().len() as u8)
     }
 }
 
-/// The items in their order, each once. There are few.
+/// Removes duplicates, preserving order. Quadratic, but there are few items.
 fn distinct<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
     let mut distinct = Vec::new();
     for item in items {

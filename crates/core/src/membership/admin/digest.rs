@@ -1,28 +1,29 @@
-//! The digest of a plan, by which a commit says what its operator has reviewed.
+//! The digest of a plan, which ties a commit to the changes that the operator reviewed.
 
 use std::fmt;
 use std::num::ParseIntError;
 use std::str::FromStr;
 
-use crate::membership::facts::first_bits;
+use crate::membership::facts::finalize_u64;
 use crate::ring::{Change, Plan, StagedChange};
 
-/// Identifies the staged changes of a plan. Its version doesn't, since that only follows the present ring's.
+/// Identifies the staged changes of a plan. The plan's version can't, because it is always the current ring's
+/// plus one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlanDigest(u32);
 
 impl PlanDigest {
-    pub fn of(plan: &Plan) -> Self {
-        let mut hash = blake3::Hasher::new();
+    pub fn from_plan(plan: &Plan) -> Self {
+        let mut hasher = blake3::Hasher::new();
         for Change { node, change } in &plan.changes {
-            hash.update(format!("{node} {}\n", text(change)).as_bytes());
+            hasher.update(format!("{node} {}\n", canonical_text(change)).as_bytes());
         }
-        Self(first_bits(&hash) as u32)
+        Self(finalize_u64(&hasher) as u32)
     }
 }
 
-/// The change as text. Nodes of different versions compare its hash.
-fn text(change: &StagedChange) -> String {
+/// The text that is hashed for a change. It must be stable, because different releases compare the hash.
+fn canonical_text(change: &StagedChange) -> String {
     match change {
         StagedChange::Join { name, zone, weight } => {
             format!("join {name:?} {zone:?} {}", weight.get())

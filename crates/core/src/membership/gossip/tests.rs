@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::access::{Access, Known, User, UserName};
+use crate::access::{Access, User, UserEntry, UserName};
 use crate::bucket::{FixedProperties, LastChanges, Moment, MutableProperties};
 use crate::identity::{BootNonce, BootNumber};
 use crate::lifecycle::Databases;
@@ -29,7 +29,7 @@ fn node(number: u64) -> NodeId {
 fn ring(version: u64) -> Arc<Ring> {
     let member = Member { name: "n1".into(), zone: String::new(), weight: Weight::DEFAULT };
     let partitions = PartitionCount::new(4).expect("a power of two");
-    let mut ring = Ring::found(CLUSTER, partitions, 3, node(1), member);
+    let mut ring = Ring::bootstrap(CLUSTER, partitions, 3, node(1), member);
     ring.version = RingVersion(version);
     ring.removed = (1..version).map(|number| node(number + 3)).collect();
     Arc::new(ring)
@@ -60,18 +60,24 @@ fn stamp(millis: u64, number: u64) -> (Stamp, NodeId) {
     (Stamp::at(WallTime::from_millis(millis)), node(number))
 }
 
-/// The stamp determines what is staged, as it does where nodes mint stamps.
+/// Derives the change from the stamp, since on real nodes a stamp identifies its change.
 fn staged_fact(at: (Stamp, NodeId)) -> StagedFact {
     let weight = Weight::new(at.0.wall().as_millis() as u32 + 1);
     StagedFact { at, change: weight.map(StagedChange::Weight) }
 }
 
-fn bucket_fact(made: (Stamp, NodeId), changed: (Stamp, NodeId)) -> BucketFact {
-    let n = made.0.wall().as_millis() as u8;
+fn bucket_fact(created_at: (Stamp, NodeId), changed_at: (Stamp, NodeId)) -> BucketFact {
+    let n = created_at.0.wall().as_millis() as u8;
     let fixed = FixedProperties { n, conflicts: ConflictRule::Siblings };
-    let max_siblings = changed.0.wall().as_millis() as u32;
+    let max_siblings = changed_at.0.wall().as_millis() as u32;
     let mutable = MutableProperties { max_siblings, ..MutableProperties::default() };
-    BucketFact { cluster_replicas: None, fixed, made, mutable, changed: LastChanges::all(changed) }
+    BucketFact {
+        cluster_replicas: None,
+        fixed,
+        created_at,
+        mutable,
+        last_changes: LastChanges::all(changed_at),
+    }
 }
 
 fn bucket(number: u8) -> BucketName {
@@ -86,12 +92,12 @@ prop_compose! {
 
 /// Users that were created and removed at these times.
 fn access(users: BTreeMap<u8, (Moment, Option<Moment>)>) -> Access {
-    let known = |(number, (made, removed)): (u8, (Moment, Option<Moment>))| {
-        let user = User::new(made);
+    let entry = |(number, (created_at, removed_at)): (u8, (Moment, Option<Moment>))| {
+        let user = User::new(created_at);
         let name: UserName = format!("user{number}").parse().expect("a name");
-        (name, Known { removed, user: Some(user).filter(|_| Some(made) > removed) })
+        (name, UserEntry { removed_at, user: Some(user).filter(|_| Some(created_at) > removed_at) })
     };
-    Access { names: users.into_iter().map(known).collect(), ..Access::default() }
+    Access { names: users.into_iter().map(entry).collect(), ..Access::default() }
 }
 
 prop_compose! {
@@ -124,16 +130,16 @@ prop_compose! {
                 .collect(),
             buckets: buckets
                 .into_iter()
-                .map(|(name, (made, changed))| (bucket(name), bucket_fact(made, changed)))
+                .map(|(name, (created_at, changed_at))| (bucket(name), bucket_fact(created_at, changed_at)))
                 .collect(),
             access: access(users), uses_types: false
         }
     }
 }
 
-fn merged<'a>(all: impl IntoIterator<Item = &'a Facts>) -> FactBase {
+fn merged<'a>(inputs: impl IntoIterator<Item = &'a Facts>) -> FactBase {
     let mut base = FactBase::default();
-    for facts in all {
+    for facts in inputs {
         base.merge(CLUSTER, facts).expect("the facts are of this cluster");
     }
     base
@@ -143,7 +149,7 @@ fn merged<'a>(all: impl IntoIterator<Item = &'a Facts>) -> FactBase {
 fn exchange(nodes: &mut [FactBase], from: usize, to: usize) {
     let digest = nodes[from].digest();
     let delta = nodes[to].delta_for(&digest);
-    let wants = nodes[to].lacks(&digest).then(|| nodes[to].digest());
+    let wants = nodes[to].is_behind(&digest).then(|| nodes[to].digest());
     nodes[from].merge(CLUSTER, &delta).expect("the facts are of this cluster");
     if let Some(wants) = wants {
         let delta = nodes[from].delta_for(&wants);
@@ -153,50 +159,50 @@ fn exchange(nodes: &mut [FactBase], from: usize, to: usize) {
 
 proptest! {
     #[test]
-    fn the_order_of_merges_does_not_matter(a in any_facts(), b in any_facts(), c in any_facts()) {
-        let forth = merged([&a, &b, &c]);
-        prop_assert_eq!(&forth, &merged([&c, &b, &a]));
-        prop_assert_eq!(&forth, &merged([&b, &a, &c]));
+    fn merge_is_order_independent(a in any_facts(), b in any_facts(), c in any_facts()) {
+        let expected = merged([&a, &b, &c]);
+        prop_assert_eq!(&expected, &merged([&c, &b, &a]));
+        prop_assert_eq!(&expected, &merged([&b, &a, &c]));
         let bc = merged([&b, &c]);
-        prop_assert_eq!(&forth, &merged([&a, bc.facts()]));
+        prop_assert_eq!(&expected, &merged([&a, bc.facts()]));
     }
 
     #[test]
-    fn what_is_known_is_no_news(a in any_facts(), b in any_facts()) {
+    fn merge_is_idempotent(a in any_facts(), b in any_facts()) {
         let mut base = merged([&a, &b]);
-        let known = base.clone();
+        let before = base.clone();
         prop_assert_eq!(base.merge(CLUSTER, &a), Ok(false));
-        prop_assert_eq!(base.merge(CLUSTER, known.facts()), Ok(false));
-        prop_assert_eq!(base, known);
+        prop_assert_eq!(base.merge(CLUSTER, before.facts()), Ok(false));
+        prop_assert_eq!(base, before);
     }
 
     #[test]
-    fn one_exchange_levels_two_nodes(a in any_facts(), b in any_facts()) {
+    fn two_nodes_converge_in_one_exchange(a in any_facts(), b in any_facts()) {
         let mut nodes = [merged([&a]), merged([&b])];
         exchange(&mut nodes, 0, 1);
         prop_assert_eq!(&nodes[0], &nodes[1]);
         prop_assert_eq!(&nodes[0], &merged([&a, &b]));
-        prop_assert!(!nodes[0].lacks(&nodes[1].digest()));
+        prop_assert!(!nodes[0].is_behind(&nodes[1].digest()));
         prop_assert_eq!(nodes[0].delta_for(&nodes[1].digest()), Facts::default());
     }
 
     #[test]
-    fn fingerprints_are_equal_exactly_where_there_is_nothing_to_say(
+    fn fingerprints_match_iff_deltas_are_empty(
         a in any_facts(),
         b in any_facts(),
     ) {
         let mut nodes = [merged([&a]), merged([&b])];
-        let silent = |[one, other]: &[FactBase; 2]| {
-            let (mine, theirs) = (one.digest(), other.digest());
-            one.delta_for(&theirs) == Facts::default()
-                && other.delta_for(&mine) == Facts::default()
-                && !one.lacks(&theirs)
-                && !other.lacks(&mine)
+        let in_sync = |[first, second]: &[FactBase; 2]| {
+            let (ours, theirs) = (first.digest(), second.digest());
+            first.delta_for(&theirs) == Facts::default()
+                && second.delta_for(&ours) == Facts::default()
+                && !first.is_behind(&theirs)
+                && !second.is_behind(&ours)
         };
-        let equal = |[one, other]: &[FactBase; 2]| one.fingerprint() == other.fingerprint();
-        prop_assert_eq!(equal(&nodes), silent(&nodes));
+        let equal = |[first, second]: &[FactBase; 2]| first.fingerprint() == second.fingerprint();
+        prop_assert_eq!(equal(&nodes), in_sync(&nodes));
         exchange(&mut nodes, 0, 1);
-        prop_assert!(equal(&nodes) && silent(&nodes));
+        prop_assert!(equal(&nodes) && in_sync(&nodes));
     }
 
     #[test]
@@ -213,55 +219,59 @@ proptest! {
             let to = (from + 1 + random.below(count - 1) as usize) % nodes.len();
             exchange(&mut nodes, from, to);
         }
-        let all = merged(&facts);
-        prop_assert!(nodes.iter().all(|node| *node == all));
+        let expected = merged(&facts);
+        prop_assert!(nodes.iter().all(|node| *node == expected));
     }
 }
 
 #[test]
-fn what_is_said_of_a_removed_node_is_dropped() {
+fn facts_about_removed_node_are_dropped() {
     let mut base = FactBase::default();
-    assert!(base.note(node(4), &node_fact(1, 1)));
+    assert!(base.merge_node(node(4), &node_fact(1, 1)));
     base.merge(CLUSTER, &Facts { ring: Some(ring(2)), ..Facts::default() }).expect("our cluster");
     assert_eq!(base.facts().nodes, BTreeMap::new());
-    assert!(!base.note(node(4), &node_fact(9, 9)));
-    assert!(!base.stage(node(4), StageSlot::Zone, &staged_fact(stamp(9, 1))));
-    // A node that has not heard of the removal doesn't keep the exchange going for ever.
+    assert!(!base.merge_node(node(4), &node_fact(9, 9)));
+    assert!(!base.merge_staged(node(4), StageSlot::Zone, &staged_fact(stamp(9, 1))));
+    // A peer that doesn't know about the removal must not cause endless exchanges.
     let digest =
         FactsDigest { nodes: BTreeMap::from([(node(4), FactVersion::default())]), ..base.digest() };
-    assert!(!base.lacks(&digest));
+    assert!(!base.is_behind(&digest));
 }
 
 #[test]
-fn only_what_is_newer_is_lacking() {
+fn is_behind_only_newer_digests() {
     let mut base = FactBase::default();
-    assert!(base.note(node(2), &node_fact(2, 2)));
+    assert!(base.merge_node(node(2), &node_fact(2, 2)));
     base.merge(CLUSTER, &Facts { ring: Some(ring(2)), ..Facts::default() }).expect("our cluster");
-    let mine = base.digest();
-    assert!(!base.lacks(&mine));
-    let of_node = |boot, sequence| FactsDigest {
+    let ours = base.digest();
+    assert!(!base.is_behind(&ours));
+    let with_node = |boot, sequence| FactsDigest {
         nodes: BTreeMap::from([(node(2), FactVersion { boot: BootNumber(boot), sequence })]),
-        ..mine.clone()
+        ..ours.clone()
     };
-    assert!(base.lacks(&of_node(2, 3)) && base.lacks(&of_node(3, 0)));
-    assert!(!base.lacks(&of_node(2, 1)) && !base.lacks(&of_node(1, 9)));
-    let of_ring = |version| FactsDigest { ring: Some(RingVersion(version)), ..mine.clone() };
-    assert!(base.lacks(&of_ring(3)));
-    assert!(!base.lacks(&of_ring(1)) && !base.lacks(&FactsDigest { ring: None, ..mine.clone() }));
+    assert!(base.is_behind(&with_node(2, 3)) && base.is_behind(&with_node(3, 0)));
+    assert!(!base.is_behind(&with_node(2, 1)) && !base.is_behind(&with_node(1, 9)));
+    let with_ring = |version| FactsDigest { ring: Some(RingVersion(version)), ..ours.clone() };
+    assert!(base.is_behind(&with_ring(3)));
+    assert!(
+        !base.is_behind(&with_ring(1))
+            && !base.is_behind(&FactsDigest { ring: None, ..ours.clone() })
+    );
 }
 
 #[test]
-fn a_node_that_follows_a_ring_knows_which_one_it_left() {
-    let left = |base: &FactBase| base.facts().change.previous.as_ref().map(|ring| ring.version.0);
-    let alone = |version| Facts { ring: Some(ring(version)), ..Facts::default() };
-    let mut base = merged([&alone(1), &alone(2)]);
-    assert_eq!(left(&base), Some(1));
-    base.merge(CLUSTER, &alone(4)).expect("our cluster");
-    assert_eq!(left(&base), None, "it has missed one");
+fn adopting_ring_records_predecessor() {
+    let previous =
+        |base: &FactBase| base.facts().change.previous.as_ref().map(|ring| ring.version.0);
+    let ring_only = |version| Facts { ring: Some(ring(version)), ..Facts::default() };
+    let mut base = merged([&ring_only(1), &ring_only(2)]);
+    assert_eq!(previous(&base), Some(1));
+    base.merge(CLUSTER, &ring_only(4)).expect("our cluster");
+    assert_eq!(previous(&base), None, "it has missed one");
     let change = ChangeFacts { previous: Some(ring(3)), ..ChangeFacts::default() };
-    let told = Facts { change, ..alone(4) };
-    assert_eq!(base.merge(CLUSTER, &told), Ok(true));
-    assert_eq!((left(&base), base.merge(CLUSTER, &told)), (Some(3), Ok(false)));
+    let with_previous = Facts { change, ..ring_only(4) };
+    assert_eq!(base.merge(CLUSTER, &with_previous), Ok(true));
+    assert_eq!((previous(&base), base.merge(CLUSTER, &with_previous)), (Some(3), Ok(false)));
 }
 
 #[test]
@@ -274,38 +284,38 @@ fn facts_of_another_cluster_change_nothing() {
         ..Facts::default()
     };
     let mut base = FactBase::default();
-    assert_eq!(base.merge(CLUSTER, &facts), Err(RefusedFacts::Foreign(ClusterId::new(8))));
+    assert_eq!(base.merge(CLUSTER, &facts), Err(InvalidFacts::Foreign(ClusterId::new(8))));
     assert_eq!(base, FactBase::default());
 }
 
 #[test]
-fn a_ring_that_contradicts_itself_is_refused() {
+fn inconsistent_ring_is_refused() {
     let mut short = (*ring(2)).clone();
     short.table.pop();
-    let mut stranger = (*ring(2)).clone();
-    stranger.table[0] = vec![node(99)];
+    let mut unknown_owner = (*ring(2)).clone();
+    unknown_owner.table[0] = vec![node(99)];
     let mut empty = (*ring(2)).clone();
     empty.table[0].clear();
-    for broken in [short, stranger, empty] {
+    for broken in [short, unknown_owner, empty] {
         let facts = Facts { ring: Some(Arc::new(broken)), ..Facts::default() };
-        let refused = FactBase::default().merge(CLUSTER, &facts);
-        assert_eq!(refused, Err(RefusedFacts::BrokenRing(RingVersion(2))));
+        let result = FactBase::default().merge(CLUSTER, &facts);
+        assert_eq!(result, Err(InvalidFacts::BrokenRing(RingVersion(2))));
     }
 }
 
 #[test]
-fn a_restarted_node_speaks_louder_than_its_earlier_self() {
+fn later_boot_supersedes_higher_sequence() {
     let mut base = FactBase::default();
-    assert!(base.note(node(1), &node_fact(2, 0)));
-    assert!(!base.note(node(1), &node_fact(1, 100)));
-    assert!(base.note(node(1), &node_fact(2, 1)));
+    assert!(base.merge_node(node(1), &node_fact(2, 0)));
+    assert!(!base.merge_node(node(1), &node_fact(1, 100)));
+    assert!(base.merge_node(node(1), &node_fact(2, 1)));
 }
 
 #[test]
-fn stamps_are_of_everything_that_can_be_changed_again() {
+fn stamps_cover_all_mutable_facts() {
     let mut base = FactBase::default();
-    base.stage(node(1), StageSlot::Zone, &staged_fact(stamp(3, 1)));
-    base.bucket(&bucket(1), &bucket_fact(stamp(1, 1), stamp(5, 1)));
+    base.merge_staged(node(1), StageSlot::Zone, &staged_fact(stamp(3, 1)));
+    base.merge_bucket(&bucket(1), &bucket_fact(stamp(1, 1), stamp(5, 1)));
     let stamps: BTreeSet<Stamp> = base.stamps().collect();
     assert_eq!(stamps, BTreeSet::from([stamp(3, 1).0, stamp(5, 1).0]));
 }

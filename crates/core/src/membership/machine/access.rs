@@ -1,42 +1,43 @@
 //! Operators' requests about users.
 //!
-//! Unlike the properties of a bucket, users can be changed on any side of a split, so that a stolen password can always be
-//! revoked. What each side has taken from a user stays taken when the sides meet ([`crate::access`]).
+//! Unlike bucket properties, users can be changed on either side of a network split, so that a stolen
+//! password can always be revoked. Revocations from both sides survive when the split heals
+//! ([`crate::access`]).
 
 use super::Membership;
-use super::admin::Answer;
+use super::admin::AdminUpdate;
 use super::versions::USERS;
 use crate::access::{Access, ChangeError};
-use crate::membership::admin::{AdminDone, AdminError, AdminRequest};
+use crate::membership::admin::{AdminError, AdminRequest, AdminResponse};
 use crate::membership::facts::Facts;
 
 impl Membership {
-    /// The facts that carry out a request, and the answer to it.
-    pub(super) fn change_access(&self, request: AdminRequest) -> Result<Answer, AdminError> {
+    /// Returns the facts that apply `request`, and the response.
+    pub(super) fn change_access(&self, request: AdminRequest) -> Result<AdminUpdate, AdminError> {
         self.member_ring()?;
-        let (known, at) = (&self.facts.facts().access, self.mint());
-        if !known.is_enforced() {
-            self.do_all_support(USERS, |names| AdminError::TooOld { names })?;
+        let (current, at) = (&self.facts.facts().access, self.mint());
+        if !current.is_enforced() {
+            self.require_feature(USERS, |names| AdminError::UsersUnsupported { names })?;
         }
-        let mut done = AdminDone::AccessChanged;
+        let mut response = AdminResponse::AccessChanged;
         let access = match request {
             AdminRequest::ChangeUser(change) => {
-                let news = known.changed(&change, at)?;
-                let mut all = known.clone();
-                all.merge(&news);
-                let user = all.user(&change.name).cloned();
-                done = AdminDone::UserChanged(Box::new(
+                let delta = current.change_facts(&change, at)?;
+                let mut merged = current.clone();
+                merged.merge(&delta);
+                let user = merged.user(&change.name).cloned();
+                response = AdminResponse::UserChanged(Box::new(
                     user.ok_or_else(|| ChangeError::Unknown(change.name.clone()))?,
                 ));
-                news
+                delta
             }
-            AdminRequest::RemoveUser(name) => known.without(&name, at)?,
+            AdminRequest::RemoveUser(name) => current.removal_facts(&name, at)?,
             AdminRequest::LimitBucket { bucket, limits } => {
                 Access { limits: [(bucket, (limits, at))].into(), ..Access::default() }
             }
-            AdminRequest::AdoptAccess(access) => *access,
-            _ => Access { reset: Some(at), ..Access::default() },
+            AdminRequest::MergeAccess(access) => *access,
+            _ => Access { reset_at: Some(at), ..Access::default() },
         };
-        Ok((Facts { access, ..Facts::default() }, done))
+        Ok((Facts { access, ..Facts::default() }, response))
     }
 }

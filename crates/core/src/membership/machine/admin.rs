@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Membership;
-use super::spread::{Enough, Waiting};
+use super::spread::{PushQuorum, PushWaiter};
 use super::versions::{RESIZING, TYPES};
 use crate::bucket::{
-    BucketFact, BucketProperties, FixedProperties, LastChanges, MutableProperties, Part,
+    BucketFact, BucketProperties, FixedProperties, LastChanges, MutableProperties, PropertyGroup,
 };
 use crate::identity::NodeId;
-use crate::membership::admin::{AdminDone, AdminError, AdminId, AdminRequest};
+use crate::membership::admin::{AdminError, AdminId, AdminRequest, AdminResponse};
 use crate::membership::facts::{Facts, StagedFact};
 use crate::membership::staging;
 use crate::object::{BucketName, ConflictRule, Generation};
@@ -19,8 +19,8 @@ use crate::quorum::{QuorumOptions, ReadQuorum, ReplicaCount, WriteQuorum};
 use crate::ring::{Ring, StagedChange};
 use crate::time::{Deadline, Stamp};
 
-/// The longest time for which an operator waits until a majority knows a staged change.
-const PUSH_PATIENCE: Duration = Duration::from_secs(5);
+/// How long an operator waits for a majority to receive a staged change.
+const PUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The properties that an operator wants for a bucket.
 struct BucketRequest {
@@ -28,40 +28,45 @@ struct BucketRequest {
     n: Option<u8>,
     conflicts: Option<ConflictRule>,
     mutable: MutableProperties,
-    parts: Vec<Part>,
+    groups: Vec<PropertyGroup>,
 }
 
-/// Facts to be sent to the members, and the answer once enough of them know these.
-pub(super) type Answer = (Facts, AdminDone);
+/// Facts to push to the members, and the response to send once enough of them have acknowledged.
+pub(super) type AdminUpdate = (Facts, AdminResponse);
 
 impl Membership {
-    /// Answers an operator's request at once, or begins to carry it out.
-    pub(super) fn administer(&mut self, id: AdminId, request: AdminRequest, deadline: Deadline) {
-        match self.carry_out(id, request, deadline) {
-            Ok(None) => {}
-            Ok(Some(done)) => self.reply(id, Ok(done)),
-            Err(error) => self.reply(id, Err(error)),
-        }
-    }
-
-    /// Returns the answer; none if there will be one later.
-    fn carry_out(
+    /// Handles an operator's request, and responds immediately if possible.
+    pub(super) fn on_admin_request(
         &mut self,
         id: AdminId,
         request: AdminRequest,
         deadline: Deadline,
-    ) -> Result<Option<AdminDone>, AdminError> {
-        let mut enough = Enough::MajorityOrAllLive;
-        let (facts, done) = match request {
-            AdminRequest::Status => return Ok(Some(AdminDone::Status(self.status()))),
-            AdminRequest::Plan => return self.plan().map(|plan| Some(AdminDone::Plan(plan))),
+    ) {
+        match self.execute(id, request, deadline) {
+            Ok(None) => {}
+            Ok(Some(response)) => self.reply(id, Ok(response)),
+            Err(error) => self.reply(id, Err(error)),
+        }
+    }
+
+    /// Returns the response, or `None` if it will be sent later.
+    fn execute(
+        &mut self,
+        id: AdminId,
+        request: AdminRequest,
+        deadline: Deadline,
+    ) -> Result<Option<AdminResponse>, AdminError> {
+        let mut quorum = PushQuorum::MajorityOrAllLive;
+        let (facts, response) = match request {
+            AdminRequest::Status => return Ok(Some(AdminResponse::Status(self.status()))),
+            AdminRequest::Plan => return self.plan().map(|plan| Some(AdminResponse::Plan(plan))),
             AdminRequest::Bucket(bucket) => return self.bucket(&bucket).map(Some),
             AdminRequest::Buckets => return self.list_buckets(id, deadline, None).map(|()| None),
             AdminRequest::DropBucket(bucket) => {
-                return self.begin_drop(id, bucket, deadline).map(|()| None);
+                return self.start_drop(id, bucket, deadline).map(|()| None);
             }
             AdminRequest::MakeStrong(database) => {
-                return self.begin_conversion(id, database, deadline);
+                return self.start_conversion(id, database, deadline);
             }
             AdminRequest::Commit { version, give_up } => {
                 return self.commit(id, (version, None), &give_up, deadline).map(|()| None);
@@ -76,7 +81,7 @@ impl Membership {
             {
                 // The node is already off the ring, so the only thing left is to stop waiting for it.
                 let dead = [node].into();
-                self.may_give_up(&dead, &BTreeSet::new())?;
+                self.check_give_up(&dead, &BTreeSet::new())?;
                 self.declare_dead(id, dead, deadline);
                 return Ok(None);
             }
@@ -87,33 +92,33 @@ impl Membership {
             AdminRequest::ChangeUser(_)
             | AdminRequest::RemoveUser(_)
             | AdminRequest::ResetAccess
-            | AdminRequest::AdoptAccess(_)
+            | AdminRequest::MergeAccess(_)
             | AdminRequest::LimitBucket { .. } => {
-                let (facts, done) = self.change_access(request)?;
-                self.push_done(id, facts, done, deadline);
+                let (facts, response) = self.change_access(request)?;
+                self.push_best_effort(id, facts, response, deadline);
                 return Ok(None);
             }
-            // Many clients may ask at the same moment. One push is enough.
-            AdminRequest::UseTypes if self.facts.facts().uses_types => {
-                return Ok(Some(AdminDone::TypesUsed));
+            // Many clients may request this concurrently. One push is enough.
+            AdminRequest::EnableTypes if self.facts.facts().uses_types => {
+                return Ok(Some(AdminResponse::TypesEnabled));
             }
-            AdminRequest::UseTypes => {
-                self.do_all_support(TYPES, |names| AdminError::WithoutTypes { names })?;
+            AdminRequest::EnableTypes => {
+                self.require_feature(TYPES, |names| AdminError::TypesUnsupported { names })?;
                 let facts = Facts { uses_types: true, ..Facts::default() };
-                self.push_done(id, facts, AdminDone::TypesUsed, deadline);
+                self.push_best_effort(id, facts, AdminResponse::TypesEnabled, deadline);
                 return Ok(None);
             }
             AdminRequest::GiveUp(node) => self.stage(node, StagedChange::RemoveDead)?,
             AdminRequest::Stage { node, change } => self.stage(node, change)?,
             AdminRequest::Discard => self.discard()?,
-            AdminRequest::SetBucket { bucket, n, conflicts, mutable, parts } => {
-                enough = Enough::Majority;
-                self.set_bucket(BucketRequest { bucket, n, conflicts, mutable, parts })?
+            AdminRequest::SetBucket { bucket, n, conflicts, mutable, groups } => {
+                quorum = PushQuorum::Majority;
+                self.set_bucket(BucketRequest { bucket, n, conflicts, mutable, groups })?
             }
         };
-        let deadline = deadline.at().min(self.now.instant.after(PUSH_PATIENCE));
-        let waiting = Waiting { requester: id, done, enough, deadline };
-        self.push(facts, waiting);
+        let deadline = deadline.at().min(self.now.instant.after(PUSH_TIMEOUT));
+        let waiter = PushWaiter { requester: id, response, quorum, deadline };
+        self.push(facts, waiter);
         Ok(None)
     }
 
@@ -121,79 +126,82 @@ impl Membership {
         self.ring_as_member().map(AsRef::as_ref).ok_or(AdminError::NotMember)
     }
 
-    fn stage(&self, node: NodeId, change: StagedChange) -> Result<Answer, AdminError> {
+    fn stage(&self, node: NodeId, change: StagedChange) -> Result<AdminUpdate, AdminError> {
         self.member_ring()?;
-        if let Some(objection) = staging::objection(self.facts.facts(), node, &change) {
-            return Err(AdminError::InvalidChange(objection));
+        if let Some(reason) = staging::validation_error(self.facts.facts(), node, &change) {
+            return Err(AdminError::InvalidChange(reason));
         }
         if change.slot().is_for_whole_ring() {
-            self.do_all_support(RESIZING, |names| AdminError::WithoutResizing { names })?;
+            self.require_feature(RESIZING, |names| AdminError::ResizingUnsupported { names })?;
         }
         let key = (node, change.slot());
         let fact = StagedFact { at: self.mint(), change: Some(change) };
         let facts = Facts { staged: [(key, fact)].into(), ..Facts::default() };
-        Ok((facts, AdminDone::Staged))
+        Ok((facts, AdminResponse::Staged))
     }
 
-    fn discard(&self) -> Result<Answer, AdminError> {
+    fn discard(&self) -> Result<AdminUpdate, AdminError> {
         self.member_ring()?;
-        let facts = staging::withdrawn(self.facts.facts(), self.mint());
-        Ok((facts, AdminDone::Discarded))
+        let facts = staging::discard_all(self.facts.facts(), self.mint());
+        Ok((facts, AdminResponse::Discarded))
     }
 
-    fn bucket(&self, bucket: &BucketName) -> Result<AdminDone, AdminError> {
+    fn bucket(&self, bucket: &BucketName) -> Result<AdminResponse, AdminError> {
         let ring = self.member_ring()?;
         let fact = self.facts.facts().buckets.get(bucket).copied();
         let defaults = || BucketProperties::defaults(bucket, ring.replicas);
         let properties = fact.as_ref().map_or_else(defaults, |fact| fact.properties(ring));
-        Ok(AdminDone::Bucket { properties, fact })
+        Ok(AdminResponse::Bucket { properties, fact })
     }
 
-    /// First writes have created these buckets with default properties. Their data exists, so no limit applies here.
+    /// Registers buckets that were created implicitly by their first writes, with default properties. Their
+    /// data already exists, so no limit applies here.
     pub(super) fn add_buckets(&mut self, mut buckets: BTreeSet<(BucketName, Generation)>) {
         let Some(ring) = self.ring_as_member().cloned() else { return };
-        let known = self.facts.facts();
+        let facts = self.facts.facts();
         buckets.retain(|(bucket, generation)| {
-            !known.buckets.contains_key(bucket) && *generation == known.generation(bucket)
+            !facts.buckets.contains_key(bucket) && *generation == facts.generation(bucket)
         });
         if buckets.is_empty() {
             return;
         }
-        let made = self.mint();
+        let created_at = self.mint();
         // This stamp is below all others, so properties that an operator sets at the same time on another node win.
-        let changed = LastChanges::all((Stamp::default(), made.1));
+        let last_changes = LastChanges::all((Stamp::default(), created_at.1));
         let fact = |(bucket, _): (BucketName, _)| {
             let properties = BucketProperties::defaults(&bucket, ring.replicas);
-            (bucket, BucketFact::new(properties, &ring, made, changed))
+            (bucket, BucketFact::new(properties, &ring, created_at, last_changes))
         };
-        self.learn(&known.about(buckets.into_iter().map(fact).collect()));
+        self.merge_facts(&facts.for_buckets(buckets.into_iter().map(fact).collect()));
     }
 
-    fn set_bucket(&self, request: BucketRequest) -> Result<Answer, AdminError> {
+    fn set_bucket(&self, request: BucketRequest) -> Result<AdminUpdate, AdminError> {
         let ring = self.member_ring()?;
-        self.can_reach_majority(ring)?;
+        self.require_majority(ring)?;
         check_strong(&request)?;
         let at = self.mint();
         let fact = if let Some(mut fact) = self.facts.facts().buckets.get(&request.bucket).copied()
         {
             check_unchanged(&request, fact.properties(ring).fixed)?;
-            request.parts.iter().for_each(|&part| fact.change(part, &request.mutable, at));
+            request.groups.iter().for_each(|&group| fact.set_group(group, &request.mutable, at));
             fact
         } else {
-            let properties =
-                BucketProperties { fixed: fixed_by(&request, ring)?, mutable: request.mutable };
+            let properties = BucketProperties {
+                fixed: fixed_properties(&request, ring)?,
+                mutable: request.mutable,
+            };
             BucketFact::new(properties, ring, at, LastChanges::all(at))
         };
         let properties = fact.properties(ring);
         check_mutable(properties.fixed, &properties.mutable)?;
-        let done = AdminDone::BucketSet(properties);
-        let facts = self.facts.facts().about([(request.bucket, fact)].into());
-        Ok((facts, done))
+        let response = AdminResponse::BucketSet(properties);
+        let facts = self.facts.facts().for_buckets([(request.bucket, fact)].into());
+        Ok((facts, response))
     }
 
-    /// The other side of a split may create the same bucket with other properties, and lose values to these
-    /// later. So only a majority may set them.
-    pub(super) fn can_reach_majority(&self, ring: &Ring) -> Result<(), AdminError> {
+    /// Only a majority may set bucket properties. Otherwise both sides of a split could create the same
+    /// bucket with different properties, and one side could lose values when they merge.
+    pub(super) fn require_majority(&self, ring: &Ring) -> Result<(), AdminError> {
         let is_down = |node: &&NodeId| self.peers.suspected.contains_key(node);
         let down: Vec<String> =
             ring.members.keys().filter(is_down).map(|&node| self.name_of(node)).collect();
@@ -215,12 +223,12 @@ fn check_unchanged(request: &BucketRequest, fixed: FixedProperties) -> Result<()
 }
 
 /// The fixed properties of a new bucket.
-fn fixed_by(request: &BucketRequest, ring: &Ring) -> Result<FixedProperties, AdminError> {
+fn fixed_properties(request: &BucketRequest, ring: &Ring) -> Result<FixedProperties, AdminError> {
     let defaults = BucketProperties::defaults(&request.bucket, ring.replicas).fixed;
     let n = request.n.unwrap_or(defaults.n);
     if n == 0 || n > ring.replicas {
-        let most = ring.replicas;
-        let text = format!("n={n} is not possible: this cluster keeps from 1 to {most} replicas");
+        let max = ring.replicas;
+        let text = format!("n={n} is not possible: this cluster keeps from 1 to {max} replicas");
         return Err(AdminError::InvalidBucket(text));
     }
     let conflicts = request.conflicts.unwrap_or(defaults.conflicts);
@@ -229,19 +237,24 @@ fn fixed_by(request: &BucketRequest, ring: &Ring) -> Result<FixedProperties, Adm
         return Err(AdminError::InvalidBucket(text.to_owned()));
     }
     if request.bucket.is_strong() && (FixedProperties { n, conflicts } != defaults) {
-        return Err(only_ttl());
+        return Err(only_ttl_error());
     }
     Ok(FixedProperties { n, conflicts })
 }
 
 /// Strong buckets have no quorums and no siblings.
 fn check_strong(request: &BucketRequest) -> Result<(), AdminError> {
-    let is_fixed = [Part::Reads, Part::Writes, Part::Mode, Part::MaxSiblings];
-    let asks_more = request.parts.iter().any(|part| is_fixed.contains(part));
-    if request.bucket.is_strong() && asks_more { Err(only_ttl()) } else { Ok(()) }
+    let unsupported = [
+        PropertyGroup::Reads,
+        PropertyGroup::Writes,
+        PropertyGroup::Mode,
+        PropertyGroup::MaxSiblings,
+    ];
+    let has_unsupported = request.groups.iter().any(|group| unsupported.contains(group));
+    if request.bucket.is_strong() && has_unsupported { Err(only_ttl_error()) } else { Ok(()) }
 }
 
-fn only_ttl() -> AdminError {
+fn only_ttl_error() -> AdminError {
     let text = "a bucket whose name begins with strong. has no properties but ttl: a majority of all \
                 owners decides";
     AdminError::InvalidBucket(text.to_owned())
@@ -249,7 +262,7 @@ fn only_ttl() -> AdminError {
 
 /// The default quorums of a bucket must be possible with its `n`.
 fn check_mutable(fixed: FixedProperties, mutable: &MutableProperties) -> Result<(), AdminError> {
-    let count = ReplicaCount { wanted: fixed.n, existing: fixed.n };
+    let count = ReplicaCount { configured: fixed.n, existing: fixed.n };
     let defaults = QuorumOptions::default();
     let read = ReadQuorum::resolve(count, &mutable.quorum, &defaults).map(drop);
     let write = WriteQuorum::resolve(count, &mutable.quorum, &defaults).map(drop);

@@ -1,7 +1,7 @@
-//! Makes sure that things are durable before others that depend on them happen.
+//! Saves membership state, and delays dependent actions until it is durable.
 //!
-//! All facts are saved together. Changes during a save are included in the next one. Votes are saved at every
-//! change. Whatever waits for a save is kept here until that save is reported by its number.
+//! All facts are saved together, and changes made during a save go into the next one. Votes are saved on
+//! every change. Messages that depend on a save are queued here until it completes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,13 +20,13 @@ use crate::ring::transfer::Transition;
 use crate::ring::{Ring, RingVersion};
 
 /// A message that is sent once the state on which it depends is durable, and its receiver.
-type Waiting = (NodeId, MembershipMessage);
+type DeferredMessage = (NodeId, MembershipMessage);
 
 /// The part of the facts that is used only once it is durable.
 #[derive(Clone, Debug)]
 pub(super) struct Snapshot {
-    /// The edition of the facts from which this was taken.
-    edition: u64,
+    /// The revision of the facts that this snapshot was taken from.
+    revision: u64,
     pub(super) ring: Option<Arc<Ring>>,
     pub(super) buckets: Arc<BTreeMap<BucketName, BucketFact>>,
     pub(super) lifecycles: Arc<Lifecycles>,
@@ -37,21 +37,21 @@ pub(super) struct Snapshot {
     pub(super) dead: Arc<BTreeSet<NodeId>>,
 }
 
-/// What is on disk, what is being saved, and what waits for that.
+/// The durable state, the saves in flight, and the messages waiting for them.
 #[derive(Debug)]
 pub(super) struct Disk {
-    last: SaveId,
+    last_save_id: SaveId,
     /// Whether the cluster of this node is on disk. Before that, the node sends nothing to peers.
     pub(super) knows_cluster: bool,
     /// The number of changes to the facts so far.
-    pub(super) edition: u64,
+    pub(super) revision: u64,
     pub(super) facts: Snapshot,
-    facts_under_way: Option<(SaveId, Snapshot)>,
-    after_facts: Vec<(u64, Waiting)>,
+    facts_in_flight: Option<(SaveId, Snapshot)>,
+    awaiting_facts: Vec<(u64, DeferredMessage)>,
     /// How many of this node's votes are durable.
     pub(super) votes: u64,
-    votes_under_way: Vec<(SaveId, u64)>,
-    after_votes: Vec<(SaveId, Waiting)>,
+    votes_in_flight: Vec<(SaveId, u64)>,
+    awaiting_votes: Vec<(SaveId, DeferredMessage)>,
 }
 
 impl Disk {
@@ -62,7 +62,7 @@ impl Disk {
         votes: &Votes,
     ) -> Self {
         let snapshot = Snapshot {
-            edition: 0,
+            revision: 0,
             ring: facts.ring.clone(),
             buckets: Arc::new(facts.buckets.clone()),
             lifecycles: Arc::new(facts.lifecycles()),
@@ -71,20 +71,20 @@ impl Disk {
             dead: Arc::new(facts.dead()),
         };
         Self {
-            last: SaveId::default(),
+            last_save_id: SaveId::default(),
             knows_cluster,
-            edition: 0,
+            revision: 0,
             facts: snapshot,
-            facts_under_way: None,
-            after_facts: Vec::new(),
+            facts_in_flight: None,
+            awaiting_facts: Vec::new(),
             votes: votes.sequence,
-            votes_under_way: Vec::new(),
-            after_votes: Vec::new(),
+            votes_in_flight: Vec::new(),
+            awaiting_votes: Vec::new(),
         }
     }
 
-    pub(super) const fn facts_changed(&mut self) {
-        self.edition += 1;
+    pub(super) const fn mark_facts_changed(&mut self) {
+        self.revision += 1;
     }
 
     /// The version of the newest durable ring; 0 if there is none.
@@ -93,60 +93,60 @@ impl Disk {
     }
 
     fn next_id(&mut self) -> SaveId {
-        self.last = SaveId(self.last.0 + 1);
-        self.last
+        self.last_save_id = SaveId(self.last_save_id.0 + 1);
+        self.last_save_id
     }
 
     /// Notes that the save `id` is durable. Returns the messages that have waited for it, in order.
-    fn advance(&mut self, id: SaveId) -> Vec<Waiting> {
-        if let Some((under_way, snapshot)) = self.facts_under_way.take() {
-            if under_way <= id {
+    fn advance(&mut self, id: SaveId) -> Vec<DeferredMessage> {
+        if let Some((save_id, snapshot)) = self.facts_in_flight.take() {
+            if save_id <= id {
                 self.knows_cluster = true;
                 self.facts = snapshot;
             } else {
-                self.facts_under_way = Some((under_way, snapshot));
+                self.facts_in_flight = Some((save_id, snapshot));
             }
         }
-        let incoming = self.votes_under_way.extract_if(.., |(save, _)| *save <= id);
-        if let Some((_, votes)) = incoming.last() {
+        let completed = self.votes_in_flight.extract_if(.., |(save, _)| *save <= id);
+        if let Some((_, votes)) = completed.last() {
             self.votes = votes;
         }
-        let edition = self.facts.edition;
-        let votes = self.after_votes.extract_if(.., |(save, _)| *save <= id);
-        let mut done: Vec<Waiting> = votes.map(|(_, message)| message).collect();
-        let facts = self.after_facts.extract_if(.., |(after, _)| *after <= edition);
-        done.extend(facts.map(|(_, message)| message));
-        done
+        let revision = self.facts.revision;
+        let votes = self.awaiting_votes.extract_if(.., |(save, _)| *save <= id);
+        let mut ready: Vec<DeferredMessage> = votes.map(|(_, message)| message).collect();
+        let facts = self.awaiting_facts.extract_if(.., |(required, _)| *required <= revision);
+        ready.extend(facts.map(|(_, message)| message));
+        ready
     }
 }
 
-/// The same pointer as long as nothing changes, by which views are compared.
-fn shared<T: Clone + PartialEq>(before: &Arc<T>, now: &T) -> Arc<T> {
-    if **before == *now { Arc::clone(before) } else { Arc::new(now.clone()) }
+/// Reuses the `Arc` if the value is unchanged, because views are compared by pointer.
+fn reuse_if_equal<T: Clone + PartialEq>(old: &Arc<T>, new: &T) -> Arc<T> {
+    if **old == *new { Arc::clone(old) } else { Arc::new(new.clone()) }
 }
 
 impl Membership {
     /// Saves the facts if they have changed and no save of them is in progress.
     pub(super) fn save_facts(&mut self) {
         let Some(cluster) = self.cluster else { return };
-        if self.disk.facts_under_way.is_some() || self.disk.edition == self.disk.facts.edition {
+        if self.disk.facts_in_flight.is_some() || self.disk.revision == self.disk.facts.revision {
             return;
         }
         let mut facts = self.facts.facts().clone();
         self.raise_levels(&mut facts);
         let saved = &self.disk.facts;
         let snapshot = Snapshot {
-            edition: self.disk.edition,
+            revision: self.disk.revision,
             ring: facts.ring.clone(),
-            buckets: shared(&saved.buckets, &facts.buckets),
-            lifecycles: shared(&saved.lifecycles, &facts.lifecycles()),
-            access: shared(&saved.access, &facts.access),
-            transition: self.moving.transition.clone(),
-            dead: shared(&saved.dead, &facts.dead()),
+            buckets: reuse_if_equal(&saved.buckets, &facts.buckets),
+            lifecycles: reuse_if_equal(&saved.lifecycles, &facts.lifecycles()),
+            access: reuse_if_equal(&saved.access, &facts.access),
+            transition: self.moves.transition.clone(),
+            dead: reuse_if_equal(&saved.dead, &facts.dead()),
         };
         let save = Save::Cluster { cluster, facts: Box::new(facts) };
         let id = self.disk.next_id();
-        self.disk.facts_under_way = Some((id, snapshot));
+        self.disk.facts_in_flight = Some((id, snapshot));
         self.out.push(MembershipEffect::Save { id, save });
     }
 
@@ -154,33 +154,33 @@ impl Membership {
     pub(super) fn save_votes(&mut self) {
         let votes = self.acceptor.votes().clone();
         let id = self.disk.next_id();
-        self.disk.votes_under_way.push((id, votes.sequence));
+        self.disk.votes_in_flight.push((id, votes.sequence));
         self.out.push(MembershipEffect::Save { id, save: Save::Votes(votes) });
     }
 
-    /// Sends a message once the present votes are durable.
+    /// Sends a message once the current votes are durable.
     pub(super) fn send_after_votes(&mut self, to: NodeId, message: MembershipMessage) {
-        match self.disk.votes_under_way.last() {
-            Some(&(id, _)) => self.disk.after_votes.push((id, (to, message))),
+        match self.disk.votes_in_flight.last() {
+            Some(&(id, _)) => self.disk.awaiting_votes.push((id, (to, message))),
             None => self.send(to, message),
         }
     }
 
-    /// Sends a message once the present facts are durable.
+    /// Sends a message once the current facts are durable.
     pub(super) fn send_after_facts(&mut self, to: NodeId, message: MembershipMessage) {
-        if self.disk.edition == self.disk.facts.edition {
+        if self.disk.revision == self.disk.facts.revision {
             self.send(to, message);
         } else {
-            self.disk.after_facts.push((self.disk.edition, (to, message)));
+            self.disk.awaiting_facts.push((self.disk.revision, (to, message)));
         }
     }
 
-    pub(super) fn saved(&mut self, id: SaveId) {
-        let known_before = self.disk.knows_cluster;
+    pub(super) fn on_saved(&mut self, id: SaveId) {
+        let knew_cluster = self.disk.knows_cluster;
         for (to, message) in self.disk.advance(id) {
             self.send(to, message);
         }
-        if !known_before && self.disk.knows_cluster {
+        if !knew_cluster && self.disk.knows_cluster {
             self.announce();
         }
     }

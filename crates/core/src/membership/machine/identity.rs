@@ -1,4 +1,4 @@
-//! What this node says about itself, and the safeguards against copied identities (rule 19, lost data).
+//! This node's own fact, and the safeguards against copied identities (rule 19, lost data).
 //!
 //! Peers remember, durably, the highest boot number and number of votes that a node has reported. If a node
 //! learns that its peers remember higher numbers than its own, it runs on a copy or an old state of its
@@ -11,32 +11,32 @@ use crate::membership::effect::MembershipEffect;
 use crate::membership::facts::{FactVersion, Facts, FactsDigest, NodeFact};
 use crate::ring::transfer::Transition;
 
-const COPY: &str = "another process uses, or has used, a copy of this node's identity: stop it, or \
+const COPIED_IDENTITY: &str = "another process uses, or has used, a copy of this node's identity: stop it, or \
                     give this node an empty data directory and let it join as a new node";
-const OLD: &str = "this node's identity is older than what its peers remember of it (was it \
+const STALE_IDENTITY: &str = "this node's identity is older than what its peers remember of it (was it \
                    restored from a copy?): it may have forgotten votes, so give it an empty data \
                    directory and let it join as a new node";
 
-/// What this node has last said about itself.
+/// The fact that this node last published about itself, and its inputs.
 #[derive(Debug, Default)]
 pub(super) struct OwnFact {
     sequence: u64,
-    said: Option<NodeFact>,
+    last_fact: Option<NodeFact>,
     /// The transition from which its progress was derived.
     transition: Option<Arc<Transition>>,
-    /// Whether a shard has reported since.
+    /// Whether a shard has reported since the fact was built.
     pub(super) has_new_report: bool,
 }
 
 impl Membership {
-    /// Updates what this node says about itself, if anything has changed.
-    pub(super) fn renew_own_fact(&mut self) {
+    /// Updates this node's own fact if anything has changed.
+    pub(super) fn update_own_fact(&mut self) {
         if self.cluster.is_none() || self.is_own_fact_current() {
             return;
         }
-        (self.own.transition, self.own.has_new_report) =
+        (self.own_fact.transition, self.own_fact.has_new_report) =
             (self.disk.facts.transition.clone(), false);
-        let version = FactVersion { boot: self.config.boot, sequence: self.own.sequence };
+        let version = FactVersion { boot: self.config.boot, sequence: self.own_fact.sequence };
         let fact = NodeFact {
             version,
             nonce: self.config.nonce,
@@ -49,19 +49,20 @@ impl Membership {
             progress: self.own_progress(),
             conversion: self.conversions.fact(self.config.shards),
         };
-        if self.own.said.as_ref() == Some(&fact) {
+        if self.own_fact.last_fact.as_ref() == Some(&fact) {
             return;
         }
-        self.own.sequence += 1;
-        let version = FactVersion { sequence: self.own.sequence, ..version };
+        self.own_fact.sequence += 1;
+        let version = FactVersion { sequence: self.own_fact.sequence, ..version };
         let fact = NodeFact { version, ..fact };
-        if self.facts.note(self.config.me, &fact) {
-            self.disk.facts_changed();
+        if self.facts.merge_node(self.config.me, &fact) {
+            self.disk.mark_facts_changed();
         }
-        let earlier = self.own.said.replace(fact.clone()).map(|said| said.conversion);
-        if earlier.unwrap_or_default() != fact.conversion {
-            // A database is closed meanwhile, so this can't wait for gossip.
-            for peer in self.peers_of_ring() {
+        let previous =
+            self.own_fact.last_fact.replace(fact.clone()).map(|last_fact| last_fact.conversion);
+        if previous.unwrap_or_default() != fact.conversion {
+            // The database is closed during a conversion, so don't wait for gossip.
+            for peer in self.ring_peers() {
                 self.send_fact_about(self.config.me, peer);
             }
         }
@@ -69,59 +70,61 @@ impl Membership {
 
     /// Whether the inputs of the fact are unchanged. Building it takes a pass over all partitions.
     fn is_own_fact_current(&self) -> bool {
-        let OwnFact { said: Some(said), transition, has_new_report: false, .. } = &self.own else {
+        let OwnFact { last_fact: Some(last_fact), transition, has_new_report: false, .. } =
+            &self.own_fact
+        else {
             return false;
         };
         let address = |transition: &Option<Arc<Transition>>| transition.as_ref().map(Arc::as_ptr);
-        (said.ring, said.votes) == (self.disk.ring_version(), self.disk.votes)
+        (last_fact.ring, last_fact.votes) == (self.disk.ring_version(), self.disk.votes)
             && address(transition) == address(&self.disk.facts.transition)
     }
 
     /// Whether the restored facts come from an earlier start, as they must.
     pub(super) fn check_restored(&mut self) -> bool {
         let restored = self.facts.facts().nodes.get(&self.config.me);
-        let newer = restored.is_some_and(|fact| fact.version.boot >= self.config.boot);
-        if newer {
-            self.stop(COPY);
+        let is_newer = restored.is_some_and(|fact| fact.version.boot >= self.config.boot);
+        if is_newer {
+            self.stop(COPIED_IDENTITY);
         }
-        !newer
+        !is_newer
     }
 
-    /// Checks what a peer's facts say about this node, and removes that from them, since only this node
-    /// speaks for itself. Returns whether the node may continue.
+    /// Checks a peer's copy of this node's fact, and removes it from `facts`, since only this node may update
+    /// it. Returns whether the node may keep running.
     pub(super) fn check_facts(&mut self, facts: &mut Facts) -> bool {
         let Some(fact) = facts.nodes.remove(&self.config.me) else { return true };
         if fact.version.boot > self.config.boot {
-            return self.stop(OLD);
+            return self.stop(STALE_IDENTITY);
         }
         if fact.version.boot == self.config.boot && fact.nonce != self.config.nonce {
-            return self.stop(COPY);
+            return self.stop(COPIED_IDENTITY);
         }
         if fact.votes > self.acceptor.votes().sequence {
-            return self.stop(OLD);
+            return self.stop(STALE_IDENTITY);
         }
         true
     }
 
-    /// Checks what a digest says about this node. Returns whether the node may continue.
+    /// Checks this node's version in a peer's digest. Returns whether the node may keep running.
     pub(super) fn check_digest(&mut self, digest: &FactsDigest) -> bool {
-        let known = digest.nodes.get(&self.config.me);
-        if known.is_some_and(|version| version.boot > self.config.boot) {
-            return self.stop(OLD);
+        let version = digest.nodes.get(&self.config.me);
+        if version.is_some_and(|version| version.boot > self.config.boot) {
+            return self.stop(STALE_IDENTITY);
         }
         true
     }
 
     /// Another process has connected with this node's id.
-    pub(super) fn met_copy(&mut self) {
-        self.stop(COPY);
+    pub(super) fn on_duplicate_identity(&mut self) {
+        self.stop(COPIED_IDENTITY);
     }
 
-    fn stop(&mut self, why: &str) -> bool {
+    fn stop(&mut self, reason: &str) -> bool {
         if !self.stopped {
             self.stopped = true;
             self.loopback.clear();
-            self.out.push(MembershipEffect::Stop(why.to_owned()));
+            self.out.push(MembershipEffect::Stop(reason.to_owned()));
         }
         false
     }

@@ -16,17 +16,17 @@ use crate::membership::facts::{Facts, StagedFact};
 use crate::ring::{Ring, StageSlot, StagedChange};
 use crate::time::{Instant, Stamp};
 
-/// The longest pause between two rounds of asking the seeds.
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
-/// For how many heartbeat intervals a member must have been down before another node asks for its places.
-const SURE_INTERVALS: u32 = 5;
+/// The maximum delay between two rounds of contacting the seeds.
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// How many heartbeat intervals a member must be down before a node with its name requests to replace it.
+const REPLACE_AFTER_INTERVALS: u32 = 5;
 
-/// The standing of a node in its cluster.
+/// A node's membership state in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum JoinState {
     Member,
     Joining,
-    /// The node asks for the places of a member with its name that is down.
+    /// The node requests to replace a down member with the same name.
     Returning(NodeId),
     /// A member with the same name is up, so the node waits.
     NameTaken(NodeId),
@@ -34,82 +34,88 @@ pub(super) enum JoinState {
     Removed,
 }
 
-/// The search of a node for its cluster, or for members that have new addresses.
+/// A node's search for its cluster, or for members whose addresses have changed.
 #[derive(Debug)]
-pub(super) struct Seeking {
-    next: Instant,
-    pause: Duration,
+pub(super) struct Discovery {
+    next_round: Instant,
+    backoff: Duration,
     /// Seeds that were reached in this round and know no cluster.
-    without_cluster: BTreeSet<String>,
+    seeds_without_cluster: BTreeSet<String>,
     /// Members of the cluster that was found. They get the facts about this node once those are durable.
     contacts: BTreeSet<NodeId>,
 }
 
-impl Seeking {
-    const fn new(now: Instant, pause: Duration) -> Self {
-        Self { next: now, pause, without_cluster: BTreeSet::new(), contacts: BTreeSet::new() }
+impl Discovery {
+    const fn new(now: Instant, backoff: Duration) -> Self {
+        Self {
+            next_round: now,
+            backoff,
+            seeds_without_cluster: BTreeSet::new(),
+            contacts: BTreeSet::new(),
+        }
     }
 
-    pub(super) const fn due(&self) -> Instant {
-        self.next
+    pub(super) const fn next_deadline(&self) -> Instant {
+        self.next_round
     }
 }
 
 impl Membership {
-    /// Begins to found or find a cluster after the start.
-    pub(super) fn begin(&mut self) {
+    /// Founds a cluster, or starts looking for one. Called at startup.
+    pub(super) fn start_discovery(&mut self) {
         if self.config.seeds.is_empty() {
             if self.cluster.is_none() {
-                self.found();
+                self.bootstrap();
             }
             return;
         }
-        self.seeking = Some(Seeking::new(self.now.instant, self.config.heartbeat_interval));
+        self.discovery = Some(Discovery::new(self.now.instant, self.config.heartbeat_interval));
     }
 
-    fn found(&mut self) {
-        let Some(found) = self.config.found else { return };
+    fn bootstrap(&mut self) {
+        let Some(config) = self.config.bootstrap else { return };
         let (me, member) = (self.config.me, self.config.member());
         let ring = Ring {
-            strong_databases: found.strong_databases,
-            ..Ring::found(found.cluster, found.partitions, found.replicas, me, member)
+            strong_databases: config.strong_databases,
+            ..Ring::bootstrap(config.cluster, config.partitions, config.replicas, me, member)
         };
-        self.cluster = Some(found.cluster);
-        self.seeking = None;
-        self.learn(&Facts { ring: Some(Arc::new(ring)), ..Facts::default() });
+        self.cluster = Some(config.cluster);
+        self.discovery = None;
+        self.merge_facts(&Facts { ring: Some(Arc::new(ring)), ..Facts::default() });
     }
 
-    pub(super) fn seed_reached(&mut self, seed: &str, introduction: Introduction) {
-        if let Some(seeking) = &mut self.seeking
+    pub(super) fn on_seed_reached(&mut self, seed: &str, introduction: Introduction) {
+        if let Some(discovery) = &mut self.discovery
             && introduction.cluster.is_none()
         {
-            seeking.without_cluster.insert(seed.to_owned());
+            discovery.seeds_without_cluster.insert(seed.to_owned());
         }
-        self.introduced(introduction);
-        self.found_if_nobody_has();
+        self.on_handshake(introduction);
+        self.maybe_bootstrap();
     }
 
-    fn found_if_nobody_has(&mut self) {
-        let Some(seeking) = &self.seeking else { return };
-        let unanimous = self.config.seeds.iter().all(|seed| seeking.without_cluster.contains(seed));
-        if self.cluster.is_none() && unanimous {
-            self.found();
+    fn maybe_bootstrap(&mut self) {
+        let Some(discovery) = &self.discovery else { return };
+        let no_seed_has_cluster =
+            self.config.seeds.iter().all(|seed| discovery.seeds_without_cluster.contains(seed));
+        if self.cluster.is_none() && no_seed_has_cluster {
+            self.bootstrap();
         }
     }
 
-    /// Asks the seeds again, at growing intervals, until this node knows a ring and, if it is a member, has
-    /// heard from all others. Other members may have new addresses, and so may this node.
-    pub(super) fn seek(&mut self) {
-        if self.has_found_all() {
-            self.seeking = None;
+    /// Contacts the seeds with exponential backoff until this node knows a ring and, if it is a member, has
+    /// heard from all other members. This finds them even if their addresses, or this node's, have changed.
+    pub(super) fn poll_seeds(&mut self) {
+        if self.is_discovery_complete() {
+            self.discovery = None;
         }
-        let Some(seeking) = &mut self.seeking else { return };
-        if self.now.instant < seeking.next {
+        let Some(discovery) = &mut self.discovery else { return };
+        if self.now.instant < discovery.next_round {
             return;
         }
-        seeking.next = self.now.instant.after(seeking.pause);
-        seeking.pause = (seeking.pause * 2).min(LONGEST_PAUSE);
-        seeking.without_cluster.clear();
+        discovery.next_round = self.now.instant.after(discovery.backoff);
+        discovery.backoff = (discovery.backoff * 2).min(MAX_BACKOFF);
+        discovery.seeds_without_cluster.clear();
         for seed in &self.config.seeds {
             self.out.push(MembershipEffect::Introduce(seed.clone()));
         }
@@ -118,37 +124,37 @@ impl Membership {
         }
     }
 
-    fn has_found_all(&self) -> bool {
+    fn is_discovery_complete(&self) -> bool {
         let Some(ring) = self.facts.ring() else { return false };
         let me = self.config.me;
-        let is_heard = |node: &NodeId| {
+        let is_seen = |node: &NodeId| {
             let detector = self.peers.detector(*node);
-            *node == me || detector.is_some_and(|detector| detector.last_heard().is_some())
+            *node == me || detector.is_some_and(|detector| detector.last_seen().is_some())
         };
-        !ring.members.contains_key(&me) || ring.members.keys().all(is_heard)
+        !ring.members.contains_key(&me) || ring.members.keys().all(is_seen)
     }
 
     /// Joins the cluster of the first peer that has one.
     pub(super) fn adopt_cluster(&mut self, contact: NodeId, cluster: ClusterId) {
-        if self.seeking.is_none() {
+        if self.discovery.is_none() {
             return;
         }
         self.cluster = Some(cluster);
-        self.disk.facts_changed();
+        self.disk.mark_facts_changed();
         self.remember_contact(contact);
     }
 
     pub(super) fn remember_contact(&mut self, contact: NodeId) {
-        if let Some(seeking) = &mut self.seeking {
-            seeking.contacts.insert(contact);
+        if let Some(discovery) = &mut self.discovery {
+            discovery.contacts.insert(contact);
         }
     }
 
-    /// Stages the join of a node that is no member. If a member has the same name, the node asks for that
-    /// member's places: it is considered the same node, which has lost its directory and so its id. It
-    /// doesn't do so while that member is up. It asks once in each start, since operators may discard the
-    /// request, and again if the request changes.
-    pub(super) fn ask_to_join(&mut self) {
+    /// Stages this node's join if it is not a member. If a member has the same name, this is assumed to be
+    /// the same node after losing its directory and id, so it requests to replace that member, unless the
+    /// member is up. Operators may discard the request, so it is staged only once per start, and again if it
+    /// changes.
+    pub(super) fn request_join(&mut self) {
         let me = self.config.me;
         // A node that was removed from the ring never returns under its id.
         if self.stopped || self.is_removed() {
@@ -162,7 +168,7 @@ impl Membership {
             return self.report_join_state(JoinState::Removed);
         }
         let namesake = ring.members.iter().find(|(_, member)| member.name == self.config.name);
-        let kind = match namesake {
+        let join_state = match namesake {
             Some((&old, _)) => match self.is_namesake_up(old) {
                 Some(true) => return self.report_join_state(JoinState::NameTaken(old)),
                 Some(false) => JoinState::Returning(old),
@@ -170,13 +176,13 @@ impl Membership {
             },
             None => JoinState::Joining,
         };
-        self.report_join_state(kind);
-        if self.asked == Some(kind) {
+        self.report_join_state(join_state);
+        if self.requested_join == Some(join_state) {
             return;
         }
-        self.asked = Some(kind);
+        self.requested_join = Some(join_state);
         self.stage_own(me, self.config.member().into());
-        if let JoinState::Returning(old) = kind {
+        if let JoinState::Returning(old) = join_state {
             self.stage_own(old, StagedChange::ReplaceBy(me));
         }
         self.out.push(MembershipEffect::Observe(MembershipObservation::JoinStaged(me)));
@@ -185,12 +191,12 @@ impl Membership {
 
     fn stage_own(&mut self, node: NodeId, change: StagedChange) {
         let fact = StagedFact { at: self.mint(), change: Some(change) };
-        if self.facts.stage(node, StageSlot::Membership, &fact) {
-            self.disk.facts_changed();
+        if self.facts.merge_staged(node, StageSlot::Membership, &fact) {
+            self.disk.mark_facts_changed();
         }
     }
 
-    /// Reports this node's standing whenever it changes.
+    /// Reports this node's join state whenever it changes.
     fn report_join_state(&mut self, join_state: JoinState) {
         if self.join_state == Some(join_state) {
             return;
@@ -209,9 +215,9 @@ impl Membership {
         self.out.push(MembershipEffect::Observe(observation));
     }
 
-    /// A member refuses this node because it was removed from the ring. That happened while the node was
-    /// down, and gossip can't tell it.
-    pub(super) fn expelled(&mut self) {
+    /// Handles a member refusing this node because it was removed from the ring. The node was down at the
+    /// time, and can no longer learn of it by gossip.
+    pub(super) fn on_expelled(&mut self) {
         self.report_join_state(JoinState::Removed);
     }
 
@@ -220,40 +226,40 @@ impl Membership {
         self.join_state == Some(JoinState::Removed)
     }
 
-    /// Whether the member with this node's name is up; `None` if that is not known yet. A short doubt is not
-    /// enough to consider it down.
+    /// Whether the member with this node's name is up, or `None` if that is not known yet. A brief suspicion
+    /// is not enough to consider it down.
     fn is_namesake_up(&mut self, member: NodeId) -> Option<bool> {
         if self.seems_up(member)? {
             self.namesake_down_since = None;
             return Some(true);
         }
         let since = *self.namesake_down_since.get_or_insert(self.now.instant);
-        let is_sure =
-            self.now.instant.since(since) >= self.config.heartbeat_interval * SURE_INTERVALS;
-        is_sure.then_some(false)
+        let is_confirmed = self.now.instant.since(since)
+            >= self.config.heartbeat_interval * REPLACE_AFTER_INTERVALS;
+        is_confirmed.then_some(false)
     }
 
-    /// Whether a member seems to be up. Nobody sends this node heartbeats unasked, since it is no member, and
-    /// members of older versions don't even answer its own. For those, a connection is enough.
+    /// Whether a member seems to be up. As a non-member, this node only gets heartbeats in response to its
+    /// own, and older versions don't respond at all. For those, a connection is enough.
     fn seems_up(&self, member: NodeId) -> Option<bool> {
         let detector = self.peers.detector(member)?;
         if detector.is_doubted() {
             return Some(false);
         }
-        if self.is_silent(member) && (detector.has_answered() || !detector.was_met()) {
+        if self.is_down(member) && (detector.has_echoed() || !detector.was_seen()) {
             return Some(false);
         }
-        detector.was_met().then_some(true)
+        detector.was_seen().then_some(true)
     }
 
-    /// A stamp above all that were seen.
+    /// Returns a stamp above all known stamps.
     pub(super) fn mint(&self) -> (Stamp, NodeId) {
         (Stamp::mint(self.now.wall, self.facts.stamps()), self.config.me)
     }
 
     /// Sends the known members all facts, including those about this node, and asks for theirs.
     pub(super) fn announce(&mut self) {
-        let contacts = self.seeking.as_ref().map(|seeking| seeking.contacts.clone());
+        let contacts = self.discovery.as_ref().map(|discovery| discovery.contacts.clone());
         for contact in contacts.unwrap_or_default() {
             let (facts, wants) = (self.facts.facts().clone(), self.facts.digest());
             self.send_facts(contact, facts, Some(wants));

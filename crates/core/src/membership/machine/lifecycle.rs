@@ -10,11 +10,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Membership;
-use super::spread::{Enough, Waiting};
+use super::spread::{PushQuorum, PushWaiter};
 use super::versions::LIFECYCLES;
 use crate::identity::NodeId;
 use crate::lifecycle::{Conversion, ConversionFact, Databases};
-use crate::membership::admin::{AdminDone, AdminError, AdminId};
+use crate::membership::admin::{AdminError, AdminId, AdminResponse};
 use crate::membership::facts::Facts;
 use crate::object::BucketName;
 use crate::ring::RingVersion;
@@ -22,84 +22,87 @@ use crate::time::{Deadline, Instant};
 
 #[derive(Debug, Default)]
 pub(super) struct Conversions {
-    led: Option<Led>,
+    leading: Option<ActiveConversion>,
     /// For each conversion, whether each shard that has reported has found the database empty.
     verdicts: BTreeMap<u64, BTreeMap<u8, bool>>,
 }
 
 /// The conversion that this node leads.
 #[derive(Clone, Copy, Debug)]
-struct Led {
+struct ActiveConversion {
     conversion: Conversion,
     requester: AdminId,
     /// The ring whose members must confirm it.
     ring: RingVersion,
-    /// None once it has succeeded, and only waits for the disk.
+    /// `None` once the conversion has succeeded and is only waiting to be saved.
     deadline: Option<Instant>,
 }
 
 impl Conversions {
-    pub(super) fn due(&self) -> Option<Instant> {
-        self.led?.deadline
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.leading?.deadline
     }
 
     pub(super) fn fact(&self, shards: u8) -> ConversionFact {
-        let verdict = |(id, found): (&u64, &BTreeMap<u8, bool>)| {
-            let is_empty = found.values().all(|is_empty| *is_empty);
-            (!is_empty || found.len() == usize::from(shards)).then_some((*id, is_empty))
+        let verdict = |(id, by_shard): (&u64, &BTreeMap<u8, bool>)| {
+            let is_empty = by_shard.values().all(|is_empty| *is_empty);
+            (!is_empty || by_shard.len() == usize::from(shards)).then_some((*id, is_empty))
         };
         ConversionFact {
-            led: self.led.map(|led| led.conversion),
+            leading: self.leading.map(|active| active.conversion),
             verdicts: self.verdicts.iter().filter_map(verdict).collect(),
         }
     }
 }
 
 impl Membership {
-    fn do_all_know_lifecycles(&self) -> Result<(), AdminError> {
-        // Since the first drop, no older release could join.
+    fn require_lifecycle_support(&self) -> Result<(), AdminError> {
+        // After the first drop, older releases can no longer join.
         if self.facts.facts().generations.is_empty()
-            || self.peers.all().any(|node| self.lacks(node, LIFECYCLES))
+            || self.peers.all().any(|node| self.is_missing_feature(node, LIFECYCLES))
         {
-            self.do_all_support(LIFECYCLES, |names| AdminError::WithoutLifecycles { names })?;
+            self.require_feature(LIFECYCLES, |names| AdminError::LifecyclesUnsupported { names })?;
         }
         Ok(())
     }
 
-    /// Asks the members about their buckets first: one of them may know of a drop that this node has missed.
-    pub(super) fn begin_drop(
+    /// Starts a drop by syncing buckets with the members, since one of them may know of a drop that this node
+    /// has missed.
+    pub(super) fn start_drop(
         &mut self,
         requester: AdminId,
         bucket: BucketName,
         deadline: Deadline,
     ) -> Result<(), AdminError> {
-        self.can_reach_majority(self.member_ring()?)?;
-        self.do_all_know_lifecycles()?;
+        self.require_majority(self.member_ring()?)?;
+        self.require_lifecycle_support()?;
         self.list_buckets(requester, deadline, Some(bucket))
     }
 
-    /// Drops a bucket, once these members know the same buckets as this node.
+    /// Drops a bucket. `in_sync` are the members that have the same buckets as this node.
     pub(super) fn drop_bucket(
         &mut self,
         requester: AdminId,
         bucket: BucketName,
-        alike: &BTreeSet<NodeId>,
+        in_sync: &BTreeSet<NodeId>,
         deadline: Deadline,
     ) {
         let is_majority = self.ring_as_member().is_some_and(|ring| {
-            ring.members.keys().filter(|node| alike.contains(node)).count() >= ring.majority()
+            ring.members.keys().filter(|node| in_sync.contains(node)).count() >= ring.majority()
         });
         if !is_majority {
-            return self
-                .reply(requester, Err(AdminError::NoMajority { names: self.missing(alike) }));
+            return self.reply(
+                requester,
+                Err(AdminError::NoMajority { names: self.missing_members(in_sync) }),
+            );
         }
         if !self.facts.facts().buckets.contains_key(&bucket) {
             return self.reply(requester, Err(AdminError::UnknownBucket(bucket)));
         }
-        let (done, enough) = (AdminDone::BucketDropped, Enough::MajorityAndAllLive);
+        let (response, quorum) = (AdminResponse::BucketDropped, PushQuorum::MajorityAndAllLive);
         self.push(
             self.next_generation(bucket),
-            Waiting { requester, done, enough, deadline: deadline.at() },
+            PushWaiter { requester, response, quorum, deadline: deadline.at() },
         );
     }
 
@@ -108,101 +111,105 @@ impl Membership {
         Facts { generations: [(bucket, generation)].into(), ..Facts::default() }
     }
 
-    /// Returns the answer; none if there will be one later.
-    pub(super) fn begin_conversion(
+    /// Returns the response, or `None` if it will be sent later.
+    pub(super) fn start_conversion(
         &mut self,
         requester: AdminId,
         database: u8,
         deadline: Deadline,
-    ) -> Result<Option<AdminDone>, AdminError> {
+    ) -> Result<Option<AdminResponse>, AdminError> {
         let ring = self.member_ring()?;
         if database >= Databases::COUNT {
-            let why = format!(
+            let message = format!(
                 "database {database} can't be made strong: name one from 0 to 15. 16 to 31 are always strong"
             );
-            return Err(AdminError::InvalidBucket(why));
+            return Err(AdminError::InvalidBucket(message));
         }
         if ring.strong_databases || self.disk.facts.lifecycles.strong_databases.contains(database) {
-            return Ok(Some(AdminDone::MadeStrong));
+            return Ok(Some(AdminResponse::MadeStrong));
         }
-        let down = self.silent_members();
+        let down = self.down_members();
         if !down.is_empty() {
             return Err(AdminError::Unconfirmed { database, names: down });
         }
-        self.do_all_know_lifecycles()?;
-        if self.is_change_under_way() {
-            return Err(self.under_way());
+        self.require_lifecycle_support()?;
+        if self.is_change_in_progress() {
+            return Err(self.in_progress_error());
         }
-        if self.conversions.led.is_some() {
+        if self.conversions.leading.is_some() {
             return Err(AdminError::Busy);
         }
         let (ring, conversion) = (ring.version, Conversion { database, id: self.random.bits() });
-        self.conversions.led =
-            Some(Led { conversion, requester, ring, deadline: Some(deadline.at()) });
-        self.own.has_new_report = true;
+        self.conversions.leading =
+            Some(ActiveConversion { conversion, requester, ring, deadline: Some(deadline.at()) });
+        self.own_fact.has_new_report = true;
         Ok(None)
     }
 
-    fn silent_members(&self) -> Vec<String> {
+    fn down_members(&self) -> Vec<String> {
         let members =
             self.ring_as_member().into_iter().flat_map(|ring| ring.members.keys().copied());
-        self.names_of(members.filter(|&node| self.is_silent(node)))
+        self.names_of(members.filter(|&node| self.is_down(node)))
     }
 
-    pub(super) fn shard_inspected(&mut self, shard: u8, conversion: u64, is_empty: bool) {
-        let earlier =
+    pub(super) fn on_shard_inspected(&mut self, shard: u8, conversion: u64, is_empty: bool) {
+        let previous =
             self.conversions.verdicts.entry(conversion).or_default().insert(shard, is_empty);
-        self.own.has_new_report |= earlier.is_none();
+        self.own_fact.has_new_report |= previous.is_none();
     }
 
     /// Forgets the verdicts on conversions that have ended, and ends the one that this node leads once it is decided.
     pub(super) fn continue_conversion(&mut self) {
-        let open = &self.disk.facts.lifecycles.conversions;
-        let ended =
-            self.conversions.verdicts.extract_if(.., |id, _| !open.iter().any(|it| it.id == *id));
-        self.own.has_new_report |= ended.count() > 0;
-        let Some(led @ Led { conversion: Conversion { database, .. }, requester, .. }) =
-            self.conversions.led
+        let ongoing = &self.disk.facts.lifecycles.conversions;
+        let ended = self
+            .conversions
+            .verdicts
+            .extract_if(.., |id, _| !ongoing.iter().any(|conversion| conversion.id == *id));
+        self.own_fact.has_new_report |= ended.count() > 0;
+        let Some(
+            active @ ActiveConversion { conversion: Conversion { database, .. }, requester, .. },
+        ) = self.conversions.leading
         else {
             return;
         };
         if self.disk.facts.lifecycles.strong_databases.contains(database) {
-            (self.conversions.led, self.own.has_new_report) = (None, true);
+            (self.conversions.leading, self.own_fact.has_new_report) = (None, true);
             // Dropping the old bucket frees its tombstones and ends its change feeds.
-            let facts = self.next_generation(BucketName::of_redis_database(database));
+            let facts = self.next_generation(BucketName::for_redis_database(database));
             let deadline = Deadline::after(self.now.instant, Deadline::MAX_TIMEOUT);
-            return self.push_done(requester, facts, AdminDone::MadeStrong, deadline);
+            return self.push_best_effort(requester, facts, AdminResponse::MadeStrong, deadline);
         }
-        let Some(deadline) = led.deadline else { return };
-        match self.count_verdicts(led) {
+        let Some(deadline) = active.deadline else { return };
+        match self.count_verdicts(active) {
             Ok(()) => {
-                self.conversions.led = Some(Led { deadline: None, ..led });
-                self.learn(&Facts {
-                    strong_databases: Databases::of(database),
+                self.conversions.leading = Some(ActiveConversion { deadline: None, ..active });
+                self.merge_facts(&Facts {
+                    strong_databases: Databases::single(database),
                     ..Facts::default()
                 });
             }
             Err(AdminError::Unconfirmed { .. })
-                if self.now.instant < deadline && self.silent_members().is_empty() => {}
+                if self.now.instant < deadline && self.down_members().is_empty() => {}
             Err(error) => {
-                (self.conversions.led, self.own.has_new_report) = (None, true);
+                (self.conversions.leading, self.own_fact.has_new_report) = (None, true);
                 self.reply(requester, Err(error));
             }
         }
     }
 
-    /// Succeeds if every member has found the database empty. One that knows a later ring may have handed keys over.
-    fn count_verdicts(&self, led: Led) -> Result<(), AdminError> {
-        let (ring, Conversion { database, id }) = (self.member_ring()?, led.conversion);
-        let members_with = |wanted: Option<bool>| {
+    /// Succeeds if every member has found the database empty. A verdict from a later ring doesn't count,
+    /// because that member may have handed keys over.
+    fn count_verdicts(&self, active: ActiveConversion) -> Result<(), AdminError> {
+        let (ring, Conversion { database, id }) = (self.member_ring()?, active.conversion);
+        let members_with = |verdict: Option<bool>| {
             self.names_of(ring.members.keys().copied().filter(|node| {
                 let fact = self
                     .facts
                     .facts()
                     .nodes
                     .get(node)
-                    .filter(|fact| fact.ring == led.ring && ring.version == led.ring);
-                fact.and_then(|fact| fact.conversion.verdicts.get(&id).copied()) == wanted
+                    .filter(|fact| fact.ring == active.ring && ring.version == active.ring);
+                fact.and_then(|fact| fact.conversion.verdicts.get(&id).copied()) == verdict
             }))
         };
         match (members_with(Some(false)), members_with(None)) {

@@ -1,8 +1,8 @@
 //! Decides which staged changes a commit includes, and whether it would lose data.
 //!
-//! The paper, 4.8.1: an operator adds and removes nodes. Two invariants are kept here, whichever node has
-//! staged the changes, even one of an older version. A joining node never displaces a living member with the
-//! same name. And a plan that loses data names the members that it gives up, and so must the commit.
+//! The paper, 4.8.1: an operator adds and removes nodes. This module maintains two invariants, even for
+//! changes staged by an older version. A joining node never displaces a live member with the same name. A
+//! plan that loses data lists the members that it gives up, and the commit must list them too.
 
 mod absent;
 
@@ -13,51 +13,53 @@ use crate::identity::NodeId;
 use crate::membership::admin::AdminError;
 use crate::membership::staging;
 use crate::ring::view::Suspicion;
-use crate::ring::{Change, Plan, Ring, StageSlot, StagedChange, plan_for, review_buckets};
+use crate::ring::{Change, Plan, Ring, StageSlot, StagedChange, check_buckets, plan_with_shards};
 use crate::token::Partition;
 
 /// The staged changes, split into those that are included and those that are not.
 #[derive(Debug, Default)]
-struct Sorted {
-    taken: Vec<Change>,
-    /// Why the others are left out, as texts for the operator.
-    left_out: Vec<String>,
+struct Selection {
+    included: Vec<Change>,
+    /// Explains to the operator why the other changes are excluded.
+    warnings: Vec<String>,
 }
 
 impl Membership {
-    /// What a commit of everything staged would do. If nothing is staged, the plan has no changes.
+    /// The plan for committing all staged changes. It is empty if nothing is staged.
     pub(super) fn plan(&self) -> Result<Plan, AdminError> {
         let ring = self.ring_as_member().ok_or(AdminError::NotMember)?;
-        let Sorted { taken, mut left_out } = self.sort_staged(ring);
-        left_out.extend(self.waiting_for_a_name().map(|(node, old)| self.left_out(node, old)));
-        if taken.is_empty() {
+        let Selection { included, mut warnings } = self.select_staged(ring);
+        warnings
+            .extend(self.name_conflicts().map(|(node, old)| self.name_conflict_warning(node, old)));
+        if included.is_empty() {
             let ring = Ring { version: ring.version.next(), ..Ring::clone(ring) };
             let (moves, give_up) = (Vec::new(), BTreeSet::new());
-            return Ok(Plan { ring, changes: taken, moves, warnings: left_out, give_up });
+            return Ok(Plan { ring, changes: included, moves, warnings, give_up });
         }
         let facts = self.facts.facts();
-        let mut plan = plan_for(&facts.shard_counts(), ring, &taken)?;
-        plan.warnings.extend(review_buckets(&facts.buckets, ring, &plan.ring)?);
+        let mut plan = plan_with_shards(&facts.shard_counts(), ring, &included)?;
+        plan.warnings.extend(check_buckets(&facts.buckets, ring, &plan.ring)?);
         let known_dead = self.facts.facts().dead();
         let dead = plan.ring.dead.difference(&known_dead).copied().collect();
-        let (give_up, dangers) = self.dangers(&dead);
+        let (give_up, dangers) = self.assess_data_loss(&dead);
         plan.give_up = give_up;
-        plan.warnings.splice(0..0, dangers.into_iter().chain(self.absences(ring, &plan.ring)));
-        plan.warnings.extend(left_out);
+        plan.warnings
+            .splice(0..0, dangers.into_iter().chain(self.down_member_warnings(ring, &plan.ring)));
+        plan.warnings.extend(warnings);
         Ok(plan)
     }
 
-    /// Leaves out joining nodes that are down, since their places would be empty, and those that join under the name
-    /// of a member that stays, or of another joining node.
-    fn sort_staged(&self, ring: &Ring) -> Sorted {
+    /// Excludes joining nodes that are down, since their replicas would stay empty, and those that share a
+    /// name with a remaining member or another joining node.
+    fn select_staged(&self, ring: &Ring) -> Selection {
         let staged = staging::pending(self.facts.facts());
-        let mut sorted = Sorted::default();
-        let mut without: BTreeSet<NodeId> = BTreeSet::new();
+        let mut selection = Selection::default();
+        let mut excluded: BTreeSet<NodeId> = BTreeSet::new();
         let mut joining: BTreeMap<&str, NodeId> = BTreeMap::new();
         for (node, name) in joins(&staged) {
-            if self.is_silent(node) {
-                without.insert(node);
-                sorted.left_out.push(format!(
+            if self.is_down(node) {
+                excluded.insert(node);
+                selection.warnings.push(format!(
                     "{name} ({node}, {}) asks to join, but it is down, so it is left out: start it \
                      again, or drop all requests with `stator cluster discard`",
                     self.address_of(node)
@@ -66,11 +68,13 @@ impl Membership {
             }
             let namesake = ring.members.iter().find(|(_, member)| member.name == name);
             if let Some((&old, _)) = namesake {
-                let goes = staged.iter().any(|change| change.node == old && is_departure(change));
-                if !goes || self.wants_place_of_the_living(old, node) {
-                    without.insert(node);
-                    sorted.left_out.extend(
-                        (!self.is_replaced_by_order(old, node)).then(|| self.left_out(node, old)),
+                let is_leaving =
+                    staged.iter().any(|change| change.node == old && is_departure(change));
+                if !is_leaving || self.replaces_live_member(old, node) {
+                    excluded.insert(node);
+                    selection.warnings.extend(
+                        (!self.is_replaced_by_operator(old, node))
+                            .then(|| self.name_conflict_warning(node, old)),
                     );
                 }
                 continue;
@@ -79,38 +83,40 @@ impl Membership {
                 joining.insert(name, node);
                 continue;
             };
-            // Of two nodes that join under one name, the one that is up is taken, otherwise the first.
+            // If two joining nodes share a name, prefer the one that is up, and otherwise the first.
             let is_doubted = |node| self.peers.suspected.contains_key(&node);
-            let late = if is_doubted(other) && !is_doubted(node) { other } else { node };
-            joining.insert(name, if late == node { other } else { node });
-            without.insert(late);
-            sorted.left_out.push(format!(
-                "another node ({late}, {}) also asks to join as {name} and is left out: give one \
+            let loser = if is_doubted(other) && !is_doubted(node) { other } else { node };
+            joining.insert(name, if loser == node { other } else { node });
+            excluded.insert(loser);
+            selection.warnings.push(format!(
+                "another node ({loser}, {}) also asks to join as {name} and is left out: give one \
                  of the two another --name",
-                self.address_of(late)
+                self.address_of(loser)
             ));
         }
-        let stays = |change: &Change| match &change.change {
-            StagedChange::Join { .. } => !without.contains(&change.node),
-            StagedChange::ReplaceBy(new) if self.is_silent(*new) => false,
+        let is_included = |change: &Change| match &change.change {
+            StagedChange::Join { .. } => !excluded.contains(&change.node),
+            StagedChange::ReplaceBy(new) if self.is_down(*new) => false,
             StagedChange::ReplaceBy(new) => {
-                !without.contains(new) || self.is_replaced_by_order(change.node, *new)
+                !excluded.contains(new) || self.is_replaced_by_operator(change.node, *new)
             }
             _ => true,
         };
-        sorted.taken = staged.iter().filter(|change| stays(change)).cloned().collect();
-        sorted
+        selection.included = staged.iter().filter(|change| is_included(change)).cloned().collect();
+        selection
     }
 
-    /// Whether `new` would replace a member with its name that may still be up. An operator can order that.
-    /// The old node then hands over its data, and the new one gets its name and its places.
-    fn wants_place_of_the_living(&self, old: NodeId, new: NodeId) -> bool {
-        self.replacement_of(old).is_some_and(|(by, _)| by == new) && !self.is_gone(old, new)
+    /// Whether `new` would replace a member with the same name that may still be up. Only an operator can
+    /// request that. The old node then hands over its data, and the new one takes its name and partitions.
+    fn replaces_live_member(&self, old: NodeId, new: NodeId) -> bool {
+        self.replacement_of(old).is_some_and(|(replacement, _)| replacement == new)
+            && !self.is_gone(old, new)
     }
 
     /// Whether an operator, rather than the new node itself, has staged that `new` replaces `old`.
-    fn is_replaced_by_order(&self, old: NodeId, new: NodeId) -> bool {
-        self.replacement_of(old).is_some_and(|(by, stager)| by == new && stager != new)
+    fn is_replaced_by_operator(&self, old: NodeId, new: NodeId) -> bool {
+        self.replacement_of(old)
+            .is_some_and(|(replacement, staged_by)| replacement == new && staged_by != new)
     }
 
     /// The node that is to replace a member, and the node that has staged this.
@@ -120,8 +126,8 @@ impl Membership {
         Some((new, staged.at.1))
     }
 
-    /// Whether a member is certainly gone, if `new` says that it was that member. A short doubt is not
-    /// enough, unless `new` has the address of the old member.
+    /// Whether member `old` is certainly gone, given that `new` claims its name. A brief suspicion is not
+    /// enough, unless `new` has the same address.
     fn is_gone(&self, old: NodeId, new: NodeId) -> bool {
         match self.peers.suspected.get(&old) {
             Some(Suspicion::Down) => true,
@@ -133,7 +139,7 @@ impl Membership {
         }
     }
 
-    fn left_out(&self, node: NodeId, member: NodeId) -> String {
+    fn name_conflict_warning(&self, node: NodeId, member: NodeId) -> String {
         let (name, address) = (self.name_of(member), self.address_of(node));
         format!(
             "another node ({node}, {address}) asks to join as {name}, but {name} is up, or was a \
@@ -143,23 +149,26 @@ impl Membership {
     }
 
     /// Nodes that have not asked to join because a member with their name is up, each with that member.
-    pub(super) fn waiting_for_a_name(&self) -> impl Iterator<Item = (NodeId, NodeId)> {
+    pub(super) fn name_conflicts(&self) -> impl Iterator<Item = (NodeId, NodeId)> {
         let facts = self.facts.facts();
         let ring = facts.ring.as_ref();
-        let asked: BTreeSet<NodeId> = staging::joining(facts).collect();
+        let joining: BTreeSet<NodeId> = staging::joining(facts).collect();
         self.peers.visitors(self.now.instant).filter_map(move |node| {
             let (ring, fact) = (ring?, facts.nodes.get(&node)?);
             let namesake = ring.members.iter().find(|(_, member)| member.name == fact.name);
             let is_outside = !ring.members.contains_key(&node) && !ring.removed.contains(&node);
             namesake
-                .filter(|_| is_outside && !asked.contains(&node))
+                .filter(|_| is_outside && !joining.contains(&node))
                 .map(|(&member, _)| (node, member))
         })
     }
 
-    /// What is lost if nothing waits for these nodes any more: the nodes whose data is lost, and the reasons,
-    /// as texts for the operator.
-    pub(super) fn dangers(&self, dead: &BTreeSet<NodeId>) -> (BTreeSet<NodeId>, Vec<String>) {
+    /// Assesses declaring these nodes dead. Returns the nodes whose data would be lost, and warnings for the
+    /// operator.
+    pub(super) fn assess_data_loss(
+        &self,
+        dead: &BTreeSet<NodeId>,
+    ) -> (BTreeSet<NodeId>, Vec<String>) {
         let mut give_up = BTreeSet::new();
         let mut dangers = Vec::new();
         for &node in dead.iter().filter(|node| self.is_up(**node)) {
@@ -171,7 +180,7 @@ impl Membership {
                  discard`, then `stator cluster leave {name}`"
             ));
         }
-        let (holders, partitions) = self.only_holders(dead);
+        let (holders, partitions) = self.sole_holders(dead);
         if partitions > 0 {
             let names: Vec<String> = holders.iter().map(|&node| self.name_of(node)).collect();
             let names = names.join(", ");
@@ -190,12 +199,12 @@ impl Membership {
     }
 
     /// The number of partitions of which only `dead` nodes have copies, and those nodes.
-    fn only_holders(&self, dead: &BTreeSet<NodeId>) -> (BTreeSet<NodeId>, usize) {
+    fn sole_holders(&self, dead: &BTreeSet<NodeId>) -> (BTreeSet<NodeId>, usize) {
         let (mut holders, mut partitions) = (BTreeSet::new(), 0);
         let Some(ring) = self.facts.ring() else { return (holders, partitions) };
         let known_dead = self.facts.facts().dead();
         for partition in ring.partitions.all() {
-            let mut copies = self.copies(ring, partition);
+            let mut copies = self.holders_of(ring, partition);
             copies.retain(|node| !known_dead.contains(node));
             if !copies.is_empty() && copies.is_subset(dead) {
                 partitions += 1;
@@ -207,21 +216,25 @@ impl Membership {
 
     /// The nodes that have a copy of a partition: its owners, except those that have yet to pull it, and the
     /// previous owners that have not handed it over.
-    fn copies(&self, ring: &Ring, partition: Partition) -> BTreeSet<NodeId> {
+    fn holders_of(&self, ring: &Ring, partition: Partition) -> BTreeSet<NodeId> {
         let facts = self.facts.facts();
         let owners = ring.table[partition.index()].iter().copied();
-        let Some((_, left)) = facts.change_under_way() else { return owners.collect() };
-        let Some(old) = left.table.get(partition.index()) else { return owners.collect() };
-        let said = |node: &NodeId| {
+        let Some((_, previous)) = facts.active_change() else { return owners.collect() };
+        let Some(old_owners) = previous.table.get(partition.index()) else {
+            return owners.collect();
+        };
+        let progress_of = |node: &NodeId| {
             let progress = facts.nodes.get(node).map(|fact| &fact.progress);
             progress.filter(|progress| progress.ring == ring.version)
         };
         let has_pulled = |node: &NodeId| {
-            old.contains(node) || said(node).is_some_and(|said| said.confirmed.contains(&partition))
+            old_owners.contains(node)
+                || progress_of(node).is_some_and(|progress| progress.confirmed.contains(&partition))
         };
-        let has_kept =
-            |node: &&NodeId| !said(node).is_some_and(|said| said.handed_over.contains(&partition));
-        owners.filter(has_pulled).chain(old.iter().filter(has_kept).copied()).collect()
+        let has_kept = |node: &&NodeId| {
+            !progress_of(node).is_some_and(|progress| progress.handed_over.contains(&partition))
+        };
+        owners.filter(has_pulled).chain(old_owners.iter().filter(has_kept).copied()).collect()
     }
 }
 

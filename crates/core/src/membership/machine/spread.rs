@@ -1,9 +1,9 @@
-//! How facts spread: by a gossip round in every heartbeat interval, and by pushes if an operator waits until
-//! others know them.
+//! Spreads facts: by a gossip round in every heartbeat interval, and by direct pushes when an operator is
+//! waiting.
 //!
-//! The paper, 4.8.1: each node talks to a random peer every second. One round in ten also goes to a suspected
-//! peer, and to a seed if no peer can be heard, so that two separated halves of a cluster find each other
-//! again (the paper's logical partitions).
+//! The paper, 4.8.1: each node gossips with a random peer every second. One round in ten also goes to a
+//! suspected peer, and to a seed if no peer is reachable, so that two separated halves of a cluster find each
+//! other again (the paper's logical partitions).
 
 mod buckets;
 
@@ -14,89 +14,88 @@ use std::time::Duration;
 use super::Membership;
 use crate::identity::NodeId;
 use crate::membership::MembershipMessage;
-use crate::membership::admin::{AdminDone, AdminError, AdminId};
+use crate::membership::admin::{AdminError, AdminId, AdminResponse};
 use crate::membership::effect::{MembershipEffect, MembershipObservation};
 use crate::membership::facts::{Facts, FactsDigest};
 use crate::ring::{Ring, RingVersion};
 use crate::time::{Deadline, Instant};
-use buckets::Listing;
+use buckets::BucketListing;
 
-/// One gossip round in this many also goes to a node that can't be heard.
-const ROUNDS_PER_LONG_SHOT: u32 = 10;
+/// One gossip round in this many also goes to an unreachable node.
+const ROUNDS_PER_DOWN_PROBE: u32 = 10;
 
-/// How long an operator waits at most until others know something that is in effect anyway.
-const COURTESY: Duration = Duration::from_secs(2);
+/// How long an operator waits for peers to acknowledge a change that is already in effect.
+const BEST_EFFORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How many members must know the facts before the operator gets an answer.
+/// Which members must acknowledge a push before the operator gets a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Enough {
-    /// A majority of the members. Otherwise the operator learns which ones don't answer.
+pub(super) enum PushQuorum {
+    /// A majority of the members. On failure, the error lists those that did not respond.
     Majority,
-    /// A majority of the members, or all that can be heard: a later commit requires a majority anyway.
+    /// A majority, or all reachable members. A later commit requires a majority anyway.
     MajorityOrAllLive,
     /// A majority and every reachable member; at the deadline, only a majority.
     MajorityAndAllLive,
-    /// All that can be heard. The facts are in effect anyway, so the operator never gets an error.
-    Courtesy,
+    /// All reachable members. The facts are already in effect, so the operator never gets an error.
+    BestEffort,
 }
 
-/// Facts on their way to all peers, and the operator's request that waits for them.
+/// Facts being pushed to all peers, and the operator's request that waits for them.
 #[derive(Debug)]
 pub(super) struct Push {
     facts: Facts,
-    pushed: BTreeSet<NodeId>,
-    waiting: Waiting,
+    acked_by: BTreeSet<NodeId>,
+    waiter: PushWaiter,
 }
 
 /// All pushes in progress, by number.
 #[derive(Debug, Default)]
 pub(super) struct Pushes {
-    last: u64,
-    under_way: BTreeMap<u64, Push>,
-    listings: BTreeMap<u64, Listing>,
+    last_number: u64,
+    in_flight: BTreeMap<u64, Push>,
+    listings: BTreeMap<u64, BucketListing>,
 }
 
 impl Pushes {
-    /// A peer, or this node itself, has the facts on disk.
-    pub(super) fn pushed(&mut self, from: NodeId, number: u64) {
-        if let Some(push) = self.under_way.get_mut(&number) {
-            push.pushed.insert(from);
+    /// Records that a peer, or this node, has the pushed facts on disk.
+    pub(super) fn on_ack(&mut self, from: NodeId, number: u64) {
+        if let Some(push) = self.in_flight.get_mut(&number) {
+            push.acked_by.insert(from);
         }
         if let Some(listing) = self.listings.get_mut(&number) {
-            listing.confirmed(from);
+            listing.on_ack(from);
         }
     }
 
-    pub(super) fn due(&self) -> Option<Instant> {
-        let pushes = self.under_way.values().map(|push| push.waiting.deadline);
-        pushes.chain(self.listings.values().map(Listing::due)).min()
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let pushes = self.in_flight.values().map(|push| push.waiter.deadline);
+        pushes.chain(self.listings.values().map(BucketListing::deadline)).min()
     }
 }
 
-/// A request that is answered once a push has arrived.
+/// A request that completes once its push is acknowledged.
 #[derive(Debug)]
-pub(super) struct Waiting {
+pub(super) struct PushWaiter {
     pub(super) requester: AdminId,
-    pub(super) done: AdminDone,
-    pub(super) enough: Enough,
+    pub(super) response: AdminResponse,
+    pub(super) quorum: PushQuorum,
     pub(super) deadline: Instant,
 }
 
 impl Membership {
     /// Merges facts of this cluster.
-    pub(super) fn learn(&mut self, facts: &Facts) {
+    pub(super) fn merge_facts(&mut self, facts: &Facts) {
         let Some(cluster) = self.cluster else { return };
         let before = self.facts.ring().map(|ring| ring.version);
-        // Facts that were refused have changed nothing. Their sender gets no answer, since that could
-        // not improve them.
+        // Invalid facts change nothing. The sender is not notified, since it could not correct them.
         if self.facts.merge(cluster, facts) != Ok(true) {
             return;
         }
-        self.disk.facts_changed();
-        let now = self.facts.ring().map(|ring| ring.version);
-        if let Some(version) = now.filter(|_| now > before) {
-            let adopted = MembershipObservation::RingAdopted(version);
-            self.out.push(MembershipEffect::Observe(adopted));
+        self.disk.mark_facts_changed();
+        let after = self.facts.ring().map(|ring| ring.version);
+        if let Some(version) = after.filter(|_| after > before) {
+            let observation = MembershipObservation::RingAdopted(version);
+            self.out.push(MembershipEffect::Observe(observation));
         }
     }
 
@@ -104,17 +103,18 @@ impl Membership {
         let suspected = &self.peers.suspected;
         let (down, live): (Vec<NodeId>, Vec<NodeId>) =
             self.peers.all().partition(|node| suspected.contains_key(node));
-        let long_shot = self.random.below(ROUNDS_PER_LONG_SHOT) == 0;
+        let probe_down = self.random.below(ROUNDS_PER_DOWN_PROBE) == 0;
         if let Some(peer) = self.pick(&live) {
             self.probe(peer);
         }
-        if (long_shot || live.is_empty())
+        if (probe_down || live.is_empty())
             && let Some(peer) = self.pick(&down)
         {
             self.probe(peer);
         }
-        let forlorn = live.is_empty() && self.seeking.is_none() && !self.config.seeds.is_empty();
-        if long_shot && forlorn {
+        let is_isolated =
+            live.is_empty() && self.discovery.is_none() && !self.config.seeds.is_empty();
+        if probe_down && is_isolated {
             let seed = self.random.below(self.config.seeds.len() as u32) as usize;
             self.out.push(MembershipEffect::Introduce(self.config.seeds[seed].clone()));
         }
@@ -125,30 +125,30 @@ impl Membership {
         nodes.get(index as usize).copied()
     }
 
-    /// Asks a peer whether it knows the same facts.
+    /// Sends a peer the fingerprint of this node's facts.
     fn probe(&mut self, peer: NodeId) {
         let fingerprint = self.facts.fingerprint();
         self.send(peer, MembershipMessage::Probe { fingerprint });
     }
 
-    /// A peer has asked whether this node knows the same facts. If not, the two bring each other up to date.
-    pub(super) fn answer_probe(&mut self, from: NodeId, fingerprint: u64) {
+    /// Handles a peer's probe, and starts an exchange if the fingerprints differ.
+    pub(super) fn on_probe(&mut self, from: NodeId, fingerprint: u64) {
         if fingerprint != self.facts.fingerprint() {
-            self.level_with(from);
+            self.sync_with(from);
         }
     }
 
     /// Begins to exchange facts with a peer, by sending a digest.
-    pub(super) fn level_with(&mut self, peer: NodeId) {
+    pub(super) fn sync_with(&mut self, peer: NodeId) {
         let digest = self.facts.digest();
         self.send(peer, MembershipMessage::Digest(digest));
     }
 
-    /// Asks a peer that knows a newer ring for it.
-    pub(super) fn ask_for_ring(&mut self, peer: NodeId, version: RingVersion) {
-        let known = self.facts.ring().map_or(RingVersion::NONE, |ring| ring.version);
-        if self.disk.knows_cluster && !self.peers.foreign.contains(&peer) && version > known {
-            self.level_with(peer);
+    /// Requests a newer ring from a peer that has it.
+    pub(super) fn request_ring(&mut self, peer: NodeId, version: RingVersion) {
+        let current = self.facts.ring().map_or(RingVersion::NONE, |ring| ring.version);
+        if self.disk.knows_cluster && !self.peers.foreign.contains(&peer) && version > current {
+            self.sync_with(peer);
         }
     }
 
@@ -160,39 +160,39 @@ impl Membership {
     /// The newest ring, the change that led to it, and the facts about its new members, so that a receiver
     /// can reach them at once.
     pub(super) fn ring_facts(&self) -> Facts {
-        let known = self.facts.facts();
-        let came = |node: &NodeId| {
-            let is_member = known.ring.as_ref().is_some_and(|ring| ring.members.contains_key(node));
-            let left = known.change.previous.as_ref();
-            is_member && !left.is_some_and(|left| left.members.contains_key(node))
+        let facts = self.facts.facts();
+        let is_new_member = |node: &NodeId| {
+            let is_member = facts.ring.as_ref().is_some_and(|ring| ring.members.contains_key(node));
+            let previous = facts.change.previous.as_ref();
+            is_member && !previous.is_some_and(|previous| previous.members.contains_key(node))
         };
-        let nodes = known.nodes.iter().filter(|(node, _)| came(node));
+        let nodes = facts.nodes.iter().filter(|(node, _)| is_new_member(node));
         Facts {
-            ring: known.ring.clone(),
-            change: known.change.clone(),
+            ring: facts.ring.clone(),
+            change: facts.change.clone(),
             nodes: nodes.map(|(node, fact)| (*node, fact.clone())).collect(),
             ..Facts::default()
         }
     }
 
-    pub(super) fn answer_digest(&mut self, from: NodeId, digest: &FactsDigest) {
+    pub(super) fn on_digest(&mut self, from: NodeId, digest: &FactsDigest) {
         if !self.check_digest(digest) {
             return;
         }
         self.compare_buckets(from, digest.buckets);
         let facts = self.facts.delta_for(digest);
-        let wants = self.facts.lacks(digest).then(|| self.facts.digest());
+        let wants = self.facts.is_behind(digest).then(|| self.facts.digest());
         if wants.is_some() || facts != Facts::default() {
             self.send_facts(from, facts, wants);
         }
     }
 
-    pub(super) fn take_delta(&mut self, from: NodeId, facts: &Facts, wants: Option<FactsDigest>) {
+    pub(super) fn on_delta(&mut self, from: NodeId, facts: &Facts, wants: Option<FactsDigest>) {
         let mut facts = facts.clone();
         if !self.check_facts(&mut facts) {
             return;
         }
-        self.learn(&facts);
+        self.merge_facts(&facts);
         let Some(wants) = wants else { return };
         if !self.check_digest(&wants) {
             return;
@@ -203,50 +203,57 @@ impl Membership {
         }
     }
 
-    pub(super) fn take_push(&mut self, from: NodeId, number: u64, facts: &Facts) {
+    pub(super) fn on_push(&mut self, from: NodeId, number: u64, facts: &Facts) {
         let mut facts = facts.clone();
         if !self.check_facts(&mut facts) {
             return;
         }
-        self.learn(&facts);
-        self.send_after_facts(from, MembershipMessage::Pushed { number });
+        self.merge_facts(&facts);
+        self.send_after_facts(from, MembershipMessage::PushAck { number });
     }
 
-    /// Spreads facts to all peers, and answers the operator after that.
-    pub(super) fn push(&mut self, facts: Facts, waiting: Waiting) {
-        self.learn(&facts);
-        self.pushes.last += 1;
-        let number = self.pushes.last;
-        let push = Push { facts: facts.clone(), pushed: BTreeSet::new(), waiting };
-        self.pushes.under_way.insert(number, push);
-        self.send_after_facts(self.config.me, MembershipMessage::Pushed { number });
-        for to in self.peers_of_ring() {
+    /// Pushes facts to all peers, and responds to the operator once enough have acknowledged.
+    pub(super) fn push(&mut self, facts: Facts, waiter: PushWaiter) {
+        self.merge_facts(&facts);
+        self.pushes.last_number += 1;
+        let number = self.pushes.last_number;
+        let push = Push { facts: facts.clone(), acked_by: BTreeSet::new(), waiter };
+        self.pushes.in_flight.insert(number, push);
+        self.send_after_facts(self.config.me, MembershipMessage::PushAck { number });
+        for to in self.ring_peers() {
             let message = MembershipMessage::Push { number, facts: Box::new(facts.clone()) };
             self.send(to, message);
         }
     }
 
-    /// Spreads the ring that an operator has brought about.
+    /// Pushes a newly committed ring.
     pub(super) fn push_ring(&mut self, requester: AdminId, ring: Arc<Ring>, deadline: Deadline) {
-        self.push_done(requester, self.ring_facts(), AdminDone::Committed(ring), deadline);
+        self.push_best_effort(
+            requester,
+            self.ring_facts(),
+            AdminResponse::Committed(ring),
+            deadline,
+        );
     }
 
-    /// Spreads what an operator has brought about, and then tells the operator. It is in effect anyway, so the
-    /// operator doesn't wait for long.
-    pub(super) fn push_done(
+    /// Pushes facts that are already in effect. The operator waits only briefly for acknowledgements.
+    pub(super) fn push_best_effort(
         &mut self,
         requester: AdminId,
         facts: Facts,
-        done: AdminDone,
+        response: AdminResponse,
         deadline: Deadline,
     ) {
-        let deadline = deadline.at().min(self.now.instant.after(COURTESY));
-        self.push(facts, Waiting { requester, done, enough: Enough::Courtesy, deadline });
+        let deadline = deadline.at().min(self.now.instant.after(BEST_EFFORT_TIMEOUT));
+        self.push(
+            facts,
+            PushWaiter { requester, response, quorum: PushQuorum::BestEffort, deadline },
+        );
     }
 
     /// The members of the newest ring and all other watched peers, except this node. (If the ring was adopted
     /// in this very step, some of its members are not watched yet.)
-    pub(super) fn peers_of_ring(&self) -> Vec<NodeId> {
+    pub(super) fn ring_peers(&self) -> Vec<NodeId> {
         let members = self.facts.ring().into_iter().flat_map(|ring| ring.members.keys().copied());
         let mut peers: BTreeSet<NodeId> = members.chain(self.peers.all()).collect();
         peers.remove(&self.config.me);
@@ -254,11 +261,11 @@ impl Membership {
     }
 
     /// Sends pushes again to peers that have not confirmed them.
-    pub(super) fn repeat_pushes(&mut self) {
-        let peers = self.peers_of_ring();
+    pub(super) fn resend_pushes(&mut self) {
+        let peers = self.ring_peers();
         let mut messages = Vec::new();
-        for (&number, push) in &self.pushes.under_way {
-            for &to in peers.iter().filter(|peer| !push.pushed.contains(peer)) {
+        for (&number, push) in &self.pushes.in_flight {
+            for &to in peers.iter().filter(|peer| !push.acked_by.contains(peer)) {
                 let facts = Box::new(push.facts.clone());
                 messages.push((to, MembershipMessage::Push { number, facts }));
             }
@@ -266,54 +273,55 @@ impl Membership {
         for (to, message) in messages {
             self.send(to, message);
         }
-        self.repeat_listings();
+        self.retry_listings();
     }
 
-    /// Answers the operators whose pushes have arrived or reached their deadline.
+    /// Responds to the operators whose pushes have reached their quorum or deadline.
     pub(super) fn finish_pushes(&mut self) {
-        self.go_on_listing();
+        self.advance_listings();
         let now = self.now.instant;
-        let ended = |push: &Push| self.has_arrived(push) || now >= push.waiting.deadline;
-        let ended: Vec<u64> = (self.pushes.under_way.iter())
-            .filter(|(_, push)| ended(push))
+        let is_finished = |push: &Push| self.has_push_quorum(push) || now >= push.waiter.deadline;
+        let finished: Vec<u64> = (self.pushes.in_flight.iter())
+            .filter(|(_, push)| is_finished(push))
             .map(|(&number, _)| number)
             .collect();
-        for number in ended {
-            let Some(push) = self.pushes.under_way.remove(&number) else { continue };
-            let reply = if push.waiting.enough == Enough::Courtesy || self.has_arrived(&push) {
-                Ok(push.waiting.done)
-            } else {
-                Err(AdminError::Unreachable { names: self.missing(&push.pushed) })
-            };
-            self.reply(push.waiting.requester, reply);
+        for number in finished {
+            let Some(push) = self.pushes.in_flight.remove(&number) else { continue };
+            let result =
+                if push.waiter.quorum == PushQuorum::BestEffort || self.has_push_quorum(&push) {
+                    Ok(push.waiter.response)
+                } else {
+                    Err(AdminError::Unreachable { names: self.missing_members(&push.acked_by) })
+                };
+            self.reply(push.waiter.requester, result);
         }
     }
 
-    fn has_arrived(&self, push: &Push) -> bool {
+    fn has_push_quorum(&self, push: &Push) -> bool {
         let Some(ring) = self.facts.ring() else { return false };
-        if !push.pushed.contains(&self.config.me) {
+        if !push.acked_by.contains(&self.config.me) {
             return false;
         }
         let members = ring.members.keys();
         let majority =
-            members.clone().filter(|node| push.pushed.contains(node)).count() >= ring.majority();
+            members.clone().filter(|node| push.acked_by.contains(node)).count() >= ring.majority();
         let suspected = &self.peers.suspected;
         let all_live = || {
-            members.clone().all(|node| push.pushed.contains(node) || suspected.contains_key(node))
+            members.clone().all(|node| push.acked_by.contains(node) || suspected.contains_key(node))
         };
-        match push.waiting.enough {
-            Enough::Majority => majority,
-            Enough::MajorityOrAllLive => majority || all_live(),
-            Enough::MajorityAndAllLive => {
-                majority && (all_live() || self.now.instant >= push.waiting.deadline)
+        match push.waiter.quorum {
+            PushQuorum::Majority => majority,
+            PushQuorum::MajorityOrAllLive => majority || all_live(),
+            PushQuorum::MajorityAndAllLive => {
+                majority && (all_live() || self.now.instant >= push.waiter.deadline)
             }
-            Enough::Courtesy => all_live(),
+            PushQuorum::BestEffort => all_live(),
         }
     }
 
-    /// The names of the members that are not in `answered`.
-    pub(super) fn missing(&self, answered: &BTreeSet<NodeId>) -> Vec<String> {
+    /// The names of the members that are not in `responders`.
+    pub(super) fn missing_members(&self, responders: &BTreeSet<NodeId>) -> Vec<String> {
         let members = self.facts.ring().into_iter().flat_map(|ring| ring.members.keys());
-        members.filter(|node| !answered.contains(node)).map(|&node| self.name_of(node)).collect()
+        members.filter(|node| !responders.contains(node)).map(|&node| self.name_of(node)).collect()
     }
 }

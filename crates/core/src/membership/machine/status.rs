@@ -24,15 +24,15 @@ impl Membership {
                 if is_expelled { MemberState::Removed } else { self.member_state(node, &dead) };
             self.member_status(node, member.clone(), state)
         });
-        let mut all: Vec<MemberStatus> = members.collect();
-        all.extend(self.joining_status());
-        all.extend(self.waiting_status());
-        all.extend(self.leaving_status(&dead));
-        if !all.iter().any(|status| status.id == self.config.me) {
-            all.push(self.own_status(ring));
+        let mut statuses: Vec<MemberStatus> = members.collect();
+        statuses.extend(self.joining_status());
+        statuses.extend(self.name_conflict_status());
+        statuses.extend(self.leaving_status(&dead));
+        if !statuses.iter().any(|status| status.id == self.config.me) {
+            statuses.push(self.own_status(ring));
         }
-        all.sort_by(|one, other| (&one.name, one.id).cmp(&(&other.name, other.id)));
-        ClusterStatus { ring: ring.cloned(), members: all, change: self.change_status() }
+        statuses.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
+        ClusterStatus { ring: ring.cloned(), members: statuses, change: self.change_status() }
     }
 
     /// Nodes that were declared dead count as removed at once, since nothing waits for them or accepts anything
@@ -56,8 +56,8 @@ impl Membership {
     }
 
     /// Nodes that want to join under the name of a member that is up.
-    fn waiting_status(&self) -> impl Iterator<Item = MemberStatus> {
-        self.waiting_for_a_name().filter_map(move |(node, _)| {
+    fn name_conflict_status(&self) -> impl Iterator<Item = MemberStatus> {
+        self.name_conflicts().filter_map(move |(node, _)| {
             let fact = self.facts.facts().nodes.get(&node)?;
             let (name, zone) = (fact.name.clone(), fact.zone.clone());
             let member = Member { name, zone, weight: Weight::DEFAULT };
@@ -68,8 +68,8 @@ impl Membership {
     /// Former members from which other nodes still take over partitions.
     fn leaving_status(&self, dead: &BTreeSet<NodeId>) -> impl Iterator<Item = MemberStatus> {
         let facts = self.facts.facts();
-        let left = facts.change.previous.iter().flat_map(|left| &left.members);
-        left.filter(|(node, _)| facts.is_leaving(**node)).map(move |(&node, member)| {
+        let previous = facts.change.previous.iter().flat_map(|previous| &previous.members);
+        previous.filter(|(node, _)| facts.is_leaving(**node)).map(move |(&node, member)| {
             let state = match self.member_state(node, dead) {
                 MemberState::Up => MemberState::Leaving,
                 other => other,
@@ -78,20 +78,20 @@ impl Membership {
         })
     }
 
-    /// This node, if it is no member and its join is not staged: it was removed, its join was discarded, or
-    /// it has not found its cluster yet.
+    /// The status of this node when it is neither a member nor staged to join: it was removed, its join was
+    /// discarded, or it has not found its cluster yet.
     fn own_status(&self, ring: Option<&Arc<Ring>>) -> MemberStatus {
-        let removed = ring.is_some_and(|ring| ring.removed.contains(&self.config.me));
-        let state = if removed { MemberState::Removed } else { MemberState::Joining };
+        let is_removed = ring.is_some_and(|ring| ring.removed.contains(&self.config.me));
+        let state = if is_removed { MemberState::Removed } else { MemberState::Joining };
         self.member_status(self.config.me, self.config.member(), state)
     }
 
     fn member_status(&self, id: NodeId, member: Member, state: MemberState) -> MemberStatus {
         let fact = self.facts.facts().nodes.get(&id);
-        let own = id == self.config.me;
+        let is_me = id == self.config.me;
         let detector = self.peers.detector(id);
-        let last_heard = detector.and_then(Detector::last_heard);
-        let addresses = if own {
+        let last_seen = detector.and_then(Detector::last_seen);
+        let addresses = if is_me {
             self.config.addresses.clone()
         } else {
             fact.map_or_else(Addresses::default, |fact| fact.addresses.clone())
@@ -106,10 +106,10 @@ impl Membership {
             phi: detector.map_or(0.0, |detector| detector.phi(self.now.instant)),
             share: self.facts.ring().map_or(0.0, |ring| ring.share(id)),
             ring: fact.map_or(RingVersion::NONE, |fact| fact.ring),
-            silent_for: if own {
+            silent_for: if is_me {
                 Some(std::time::Duration::ZERO)
             } else {
-                last_heard.map(|heard| self.now.instant.since(heard))
+                last_seen.map(|seen_at| self.now.instant.since(seen_at))
             },
         }
     }

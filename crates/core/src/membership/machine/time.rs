@@ -7,7 +7,7 @@ use crate::membership::effect::{MembershipEffect, MembershipObservation};
 use crate::time::{ClockOrigin, ClusterClock, Now};
 
 impl Membership {
-    /// Begins a step at this time of the system's clocks.
+    /// Sets the time of the current step from the system clocks.
     pub(super) fn set_time(&mut self, system: Now) {
         self.system_now = system;
         self.now = ClusterClock { origin: self.clocks.origin(), is_checked: true }.correct(system);
@@ -21,9 +21,9 @@ impl Membership {
         if std::mem::replace(&mut self.is_clock_wrong, is_wrong) != is_wrong {
             let offset_millis = self.cluster_clock().offset_millis(self.system_now);
             self.out.push(MembershipEffect::Observe(if is_wrong {
-                MembershipObservation::ClockWrong { offset_millis }
+                MembershipObservation::ClockSkewed { offset_millis }
             } else {
-                MembershipObservation::ClockRight
+                MembershipObservation::ClockRecovered
             }));
         }
     }
@@ -34,20 +34,21 @@ impl Membership {
             peer != self.config.me
                 && !self.clocks.has_measured(peer)
                 && !self.peers.suspected.contains_key(&peer)
-                && !self.lacks(peer, PROBES)
+                && !self.is_missing_feature(peer, PROBES)
         };
         let is_checked = self.clocks.has_had_majority() || !self.members().any(is_awaited);
         ClusterClock { origin: self.clocks.origin(), is_checked }
     }
 
     pub(super) fn clock_dissent(&self) -> Option<ClockOrigin> {
-        let is_living_peer =
+        let is_live_peer =
             |node: &NodeId| *node != self.config.me && !self.disk.facts.dead.contains(node);
-        let peers = || self.members().filter(is_living_peer);
+        let peers = || self.members().filter(is_live_peer);
         // Older releases send no clock.
-        let is_old_and_up =
-            |peer| self.lacks(peer, PROBES) && !self.peers.suspected.contains_key(&peer);
-        let is_unknown = |peer: &NodeId| !self.clocks.has_heard(*peer) && !is_old_and_up(*peer);
+        let is_old_and_up = |peer| {
+            self.is_missing_feature(peer, PROBES) && !self.peers.suspected.contains_key(&peer)
+        };
+        let is_unknown = |peer: &NodeId| !self.clocks.has_sample(*peer) && !is_old_and_up(*peer);
         if !self.clocks.has_had_majority()
             && 2 * peers().filter(is_unknown).count() > peers().count()
         {

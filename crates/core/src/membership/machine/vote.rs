@@ -10,7 +10,7 @@ use super::Membership;
 use crate::identity::NodeId;
 use crate::membership::MembershipMessage;
 use crate::membership::gossip::check_ring;
-use crate::membership::register::{AcceptorReply, RegisterMessage};
+use crate::membership::register::{AcceptorResponse, RegisterMessage};
 use crate::ring::{Ring, RingVersion};
 
 impl Membership {
@@ -23,12 +23,12 @@ impl Membership {
     ) {
         let Some(ring) = self.facts.ring().cloned() else { return };
         if base > ring.version {
-            return self.level_with(from);
+            return self.sync_with(from);
         }
         if base < ring.version {
             return self.send_ring(from);
         }
-        if !ring.members.contains_key(&from) || !is_sound(&ring, &message) {
+        if !ring.members.contains_key(&from) || !is_valid(&ring, &message) {
             return;
         }
         match message {
@@ -47,27 +47,27 @@ impl Membership {
             return;
         }
         let before = self.acceptor.votes().sequence;
-        let reply = self.acceptor.step(ring.version, message);
+        let response = self.acceptor.step(ring.version, message);
         if self.acceptor.votes().sequence != before {
             self.save_votes();
         }
         let base = ring.version;
-        match reply {
-            AcceptorReply::AfterSaving(message) => {
+        match response {
+            AcceptorResponse::AfterSaving(message) => {
                 let message = MembershipMessage::Register { base, message };
                 self.send_after_votes(from, message);
             }
-            AcceptorReply::AtOnce(message) => {
+            AcceptorResponse::Immediate(message) => {
                 self.send(from, MembershipMessage::Register { base, message });
             }
-            AcceptorReply::Stale => self.send_ring(from),
-            AcceptorReply::Ignored => {}
+            AcceptorResponse::Stale => self.send_ring(from),
+            AcceptorResponse::Ignored => {}
         }
     }
 }
 
 /// Whether the rings in a message could follow `ring`.
-fn is_sound(ring: &Ring, message: &RegisterMessage) -> bool {
+fn is_valid(ring: &Ring, message: &RegisterMessage) -> bool {
     let proposed = match message {
         RegisterMessage::Accept { ring, .. } => Some(ring),
         RegisterMessage::Promise { accepted, .. } => accepted.as_ref().map(|(_, ring)| ring),

@@ -1,39 +1,37 @@
-//! The side that votes: gives promises and accepts rings in the register that follows one ring, and
-//! remembers its votes.
+//! The Paxos acceptor: makes promises, accepts rings, and remembers its votes.
 
 use std::sync::Arc;
 
 use super::{Ballot, RegisterMessage, Votes};
 use crate::ring::{Ring, RingVersion};
 
-/// A node's vote in registers. It takes part in one register at a time: that of the newest ring for
-/// which it was asked.
+/// A node's acceptor. It takes part in one register at a time: the newest that it has received a request for.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Acceptor {
     votes: Votes,
 }
 
-/// What to do after a message to an acceptor.
+/// The caller's next action after an acceptor has handled a message.
 #[derive(Clone, Debug, PartialEq)]
 #[must_use]
-pub enum AcceptorReply {
+pub enum AcceptorResponse {
     /// Save [`Acceptor::votes`] durably, and send this vote only then. This also applies to an old vote that
     /// is repeated, since its save may still be in progress.
     AfterSaving(RegisterMessage),
-    /// A refusal, which binds nobody. Send it at once.
-    AtOnce(RegisterMessage),
-    /// The register was decided long ago, since this node already votes in a later one. Don't answer: the
-    /// sender needs the newer ring instead (rule 16, ring versions).
+    /// A refusal. It commits the acceptor to nothing, so send it immediately.
+    Immediate(RegisterMessage),
+    /// The register is already decided, since this node votes in a later one. Send the newer ring instead of
+    /// a vote (rule 16, ring versions).
     Stale,
-    /// The message is not for an acceptor of this register. Don't answer.
+    /// The message is not for an acceptor of this register. Send nothing.
     Ignored,
 }
 
-impl AcceptorReply {
-    /// The answer, if there is one. It may be sent only once the votes are durable.
+impl AcceptorResponse {
+    /// The message to send, if any. It may be sent only once the votes are durable.
     pub fn into_message(self) -> Option<RegisterMessage> {
         match self {
-            Self::AfterSaving(message) | Self::AtOnce(message) => Some(message),
+            Self::AfterSaving(message) | Self::Immediate(message) => Some(message),
             Self::Stale | Self::Ignored => None,
         }
     }
@@ -52,54 +50,54 @@ impl Acceptor {
 
     /// Handles a message for the register that follows ring `base`. The caller makes sure that this node is a
     /// member of that ring, and that the ring was chosen.
-    pub fn step(&mut self, base: RingVersion, message: &RegisterMessage) -> AcceptorReply {
+    pub fn step(&mut self, base: RingVersion, message: &RegisterMessage) -> AcceptorResponse {
         if base < self.votes.base {
-            return AcceptorReply::Stale;
+            return AcceptorResponse::Stale;
         }
         match message {
             RegisterMessage::Prepare { ballot } => self.prepare(base, *ballot),
             RegisterMessage::Accept { ballot, ring } => self.accept(base, *ballot, ring),
             RegisterMessage::Promise { .. }
             | RegisterMessage::Accepted { .. }
-            | RegisterMessage::Refused { .. } => AcceptorReply::Ignored,
+            | RegisterMessage::Refused { .. } => AcceptorResponse::Ignored,
         }
     }
 
-    fn prepare(&mut self, base: RingVersion, ballot: Ballot) -> AcceptorReply {
-        self.turn_to(base);
+    fn prepare(&mut self, base: RingVersion, ballot: Ballot) -> AcceptorResponse {
+        self.advance_to(base);
         let promised = self.votes.promised;
         if ballot < promised || ballot.round == 0 {
-            return AcceptorReply::AtOnce(RegisterMessage::Refused { ballot, promised });
+            return AcceptorResponse::Immediate(RegisterMessage::Refused { ballot, promised });
         }
         if ballot > promised {
             self.votes.promised = ballot;
             self.votes.sequence += 1;
         }
         let accepted = self.votes.accepted.clone();
-        AcceptorReply::AfterSaving(RegisterMessage::Promise { ballot, accepted })
+        AcceptorResponse::AfterSaving(RegisterMessage::Promise { ballot, accepted })
     }
 
-    fn accept(&mut self, base: RingVersion, ballot: Ballot, ring: &Arc<Ring>) -> AcceptorReply {
+    fn accept(&mut self, base: RingVersion, ballot: Ballot, ring: &Arc<Ring>) -> AcceptorResponse {
         if ring.version != base.next() {
-            return AcceptorReply::Ignored;
+            return AcceptorResponse::Ignored;
         }
-        self.turn_to(base);
+        self.advance_to(base);
         let promised = self.votes.promised;
         if ballot < promised || ballot.round == 0 {
-            return AcceptorReply::AtOnce(RegisterMessage::Refused { ballot, promised });
+            return AcceptorResponse::Immediate(RegisterMessage::Refused { ballot, promised });
         }
-        let before = self.votes.accepted.as_ref().map(|(ballot, _)| *ballot);
-        if before != Some(ballot) {
+        let accepted_ballot = self.votes.accepted.as_ref().map(|(ballot, _)| *ballot);
+        if accepted_ballot != Some(ballot) {
             self.votes.promised = ballot;
             self.votes.accepted = Some((ballot, Arc::clone(ring)));
             self.votes.sequence += 1;
         }
-        AcceptorReply::AfterSaving(RegisterMessage::Accepted { ballot })
+        AcceptorResponse::AfterSaving(RegisterMessage::Accepted { ballot })
     }
 
     /// Changes to the register that follows `base`, if it is a later one. Promises and votes in the previous
     /// register have no meaning there.
-    fn turn_to(&mut self, base: RingVersion) {
+    fn advance_to(&mut self, base: RingVersion) {
         if base > self.votes.base {
             self.votes = Votes { sequence: self.votes.sequence + 1, base, ..Votes::default() };
         }

@@ -1,4 +1,4 @@
-//! The side that asks for votes: one attempt to make a ring follow another.
+//! The Paxos proposer: one attempt to choose the next ring.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,30 +15,30 @@ pub struct Proposer {
     base: Arc<Ring>,
     proposal: Arc<Ring>,
     ballot: Ballot,
-    /// The highest round that this node has heard of.
-    highest: u64,
+    /// The highest round seen so far.
+    highest_round: u64,
     phase: Phase,
-    /// Whether this ballot was refused, which is reported once.
-    refused: bool,
+    /// Whether this ballot was refused. Only the first refusal is reported.
+    is_refused: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 enum Phase {
-    /// Nobody has been asked.
+    /// Not started yet.
     Idle,
     /// Collects promises.
     Preparing {
-        promised: BTreeSet<NodeId>,
+        promised_by: BTreeSet<NodeId>,
         /// The ring that was accepted under the highest ballot reported so far.
         accepted: Option<(Ballot, Arc<Ring>)>,
     },
     /// Collects votes for this ring.
-    Accepting { ring: Arc<Ring>, accepted: BTreeSet<NodeId> },
+    Accepting { ring: Arc<Ring>, accepted_by: BTreeSet<NodeId> },
     /// A ring was chosen.
     Done,
 }
 
-/// What to do after a message to a proposer.
+/// The caller's next action after a proposer has handled a message.
 #[derive(Clone, Debug, PartialEq)]
 #[must_use]
 pub enum ProposerStep {
@@ -53,19 +53,32 @@ pub enum ProposerStep {
 }
 
 impl Proposer {
-    /// An attempt by `me` to make `proposal` follow `base`. Its rounds are above `seen`, the last round that
-    /// this node's own acceptor has promised and saved.
-    pub const fn new(me: NodeId, base: Arc<Ring>, proposal: Arc<Ring>, seen: u64) -> Self {
-        let ballot = Ballot { round: seen, node: me.get() };
-        Self { me, base, proposal, ballot, highest: seen, phase: Phase::Idle, refused: false }
+    /// Creates an attempt by `me` to make `proposal` follow `base`. Its rounds are above `promised_round`,
+    /// the last round that this node's own acceptor has promised and saved.
+    pub const fn new(
+        me: NodeId,
+        base: Arc<Ring>,
+        proposal: Arc<Ring>,
+        promised_round: u64,
+    ) -> Self {
+        let ballot = Ballot { round: promised_round, node: me.get() };
+        Self {
+            me,
+            base,
+            proposal,
+            ballot,
+            highest_round: promised_round,
+            phase: Phase::Idle,
+            is_refused: false,
+        }
     }
 
-    /// Starts or restarts the attempt, with a ballot above all that this node has heard of.
+    /// Starts or restarts the attempt, with a ballot above all those seen so far.
     pub fn start(&mut self) -> ProposerStep {
-        self.highest = self.highest.saturating_add(1);
-        self.ballot = Ballot { round: self.highest, node: self.me.get() };
-        self.phase = Phase::Preparing { promised: BTreeSet::new(), accepted: None };
-        self.refused = false;
+        self.highest_round = self.highest_round.saturating_add(1);
+        self.ballot = Ballot { round: self.highest_round, node: self.me.get() };
+        self.phase = Phase::Preparing { promised_by: BTreeSet::new(), accepted: None };
+        self.is_refused = false;
         ProposerStep::Broadcast(RegisterMessage::Prepare { ballot: self.ballot })
     }
 
@@ -87,33 +100,37 @@ impl Proposer {
         }
     }
 
-    fn on_promise(&mut self, from: NodeId, told: Option<(Ballot, Arc<Ring>)>) -> ProposerStep {
-        let Phase::Preparing { promised, accepted } = &mut self.phase else {
+    fn on_promise(
+        &mut self,
+        from: NodeId,
+        last_accepted: Option<(Ballot, Arc<Ring>)>,
+    ) -> ProposerStep {
+        let Phase::Preparing { promised_by, accepted } = &mut self.phase else {
             return ProposerStep::Wait;
         };
-        promised.insert(from);
-        if let Some((ballot, ring)) = told
+        promised_by.insert(from);
+        if let Some((ballot, ring)) = last_accepted
             && accepted.as_ref().is_none_or(|(highest, _)| ballot > *highest)
         {
             *accepted = Some((ballot, ring));
         }
-        // The promise of this node itself is required: its saved votes are the only memory of ballots.
-        // Without it, a proposer that restarts could use this ballot again for another ring.
-        if !promised.contains(&self.me) || promised.len() < self.base.majority() {
+        // This node's own promise is required, because its saved votes are the only record of the ballots
+        // that it has used. Without it, a restarted proposer could reuse this ballot for another ring.
+        if !promised_by.contains(&self.me) || promised_by.len() < self.base.majority() {
             return ProposerStep::Wait;
         }
-        let taken = accepted.take().map(|(_, ring)| ring);
-        let ring = taken.unwrap_or_else(|| Arc::clone(&self.proposal));
-        self.phase = Phase::Accepting { ring: Arc::clone(&ring), accepted: BTreeSet::new() };
+        let accepted_ring = accepted.take().map(|(_, ring)| ring);
+        let ring = accepted_ring.unwrap_or_else(|| Arc::clone(&self.proposal));
+        self.phase = Phase::Accepting { ring: Arc::clone(&ring), accepted_by: BTreeSet::new() };
         ProposerStep::Broadcast(RegisterMessage::Accept { ballot: self.ballot, ring })
     }
 
     fn on_accepted(&mut self, from: NodeId) -> ProposerStep {
-        let Phase::Accepting { ring, accepted } = &mut self.phase else {
+        let Phase::Accepting { ring, accepted_by } = &mut self.phase else {
             return ProposerStep::Wait;
         };
-        accepted.insert(from);
-        if accepted.len() < self.base.majority() {
+        accepted_by.insert(from);
+        if accepted_by.len() < self.base.majority() {
             return ProposerStep::Wait;
         }
         let chosen = Arc::clone(ring);
@@ -122,14 +139,14 @@ impl Proposer {
     }
 
     fn on_refused(&mut self, promised: Ballot) -> ProposerStep {
-        self.highest = self.highest.max(promised.round);
-        if self.refused
+        self.highest_round = self.highest_round.max(promised.round);
+        if self.is_refused
             || promised <= self.ballot
             || matches!(self.phase, Phase::Idle | Phase::Done)
         {
             return ProposerStep::Wait;
         }
-        self.refused = true;
+        self.is_refused = true;
         ProposerStep::Retry
     }
 }

@@ -1,8 +1,8 @@
-//! Many proposers, messages that are lost, repeated or late, and crashes at any moment: still, only one
-//! ring is chosen.
+//! Tests that only one ring is chosen despite competing proposers, lost, duplicated and delayed messages, and
+//! crashes at any moment.
 //!
-//! The model is `World`. All messages on their way are in one bag, and may be delivered, lost or delivered twice,
-//! in any order. A node may crash before or after its votes are saved, and then knows only what it has saved.
+//! In the model, `World`, any message in flight may be delivered, lost or duplicated, in any order. A node
+//! may crash before or after saving its votes, and restarts with only its saved state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,31 +16,31 @@ use crate::token::PartitionCount;
 
 /// The first ring of a cluster with members 1 to `members`, for tests of the register, in which only the list
 /// of members matters.
-pub(super) fn base_of(members: u64) -> Arc<Ring> {
+pub(super) fn base_ring(members: u64) -> Arc<Ring> {
     let member = |number: u64| Member {
         name: format!("n{number}"),
         zone: "z".to_owned(),
         weight: Weight::DEFAULT,
     };
     let partitions = PartitionCount::new(1).expect("a power of two");
-    let mut ring = Ring::found(ClusterId::new(7), partitions, 3, NodeId::new(1), member(1));
+    let mut ring = Ring::bootstrap(ClusterId::new(7), partitions, 3, NodeId::new(1), member(1));
     ring.members = (1..=members).map(|number| (NodeId::new(number), member(number))).collect();
     Arc::new(ring)
 }
 
-/// A ring that could follow, identified by `mark`.
-pub(super) fn successor(base: &Ring, mark: u64) -> Arc<Ring> {
+/// A possible successor of `base`, distinguished by `tag`.
+pub(super) fn successor(base: &Ring, tag: u64) -> Arc<Ring> {
     let mut ring = base.clone();
     ring.version = base.version.next();
-    ring.removed.insert(NodeId::new(1_000_000 + mark));
+    ring.removed.insert(NodeId::new(1_000_000 + tag));
     Arc::new(ring)
 }
 
 /// What happens to an acceptor's votes in a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Disk {
-    Keeps,
-    Forgets,
+    Durable,
+    Volatile,
 }
 
 struct Node {
@@ -55,7 +55,7 @@ struct World {
     base: Arc<Ring>,
     nodes: BTreeMap<NodeId, Node>,
     /// Sender, receiver and message.
-    flying: Vec<(NodeId, NodeId, RegisterMessage)>,
+    in_flight: Vec<(NodeId, NodeId, RegisterMessage)>,
     proposals: u64,
     /// For each ballot, the ring that was accepted and the nodes that have durably accepted it.
     accepted: BTreeMap<Ballot, (Arc<Ring>, BTreeSet<NodeId>)>,
@@ -66,7 +66,7 @@ impl World {
     fn new(seed: u64, members: u64, disk: Disk) -> Self {
         let mut bytes = [0; 32];
         bytes[..8].copy_from_slice(&seed.to_le_bytes());
-        let base = base_of(members);
+        let base = base_ring(members);
         let node =
             || Node { acceptor: Acceptor::default(), saved: Votes::default(), proposer: None };
         Self {
@@ -74,7 +74,7 @@ impl World {
             disk,
             nodes: base.members.keys().map(|id| (*id, node())).collect(),
             base,
-            flying: Vec::new(),
+            in_flight: Vec::new(),
             proposals: 0,
             accepted: BTreeMap::new(),
             chosen: Vec::new(),
@@ -91,7 +91,7 @@ impl World {
     }
 
     /// Performs one random action.
-    fn happen(&mut self) {
+    fn random_step(&mut self) {
         match self.random.below(100) {
             0..6 => {
                 let id = self.any_node();
@@ -114,20 +114,20 @@ impl World {
         let base = Arc::clone(&self.base);
         let proposal = successor(&base, self.proposals);
         let node = self.node(id);
-        let seen = node.acceptor.votes().promised.round;
-        node.proposer = Some(Proposer::new(id, base, proposal, seen));
+        let promised_round = node.acceptor.votes().promised.round;
+        node.proposer = Some(Proposer::new(id, base, proposal, promised_round));
         self.retry(id);
     }
 
     fn retry(&mut self, id: NodeId) {
         let Some(step) = self.node(id).proposer.as_mut().map(Proposer::start) else { return };
-        self.follow(id, step);
+        self.apply_step(id, step);
     }
 
     fn restart(&mut self, id: NodeId) {
         let disk = self.disk;
         let node = self.node(id);
-        if disk == Disk::Forgets {
+        if disk == Disk::Volatile {
             node.saved = Votes::default();
         }
         node.acceptor = Acceptor::new(node.saved.clone());
@@ -135,17 +135,17 @@ impl World {
     }
 
     fn deliver_any(&mut self) {
-        if self.flying.is_empty() {
+        if self.in_flight.is_empty() {
             return;
         }
-        let index = self.random.below(self.flying.len() as u32) as usize;
+        let index = self.random.below(self.in_flight.len() as u32) as usize;
         let (from, to, message) = match self.random.below(10) {
             0 => {
-                self.flying.swap_remove(index);
+                self.in_flight.swap_remove(index);
                 return;
             }
-            1 => self.flying[index].clone(),
-            _ => self.flying.swap_remove(index),
+            1 => self.in_flight[index].clone(),
+            _ => self.in_flight.swap_remove(index),
         };
         self.deliver(from, to, message);
     }
@@ -154,16 +154,16 @@ impl World {
         let base = self.base.version;
         match message {
             RegisterMessage::Prepare { .. } | RegisterMessage::Accept { .. } => {
-                let reply = self.node(to).acceptor.step(base, &message);
-                if matches!(reply, AcceptorReply::AfterSaving(_)) && !self.save(to) {
+                let response = self.node(to).acceptor.step(base, &message);
+                if matches!(response, AcceptorResponse::AfterSaving(_)) && !self.save(to) {
                     return;
                 }
-                self.flying.extend(reply.into_message().map(|message| (to, from, message)));
+                self.in_flight.extend(response.into_message().map(|message| (to, from, message)));
             }
             _ => {
                 let Some(proposer) = &mut self.node(to).proposer else { return };
                 let step = proposer.on_message(from, message);
-                self.follow(to, step);
+                self.apply_step(to, step);
             }
         }
     }
@@ -186,12 +186,12 @@ impl World {
         true
     }
 
-    fn follow(&mut self, id: NodeId, step: ProposerStep) {
+    fn apply_step(&mut self, id: NodeId, step: ProposerStep) {
         match step {
             ProposerStep::Wait => {}
             ProposerStep::Broadcast(message) => {
                 for to in self.base.members.keys() {
-                    self.flying.push((id, *to, message.clone()));
+                    self.in_flight.push((id, *to, message.clone()));
                 }
             }
             ProposerStep::Chosen(ring) => self.chosen.push(ring),
@@ -199,16 +199,16 @@ impl World {
         }
     }
 
-    fn different_chosen(&self) -> usize {
-        let marks: BTreeSet<_> = self.chosen.iter().map(|ring| ring.removed.clone()).collect();
-        marks.len()
+    fn distinct_chosen(&self) -> usize {
+        let tags: BTreeSet<_> = self.chosen.iter().map(|ring| ring.removed.clone()).collect();
+        tags.len()
     }
 }
 
 fn run(seed: u64, members: u64, disk: Disk) -> World {
     let mut world = World::new(seed, members, disk);
     for _ in 0..300 {
-        world.happen();
+        world.random_step();
     }
     world
 }
@@ -217,38 +217,38 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn at_most_one_ring_follows(
+    fn at_most_one_ring_is_chosen(
         seed in any::<u64>(),
         members in prop::sample::select(vec![1_u64, 2, 3, 4, 5]),
     ) {
-        let world = run(seed, members, Disk::Keeps);
-        prop_assert!(world.different_chosen() <= 1, "{:?}", world.chosen);
+        let world = run(seed, members, Disk::Durable);
+        prop_assert!(world.distinct_chosen() <= 1, "{:?}", world.chosen);
     }
 
     #[test]
-    fn whoever_proposes_once_all_is_well_learns_the_chosen_ring(
+    fn proposer_learns_chosen_ring_after_faults_end(
         seed in any::<u64>(),
         members in prop::sample::select(vec![1_u64, 3, 4, 5]),
     ) {
-        let mut world = run(seed, members, Disk::Keeps);
+        let mut world = run(seed, members, Disk::Durable);
         let before = world.chosen.first().cloned();
-        world.flying.clear();
+        world.in_flight.clear();
         for node in world.nodes.values_mut() {
             node.proposer = None;
         }
         world.chosen.clear();
         world.propose(NodeId::new(1));
-        let mut turns = 0;
-        while let Some((from, to, message)) = world.flying.pop() {
+        let mut steps = 0;
+        while let Some((from, to, message)) = world.in_flight.pop() {
             world.deliver(from, to, message);
-            turns += 1;
+            steps += 1;
             // If a save fails, the attempt is repeated.
-            if world.flying.is_empty() && world.chosen.is_empty() {
+            if world.in_flight.is_empty() && world.chosen.is_empty() {
                 world.propose(NodeId::new(1));
             }
-            prop_assert!(turns < 10_000, "no ring is chosen though nothing is lost");
+            prop_assert!(steps < 10_000, "no ring is chosen though nothing is lost");
         }
-        prop_assert!(world.different_chosen() == 1);
+        prop_assert!(world.distinct_chosen() == 1);
         if let Some(before) = before {
             prop_assert_eq!(&before, &world.chosen[0]);
         }
@@ -256,35 +256,37 @@ proptest! {
 }
 
 #[test]
-fn most_runs_choose_something() {
-    let chosen = (0..100).filter(|seed| run(*seed, 3, Disk::Keeps).different_chosen() == 1).count();
+fn majority_of_runs_choose_ring() {
+    let chosen =
+        (0..100).filter(|seed| run(*seed, 3, Disk::Durable).distinct_chosen() == 1).count();
     assert!(chosen > 50, "only {chosen} of 100 runs chose a ring: the model has become too harsh");
 }
 
 #[test]
 fn forgotten_votes_let_two_rings_be_chosen() {
-    let bad = (0..500).filter(|seed| run(*seed, 3, Disk::Forgets).different_chosen() > 1).count();
-    assert!(bad > 0, "the model does not find what rule 19 is there to prevent");
+    let violations =
+        (0..500).filter(|seed| run(*seed, 3, Disk::Volatile).distinct_chosen() > 1).count();
+    assert!(violations > 0, "the model does not find what rule 19 is there to prevent");
 }
 
 #[test]
-fn without_faults_one_round_chooses() {
+fn one_round_suffices_without_faults() {
     for members in 1..=5 {
-        let base = base_of(members);
+        let base = base_ring(members);
         let proposal = successor(&base, 1);
         let mut acceptors: BTreeMap<NodeId, Acceptor> =
             base.members.keys().map(|id| (*id, Acceptor::default())).collect();
         let mut proposer =
             Proposer::new(NodeId::new(1), Arc::clone(&base), Arc::clone(&proposal), 0);
-        let mut asked = vec![proposer.start()];
+        let mut steps = vec![proposer.start()];
         let mut chosen = None;
-        while let Some(ProposerStep::Broadcast(message)) = asked.pop() {
+        while let Some(ProposerStep::Broadcast(message)) = steps.pop() {
             for (id, acceptor) in &mut acceptors {
-                let reply = acceptor.step(base.version, &message).into_message();
-                match proposer.on_message(*id, reply.expect("acceptors answer")) {
+                let response = acceptor.step(base.version, &message).into_message();
+                match proposer.on_message(*id, response.expect("acceptors answer")) {
                     ProposerStep::Chosen(ring) => chosen = Some(ring),
                     ProposerStep::Wait => {}
-                    step => asked.push(step),
+                    step => steps.push(step),
                 }
             }
         }

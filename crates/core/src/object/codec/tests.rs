@@ -5,14 +5,14 @@ use crate::object::{Metadata, Value};
 use crate::version::VersionVector;
 use proptest::prelude::*;
 
-fn number(bytes: &[u8]) -> Result<u64, DecodeError> {
+fn decode_number(bytes: &[u8]) -> Result<u64, DecodeError> {
     let mut reader = Reader::new(Bytes::copy_from_slice(bytes));
     let number = reader.number()?;
     reader.end()?;
     Ok(number)
 }
 
-fn written(value: u64) -> Bytes {
+fn encode_number(value: u64) -> Bytes {
     let mut out = BytesMut::new();
     put_number(&mut out, value);
     out.freeze()
@@ -20,17 +20,18 @@ fn written(value: u64) -> Bytes {
 
 proptest! {
     #[test]
-    fn numbers_come_back_in_as_many_bytes_as_they_need(value: u64, shift in 0_u32..64) {
+    fn numbers_round_trip_in_shortest_form(value: u64, shift in 0_u32..64) {
         let value = value >> shift;
-        let encoded = written(value);
-        prop_assert_eq!(number(&encoded), Ok(value));
+        let encoded = encode_number(value);
+        prop_assert_eq!(decode_number(&encoded), Ok(value));
         let bits = (64 - value.leading_zeros()).max(1) as usize;
         prop_assert_eq!(encoded.len(), bits.div_ceil(7));
     }
 
-    /// The buffer is allocated once, so it should be large enough for usual states, but not much too large.
+    /// The buffer is allocated once, so it must be large enough for typical states without wasting much
+    /// space.
     #[test]
-    fn the_size_hint_is_enough_and_not_much_more(
+    fn size_hint_is_tight_upper_bound(
         counters in prop::collection::vec(1_u64.., 1..20),
         sizes in prop::collection::vec(prop::option::of(0_usize..3000), 0..6),
         content_type in 0_usize..40,
@@ -58,45 +59,45 @@ proptest! {
 }
 
 #[test]
-fn the_largest_number_fits_and_one_bit_more_does_not() {
-    let largest = written(u64::MAX);
-    assert_eq!(number(&largest), Ok(u64::MAX));
+fn rejects_number_above_u64_max() {
+    let largest = encode_number(u64::MAX);
+    assert_eq!(decode_number(&largest), Ok(u64::MAX));
     let mut larger = largest.to_vec();
     *larger.last_mut().expect("ten bytes") = 2;
-    assert_eq!(number(&larger), Err(DecodeError::NotCanonical("a number is too large")));
+    assert_eq!(decode_number(&larger), Err(DecodeError::NotCanonical("a number is too large")));
 }
 
 #[test]
-fn a_number_that_could_be_shorter_is_refused() {
-    let longer = DecodeError::NotCanonical("a number is not in its shortest form");
-    assert_eq!(number(&[0x80, 0x00]), Err(longer));
-    assert_eq!(number(&[0xff, 0x80, 0x00]), Err(longer));
-    assert_eq!(number(&[0x00]), Ok(0));
+fn rejects_overlong_number() {
+    let expected = DecodeError::NotCanonical("a number is not in its shortest form");
+    assert_eq!(decode_number(&[0x80, 0x00]), Err(expected));
+    assert_eq!(decode_number(&[0xff, 0x80, 0x00]), Err(expected));
+    assert_eq!(decode_number(&[0x00]), Ok(0));
 }
 
 #[test]
-fn a_declared_count_is_bounded_by_the_bytes_that_are_there() {
-    let count = |declared: u8, left: usize, least: usize| {
+fn count_is_bounded_by_remaining_bytes() {
+    let count = |declared: u8, remaining: usize, min_item_len: usize| {
         let mut bytes = vec![declared];
-        bytes.resize(1 + left, 0);
-        Reader::new(Bytes::from(bytes)).count(least)
+        bytes.resize(1 + remaining, 0);
+        Reader::new(Bytes::from(bytes)).count(min_item_len)
     };
     assert_eq!(count(2, 18, 9), Ok(2));
     assert_eq!(count(2, 17, 9), Err(DecodeError::Truncated));
     assert_eq!(count(1, 0, 1), Err(DecodeError::Truncated));
 }
 
-fn state(rule: ConflictRule, dots: &[(u64, u64)], seen: &[(u64, u64)]) -> ObjectState {
+fn state(rule: ConflictRule, dots: &[(u64, u64)], counters: &[(u64, u64)]) -> ObjectState {
     let dot = |&(actor, counter): &(u64, u64)| Dot { actor: ActorId::new(actor), counter };
     let sibling =
-        |at| Sibling { dot: dot(at), stamp: Stamp::default(), content: Content::Tombstone };
-    let entries = seen.iter().map(|&(actor, counter)| (ActorId::new(actor), counter));
+        |pair| Sibling { dot: dot(pair), stamp: Stamp::default(), content: Content::Tombstone };
+    let entries = counters.iter().map(|&(actor, counter)| (ActorId::new(actor), counter));
     let vector = VersionVector::from_entries(entries);
     ObjectState { rule, siblings: dots.iter().map(sibling).collect(), vector, entries: Vec::new() }
 }
 
 #[test]
-fn both_rules_come_back() {
+fn conflict_rules_round_trip() {
     for rule in [ConflictRule::Siblings, ConflictRule::LastWriteWins] {
         let state = state(rule, &[(1, 2)], &[(1, 2), (3, 1)]);
         assert_eq!(ObjectState::decode(&state.encode()), Ok(state));
@@ -105,21 +106,21 @@ fn both_rules_come_back() {
 
 /// Any of these states would give two different states the same digest, or break a rule of merging.
 #[test]
-fn states_that_no_replica_can_have_are_refused() {
+fn rejects_impossible_states() {
     use ConflictRule::{LastWriteWins, Siblings};
-    let refused = |state: ObjectState| ObjectState::decode(&state.encode()).is_err();
-    assert!(!refused(state(Siblings, &[(1, 2), (1, 3), (2, 1)], &[(1, 3), (2, 1)])));
-    assert!(refused(state(Siblings, &[(1, 2)], &[(1, 1)])), "a sibling it has not seen");
-    assert!(refused(state(Siblings, &[(1, 2)], &[])), "a sibling of an unknown actor");
-    assert!(refused(state(Siblings, &[(1, 0)], &[(1, 1)])), "a dot that nobody mints");
-    assert!(refused(state(Siblings, &[(1, 2), (1, 2)], &[(1, 2)])), "a sibling twice");
-    assert!(refused(state(Siblings, &[(2, 1), (1, 2)], &[(1, 2), (2, 1)])), "out of order");
-    assert!(refused(state(LastWriteWins, &[(1, 2), (2, 1)], &[(1, 2), (2, 1)])), "two of one");
+    let is_refused = |state: ObjectState| ObjectState::decode(&state.encode()).is_err();
+    assert!(!is_refused(state(Siblings, &[(1, 2), (1, 3), (2, 1)], &[(1, 3), (2, 1)])));
+    assert!(is_refused(state(Siblings, &[(1, 2)], &[(1, 1)])), "a sibling it has not seen");
+    assert!(is_refused(state(Siblings, &[(1, 2)], &[])), "a sibling of an unknown actor");
+    assert!(is_refused(state(Siblings, &[(1, 0)], &[(1, 1)])), "a dot that nobody mints");
+    assert!(is_refused(state(Siblings, &[(1, 2), (1, 2)], &[(1, 2)])), "a sibling twice");
+    assert!(is_refused(state(Siblings, &[(2, 1), (1, 2)], &[(1, 2), (2, 1)])), "out of order");
+    assert!(is_refused(state(LastWriteWins, &[(1, 2), (2, 1)], &[(1, 2), (2, 1)])), "two of one");
 }
 
 #[test]
-fn metadata_comes_back_and_is_refused_out_of_order() {
-    let with = |names: &[&'static str]| {
+fn metadata_round_trips_only_if_sorted() {
+    let with_metadata = |names: &[&'static str]| {
         let text = |name: &&'static str| (Bytes::from_static(name.as_bytes()), Bytes::new());
         let user = names.iter().map(text).collect();
         let metadata = Metadata { user, ..Metadata::default() };
@@ -128,10 +129,10 @@ fn metadata_comes_back_and_is_refused_out_of_order() {
         state.siblings[0].content = content;
         state
     };
-    let sorted = with(&["a", "b", "c"]);
+    let sorted = with_metadata(&["a", "b", "c"]);
     assert_eq!(ObjectState::decode(&sorted.encode()), Ok(sorted));
     for names in [["b", "a"], ["a", "a"]] {
-        let refused = ObjectState::decode(&with(&names).encode());
-        assert_eq!(refused, Err(DecodeError::NotCanonical("metadata is out of order")));
+        let result = ObjectState::decode(&with_metadata(&names).encode());
+        assert_eq!(result, Err(DecodeError::NotCanonical("metadata is out of order")));
     }
 }

@@ -21,8 +21,8 @@ use crate::time::Stamp;
 use crate::version::Dot;
 
 const FORMAT: u8 = 1;
-const HEADER: usize = 2;
-const MAC: usize = 16;
+const HEADER_LEN: usize = 2;
+const MAC_LEN: usize = 16;
 
 /// A key that seals contexts, derived from the cluster's secret and the cluster's id.
 #[derive(Clone)]
@@ -52,10 +52,10 @@ impl ContextKey {
 
 /// A context as clients see it: opaque bytes.
 #[derive(Clone, Debug)]
-pub struct SealedContext(Form);
+pub struct SealedContext(Repr);
 
 #[derive(Clone, Debug)]
-enum Form {
+enum Repr {
     Bytes(Bytes),
     /// Sealed only if it leaves the node. Most contexts never do: Redis clients get none.
     Deferred(Arc<Unsealed>),
@@ -63,7 +63,7 @@ enum Form {
 
 #[derive(Debug)]
 struct Unsealed {
-    with: ContextKey,
+    context_key: ContextKey,
     key: ObjectKey,
     context: Context,
 }
@@ -71,13 +71,13 @@ struct Unsealed {
 impl SealedContext {
     /// Bytes from a client or a peer. They are checked when they are opened.
     pub const fn new(bytes: Bytes) -> Self {
-        Self(Form::Bytes(bytes))
+        Self(Repr::Bytes(bytes))
     }
 
     pub fn to_bytes(&self) -> Bytes {
         match &self.0 {
-            Form::Bytes(bytes) => bytes.clone(),
-            Form::Deferred(unsealed) => unsealed.seal(),
+            Repr::Bytes(bytes) => bytes.clone(),
+            Repr::Deferred(unsealed) => unsealed.seal(),
         }
     }
 }
@@ -98,10 +98,10 @@ impl Hash for SealedContext {
 
 impl Unsealed {
     fn seal(&self) -> Bytes {
-        let Self { with, key, context } = self;
-        let mut out = Vec::with_capacity(HEADER + 16 + context.vector.len() * 12 + MAC);
+        let Self { context_key, key, context } = self;
+        let mut out = Vec::with_capacity(HEADER_LEN + 16 + context.vector.len() * 12 + MAC_LEN);
         out.put_u8(FORMAT);
-        out.put_u8(with.id);
+        out.put_u8(context_key.id);
         out.put_u64(context.stamp.to_bits());
         put_vector(&mut out, &context.vector);
         put_number(&mut out, context.dots.len() as u64);
@@ -112,8 +112,8 @@ impl Unsealed {
         if context.is_typed {
             out.put_u8(1);
         }
-        let mac = mac(with, key, &out);
-        out.put_slice(mac.as_bytes().split_at(MAC).0);
+        let mac = mac(context_key, key, &out);
+        out.put_slice(mac.as_bytes().split_at(MAC_LEN).0);
         out.into()
     }
 }
@@ -132,26 +132,26 @@ impl Sealer {
     }
 
     pub fn seal(&self, key: &ObjectKey, context: Context) -> SealedContext {
-        let unsealed = Unsealed { with: self.current.clone(), key: key.clone(), context };
-        SealedContext(Form::Deferred(Arc::new(unsealed)))
+        let unsealed = Unsealed { context_key: self.current.clone(), key: key.clone(), context };
+        SealedContext(Repr::Deferred(Arc::new(unsealed)))
     }
 
     /// Opens a context that was sealed for this object.
     pub fn open(&self, key: &ObjectKey, sealed: &SealedContext) -> Result<Context, ContextError> {
-        if let Form::Deferred(own) = &sealed.0
-            && own.key == *key
-            && own.with.key == self.current.key
+        if let Repr::Deferred(unsealed) = &sealed.0
+            && unsealed.key == *key
+            && unsealed.context_key.key == self.current.key
         {
-            return Ok(own.context.clone());
+            return Ok(unsealed.context.clone());
         }
         let bytes = sealed.to_bytes();
-        if bytes.len() < HEADER + MAC {
+        if bytes.len() < HEADER_LEN + MAC_LEN {
             return Err(ContextError::Malformed);
         }
         if bytes[0] != FORMAT {
             return Err(ContextError::UnknownFormat);
         }
-        let (signed, theirs) = bytes.split_at(bytes.len() - MAC);
+        let (signed, received_mac) = bytes.split_at(bytes.len() - MAC_LEN);
         let mut candidates = std::iter::once(&self.current)
             .chain(&self.older)
             .filter(|candidate| candidate.id == bytes[1])
@@ -159,23 +159,24 @@ impl Sealer {
         if candidates.peek().is_none() {
             return Err(ContextError::UnknownKey);
         }
-        if !candidates.any(|candidate| same(theirs, &mac(candidate, key, signed).as_bytes()[..MAC]))
-        {
+        if !candidates.any(|candidate| {
+            constant_time_eq(received_mac, &mac(candidate, key, signed).as_bytes()[..MAC_LEN])
+        }) {
             return Err(ContextError::Forged);
         }
-        let payload = bytes.slice(HEADER..bytes.len() - MAC);
+        let payload = bytes.slice(HEADER_LEN..bytes.len() - MAC_LEN);
         parse(payload).ok_or(ContextError::Malformed)
     }
 }
 
 fn parse(payload: Bytes) -> Option<Context> {
     let mut reader = Reader::new(payload);
-    let stamp = Stamp::from_bits(reader.fixed().ok()?);
+    let stamp = Stamp::from_bits(reader.fixed_u64().ok()?);
     let vector = reader.vector().ok()?;
     let count = reader.number().ok()?;
     let mut dots = Vec::new();
     for _ in 0..count.min(Context::MAX_DOTS as u64 + 1) {
-        let actor = ActorId::new(reader.fixed().ok()?);
+        let actor = ActorId::new(reader.fixed_u64().ok()?);
         dots.push(Dot { actor, counter: reader.number().ok()? });
     }
     let is_typed = reader.flag().unwrap_or_default();
@@ -183,11 +184,11 @@ fn parse(payload: Bytes) -> Option<Context> {
     Some(Context { vector, dots, stamp, is_typed })
 }
 
-fn mac(with: &ContextKey, key: &ObjectKey, signed: &[u8]) -> blake3::Hash {
-    hash_with_name(Some(&with.key), key, signed)
+fn mac(context_key: &ContextKey, key: &ObjectKey, signed: &[u8]) -> blake3::Hash {
+    hash_with_name(Some(&context_key.key), key, signed)
 }
 
 /// Compares in constant time, so that timing does not reveal where two MACs differ.
-fn same(a: &[u8], b: &[u8]) -> bool {
-    a.len() == b.len() && a.iter().zip(b).fold(0, |differ, (x, y)| differ | (x ^ y)) == 0
+fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
+    a.len() == b.len() && a.iter().zip(b).fold(0, |diff, (x, y)| diff | (x ^ y)) == 0
 }

@@ -11,7 +11,7 @@ fn sealer(secret: &str) -> Sealer {
 }
 
 fn object(bucket: &'static str, key: &'static str) -> ObjectKey {
-    ObjectKey::named(bucket, key).expect("short names")
+    ObjectKey::from_names(bucket, key).expect("short names")
 }
 
 fn context() -> impl Strategy<Value = Context> {
@@ -32,7 +32,7 @@ fn context() -> impl Strategy<Value = Context> {
 
 proptest! {
     #[test]
-    fn what_is_sealed_opens_for_its_object_alone(context in context()) {
+    fn sealed_context_opens_only_for_its_object(context in context()) {
         let sealer = sealer("s");
         let deferred = sealer.seal(&object("carts", "alice"), context.clone());
         prop_assert_eq!(sealer.open(&object("carts", "alice"), &deferred), Ok(context.clone()));
@@ -44,20 +44,20 @@ proptest! {
         }
     }
 
-    /// The trap "a context is forged": no bit of a context can be changed.
+    /// Covers the trap "a context is forged": changing any bit invalidates a context.
     #[test]
-    fn a_changed_context_is_refused(
-        context in context(), at in any::<prop::sample::Index>(), bits in 1_u8..,
+    fn tampered_context_is_refused(
+        context in context(), index in any::<prop::sample::Index>(), bits in 1_u8..,
     ) {
         let sealer = sealer("s");
         let key = object("carts", "alice");
         let sealed = sealer.seal(&key, context.clone()).to_bytes();
         let mut forged = sealed.to_vec();
-        let at = at.index(forged.len());
-        forged[at] ^= bits;
+        let index = index.index(forged.len());
+        forged[index] ^= bits;
         prop_assert!(sealer.open(&key, &SealedContext::new(forged.into())).is_err());
-        let cut = SealedContext::new(sealed.slice(..at));
-        prop_assert!(sealer.open(&key, &cut).is_err());
+        let truncated = SealedContext::new(sealed.slice(..index));
+        prop_assert!(sealer.open(&key, &truncated).is_err());
     }
 
     #[test]
@@ -68,18 +68,18 @@ proptest! {
 }
 
 #[test]
-fn another_cluster_or_secret_is_told_apart_from_a_forgery() {
+fn other_cluster_or_secret_reports_unknown_key() {
     let key = object("carts", "alice");
     let sealed = sealer("s").seal(&key, Context::default());
     let other_cluster = ContextKey::derive(b"s", ClusterId::new(8));
-    let opened = Sealer::new(other_cluster, Vec::new()).open(&key, &sealed);
-    assert_eq!(opened, Err(ContextError::UnknownKey));
+    let result = Sealer::new(other_cluster, Vec::new()).open(&key, &sealed);
+    assert_eq!(result, Err(ContextError::UnknownKey));
     assert_eq!(sealer("other").open(&key, &sealed), Err(ContextError::UnknownKey));
 }
 
 /// Secrets can be rotated without downtime: the new key seals, and the old one still opens.
 #[test]
-fn a_rotated_secret_still_opens_what_it_sealed() {
+fn old_contexts_open_after_secret_rotation() {
     let key = object("carts", "alice");
     let before = sealer("old").seal(&key, Context::default());
     let rotated =
@@ -91,65 +91,65 @@ fn a_rotated_secret_still_opens_what_it_sealed() {
 }
 
 #[test]
-fn a_format_of_the_future_says_so() {
+fn newer_format_reports_unknown_format() {
     let key = object("carts", "alice");
     let sealed = sealer("s").seal(&key, Context::default()).to_bytes();
-    let mut future = sealed.to_vec();
-    future[0] = 9;
-    let opened = sealer("s").open(&key, &SealedContext::new(future.into()));
-    assert_eq!(opened, Err(ContextError::UnknownFormat));
+    let mut newer = sealed.to_vec();
+    newer[0] = 9;
+    let result = sealer("s").open(&key, &SealedContext::new(newer.into()));
+    assert_eq!(result, Err(ContextError::UnknownFormat));
 }
 
 #[test]
-fn who_has_seen_less_is_told_from_who_has_seen_as_much() {
+fn includes_compares_vectors_and_dots() {
     let dot = |counter| Dot { actor: ActorId::new(1), counter };
-    let seen = |counter, dots: &[u64]| Context {
+    let context = |counter, dots: &[u64]| Context {
         vector: VersionVector::from_entries((counter > 0).then_some((ActorId::new(1), counter))),
         dots: dots.iter().map(|&counter| dot(counter)).collect(),
         stamp: Stamp::default(),
         is_typed: false,
     };
-    let nothing = Context::default();
-    for other in [&nothing, &seen(3, &[]), &seen(5, &[]), &seen(2, &[4, 5])] {
-        assert!(seen(5, &[]).includes(other), "{other:?}");
+    let empty = Context::default();
+    for other in [&empty, &context(3, &[]), &context(5, &[]), &context(2, &[4, 5])] {
+        assert!(context(5, &[]).includes(other), "{other:?}");
     }
-    for other in [&seen(6, &[]), &seen(3, &[7])] {
-        assert!(!seen(5, &[]).includes(other), "{other:?}");
+    for other in [&context(6, &[]), &context(3, &[7])] {
+        assert!(!context(5, &[]).includes(other), "{other:?}");
     }
-    assert!(!nothing.includes(&seen(1, &[])));
-    // Dot 5 alone does not say that dots 1 to 4 were seen.
-    assert!(!seen(0, &[5]).includes(&seen(5, &[])));
-    assert!(seen(0, &[5]).includes(&seen(0, &[5])));
+    assert!(!empty.includes(&context(1, &[])));
+    // Dot 5 alone does not imply that dots 1 to 4 were seen.
+    assert!(!context(0, &[5]).includes(&context(5, &[])));
+    assert!(context(0, &[5]).includes(&context(0, &[5])));
     let other_actor = Context {
         vector: VersionVector::from_entries([(ActorId::new(2), 1)]),
         ..Context::default()
     };
-    assert!(!seen(5, &[]).includes(&other_actor));
+    assert!(!context(5, &[]).includes(&other_actor));
 }
 
 proptest! {
     #[test]
-    fn whoever_joins_two_contexts_has_seen_both(one in context(), other in context()) {
-        let mut both = one.clone();
-        both.vector.join(&other.vector);
-        both.dots = one.dots.iter().chain(&other.dots).copied().collect();
-        both.dots.sort_unstable();
-        both.dots.dedup();
-        prop_assert!(both.includes(&one) && both.includes(&other) && both.includes(&both));
-        prop_assert_eq!(one.includes(&both), both.vector == one.vector
-            && other.dots.iter().all(|dot| one.covers(*dot)));
+    fn joined_context_includes_both(a in context(), b in context()) {
+        let mut joined = a.clone();
+        joined.vector.join(&b.vector);
+        joined.dots = a.dots.iter().chain(&b.dots).copied().collect();
+        joined.dots.sort_unstable();
+        joined.dots.dedup();
+        prop_assert!(joined.includes(&a) && joined.includes(&b) && joined.includes(&joined));
+        prop_assert_eq!(a.includes(&joined), joined.vector == a.vector
+            && b.dots.iter().all(|dot| a.covers(*dot)));
     }
 }
 
 #[test]
-fn single_dots_are_bounded_and_the_newest_stays() {
-    let key = ActorId::new(1);
-    let beside = ObjectState::default();
+fn dots_are_bounded_and_keep_newest() {
+    let actor = ActorId::new(1);
+    let state = ObjectState::default();
     let mut context = Context::default();
     for counter in 1..=40 {
-        context = context.after_put(Dot { actor: key, counter }, &beside);
+        context = context.after_put(Dot { actor, counter }, &state);
         assert!(context.dots.len() <= Context::MAX_DOTS);
-        assert!(context.covers(Dot { actor: key, counter }));
+        assert!(context.covers(Dot { actor, counter }));
         assert!(context.dots.is_sorted());
     }
 }

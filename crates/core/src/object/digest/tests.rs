@@ -8,10 +8,10 @@ use crate::object::{ConflictRule, Content, Metadata, ObjectState, Sibling, Value
 use crate::time::{Stamp, WallTime};
 use crate::version::Dot;
 
-/// What a client puts; `None` is a tombstone.
+/// A metadata name and a value. `None` is a tombstone.
 type Put = Option<(Vec<u8>, Vec<u8>)>;
 
-/// A state with one sibling for each put, none of whose writers has seen another's.
+/// A state with one concurrent sibling for each put.
 fn state(puts: Vec<Put>) -> ObjectState {
     let mut state = ObjectState::default();
     for (writer, put) in (1_u64..).zip(puts) {
@@ -36,27 +36,27 @@ fn puts() -> impl Strategy<Value = Vec<Put>> {
 
 proptest! {
     #[test]
-    fn a_flipped_bit_anywhere_is_another_digest(puts in puts(), at in any::<prop::sample::Index>(), bit in 0..8_u8) {
+    fn any_bit_flip_changes_digest(puts in puts(), index in any::<prop::sample::Index>(), bit in 0..8_u8) {
         let encoded = state(puts).encode();
         let mut other = encoded.to_vec();
-        other[at.index(encoded.len())] ^= 1_u8 << bit;
-        prop_assert_ne!(ObjectDigest::of_encoded(&encoded), ObjectDigest::of_encoded(&other));
+        other[index.index(encoded.len())] ^= 1_u8 << bit;
+        prop_assert_ne!(ObjectDigest::from_encoded(&encoded), ObjectDigest::from_encoded(&other));
     }
 
     #[test]
-    fn a_piece_cut_off_or_put_on_is_another_digest(puts in puts(), at in any::<prop::sample::Index>()) {
+    fn truncating_or_extending_changes_digest(puts in puts(), index in any::<prop::sample::Index>()) {
         let encoded = state(puts).encode();
-        let digest = ObjectDigest::of_encoded(&encoded);
-        prop_assert_ne!(digest, ObjectDigest::of_encoded(&encoded[..at.index(encoded.len())]));
+        let digest = ObjectDigest::from_encoded(&encoded);
+        prop_assert_ne!(digest, ObjectDigest::from_encoded(&encoded[..index.index(encoded.len())]));
         let longer = [&encoded[..], &[0]].concat();
-        prop_assert_ne!(digest, ObjectDigest::of_encoded(&longer));
+        prop_assert_ne!(digest, ObjectDigest::from_encoded(&longer));
     }
 
-    /// Dots tell states apart, so they are covered by the cryptographic hash.
+    /// Dots distinguish states, so the cryptographic hash must cover them.
     #[test]
-    fn values_alone_are_under_the_fast_hash(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
-        let of = |bytes: &[u8]| condensed(&state(vec![Some((b"name".to_vec(), bytes.to_vec()))]).encode());
-        let condensed = of(&bytes).expect("an encoding");
+    fn only_values_use_fast_hash(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
+        let condense_value = |bytes: &[u8]| condense(&state(vec![Some((b"name".to_vec(), bytes.to_vec()))]).encode());
+        let condensed = condense_value(&bytes).expect("an encoding");
         prop_assert!(condensed.ends_with(&xxh3_128(&bytes).to_be_bytes()));
         let plain = state(vec![Some((b"name".to_vec(), bytes.clone()))]).encode();
         prop_assert_eq!(&condensed[..condensed.len() - 16], &plain[..plain.len() - bytes.len()]);
@@ -65,8 +65,8 @@ proptest! {
 
 /// Replicas of different releases must compute the same digest.
 #[test]
-fn the_digest_of_a_state_is_the_same_for_ever() {
+fn digest_is_stable_across_releases() {
     let puts = vec![Some((b"by".to_vec(), b"a value".to_vec())), None];
-    let digest = ObjectDigest::of_encoded(&state(puts).encode());
+    let digest = ObjectDigest::from_encoded(&state(puts).encode());
     assert_eq!(digest.to_string(), "bc83611bda412154d8ed03d9ee94f6d7");
 }

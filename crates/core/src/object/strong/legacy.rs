@@ -1,17 +1,17 @@
 //! Legacy objects: ordinary objects that a version without strong keys has stored in a bucket named `strong.…`.
 //!
-//! Such an object stays as it is on disk, and is merged, repaired and collected like any other, until a client writes
-//! its key. Until then it is the key's state at ballot 0. Reads merge what the owners have and write nothing, so a value
-//! that only an absent owner has is not lost.
+//! Such an object stays unchanged on disk, and is merged, repaired and collected like any other, until a
+//! client writes its key. Until then it is the key's state at ballot 0. Reads merge the owners' copies and
+//! write nothing, so a value that only an unreachable owner has is not lost.
 
-use super::super::shown::rank;
 use super::super::state::{Content, ObjectState, Sibling};
+use super::super::visible::rank;
 use super::StrongState;
 use crate::identity::ActorId;
 use crate::time::{Stamp, WallTime};
 use crate::version::{Dot, VersionVector};
 
-/// Keeps ballots, which must pass a key's version, far from overflowing.
+/// Ballots must exceed a key's version, so this cap keeps them far from overflowing.
 const MAX_VERSION: u64 = 1 << 40;
 
 impl ObjectState {
@@ -25,33 +25,34 @@ impl ObjectState {
 
 impl StrongState {
     /// The state of a key that is stored as a legacy object.
-    pub fn of_legacy(object: ObjectState) -> Self {
-        let (version, written) = (object.legacy_version(), object.newest_stamp().wall());
-        Self { version, written, ..Self::default() }.with_legacy(object)
+    pub fn from_legacy(object: ObjectState) -> Self {
+        let (version, written_at) = (object.legacy_version(), object.newest_stamp().wall());
+        Self { version, written_at, ..Self::default() }.with_legacy(object)
     }
 
-    /// The same state with these siblings. Its content is the value that expires last, so the key lives as long as any
-    /// of them does.
+    /// Attaches legacy siblings. The content becomes the value that expires last, so the key lives as long as
+    /// any sibling does.
     pub fn with_legacy(self, object: ObjectState) -> Self {
-        let values = object.siblings.iter().filter(|it| it.content != Content::Tombstone);
+        let values = object.siblings.iter().filter(|sibling| sibling.content != Content::Tombstone);
         let last = values.max_by_key(|sibling| rank(sibling));
         let content = last.map_or(Content::Tombstone, |sibling| sibling.content.clone());
         Self { content, legacy: Some(Box::new(object)), ..self }
     }
 
-    /// Whether this stands for a legacy object, of which other owners may have other siblings.
+    /// Whether this represents a legacy object, in which case other owners may have different siblings.
     pub fn is_legacy(&self) -> bool {
         self.ballot.round == 0 && (self.legacy.is_some() || self.value().is_some())
     }
 
-    /// Whether there are several values at this time. No change may then build on one of them.
+    /// Whether several values are live at `now`. If so, no change may be based on just one of them.
     pub fn has_siblings(&self, now: WallTime) -> bool {
-        self.legacy.as_ref().is_some_and(|object| object.count_shown(now).values > 1)
+        self.legacy.as_ref().is_some_and(|object| object.count_visible(now).values > 1)
     }
 
-    /// The key's state, given those of some owners: the one with the highest ballot, or else their legacy objects, merged.
+    /// Combines the owners' states: returns the one with the highest ballot or, if none has a ballot, the
+    /// merge of their legacy objects.
     pub fn newest<'a>(states: impl Iterator<Item = &'a Self> + Clone, now: WallTime) -> Self {
-        // A node that knows no legacy objects stores a state without its siblings.
+        // On a tie, prefer the state with siblings: a node without legacy support drops them.
         let highest = states.clone().max_by_key(|state| (state.ballot, state.legacy.is_some()));
         if let Some(highest) = highest.filter(|state| state.ballot.round > 0) {
             return highest.clone();
@@ -64,9 +65,9 @@ impl StrongState {
             }
         }
         let has_one_version = merged.siblings.len() <= 1;
-        let mut state = Self::of_legacy(merged);
+        let mut state = Self::from_legacy(merged);
         if state.value().is_none() || state.has_expired(now) {
-            // No deletion is proposed: it would also replace what absent owners have.
+            // Don't propose a deletion, which would also replace the siblings on unreachable owners.
             state.replace(Content::Tombstone);
         } else if has_one_version {
             state.legacy = None;
@@ -74,10 +75,11 @@ impl StrongState {
         state
     }
 
-    /// A value that a node has sent without its dot. Nothing is known to have replaced it.
+    /// Converts a value that was sent without its dot into a concurrent sibling, since nothing is known to
+    /// have replaced it.
     fn as_sibling(&self) -> ObjectState {
-        let dot = Dot { actor: ActorId::new(self.written.as_millis()), counter: 1 };
-        let (stamp, content) = (Stamp::at(self.written), self.content.clone());
+        let dot = Dot { actor: ActorId::new(self.written_at.as_millis()), counter: 1 };
+        let (stamp, content) = (Stamp::at(self.written_at), self.content.clone());
         ObjectState {
             siblings: vec![Sibling { dot, stamp, content }],
             vector: VersionVector::from_entries([(dot.actor, dot.counter)]),

@@ -1,125 +1,126 @@
-//! Compares the current speed of one kind of request with its usual speed.
+//! Compares the current latency of one kind of request with its baseline.
 //!
-//! Durations are counted in classes whose upper bound is at most a quarter above the lower one: only ratios
-//! are compared, and counting is cheap. The arithmetic uses integers only, so that runs are reproducible.
+//! Latencies are counted in a histogram whose bins are at most 25 % wide. That is cheap, and precise enough
+//! for comparing ratios. All arithmetic uses integers, so that runs are reproducible.
 
 use std::time::Duration;
 
 use crate::time::Instant;
 
-/// The number of classes for each doubling of a duration.
-const PARTS: u32 = 4;
-/// The classes reach up to 2^25 µs, three times the longest deadline.
-const CLASSES: usize = 26 * PARTS as usize;
+/// The number of bins per doubling of latency.
+const SUB_BINS: u32 = 4;
+/// The bins reach up to 2^25 µs, three times the maximum deadline.
+const BINS: usize = 26 * SUB_BINS as usize;
 /// One in this many requests is slower than the tail: the 95th percentile.
-const ONE_OF: u32 = 20;
-/// Fewer samples are not judged ...
-const ENOUGH: u32 = ONE_OF;
-/// ... unless they took this long to gather ...
-const PATIENCE: Duration = Duration::from_secs(10);
-/// ... and are at least this many.
-const FEW: u32 = 5;
-/// Smaller differences, in microseconds, are noise: no disk or network is that even.
-const NOISE: u64 = 1_000;
-/// After each window, the baseline moves by one such part of the difference: down quickly, up slowly.
-const DOWN: u64 = 8;
-const UP: u64 = 16;
+const TAIL_DIVISOR: u32 = 20;
+/// The number of samples normally required for an evaluation.
+const TARGET_SAMPLES: u32 = TAIL_DIVISOR;
+/// After this long, evaluate with fewer samples.
+const SAMPLING_TIMEOUT: Duration = Duration::from_secs(10);
+/// The minimum number of samples for an evaluation after the timeout.
+const MIN_SAMPLES: u32 = 5;
+/// Smaller differences are normal disk and network jitter.
+const NOISE_MICROS: u64 = 1_000;
+/// After each window, the baseline moves towards the tail by their difference divided by these: down quickly,
+/// up slowly.
+const FALL_DIVISOR: u64 = 8;
+const RISE_DIVISOR: u64 = 16;
 
-/// The speed of requests, compared with the usual one.
+/// Request latency relative to the baseline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Pace {
+pub(super) enum LatencyLevel {
     /// As fast as without background work.
     Good,
     /// Somewhat slower.
     Fair,
-    /// More than one and a half times the usual duration.
+    /// More than 1.5 times the baseline.
     Slow,
 }
 
-/// The durations of one kind of request.
+/// The latency histogram and baseline for one kind of request.
 #[derive(Clone, Debug)]
-pub(super) struct Gauge {
-    counts: [u32; CLASSES],
+pub(super) struct LatencyGauge {
+    counts: [u32; BINS],
     samples: u32,
     /// When the first sample was taken.
     since: Instant,
-    /// Whether there was much background work since then.
-    disturbed: bool,
-    /// The usual tail with little background work, in microseconds. `None` until it has been measured.
+    /// Whether there was significant background work since the first sample.
+    is_disturbed: bool,
+    /// The tail latency with little background work, in microseconds. `None` until it has been measured.
     baseline: Option<u64>,
 }
 
-impl Default for Gauge {
+impl Default for LatencyGauge {
     fn default() -> Self {
         Self {
-            counts: [0; CLASSES],
+            counts: [0; BINS],
             samples: 0,
             since: Instant::default(),
-            disturbed: false,
+            is_disturbed: false,
             baseline: None,
         }
     }
 }
 
-impl Gauge {
-    /// Counts a request that has ended.
-    pub(super) fn add(&mut self, now: Instant, took: Duration) {
+impl LatencyGauge {
+    /// Records a completed request.
+    pub(super) fn add(&mut self, now: Instant, latency: Duration) {
         if self.samples == 0 {
             self.since = now;
         }
-        let count = &mut self.counts[class_of(took)];
+        let count = &mut self.counts[bin_of(latency)];
         *count = count.saturating_add(1);
         self.samples = self.samples.saturating_add(1);
     }
 
-    /// Whether there are samples, but too few to be judged yet.
+    /// Whether there are samples, but too few to evaluate yet.
     pub(super) fn is_gathering(&self) -> bool {
         self.samples > 0
     }
 
-    /// Judges the samples if there are enough of them, and starts over. `calm` says that there was hardly any
+    /// Evaluates and clears the samples, if there are enough. `is_calm` means that there was hardly any
     /// background work.
-    pub(super) fn judge(&mut self, now: Instant, calm: bool) -> Option<Pace> {
-        self.disturbed |= self.samples > 0 && !calm;
-        let old = now.since(self.since) >= PATIENCE;
-        if self.samples < ENOUGH && !old {
+    pub(super) fn evaluate(&mut self, now: Instant, is_calm: bool) -> Option<LatencyLevel> {
+        self.is_disturbed |= self.samples > 0 && !is_calm;
+        let timed_out = now.since(self.since) >= SAMPLING_TIMEOUT;
+        if self.samples < TARGET_SAMPLES && !timed_out {
             return None;
         }
-        let tail = (self.samples >= FEW).then(|| self.tail());
-        let calm = !std::mem::take(&mut self.disturbed);
-        (self.counts, self.samples) = ([0; CLASSES], 0);
-        Some(self.compare(tail?, calm))
+        let tail = (self.samples >= MIN_SAMPLES).then(|| self.tail());
+        let is_calm = !std::mem::take(&mut self.is_disturbed);
+        (self.counts, self.samples) = ([0; BINS], 0);
+        Some(self.compare(tail?, is_calm))
     }
 
-    fn compare(&mut self, tail: u64, calm: bool) -> Pace {
+    fn compare(&mut self, tail: u64, is_calm: bool) -> LatencyLevel {
         let Some(baseline) = self.baseline else {
-            if calm {
+            if is_calm {
                 self.baseline = Some(tail);
-                return Pace::Good;
+                return LatencyLevel::Good;
             }
-            // The usual speed has to be measured first.
-            return Pace::Slow;
+            // Throttle background work until the baseline has been measured.
+            return LatencyLevel::Slow;
         };
-        // Background work makes nothing faster, so a lower tail is closer to the truth at any time.
+        // Background work never lowers latency, so a lower tail is always a better baseline.
         if tail < baseline {
-            self.baseline = Some(baseline - (baseline - tail).div_ceil(DOWN));
-        } else if calm {
-            self.baseline = Some(baseline + (tail - baseline).div_ceil(UP));
+            self.baseline = Some(baseline - (baseline - tail).div_ceil(FALL_DIVISOR));
+        } else if is_calm {
+            self.baseline = Some(baseline + (tail - baseline).div_ceil(RISE_DIVISOR));
         }
-        if tail > baseline * 3 / 2 + NOISE {
-            Pace::Slow
-        } else if tail > baseline * 5 / 4 + NOISE {
-            Pace::Fair
+        if tail > baseline * 3 / 2 + NOISE_MICROS {
+            LatencyLevel::Slow
+        } else if tail > baseline * 5 / 4 + NOISE_MICROS {
+            LatencyLevel::Fair
         } else {
-            Pace::Good
+            LatencyLevel::Good
         }
     }
 
     fn tail(&self) -> u64 {
-        let mut slower = self.samples / ONE_OF;
-        for (class, &count) in self.counts.iter().enumerate().rev() {
+        let mut slower = self.samples / TAIL_DIVISOR;
+        for (bin, &count) in self.counts.iter().enumerate().rev() {
             if count > slower {
-                return upper_bound(class);
+                return upper_bound(bin);
             }
             slower -= count;
         }
@@ -127,17 +128,17 @@ impl Gauge {
     }
 }
 
-fn class_of(took: Duration) -> usize {
-    let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(u64::from(PARTS));
+fn bin_of(latency: Duration) -> usize {
+    let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX).max(u64::from(SUB_BINS));
     let doublings = micros.ilog2();
-    let part = (micros >> (doublings - PARTS.ilog2())) as u32 & (PARTS - 1);
-    ((doublings * PARTS + part) as usize).min(CLASSES - 1)
+    let sub_bin = (micros >> (doublings - SUB_BINS.ilog2())) as u32 & (SUB_BINS - 1);
+    ((doublings * SUB_BINS + sub_bin) as usize).min(BINS - 1)
 }
 
-/// The shortest duration above the class, in microseconds.
-fn upper_bound(class: usize) -> u64 {
-    let (doublings, part) = (class as u32 / PARTS, class as u32 % PARTS);
-    (u64::from(PARTS + part + 1) << doublings) / u64::from(PARTS)
+/// The exclusive upper bound of a bin, in microseconds.
+fn upper_bound(bin: usize) -> u64 {
+    let (doublings, sub_bin) = (bin as u32 / SUB_BINS, bin as u32 % SUB_BINS);
+    (u64::from(SUB_BINS + sub_bin + 1) << doublings) / u64::from(SUB_BINS)
 }
 
 #[cfg(test)]
@@ -145,18 +146,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_class_holds_what_is_at_most_a_quarter_apart() {
+    fn bins_are_at_most_25_percent_wide() {
         for micros in (0..2_000).chain((2_000..30_000_000).step_by(9_973)) {
-            let bound = upper_bound(class_of(Duration::from_micros(micros)));
+            let bound = upper_bound(bin_of(Duration::from_micros(micros)));
             assert!(bound > micros, "{micros}: {bound}");
             assert!(bound <= (micros + micros / 4 + 1).max(5), "{micros}: {bound}");
         }
-        assert_eq!(class_of(Duration::MAX), CLASSES - 1);
+        assert_eq!(bin_of(Duration::MAX), BINS - 1);
     }
 
     #[test]
-    fn the_tail_is_what_one_of_twenty_is_above() {
-        let mut gauge = Gauge::default();
+    fn tail_is_95th_percentile() {
+        let mut gauge = LatencyGauge::default();
         for number in 1..=100_u64 {
             gauge.add(Instant::default(), Duration::from_millis(number));
         }
@@ -164,17 +165,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_usual_is_learned_upwards_only_while_it_is_calm() {
-        let mut gauge = Gauge::default();
-        assert_eq!(gauge.compare(10_000, false), Pace::Slow, "nothing is known");
-        assert_eq!(gauge.compare(10_000, true), Pace::Good);
+    fn baseline_rises_only_while_calm() {
+        let mut gauge = LatencyGauge::default();
+        assert_eq!(gauge.compare(10_000, false), LatencyLevel::Slow, "nothing is known");
+        assert_eq!(gauge.compare(10_000, true), LatencyLevel::Good);
         for _ in 0..1_000 {
-            assert_eq!(gauge.compare(30_000, false), Pace::Slow);
+            assert_eq!(gauge.compare(30_000, false), LatencyLevel::Slow);
         }
         assert_eq!(gauge.baseline, Some(10_000));
-        let until_usual = (0..100).find(|_| gauge.compare(30_000, true) != Pace::Slow);
-        assert!(until_usual.is_some_and(|windows| windows > 3), "{until_usual:?}");
-        assert!((0..100).all(|_| gauge.compare(5_000, false) == Pace::Good));
+        let windows_to_adapt = (0..100).find(|_| gauge.compare(30_000, true) != LatencyLevel::Slow);
+        assert!(windows_to_adapt.is_some_and(|windows| windows > 3), "{windows_to_adapt:?}");
+        assert!((0..100).all(|_| gauge.compare(5_000, false) == LatencyLevel::Good));
         assert_eq!(gauge.baseline, Some(5_000));
     }
 }

@@ -4,29 +4,31 @@ use crate::object::ObjectState;
 
 const PEER: NodeId = NodeId::new(2);
 
-/// Begins to send this many states of this size.
-fn with(states: u64, bytes: usize) -> Deliveries {
+/// Starts `states` deliveries of `bytes` each.
+fn with_in_flight(states: u64, bytes: usize) -> Deliveries {
     let mut deliveries = Deliveries::default();
-    let key = ObjectKey::named("carts", "alice").expect("short names");
-    let digest = EncodedState::of(&ObjectState::default()).digest();
+    let key = ObjectKey::from_names("carts", "alice").expect("short names");
+    let digest = EncodedState::from_state(&ObjectState::default()).digest();
     for number in 1..=states {
-        let (key, reason, until) = (key.clone(), Reason::ReadRepair, Instant::default());
-        let delivery = Delivery { to: PEER, key, digest, bytes, reason, until };
-        deliveries.begin(RequestId::new(0, number), delivery);
+        let (key, reason, deadline) = (key.clone(), DeliveryReason::ReadRepair, Instant::default());
+        let delivery = Delivery { to: PEER, key, digest, bytes, reason, deadline };
+        deliveries.start(RequestId::new(0, number), delivery);
     }
     deliveries
 }
 
 #[test]
-fn what_is_under_way_to_one_peer_is_bounded_in_number_and_in_bytes() {
-    for mut full in [with(MOST_STATES as u64, 1), with(1, MOST_BYTES)] {
-        assert!(!full.has_room(PEER, 1));
-        assert!(full.has_room(NodeId::new(3), 1));
+fn deliveries_per_peer_are_bounded_by_count_and_bytes() {
+    for mut full in
+        [with_in_flight(MAX_STATES_IN_FLIGHT as u64, 1), with_in_flight(1, MAX_BYTES_IN_FLIGHT)]
+    {
+        assert!(!full.has_capacity(PEER, 1));
+        assert!(full.has_capacity(NodeId::new(3), 1));
         let before = full.len();
         assert!(full.end(RequestId::new(0, 1), PEER).is_some());
-        assert!(full.has_room(PEER, 1), "one has arrived");
+        assert!(full.has_capacity(PEER, 1), "one has arrived");
         assert_eq!(full.len(), before - 1);
     }
-    assert!(with(MOST_STATES as u64 - 1, 1).has_room(PEER, 1));
-    assert!(with(1, MOST_BYTES - 1).has_room(PEER, 1));
+    assert!(with_in_flight(MAX_STATES_IN_FLIGHT as u64 - 1, 1).has_capacity(PEER, 1));
+    assert!(with_in_flight(1, MAX_BYTES_IN_FLIGHT - 1).has_capacity(PEER, 1));
 }

@@ -11,54 +11,54 @@ fn time(millis: u64) -> ProcessTime {
     ProcessTime { boot: BootNumber(3), instant: at(millis) }
 }
 
-fn untimed() -> ShardMessage {
-    ShardMessage::ChangesAnswered {
+fn untimed_message() -> ShardMessage {
+    ShardMessage::ChangesResponse {
         request: crate::protocol::message::RequestId::new(0, 1),
         page: None,
     }
 }
 
 /// The peer's clock is 5 s ahead.
-fn connected() -> Probes {
+fn connected_probes() -> Probes {
     let mut probes = Probes::default();
-    probes.connected(PEER);
-    probes.probe_sent(at(0), PEER);
-    probes.probe_answered(at(1), PEER, time(5_001));
+    probes.on_connected(PEER);
+    probes.on_probe_sent(at(0), PEER);
+    probes.on_probe_response(at(1), PEER, time(5_001));
     probes
 }
 
 #[test]
-fn a_peer_that_misses_a_probe_is_slow_until_it_answers_ten_in_a_row() {
-    let mut probes = connected();
-    assert!(!probes.needs_review(at(1_000), PEER));
-    probes.asked(at(1_000), PEER, &untimed());
-    assert!(!probes.review(at(1_050), PEER, false) && probes.review(at(1_100), PEER, false));
-    probes.probe_sent(at(1_100), PEER);
-    probes.review(at(1_400), PEER, false);
+fn peer_is_slow_until_ten_probes_succeed() {
+    let mut probes = connected_probes();
+    assert!(!probes.needs_poll(at(1_000), PEER));
+    probes.on_request(at(1_000), PEER, &untimed_message());
+    assert!(!probes.poll(at(1_050), PEER, false) && probes.poll(at(1_100), PEER, false));
+    probes.on_probe_sent(at(1_100), PEER);
+    probes.poll(at(1_400), PEER, false);
     assert!(probes.is_slow(PEER) && !probes.is_silent(PEER));
-    probes.review(at(2_600), PEER, false);
+    probes.poll(at(2_600), PEER, false);
     assert!(probes.is_silent(PEER));
-    probes.answered(at(3_000), PEER, &untimed());
-    probes.probe_answered(at(3_000), PEER, time(8_000));
+    probes.on_response(at(3_000), PEER, &untimed_message());
+    probes.on_probe_response(at(3_000), PEER, time(8_000));
     assert!(!probes.is_silent(PEER));
     for now in (31..41).map(|tenths| tenths * 100) {
-        assert!(probes.is_slow(PEER) && probes.review(at(now), PEER, false));
-        probes.probe_sent(at(now), PEER);
-        probes.probe_answered(at(now + 1), PEER, time(now + 5_001));
+        assert!(probes.is_slow(PEER) && probes.poll(at(now), PEER, false));
+        probes.on_probe_sent(at(now), PEER);
+        probes.on_probe_response(at(now + 1), PEER, time(now + 5_001));
     }
-    assert!(!probes.is_slow(PEER) && !probes.needs_review(at(4_100), PEER));
+    assert!(!probes.is_slow(PEER) && !probes.needs_poll(at(4_100), PEER));
 }
 
 #[test]
-fn a_deadline_is_never_later_on_the_clock_of_the_peer() {
+fn converted_deadline_is_never_late() {
     let deadline = |now| Deadline::after(at(now), Duration::from_secs(2));
-    let mut unread = Probes::default();
-    unread.connected(PEER);
-    assert_eq!(unread.deadline_at(PEER, deadline(0)), Some(ProcessTime::default()));
-    let mut probes = connected();
+    let mut without_clock = Probes::default();
+    without_clock.on_connected(PEER);
+    assert_eq!(without_clock.deadline_at(PEER, deadline(0)), Some(ProcessTime::default()));
+    let mut probes = connected_probes();
     assert_eq!(probes.deadline_at(PEER, deadline(1)), Some(time(6_999)));
-    // An answer that has waited for 20 s would make every deadline 20 s too early.
-    probes.probe_sent(at(1), PEER);
-    probes.probe_answered(at(20_001), PEER, time(5_002));
+    // Using a response that was delayed by 20 s would make every deadline 20 s too early.
+    probes.on_probe_sent(at(1), PEER);
+    probes.on_probe_response(at(20_001), PEER, time(5_002));
     assert_eq!(probes.deadline_at(PEER, deadline(20_001)), Some(time(26_979)));
 }

@@ -5,9 +5,10 @@ fn mark(boot: u64, syncs: u64) -> Mark {
 }
 
 #[test]
-fn a_store_is_behind_only_marks_of_its_own_earlier_runs() {
-    let runs =
-        Runs([(4, 10), (6, 20), (7, 0)].map(|(boot, syncs)| (BootNumber(boot), syncs)).into());
+fn is_behind_considers_only_own_earlier_runs() {
+    let runs = RunHistory(
+        [(4, 10), (6, 20), (7, 0)].map(|(boot, syncs)| (BootNumber(boot), syncs)).into(),
+    );
     let is_behind = |boot, syncs| runs.is_behind(BootNumber(7), mark(boot, syncs));
     assert!(!is_behind(6, 20) && !is_behind(4, 9));
     assert!(is_behind(6, 21), "a snapshot of the last run");
@@ -19,7 +20,7 @@ fn a_store_is_behind_only_marks_of_its_own_earlier_runs() {
 }
 
 #[test]
-fn saving_the_marks_of_peers_does_not_advance_the_own() {
+fn saving_peer_marks_does_not_advance_own_mark() {
     let (mut own, mut witnessed, mut data) = (mark(1, 5), Batch::new(), Batch::new());
     save_witnessed(&mut witnessed, 0, NodeId::new(2), mark(3, 4));
     data.delete(Keyspace::Objects, Bytes::from_static(b"key"));

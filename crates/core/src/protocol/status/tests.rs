@@ -1,7 +1,7 @@
 use super::*;
 
-fn held(objects: u64, bytes: u64, oldest: u64) -> HeldHints {
-    HeldHints { objects, bytes, oldest: Some(WallTime::from_millis(oldest)) }
+fn hint_stats(objects: u64, bytes: u64, oldest: u64) -> HintStats {
+    HintStats { objects, bytes, oldest: Some(WallTime::from_millis(oldest)) }
 }
 
 fn partition() -> PartitionStatus {
@@ -12,41 +12,48 @@ fn partition() -> PartitionStatus {
         quarantined: 0,
         bytes: 0,
         round: CollectRound::default(),
-        found: Found::default(),
-        scrubbed: None,
-        compared: Compared::ByOthers,
+        scrub_stats: ScrubStats::default(),
+        scrubbed_at: None,
+        last_comparison: LastComparison::ByPeers,
     }
 }
 
 #[test]
-fn a_nodes_condition_is_the_sum_of_its_shards_and_names_those_that_are_silent() {
-    let (one, two) = (NodeId::new(1), NodeId::new(2));
+fn node_status_merges_shards_and_counts_silent_ones() {
+    let (node1, node2) = (NodeId::new(1), NodeId::new(2));
     let first = ShardStatus {
         partitions: BTreeMap::from([(Partition::new(0), partition())]),
-        hints: BTreeMap::from([(one, held(2, 20, 7))]),
-        upkeep: BackgroundCounts { exchanges: 3, ..BackgroundCounts::default() },
+        hints: BTreeMap::from([(node1, hint_stats(2, 20, 7))]),
+        background: BackgroundCounts { exchanges: 3, ..BackgroundCounts::default() },
         ..ShardStatus::default()
     };
     let second = ShardStatus {
         partitions: BTreeMap::from([(Partition::new(1), partition())]),
-        hints: BTreeMap::from([(one, held(1, 5, 4)), (two, held(1, 1, 9))]),
+        hints: BTreeMap::from([(node1, hint_stats(1, 5, 4)), (node2, hint_stats(1, 1, 9))]),
         counting_hints: true,
-        upkeep: BackgroundCounts { exchanges: 4, read_repairs: 1, ..BackgroundCounts::default() },
+        background: BackgroundCounts {
+            exchanges: 4,
+            read_repairs: 1,
+            ..BackgroundCounts::default()
+        },
         disk_reserved: true,
         ..ShardStatus::default()
     };
-    let node = NodeStatus::of(3, [first, second]);
+    let node = NodeStatus::from_shards(3, [first, second]);
     assert_eq!((node.shards, node.silent_shards), (3, 1));
-    let whole = node.whole;
-    assert_eq!(whole.partitions.len(), 2);
-    assert_eq!(whole.hints, BTreeMap::from([(one, held(3, 25, 4)), (two, held(1, 1, 9))]));
-    assert_eq!((whole.upkeep.exchanges, whole.upkeep.read_repairs), (7, 1));
-    assert!(whole.counting_hints && whole.disk_reserved);
+    let total = node.total;
+    assert_eq!(total.partitions.len(), 2);
+    assert_eq!(
+        total.hints,
+        BTreeMap::from([(node1, hint_stats(3, 25, 4)), (node2, hint_stats(1, 1, 9))])
+    );
+    assert_eq!((total.background.exchanges, total.background.read_repairs), (7, 1));
+    assert!(total.counting_hints && total.disk_reserved);
 }
 
 #[test]
-fn every_count_of_a_node_is_the_sum_over_its_shards() {
-    let each = |count| BackgroundCounts {
+fn node_status_sums_all_counters() {
+    let counts = |count| BackgroundCounts {
         hints_stored: count,
         hints_delivered: count,
         hints_refused: count,
@@ -64,6 +71,6 @@ fn every_count_of_a_node_is_the_sum_over_its_shards() {
         exchange_bytes_sent: count,
         repair_bytes_sent: count,
     };
-    let shard = |count| ShardStatus { upkeep: each(count), ..ShardStatus::default() };
-    assert_eq!(NodeStatus::of(2, [shard(3), shard(4)]).whole.upkeep, each(7));
+    let shard = |count| ShardStatus { background: counts(count), ..ShardStatus::default() };
+    assert_eq!(NodeStatus::from_shards(2, [shard(3), shard(4)]).total.background, counts(7));
 }

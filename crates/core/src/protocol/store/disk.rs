@@ -1,4 +1,4 @@
-//! A disk in memory for the tests of the core. What a shard writes is readable once it is synced.
+//! An in-memory disk for core tests. Writes become readable once synced.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -15,9 +15,9 @@ pub(crate) struct Disk {
     pub(crate) unsynced: VecDeque<(Ticket, Batch)>,
     /// Entries that can't be read until they are written again.
     pub(crate) damaged: Vec<Bytes>,
-    /// How many hints scans have read.
+    /// Number of hints read by scans.
     pub(crate) hints_read: Cell<usize>,
-    /// How many objects they have read.
+    /// Number of objects read by scans.
     pub(crate) objects_read: Cell<usize>,
 }
 
@@ -45,20 +45,20 @@ impl Disk {
         last
     }
 
-    /// Collects and syncs.
-    pub(crate) fn carry_out(&mut self, out: &mut Effects) -> Option<Ticket> {
+    /// Collects the batches in `out` and syncs them.
+    pub(crate) fn apply(&mut self, out: &mut Effects) -> Option<Ticket> {
         self.collect(out);
         self.sync()
     }
 
-    /// A batch that the shell writes and syncs before the shard starts.
+    /// Writes and syncs a batch, as the shell does before the shard starts.
     pub(crate) fn write_now(&mut self, batch: Batch) {
         self.unsynced.push_back((Ticket::default(), batch));
         self.sync();
     }
 
     /// Whether there is an object under this key.
-    pub(crate) fn holds(&self, key: &Bytes) -> bool {
+    pub(crate) fn contains(&self, key: &Bytes) -> bool {
         self.synced.contains_key(&(Keyspace::Objects, key.clone()))
     }
 
@@ -78,8 +78,8 @@ impl Disk {
 impl ReadStore for Disk {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let key = Bytes::copy_from_slice(key);
-        let found = self.synced.get(&(keyspace, key.clone()));
-        found.map(|value| self.read(keyspace, &key, value)).transpose()
+        let value = self.synced.get(&(keyspace, key.clone()));
+        value.map(|value| self.read(keyspace, &key, value)).transpose()
     }
 
     fn scan(
@@ -95,13 +95,13 @@ impl ReadStore for Disk {
             let value = self.read(keyspace, key, value);
             ScanItem { key: key.clone(), value }
         };
-        let found: Vec<ScanItem> = rows.take(limit).map(item).collect();
+        let items: Vec<ScanItem> = rows.take(limit).map(item).collect();
         if keyspace == Keyspace::Hints {
-            self.hints_read.set(self.hints_read.get() + found.len());
+            self.hints_read.set(self.hints_read.get() + items.len());
         }
         if keyspace == Keyspace::Objects {
-            self.objects_read.set(self.objects_read.get() + found.len());
+            self.objects_read.set(self.objects_read.get() + items.len());
         }
-        Ok(found)
+        Ok(items)
     }
 }

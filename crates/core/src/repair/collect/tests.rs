@@ -1,4 +1,4 @@
-//! Whole owners that collect together: which data is dropped, which is not, and which messages are refused.
+//! Tests collection across complete shards: which data is dropped or kept, and which messages are refused.
 
 use std::time::Duration;
 
@@ -9,42 +9,44 @@ use crate::encoded::EncodedState;
 use crate::identity::{ActorId, NodeId};
 use crate::object::context::Context;
 use crate::object::{ConflictRule, Content, ObjectState, Sibling};
-use crate::protocol::collect::{CollectAnswer, CollectAsk, CollectRound};
-use crate::protocol::message::{AckStage, ExchangeAsk, ReplicateRefusal, RequestId, ShardMessage};
+use crate::protocol::collect::{CollectRequest, CollectResponse, CollectRound};
+use crate::protocol::message::{
+    AckStage, ExchangeRequest, ReplicateRefusal, RequestId, ShardMessage,
+};
 use crate::protocol::store::Batch;
 use crate::protocol::store::disk::Disk;
-use crate::repair::exchange::tests::world::{Weather, World, node, object, written};
+use crate::repair::exchange::tests::world::{NetworkFaults, World, node, object, state_with_write};
 use crate::replica::Rounds;
 use crate::ring::RingVersion;
-use crate::shard::StoreStanding;
+use crate::shard::StoreCondition;
 use crate::time::Stamp;
 use crate::token::Partition;
 use crate::version::Dot;
 
 /// Long enough for the first round, including some retries.
-const ROUND: Duration = Duration::from_secs(50);
+const ROUND_DURATION: Duration = Duration::from_secs(50);
 
 /// The state `before` after a delete that covers all of it.
 fn deleted(mut before: ObjectState, actor: u64) -> ObjectState {
-    let seen = Context::of(&before);
+    let context = Context::from_state(&before);
     let dot = Dot { actor: ActorId::new(actor), counter: 1 };
     let tombstone = Sibling { dot, stamp: Stamp::default(), content: Content::Tombstone };
-    before.write(ConflictRule::Siblings, &seen, tombstone);
+    before.write(ConflictRule::Siblings, &context, tombstone);
     before
 }
 
-/// Above what a node adopts that has lost its store.
-const LATER: CollectRound = CollectRound(1 << 42);
+/// Higher than the round that a node adopts after losing its store.
+const HIGH_ROUND: CollectRound = CollectRound(1 << 42);
 
 fn value() -> ObjectState {
-    written(1, Bytes::from_static(b"old"))
+    state_with_write(1, Bytes::from_static(b"old"))
 }
 
 fn tombstone() -> EncodedState {
-    EncodedState::of(&deleted(value(), 2))
+    EncodedState::from_state(&deleted(value(), 2))
 }
 
-fn three_with(state: &EncodedState, seed: u64) -> World {
+fn three_owners_with(state: &EncodedState, seed: u64) -> World {
     owners_with(3, state, seed)
 }
 
@@ -57,91 +59,99 @@ fn owners_with(count: u64, state: &EncodedState, seed: u64) -> World {
     world
 }
 
-/// Sends a node the state of `k` as it was read at `round`, and returns its immediate answer.
-fn offer(
+/// Sends a node the state of `k` as read at `round`, and returns its immediate response.
+fn replicate(
     world: &mut World,
-    at: NodeId,
+    to: NodeId,
     state: &EncodedState,
     round: CollectRound,
 ) -> Option<Result<AckStage, ReplicateRefusal>> {
-    world.offer(at, ("k", state), round)
+    world.replicate(to, ("k", state), round)
 }
 
 #[test]
-fn a_tombstone_that_all_owners_hold_is_dropped_by_all() {
-    let mut world = three_with(&tombstone(), 1);
-    world.pass(ROUND);
+fn tombstone_on_all_owners_is_collected() {
+    let mut world = three_owners_with(&tombstone(), 1);
+    world.run_for(ROUND_DURATION);
     for owner in (1..=3).map(node) {
         assert!(world.objects(owner).is_empty(), "at {owner}");
     }
 }
 
 #[test]
-fn a_node_that_is_alone_needs_nobody_to_drop_a_tombstone() {
+fn single_node_collects_tombstone() {
     let mut world = owners_with(1, &tombstone(), 9);
-    world.pass(ROUND);
+    world.run_for(ROUND_DURATION);
     assert!(world.objects(node(1)).is_empty());
 }
 
 /// Age alone is never a reason to collect.
 #[test]
-fn doomstones_a_tombstone_stays_while_an_owner_is_away() {
-    let mut world = three_with(&tombstone(), 2);
-    world.cut(node(3));
-    world.pass(Duration::from_hours(1));
+fn tombstone_is_kept_while_owner_is_down() {
+    let mut world = three_owners_with(&tombstone(), 2);
+    world.disconnect(node(3));
+    world.run_for(Duration::from_hours(1));
     assert_eq!(world.objects(node(1)).len(), 1);
     assert_eq!(world.objects(node(2)).len(), 1);
-    world.restart(node(3), StoreStanding::Kept);
-    world.pass(ROUND);
+    world.restart(node(3), StoreCondition::Intact);
+    world.run_for(ROUND_DURATION);
     assert!(world.objects(node(1)).is_empty() && world.objects(node(3)).is_empty());
 }
 
 #[test]
-fn a_frame_from_before_a_collection_is_refused_and_brings_nothing_back() {
-    let mut world = three_with(&tombstone(), 3);
-    let old = EncodedState::of(&value());
-    assert_eq!(offer(&mut world, node(2), &old, CollectRound(0)), Some(Ok(AckStage::Durable)));
-    world.pass(ROUND);
-    let refused = Some(Err(ReplicateRefusal::EarlierRound));
-    assert_eq!(offer(&mut world, node(2), &old, CollectRound(0)), refused);
+fn state_from_earlier_round_is_refused() {
+    let mut world = three_owners_with(&tombstone(), 3);
+    let old = EncodedState::from_state(&value());
+    assert_eq!(replicate(&mut world, node(2), &old, CollectRound(0)), Some(Ok(AckStage::Durable)));
+    world.run_for(ROUND_DURATION);
+    let refusal = Some(Err(ReplicateRefusal::EarlierRound));
+    assert_eq!(replicate(&mut world, node(2), &old, CollectRound(0)), refusal);
     assert!(world.objects(node(2)).is_empty());
-    world.restart(node(2), StoreStanding::Kept);
-    assert_eq!(offer(&mut world, node(2), &old, CollectRound(0)), refused, "the round is durable");
+    world.restart(node(2), StoreCondition::Intact);
+    assert_eq!(
+        replicate(&mut world, node(2), &old, CollectRound(0)),
+        refusal,
+        "the round is durable"
+    );
 }
 
 #[test]
-fn a_node_that_lost_its_store_takes_no_state_before_it_knows_the_round() {
-    let mut world = three_with(&tombstone(), 4);
-    world.pass(ROUND);
-    let old = EncodedState::of(&value());
-    world.restart(node(2), StoreStanding::Lost);
-    let refused = Some(Err(ReplicateRefusal::EarlierRound));
-    assert_eq!(offer(&mut world, node(2), &old, CollectRound(0)), refused, "it knows no round yet");
-    world.pass(Duration::from_secs(5));
+fn wiped_node_refuses_states_until_round_is_known() {
+    let mut world = three_owners_with(&tombstone(), 4);
+    world.run_for(ROUND_DURATION);
+    let old = EncodedState::from_state(&value());
+    world.restart(node(2), StoreCondition::Lost);
+    let refusal = Some(Err(ReplicateRefusal::EarlierRound));
     assert_eq!(
-        offer(&mut world, node(2), &old, CollectRound(0)),
-        refused,
+        replicate(&mut world, node(2), &old, CollectRound(0)),
+        refusal,
+        "it knows no round yet"
+    );
+    world.run_for(Duration::from_secs(5));
+    assert_eq!(
+        replicate(&mut world, node(2), &old, CollectRound(0)),
+        refusal,
         "it knows the others' round"
     );
-    let taken = offer(&mut world, node(2), &old, LATER);
-    assert_eq!(taken, Some(Ok(AckStage::Received)), "and takes what was read at a later one");
+    let response = replicate(&mut world, node(2), &old, HIGH_ROUND);
+    assert_eq!(response, Some(Ok(AckStage::Received)), "and takes what was read at a later one");
 }
 
 #[test]
-fn a_node_that_crashes_right_after_it_lost_its_store_still_knows_that_it_knows_no_round() {
-    let mut world = three_with(&tombstone(), 8);
-    world.pass(ROUND);
-    world.restart(node(2), StoreStanding::Lost);
-    // The node dies before any of its writes is on disk. Its new store is found as it was left.
-    world.restart(node(2), StoreStanding::Kept);
-    let old = EncodedState::of(&value());
-    let refused = Some(Err(ReplicateRefusal::EarlierRound));
-    assert_eq!(offer(&mut world, node(2), &old, CollectRound(0)), refused);
+fn round_stays_unknown_after_wipe_and_crash() {
+    let mut world = three_owners_with(&tombstone(), 8);
+    world.run_for(ROUND_DURATION);
+    world.restart(node(2), StoreCondition::Lost);
+    // The node crashes before any write is synced, and restarts with its new store intact.
+    world.restart(node(2), StoreCondition::Intact);
+    let old = EncodedState::from_state(&value());
+    let refusal = Some(Err(ReplicateRefusal::EarlierRound));
+    assert_eq!(replicate(&mut world, node(2), &old, CollectRound(0)), refusal);
 }
 
-/// Otherwise a shard that learns late of a round that another shard has long left would write it back.
+/// Otherwise a shard could overwrite another shard's round with a stale one.
 #[test]
-fn a_shard_reads_the_rounds_of_its_own_partitions_only() {
+fn shard_loads_only_own_rounds() {
     let (mut disk, mut batch) = (Disk::default(), Batch::new());
     Rounds::mark_unknown(&mut batch, [Partition::new(4), Partition::new(5)]);
     disk.write_now(batch);
@@ -152,112 +162,112 @@ fn a_shard_reads_the_rounds_of_its_own_partitions_only() {
 
 /// Only the first owner of a partition runs its rounds.
 #[test]
-fn nobody_agrees_to_the_round_of_one_who_runs_none() {
-    let mut world = three_with(&tombstone(), 9);
-    let ask = ShardMessage::Collect {
+fn round_from_non_leader_is_declined() {
+    let mut world = three_owners_with(&tombstone(), 9);
+    let message = ShardMessage::Collect {
         request: RequestId::new(0, 902),
         ring: RingVersion(2),
         partition: Partition::new(0),
         round: CollectRound(9),
-        ask: CollectAsk::Agree(Vec::new()),
+        body: CollectRequest::Agree(Vec::new()),
     };
-    let said = world.tell(node(3), node(2), ask);
-    let answered = said.into_iter().find_map(|said| match said {
-        ShardMessage::Collected { round, answer, .. } => Some((round, answer)),
+    let sent = world.inject(node(3), node(2), message);
+    let response = sent.into_iter().find_map(|message| match message {
+        ShardMessage::CollectResponse { round, response, .. } => Some((round, response)),
         _ => None,
     });
-    assert_eq!(answered, Some((CollectRound(0), CollectAnswer::Declined)));
+    assert_eq!(response, Some((CollectRound(0), CollectResponse::Declined)));
 }
 
-/// Otherwise an owner at a later round, with an object set aside, could never heal that object.
+/// Otherwise an owner at a later round could never heal a quarantined object.
 #[test]
-fn an_owner_that_is_asked_by_one_at_a_later_round_rises_and_answers_at_that() {
-    let mut world = three_with(&tombstone(), 7);
-    let ask = ShardMessage::Exchange {
+fn owner_adopts_later_round_of_requester() {
+    let mut world = three_owners_with(&tombstone(), 7);
+    let message = ShardMessage::Exchange {
         request: RequestId::new(0, 901),
         ring: RingVersion(2),
         partition: Partition::new(0),
         round: CollectRound(9),
-        ask: ExchangeAsk::States(vec![object("k").token()]),
+        body: ExchangeRequest::States(vec![object("k").token()]),
     };
-    let said = world.tell(node(3), node(2), ask);
-    let answered = said.into_iter().find_map(|said| match said {
-        ShardMessage::ExchangeAnswered { round, .. } => Some(round),
+    let sent = world.inject(node(3), node(2), message);
+    let response_round = sent.into_iter().find_map(|message| match message {
+        ShardMessage::ExchangeResponse { round, .. } => Some(round),
         _ => None,
     });
-    assert_eq!(answered, Some(CollectRound(9)));
-    let refused = Some(Err(ReplicateRefusal::EarlierRound));
-    assert_eq!(offer(&mut world, node(2), &tombstone(), CollectRound(8)), refused);
+    assert_eq!(response_round, Some(CollectRound(9)));
+    let refusal = Some(Err(ReplicateRefusal::EarlierRound));
+    assert_eq!(replicate(&mut world, node(2), &tombstone(), CollectRound(8)), refusal);
 }
 
-/// If no owner knows the round any more, there is nothing left that the round would have to keep out.
+/// If no owner knows the round any more, there are no old states left for it to reject.
 #[test]
-fn owners_that_have_all_lost_their_stores_take_states_again() {
-    let mut world = three_with(&tombstone(), 6);
-    (1..=3).map(node).for_each(|owner| world.restart(owner, StoreStanding::Lost));
-    world.pass(Duration::from_secs(5));
-    let new = EncodedState::of(&value());
-    assert_eq!(offer(&mut world, node(2), &new, LATER), Some(Ok(AckStage::Received)));
+fn owners_accept_states_after_all_stores_are_lost() {
+    let mut world = three_owners_with(&tombstone(), 6);
+    (1..=3).map(node).for_each(|owner| world.restart(owner, StoreCondition::Lost));
+    world.run_for(Duration::from_secs(5));
+    let state = EncodedState::from_state(&value());
+    assert_eq!(replicate(&mut world, node(2), &state, HIGH_ROUND), Some(Ok(AckStage::Received)));
 }
 
 #[test]
-fn entries_of_retired_ids_are_pruned_alike_everywhere() {
+fn retired_actors_are_pruned_on_all_owners() {
     let mut state = value();
     for actor in 10..20 {
-        let seen = Context::of(&state);
+        let context = Context::from_state(&state);
         let dot = Dot { actor: ActorId::new(actor), counter: 3 };
-        let content = written(1, Bytes::from_static(b"new")).siblings()[0].content.clone();
+        let content = state_with_write(1, Bytes::from_static(b"new")).siblings()[0].content.clone();
         state.write(
             ConflictRule::Siblings,
-            &seen,
+            &context,
             Sibling { dot, stamp: Stamp::default(), content },
         );
     }
     assert_eq!(state.vector().len(), 11);
-    let mut world = three_with(&EncodedState::of(&state), 5);
-    world.pass(ROUND);
-    let kept = world.objects(node(1));
-    let bytes = kept.values().next().expect("the value stays").clone();
+    let mut world = three_owners_with(&EncodedState::from_state(&state), 5);
+    world.run_for(ROUND_DURATION);
+    let objects = world.objects(node(1));
+    let bytes = objects.values().next().expect("the value stays").clone();
     let pruned = EncodedState::from_bytes(bytes).decode().expect("a state");
     assert_eq!(pruned.vector().entries(), [(ActorId::new(19), 3)]);
     assert_eq!(pruned.siblings(), state.siblings());
-    assert!(world.objects(node(2)) == kept && world.objects(node(3)) == kept);
+    assert!(world.objects(node(2)) == objects && world.objects(node(3)) == objects);
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Whichever nodes have the value or its delete, whatever is lost or repeated, and whichever nodes are
-    /// killed: in the end no node has the value, and all are equal.
+    /// For any placement of the value and its tombstone, with lost and duplicated messages and a crash, all
+    /// nodes converge and none has the value.
     #[test]
-    fn what_was_deleted_does_not_come_back(
-        held in prop::array::uniform3(0_u8..3),
+    fn deleted_value_is_not_resurrected(
+        initial in prop::array::uniform3(0_u8..3),
         seed in any::<u64>(),
-        lost in 0_u32..15,
-        killed in 1_u64..=3,
+        loss_percent in 0_u32..15,
+        victim in 1_u64..=3,
         wiped in any::<bool>(),
-        turns in 0_usize..400,
+        steps in 0_usize..400,
     ) {
         // If a fault destroyed the only copy of the delete, there would be nothing to guarantee.
-        let deleted_at = |owner: u64| held[owner as usize - 1] == 2;
-        prop_assume!((1..=3).any(|owner| deleted_at(owner) && !(wiped && owner == killed)));
+        let deleted_at = |owner: u64| initial[owner as usize - 1] == 2;
+        prop_assume!((1..=3).any(|owner| deleted_at(owner) && !(wiped && owner == victim)));
         let mut world = World::new(3, seed);
-        for (owner, held) in (1..=3).map(node).zip(held) {
-            match held {
+        for (owner, content) in (1..=3).map(node).zip(initial) {
+            match content {
                 0 => {}
-                1 => world.store(owner, &object("k"), &EncodedState::of(&value())),
+                1 => world.store(owner, &object("k"), &EncodedState::from_state(&value())),
                 _ => world.store(owner, &object("k"), &tombstone()),
             }
         }
-        world.weather = Weather { lost, twice: 20 };
+        world.faults = NetworkFaults { loss_percent, duplicate_percent: 20 };
         world.start();
-        world.pass(Duration::from_secs(20));
-        (0..turns).for_each(|_| world.turn());
-        let readable = if wiped { StoreStanding::Lost } else { StoreStanding::Kept };
-        world.restart(node(killed), readable);
-        world.pass(Duration::from_mins(1));
-        world.weather = Weather::default();
-        world.pass(Duration::from_mins(5));
+        world.run_for(Duration::from_secs(20));
+        (0..steps).for_each(|_| world.run_next());
+        let standing = if wiped { StoreCondition::Lost } else { StoreCondition::Intact };
+        world.restart(node(victim), standing);
+        world.run_for(Duration::from_mins(1));
+        world.faults = NetworkFaults::default();
+        world.run_for(Duration::from_mins(5));
         let (first, deleted) = (world.objects(node(1)), tombstone());
         for record in first.values() {
             prop_assert_eq!(record, deleted.as_bytes(), "the value came back");

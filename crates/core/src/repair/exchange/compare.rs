@@ -1,5 +1,4 @@
-//! Finds the differences between two trees, from the root downwards, and what has to be moved. These are
-//! pure functions.
+//! Pure functions that compare two trees from the root down, and determine which objects to transfer.
 
 use std::collections::BTreeMap;
 
@@ -44,10 +43,10 @@ pub(super) fn differing_leaves(
 /// The objects of one token that have to be pulled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Pull {
-    /// Their sum at the peer.
-    pub(super) theirs: u64,
+    /// The peer's sum for these objects.
+    pub(super) their_sum: u64,
     /// Whether this node has any object with that token.
-    pub(super) is_here: bool,
+    pub(super) exists_locally: bool,
 }
 
 /// The differences in some leaves.
@@ -55,15 +54,16 @@ pub(super) struct Pull {
 pub(super) struct Differences {
     /// Tokens whose objects only the peer has, or has in another version.
     pub(super) pull: BTreeMap<Token, Pull>,
-    /// Tokens whose objects the peer lacks.
+    /// Tokens whose objects the peer is missing.
     pub(super) push: Vec<Token>,
 }
 
 impl Differences {
-    /// The differences that have to be pushed to give the peer everything that is here. Nothing is pulled.
-    pub(super) fn one_way(mut self) -> Self {
-        let both = self.pull.iter().filter(|(_, pull)| pull.is_here).map(|(token, _)| *token);
-        self.push.extend(both);
+    /// Converts the differences for a handover: pushes every local object that differs, and pulls nothing.
+    pub(super) fn into_push_only(mut self) -> Self {
+        let on_both_sides =
+            self.pull.iter().filter(|(_, pull)| pull.exists_locally).map(|(token, _)| *token);
+        self.push.extend(on_both_sides);
         Self { pull: BTreeMap::new(), push: self.push }
     }
 }
@@ -72,10 +72,10 @@ pub(super) fn differences(ours: &[LeafItem], theirs: &[LeafItem]) -> Differences
     let ours: BTreeMap<Token, u64> = ours.iter().map(|item| (item.token, item.sum)).collect();
     let theirs: BTreeMap<Token, u64> = theirs.iter().map(|item| (item.token, item.sum)).collect();
     let push = ours.keys().copied().filter(|token| !theirs.contains_key(token)).collect();
-    let differ = theirs.into_iter().filter(|(token, sum)| ours.get(token) != Some(sum));
-    let pull = differ.map(|(token, theirs)| {
-        let is_here = ours.contains_key(&token);
-        (token, Pull { theirs, is_here })
+    let differing = theirs.into_iter().filter(|(token, sum)| ours.get(token) != Some(sum));
+    let pull = differing.map(|(token, their_sum)| {
+        let exists_locally = ours.contains_key(&token);
+        (token, Pull { their_sum, exists_locally })
     });
     Differences { pull: pull.collect(), push }
 }
@@ -93,20 +93,20 @@ mod tests {
     }
 
     #[test]
-    fn what_only_one_side_has_goes_one_way_and_what_differs_is_fetched_first() {
-        let found = differences(
+    fn pushes_local_only_items_and_pulls_others() {
+        let diff = differences(
             &[item(1, 1), item(2, 2), item(3, 3)],
             &[item(2, 2), item(3, 33), item(4, 4)],
         );
-        let otherwise = Pull { theirs: 33, is_here: true };
-        let alone = Pull { theirs: 4, is_here: false };
-        let pull = BTreeMap::from([(Token::new(3), otherwise), (Token::new(4), alone)]);
-        assert_eq!(found.pull, pull);
-        assert_eq!(found.push, [Token::new(1)]);
+        let divergent = Pull { their_sum: 33, exists_locally: true };
+        let remote_only = Pull { their_sum: 4, exists_locally: false };
+        let pull = BTreeMap::from([(Token::new(3), divergent), (Token::new(4), remote_only)]);
+        assert_eq!(diff.pull, pull);
+        assert_eq!(diff.push, [Token::new(1)]);
     }
 
     #[test]
-    fn a_changed_leaf_is_found_through_its_branch() {
+    fn finds_changed_leaf_via_branch() {
         let (mut ours, theirs) = (Tree::empty(), Tree::empty());
         ours.replace(leaf(70), TreeSum::default(), TreeSum::from_bits(7));
         let branches = differing_branches(&ours, &theirs.branches()).expect("one for each");
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_of_the_wrong_length_are_refused() {
+    fn rejects_responses_of_wrong_length() {
         let ours = Tree::empty();
         assert_eq!(differing_branches(&ours, &[TreeSum::default(); 63]), None);
         assert_eq!(differing_leaves(&ours, BranchSet(0b11), &[TreeSum::default(); 64]), None);

@@ -1,81 +1,81 @@
 //! Restores damaged objects from the other owners (rule 19, lost data; the paper, 4.7).
 //!
-//! A damaged object is set aside and answers no reads. It is healed once enough owners have been asked that
-//! every acknowledged write must have reached one of them. Their states are merged, together with what was
-//! written here since.
+//! A damaged object is quarantined and serves no reads. It is healed once enough owners have responded that
+//! every acknowledged write must be on one of them. Their states are merged with any local writes since.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::{PATIENCE, bytes_of};
+use super::{STEP_TIMEOUT, total_bytes};
 use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::object::ObjectKey;
 use crate::peers::{RequestKind, TieBreak};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::Timer;
-use crate::protocol::message::{ExchangeAnswer, ExchangeAsk, RequestId, ShardMessage};
+use crate::protocol::message::{ExchangeRequest, ExchangeResponse, RequestId, ShardMessage};
 use crate::replica::Waiter;
-use crate::replica::readable::living_others;
+use crate::replica::readable::live_co_owners;
+use crate::step::{Event, StepContext, TaskStep};
 use crate::time::Instant;
 use crate::token::{Partition, Token};
-use crate::turn::{Event, TaskStep, Turn};
 
 /// How many objects are healed together.
-pub const HEALED_AT_ONCE: usize = 64;
+pub const HEAL_BATCH_SIZE: usize = 64;
 
-/// The healing of some objects of one partition. Ends with the number of objects that are whole again.
+/// A task that heals a batch of objects in one partition. Its result is the number of healed objects.
 #[derive(Clone, Debug)]
 pub struct Heal {
     id: RequestId,
     partition: Partition,
-    /// The state of each object, as far as it is known.
+    /// The merged state of each object so far.
     objects: BTreeMap<ObjectKey, Option<EncodedState>>,
     owners: VecDeque<NodeId>,
-    /// Tokens that the present owner has yet to answer.
+    /// Tokens that the current owner has not returned yet.
     tokens: VecDeque<Token>,
-    asked: Option<(RequestId, NodeId)>,
-    /// The owner to be asked as soon as the budget allows it.
-    waits: Option<NodeId>,
-    /// How many owners have answered for all objects from an undamaged copy.
-    heard: usize,
-    needed: usize,
-    until: Instant,
+    in_flight: Option<(RequestId, NodeId)>,
+    /// The owner to query as soon as the budget allows.
+    deferred_owner: Option<NodeId>,
+    /// How many owners have returned all objects from an undamaged replica.
+    responses: usize,
+    required: usize,
+    deadline: Instant,
 }
 
-/// Heals what was replaced since it was set aside. Nobody else has what was there before.
-fn heal_alone(id: RequestId, objects: &[ObjectKey], turn: &mut Turn<'_>) {
+/// Heals the objects that were overwritten since their quarantine. No other node has their earlier data.
+fn heal_locally(id: RequestId, objects: &[ObjectKey], cx: &mut StepContext<'_>) {
     for key in objects {
-        if turn.replica.was_replaced(key) {
+        if cx.replica.was_replaced(key) {
             let waiter = Waiter::Coordinator(id);
-            let healed = turn.replica.heal(key, None, waiter, turn.store, turn.out);
-            turn.counts.refilled_objects += u64::from(healed.is_ok());
+            let result = cx.replica.heal(key, None, waiter, cx.store, cx.out);
+            cx.counts.refilled_objects += u64::from(result.is_ok());
         }
     }
 }
 
 impl Heal {
-    /// Begins to heal objects. `None` if too few owners can be reached, or if there is nobody to ask.
-    pub fn begin(
+    /// Starts healing objects. Returns `None` if too few owners are reachable, or if there are no other
+    /// owners.
+    pub fn start(
         id: RequestId,
         partition: Partition,
         objects: Vec<ObjectKey>,
-        turn: &mut Turn<'_>,
+        cx: &mut StepContext<'_>,
     ) -> Option<Self> {
-        let ring = turn.view.ring.clone()?;
+        let ring = cx.view.ring.clone()?;
         // While the partition moves, new owners don't have everything yet.
-        let ring = turn.view.placement(&ring, partition, None).reads;
-        let all = &ring.table[partition.index()];
-        let owners = turn.peers.healthy_by_speed(
-            turn.view,
-            (turn.now.instant, RequestKind::Read),
-            (all, TieBreak::from(partition)),
+        let ring = cx.view.placement(&ring, partition, None).read_ring;
+        let all_owners = &ring.table[partition.index()];
+        let owners = cx.peers.healthy_by_speed(
+            cx.view,
+            (cx.now.instant, RequestKind::Read),
+            (all_owners, TieBreak::from(partition)),
         );
-        let needed = living_others(turn.view, all).count();
-        if needed == 0 {
-            heal_alone(id, &objects, turn);
+        let required = live_co_owners(cx.view, all_owners).count();
+        if required == 0 {
+            heal_locally(id, &objects, cx);
             return None;
         }
-        if owners.len() < needed || objects.is_empty() {
+        if owners.len() < required || objects.is_empty() {
             return None;
         }
         let mut heal = Self {
@@ -84,14 +84,14 @@ impl Heal {
             objects: objects.into_iter().map(|key| (key, None)).collect(),
             owners: owners.into_iter().collect(),
             tokens: VecDeque::new(),
-            asked: None,
-            waits: None,
-            heard: 0,
-            needed,
-            until: turn.now.instant,
+            in_flight: None,
+            deferred_owner: None,
+            responses: 0,
+            required,
+            deadline: cx.now.instant,
         };
-        heal.ask_next_owner(turn);
-        turn.set_timer(heal.until, Timer::Deadline(id));
+        heal.query_next_owner(cx);
+        cx.set_timer(heal.deadline, Timer::Deadline(id));
         Some(heal)
     }
 
@@ -99,33 +99,33 @@ impl Heal {
         self.partition
     }
 
-    /// Whether the task waits for the answer to this request.
-    pub fn asked(&self, request: RequestId) -> bool {
-        self.asked.is_some_and(|(asked, _)| asked == request)
+    /// Whether the task is waiting for the response to this request.
+    pub fn is_awaiting(&self, request: RequestId) -> bool {
+        self.in_flight.is_some_and(|(id, _)| id == request)
     }
 
-    pub fn on(&mut self, event: Event, turn: &mut Turn<'_>) -> TaskStep<u64> {
+    pub fn on_event(&mut self, event: Event, cx: &mut StepContext<'_>) -> TaskStep<u64> {
         match event {
-            Event::Answered(from, message) => self.on_answer(from, message, turn),
+            Event::Response(from, message) => self.on_response(from, message, cx),
             Event::NotSent(peer) | Event::LinkDown(peer) if self.waits_for(peer) => {
-                self.ask_next_owner(turn)
+                self.query_next_owner(cx)
             }
-            Event::Room => match self.waits.take() {
-                Some(owner) => self.ask(owner, turn),
+            Event::CapacityAvailable => match self.deferred_owner.take() {
+                Some(owner) => self.request_states(owner, cx),
                 None => TaskStep::Waiting,
             },
-            Event::Deadline if self.waits.is_some() => {
-                self.until = turn.now.instant.after(PATIENCE);
-                turn.set_timer(self.until, Timer::Deadline(self.id));
+            Event::Deadline if self.deferred_owner.is_some() => {
+                self.deadline = cx.now.instant.after(STEP_TIMEOUT);
+                cx.set_timer(self.deadline, Timer::Deadline(self.id));
                 TaskStep::Waiting
             }
-            Event::Deadline if turn.now.instant < self.until => {
-                turn.set_timer(self.until, Timer::Deadline(self.id));
+            Event::Deadline if cx.now.instant < self.deadline => {
+                cx.set_timer(self.deadline, Timer::Deadline(self.id));
                 TaskStep::Waiting
             }
             Event::Deadline => {
-                let step = self.ask_next_owner(turn);
-                turn.set_timer(self.until, Timer::Deadline(self.id));
+                let step = self.query_next_owner(cx);
+                cx.set_timer(self.deadline, Timer::Deadline(self.id));
                 step
             }
             _ => TaskStep::Waiting,
@@ -133,94 +133,98 @@ impl Heal {
     }
 
     fn waits_for(&self, peer: NodeId) -> bool {
-        self.waits == Some(peer) || self.asked.is_some_and(|(_, asked)| asked == peer)
+        self.deferred_owner == Some(peer) || self.in_flight.is_some_and(|(_, owner)| owner == peer)
     }
 
-    fn ask_next_owner(&mut self, turn: &mut Turn<'_>) -> TaskStep<u64> {
-        (self.asked, self.waits) = (None, None);
-        if self.heard >= self.needed {
-            return self.heal(turn);
+    fn query_next_owner(&mut self, cx: &mut StepContext<'_>) -> TaskStep<u64> {
+        (self.in_flight, self.deferred_owner) = (None, None);
+        if self.responses >= self.required {
+            return self.heal(cx);
         }
-        let Some(owner) = self.owners.pop_front() else { return TaskStep::Ended(0) };
+        let Some(owner) = self.owners.pop_front() else { return TaskStep::Finished(0) };
         let mut tokens: Vec<Token> = self.objects.keys().map(ObjectKey::token).collect();
         tokens.sort_unstable();
         tokens.dedup();
         self.tokens = tokens.into();
-        self.ask(owner, turn)
+        self.request_states(owner, cx)
     }
 
-    fn ask(&mut self, owner: NodeId, turn: &mut Turn<'_>) -> TaskStep<u64> {
-        if !turn.budget.allows(turn.now.instant) {
-            (self.asked, self.waits) = (None, Some(owner));
+    fn request_states(&mut self, owner: NodeId, cx: &mut StepContext<'_>) -> TaskStep<u64> {
+        if !cx.budget.allows(cx.now.instant) {
+            (self.in_flight, self.deferred_owner) = (None, Some(owner));
             return TaskStep::Waiting;
         }
-        let ask = ExchangeAsk::States(self.tokens.iter().copied().collect());
-        self.asked = Some((turn.ask_owner(owner, self.partition, ask), owner));
-        self.until = turn.now.instant.after(PATIENCE);
+        let body = ExchangeRequest::States(self.tokens.iter().copied().collect());
+        self.in_flight = Some((cx.send_exchange_request(owner, self.partition, body), owner));
+        self.deadline = cx.now.instant.after(STEP_TIMEOUT);
         TaskStep::Waiting
     }
 
-    fn on_answer(
+    fn on_response(
         &mut self,
         from: NodeId,
         message: ShardMessage,
-        turn: &mut Turn<'_>,
+        cx: &mut StepContext<'_>,
     ) -> TaskStep<u64> {
-        let ShardMessage::ExchangeAnswered { request, round, has, answer } = message else {
+        let ShardMessage::ExchangeResponse { request, round, completeness, response } = message
+        else {
             return TaskStep::Waiting;
         };
-        if self.asked != Some((request, from)) {
+        if self.in_flight != Some((request, from)) {
             return TaskStep::Waiting;
         }
-        let ExchangeAnswer::States { answered, states } = answer else {
-            return self.ask_next_owner(turn);
+        let ExchangeResponse::States { token_count, states } = response else {
+            return self.query_next_owner(cx);
         };
-        turn.budget.spend(turn.now.instant, bytes_of(&states));
-        let answered = answered as usize;
-        if answered == 0 || answered > self.tokens.len() || !self.take(states, round, turn) {
-            return self.ask_next_owner(turn);
+        cx.budget.spend(cx.now.instant, total_bytes(&states));
+        let token_count = token_count as usize;
+        if token_count == 0
+            || token_count > self.tokens.len()
+            || !self.merge_states(states, round, cx)
+        {
+            return self.query_next_owner(cx);
         }
-        // Each page reports damage only among the tokens that it was asked for.
-        if !has.is_whole() {
-            return self.ask_next_owner(turn);
+        // Each page reports damage only among the tokens of its request.
+        if !completeness.is_complete() {
+            return self.query_next_owner(cx);
         }
-        self.tokens.drain(..answered);
+        self.tokens.drain(..token_count);
         if !self.tokens.is_empty() {
-            return self.ask(from, turn);
+            return self.request_states(from, cx);
         }
-        self.heard += 1;
-        self.ask_next_owner(turn)
+        self.responses += 1;
+        self.query_next_owner(cx)
     }
 
     /// Merges an owner's states. Returns whether they can be used.
-    fn take(
+    fn merge_states(
         &mut self,
         states: Vec<(ObjectKey, EncodedState)>,
         round: CollectRound,
-        turn: &Turn<'_>,
+        cx: &StepContext<'_>,
     ) -> bool {
-        if round < turn.replica.rounds.of(self.partition) {
+        if round < cx.replica.rounds.get(self.partition) {
             return false;
         }
         for (key, theirs) in states {
-            let Some(known) = self.objects.get_mut(&key) else { continue };
+            let Some(current) = self.objects.get_mut(&key) else { continue };
             if theirs.decode().is_err() {
                 return false;
             }
-            let merged = known.take().and_then(|known| known.merge(&theirs).ok());
-            *known = Some(merged.unwrap_or(theirs));
+            let merged = current.take().and_then(|current| current.merge(&theirs).ok());
+            *current = Some(merged.unwrap_or(theirs));
         }
         true
     }
 
-    fn heal(&mut self, turn: &mut Turn<'_>) -> TaskStep<u64> {
+    fn heal(&mut self, cx: &mut StepContext<'_>) -> TaskStep<u64> {
         let waiter = Waiter::Coordinator(self.id);
         let mut healed = 0;
         for (key, state) in std::mem::take(&mut self.objects) {
-            let result = turn.replica.heal(&key, state.as_ref(), waiter, turn.store, turn.out);
+            let result = cx.replica.heal(&key, state.as_ref(), waiter, cx.store, cx.out);
             healed += u64::from(result.is_ok());
         }
-        turn.counts.refilled_objects += healed;
-        TaskStep::Ended(healed)
+        cx.counts.refilled_objects += healed;
+        TaskStep::Finished(healed)
     }
 }

@@ -1,5 +1,5 @@
-//! Schedules the comparisons of replicas: at once after a peer's return, then every minute by one of the two
-//! owners, and soon again after an exchange that was aborted.
+//! Schedules exchanges: immediately after a peer returns, then every minute by one of the two owners, and
+//! shortly after an aborted exchange.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,20 +10,20 @@ use crate::ring::Ring;
 use crate::time::Instant;
 use crate::token::Partition;
 
-/// How often two replicas are compared while nothing happens, give or take a quarter.
-pub const EXCHANGE_EVERY: Duration = Duration::from_mins(1);
-/// The pause after an exchange that was aborted, give or take a quarter.
-pub const TRY_AGAIN: Duration = Duration::from_secs(5);
-/// The first pause before a pair is compared again if a change of the ring waits for it. The pause doubles
-/// each time, up to [`TRY_AGAIN`].
-const SOON_AGAIN: Duration = Duration::from_millis(50);
-/// Urgent exchanges are spread over this period, in random order, so that not all owners of a partition turn
-/// to the same one.
-const AT_ONCE: Duration = Duration::from_millis(500);
-/// The same if a change of the ring waits for the exchanges.
-const WHILE_MOVING: Duration = Duration::from_millis(100);
-/// How many exchanges of one shard with near peers may be in progress. With distant ones, there are more.
-pub const MOST_EXCHANGES: usize = 4;
+/// How often two replicas are routinely compared, with ±25 % jitter.
+pub const EXCHANGE_INTERVAL: Duration = Duration::from_mins(1);
+/// The delay after an aborted exchange, with ±25 % jitter.
+pub const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The initial retry delay for a pair that a ring change is waiting for. It doubles each time, up to
+/// [`RETRY_INTERVAL`].
+const INITIAL_MOVE_BACKOFF: Duration = Duration::from_millis(50);
+/// Urgent exchanges are spread randomly over this period, so that a partition's owners don't all contact the
+/// same peer.
+const URGENT_JITTER: Duration = Duration::from_millis(500);
+/// Like [`URGENT_JITTER`], for exchanges that a ring change is waiting for.
+const MOVE_JITTER: Duration = Duration::from_millis(100);
+/// The maximum number of concurrent exchanges per shard with nearby peers. Distant peers get more.
+pub const MAX_EXCHANGES: usize = 4;
 
 /// A partition and another owner of it.
 pub type Pair = (Partition, NodeId);
@@ -34,12 +34,12 @@ pub struct Schedule {
     random: Random,
     due: BTreeMap<Pair, Instant>,
     queue: BTreeSet<(Instant, Pair)>,
-    /// When the last exchange began after which each pair was equal.
-    alike: BTreeMap<Pair, Instant>,
-    /// Pairs whose peer was away, with the time of its return. They stay until they are found equal.
-    apart: BTreeMap<Pair, Instant>,
+    /// For each pair, the start time of the last exchange that left it in sync.
+    last_in_sync: BTreeMap<Pair, Instant>,
+    /// Pairs whose peer was down, with the time of its return. Removed once they are in sync again.
+    out_of_sync: BTreeMap<Pair, Instant>,
     /// How often each pair has been rescheduled since the last progress of the change.
-    again: BTreeMap<Pair, u32>,
+    retries: BTreeMap<Pair, u32>,
 }
 
 impl Schedule {
@@ -48,106 +48,109 @@ impl Schedule {
             random,
             due: BTreeMap::new(),
             queue: BTreeSet::new(),
-            alike: BTreeMap::new(),
-            apart: BTreeMap::new(),
-            again: BTreeMap::new(),
+            last_in_sync: BTreeMap::new(),
+            out_of_sync: BTreeMap::new(),
+            retries: BTreeMap::new(),
         }
     }
 
-    /// Schedules a pair as soon as there is room.
-    pub fn at_once(&mut self, now: Instant, pair: Pair) {
-        let spread = self.below(AT_ONCE);
-        self.no_later_than(now.after(spread), pair);
+    /// Schedules a pair as soon as possible.
+    pub fn schedule_urgent(&mut self, now: Instant, pair: Pair) {
+        let jitter = self.jitter(URGENT_JITTER);
+        self.schedule_by(now.after(jitter), pair);
     }
 
-    /// Schedules a pair that a change of the ring waits for, as soon as there is room.
-    pub fn for_a_move(&mut self, now: Instant, pair: Pair) {
-        self.again.remove(&pair);
-        let spread = self.below(WHILE_MOVING);
-        self.no_later_than(now.after(spread), pair);
+    /// Schedules a pair that a ring change is waiting for as soon as possible, and resets its backoff.
+    pub fn schedule_for_move(&mut self, now: Instant, pair: Pair) {
+        self.retries.remove(&pair);
+        let jitter = self.jitter(MOVE_JITTER);
+        self.schedule_by(now.after(jitter), pair);
     }
 
     /// Schedules a pair for `at`, unless it is already scheduled for an earlier time.
-    pub fn no_later_than(&mut self, at: Instant, pair: Pair) {
+    pub fn schedule_by(&mut self, at: Instant, pair: Pair) {
         if self.due.get(&pair).is_none_or(|&due| at < due) {
             self.set(at, pair);
         }
     }
 
-    /// Schedules a pair after approximately this time.
-    pub fn after(&mut self, now: Instant, about: Duration, pair: Pair) {
-        let jitter = self.below(about / 2);
-        self.no_later_than(now.after(about * 3 / 4 + jitter), pair);
+    /// Schedules a pair after `delay`, with ±25 % jitter.
+    pub fn schedule_after(&mut self, now: Instant, delay: Duration, pair: Pair) {
+        let jitter = self.jitter(delay / 2);
+        self.schedule_by(now.after(delay * 3 / 4 + jitter), pair);
     }
 
-    /// Schedules a pair that a change of the ring is still waiting for. The pauses grow as long as this goes on.
-    pub fn soon_again(&mut self, now: Instant, pair: Pair) {
-        let times = self.again.entry(pair).or_default();
-        let about = SOON_AGAIN.saturating_mul(2u32.saturating_pow(*times)).min(TRY_AGAIN);
-        *times += 1;
-        self.after(now, about, pair);
+    /// Reschedules a pair that a ring change is still waiting for, with exponential backoff.
+    pub fn retry_for_move(&mut self, now: Instant, pair: Pair) {
+        let retries = self.retries.entry(pair).or_default();
+        let delay =
+            INITIAL_MOVE_BACKOFF.saturating_mul(2u32.saturating_pow(*retries)).min(RETRY_INTERVAL);
+        *retries += 1;
+        self.schedule_after(now, delay, pair);
     }
 
     fn set(&mut self, at: Instant, pair: Pair) {
-        if let Some(before) = self.due.insert(pair, at) {
-            self.queue.remove(&(before, pair));
+        if let Some(previous) = self.due.insert(pair, at) {
+            self.queue.remove(&(previous, pair));
         }
         self.queue.insert((at, pair));
     }
 
-    /// The next pair that is due, removed from the schedule.
-    pub fn next(&mut self, now: Instant) -> Option<Pair> {
+    /// Removes and returns the next pair that is due.
+    pub fn pop_due(&mut self, now: Instant) -> Option<Pair> {
         let &(at, pair) = self.queue.first().filter(|(at, _)| *at <= now)?;
         self.queue.remove(&(at, pair));
         self.due.remove(&pair);
         Some(pair)
     }
 
-    /// The peer of a pair was away and is back, so either side may have missed writes.
-    pub fn returned(&mut self, now: Instant, pair: Pair) {
-        self.apart.insert(pair, now);
+    /// Records that a pair's peer is back after being down, so either side may have missed writes.
+    pub fn on_peer_returned(&mut self, now: Instant, pair: Pair) {
+        self.out_of_sync.insert(pair, now);
     }
 
-    /// Notes that a pair is equal after an exchange of this node that began at `began`.
-    pub fn found_alike(&mut self, began: Instant, pair: Pair) {
-        self.alike.insert(pair, began);
-        self.peer_found_alike(began, pair);
+    /// Records that a pair is in sync after an exchange that this node started at `started_at`.
+    pub fn mark_in_sync(&mut self, started_at: Instant, pair: Pair) {
+        self.last_in_sync.insert(pair, started_at);
+        self.mark_in_sync_by_peer(started_at, pair);
     }
 
-    /// The same for an exchange that the peer began. The peer schedules the next one.
-    pub fn peer_found_alike(&mut self, began: Instant, pair: Pair) {
-        if self.apart.get(&pair).is_some_and(|&since| since <= began) {
-            self.apart.remove(&pair);
+    /// Like [`Self::mark_in_sync`], for an exchange that the peer started. The peer schedules the next one.
+    pub fn mark_in_sync_by_peer(&mut self, started_at: Instant, pair: Pair) {
+        if self.out_of_sync.get(&pair).is_some_and(|&since| since <= started_at) {
+            self.out_of_sync.remove(&pair);
         }
     }
 
-    /// Whether the peer of a pair was away, and the two have not been found equal since.
-    pub fn is_apart(&self, pair: Pair) -> bool {
-        self.apart.contains_key(&pair)
+    /// Whether a pair's peer was down, and no exchange has brought them in sync since.
+    pub fn is_out_of_sync(&self, pair: Pair) -> bool {
+        self.out_of_sync.contains_key(&pair)
     }
 
-    /// When the last exchange began after which a pair was equal. `None` if there was none since the node started.
-    pub fn last_alike(&self, pair: Pair) -> Option<Instant> {
-        self.alike.get(&pair).copied()
+    /// The start time of the last exchange that left a pair in sync, or `None` if there was none since the
+    /// node started.
+    pub fn last_in_sync(&self, pair: Pair) -> Option<Instant> {
+        self.last_in_sync.get(&pair).copied()
     }
 
     /// Forgets the pairs that no longer exist.
-    pub fn keep(&mut self, still: impl Fn(&Pair) -> bool) {
-        self.due.retain(|pair, _| still(pair));
-        self.alike.retain(|pair, _| still(pair));
-        self.apart.retain(|pair, _| still(pair));
-        self.again.clear();
+    pub fn retain(&mut self, keep: impl Fn(&Pair) -> bool) {
+        self.due.retain(|pair, _| keep(pair));
+        self.last_in_sync.retain(|pair, _| keep(pair));
+        self.out_of_sync.retain(|pair, _| keep(pair));
+        self.retries.clear();
         let due = &self.due;
         self.queue.retain(|(_, pair)| due.contains_key(pair));
     }
 
-    fn below(&mut self, duration: Duration) -> Duration {
-        Duration::from_millis(u64::from(self.random.below(duration.as_millis() as u32 + 1)))
+    fn jitter(&mut self, max: Duration) -> Duration {
+        Duration::from_millis(u64::from(self.random.below(max.as_millis() as u32 + 1)))
     }
 }
 
-/// Whether this node begins the regular exchanges of a pair. Each of two owners does so for half of the partitions.
-pub fn begins(me: NodeId, (partition, peer): Pair) -> bool {
+/// Whether this node initiates a pair's regular exchanges. Each of the two owners does so for half of the
+/// partitions.
+pub fn is_initiator(me: NodeId, (partition, peer): Pair) -> bool {
     (partition.get() % 2 == 0) == (me < peer)
 }
 
@@ -178,81 +181,88 @@ mod tests {
     }
 
     #[test]
-    fn what_is_due_comes_once_and_the_earlier_time_holds() {
+    fn pair_is_due_once_at_earliest_time() {
         let mut schedule = schedule();
-        schedule.no_later_than(at(60), A);
-        schedule.no_later_than(at(30), B);
-        schedule.no_later_than(at(10), A);
-        schedule.no_later_than(at(90), A);
-        assert_eq!(schedule.next(at(9)), None);
-        assert_eq!(schedule.next(at(10)), Some(A));
-        assert_eq!(schedule.next(at(29)), None);
-        assert_eq!(schedule.next(at(100)), Some(B));
-        assert_eq!(schedule.next(at(100)), None, "each was taken once");
+        schedule.schedule_by(at(60), A);
+        schedule.schedule_by(at(30), B);
+        schedule.schedule_by(at(10), A);
+        schedule.schedule_by(at(90), A);
+        assert_eq!(schedule.pop_due(at(9)), None);
+        assert_eq!(schedule.pop_due(at(10)), Some(A));
+        assert_eq!(schedule.pop_due(at(29)), None);
+        assert_eq!(schedule.pop_due(at(100)), Some(B));
+        assert_eq!(schedule.pop_due(at(100)), None, "each was taken once");
     }
 
     #[test]
-    fn a_pair_that_is_no_more_is_forgotten() {
+    fn retain_drops_removed_pairs() {
         let mut schedule = schedule();
-        schedule.at_once(at(0), A);
-        schedule.at_once(at(0), B);
-        schedule.found_alike(at(1), A);
-        schedule.found_alike(at(2), B);
-        schedule.keep(|pair| *pair == B);
-        assert_eq!(schedule.next(at(1)), Some(B));
-        assert_eq!(schedule.next(at(1)), None);
-        assert_eq!((schedule.last_alike(A), schedule.last_alike(B)), (None, Some(at(2))));
+        schedule.schedule_urgent(at(0), A);
+        schedule.schedule_urgent(at(0), B);
+        schedule.mark_in_sync(at(1), A);
+        schedule.mark_in_sync(at(2), B);
+        schedule.retain(|pair| *pair == B);
+        assert_eq!(schedule.pop_due(at(1)), Some(B));
+        assert_eq!(schedule.pop_due(at(1)), None);
+        assert_eq!((schedule.last_in_sync(A), schedule.last_in_sync(B)), (None, Some(at(2))));
     }
 
     #[test]
-    fn a_pair_is_apart_from_a_return_until_an_exchange_that_began_later() {
+    fn returned_peer_is_out_of_sync_until_later_exchange() {
         let mut schedule = schedule();
-        assert!(!schedule.is_apart(A));
-        schedule.returned(at(10), A);
-        schedule.found_alike(at(9), A);
-        assert!(schedule.is_apart(A), "what it missed may have been written after that began");
-        schedule.found_alike(at(12), A);
-        assert!(!schedule.is_apart(A));
-        schedule.returned(at(20), A);
-        schedule.peer_found_alike(at(21), A);
-        assert!(!schedule.is_apart(A));
-        assert_eq!(schedule.last_alike(A), Some(at(12)), "only own exchanges are dated");
+        assert!(!schedule.is_out_of_sync(A));
+        schedule.on_peer_returned(at(10), A);
+        schedule.mark_in_sync(at(9), A);
+        assert!(
+            schedule.is_out_of_sync(A),
+            "what it missed may have been written after that began"
+        );
+        schedule.mark_in_sync(at(12), A);
+        assert!(!schedule.is_out_of_sync(A));
+        schedule.on_peer_returned(at(20), A);
+        schedule.mark_in_sync_by_peer(at(21), A);
+        assert!(!schedule.is_out_of_sync(A));
+        assert_eq!(schedule.last_in_sync(A), Some(at(12)), "only own exchanges are dated");
     }
 
     #[test]
-    fn of_two_owners_one_begins_and_each_does_for_half_of_the_partitions() {
-        let (one, two) = (NodeId::new(1), NodeId::new(2));
-        let begun = (0..100).map(Partition::new).filter(|&p| begins(one, (p, two))).count();
-        assert_eq!(begun, 50);
+    fn each_owner_initiates_half_of_partitions() {
+        let (a, b) = (NodeId::new(1), NodeId::new(2));
+        let count = (0..100).map(Partition::new).filter(|&p| is_initiator(a, (p, b))).count();
+        assert_eq!(count, 50);
         for partition in (0..100).map(Partition::new) {
-            assert_ne!(begins(one, (partition, two)), begins(two, (partition, one)));
+            assert_ne!(is_initiator(a, (partition, b)), is_initiator(b, (partition, a)));
         }
     }
 
     #[test]
-    fn a_pair_that_a_change_waits_for_is_tried_soon_and_then_less_often() {
+    fn move_retries_back_off() {
         let mut schedule = schedule();
         let mut now = at(0);
-        let mut waits = Vec::new();
+        let mut delays = Vec::new();
         for _ in 0..12 {
-            schedule.soon_again(now, A);
+            schedule.retry_for_move(now, A);
             let due = schedule.due[&A];
-            waits.push(due.since(now));
+            delays.push(due.since(now));
             now = due;
-            assert_eq!(schedule.next(now), Some(A));
+            assert_eq!(schedule.pop_due(now), Some(A));
         }
-        assert!(waits[0] < Duration::from_millis(100), "{waits:?}");
-        assert!(waits[11] >= TRY_AGAIN * 3 / 4, "{waits:?}");
-        schedule.keep(|_| true);
-        schedule.soon_again(now, A);
+        assert!(delays[0] < Duration::from_millis(100), "{delays:?}");
+        assert!(delays[11] >= RETRY_INTERVAL * 3 / 4, "{delays:?}");
+        schedule.retain(|_| true);
+        schedule.retry_for_move(now, A);
         assert!(schedule.due[&A].since(now) < Duration::from_millis(100), "another change");
     }
 
     #[test]
-    fn jitter_stays_within_a_quarter() {
+    fn jitter_is_within_25_percent() {
         let mut schedule = schedule();
         for number in 0..200 {
-            schedule.after(at(0), EXCHANGE_EVERY, (Partition::new(number), NodeId::new(1)));
+            schedule.schedule_after(
+                at(0),
+                EXCHANGE_INTERVAL,
+                (Partition::new(number), NodeId::new(1)),
+            );
         }
         assert!(schedule.queue.iter().all(|(due, _)| *due >= at(45) && *due <= at(75)));
         let times: BTreeSet<Instant> = schedule.queue.iter().map(|(due, _)| *due).collect();

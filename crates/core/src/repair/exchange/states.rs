@@ -1,60 +1,60 @@
-//! The states that an exchange moves: they are pulled and merged first, then pushed if the peer still
-//! lacks something. (How whole partitions move to other owners is in [`crate::ring::transfer`].)
+//! Transfers the states of an exchange: first pulls and merges them, then pushes any result that the peer is
+//! missing. (See [`crate::ring::transfer`] for moving whole partitions to other owners.)
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::Aim;
+use super::ExchangeMode;
 use super::compare::{Differences, Pull};
 use crate::encoded::EncodedState;
 use crate::identity::NodeId;
 use crate::merkle::TreeSum;
 use crate::object::ObjectKey;
-use crate::peers::delivery::Reason;
+use crate::peers::delivery::DeliveryReason;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::message::RequestId;
 use crate::replica::{Durability, Waiter};
+use crate::step::StepContext;
 use crate::token::{Partition, Token};
-use crate::turn::Turn;
 
-/// For how many tokens one request asks a near peer. Requests wait while all their states are merged.
-const PULL_AT_ONCE: usize = 16;
-/// The most for a distant peer.
-const MAX_PULLED: usize = 256;
-/// With this many bytes on their way to the disk, nothing more is requested.
+/// The number of tokens per request to a nearby peer. Client requests wait while their states are merged.
+const PULL_BATCH_SIZE: usize = 16;
+/// The maximum number of tokens per request to a distant peer.
+const MAX_PULL_BATCH_SIZE: usize = 256;
+/// No more states are requested while this many bytes are unsynced.
 const MAX_UNSYNCED_BYTES: usize = 1 << 20;
-/// How many strong keys are decided at the same time.
-const DECIDED_AT_ONCE: usize = 64;
+/// The maximum number of concurrent Paxos rounds for strong keys.
+const MAX_UNDECIDED_KEYS: usize = 64;
 /// With more tokens than this to push, no further leaves are compared.
-const PUSH_BACKLOG: usize = 4096;
+const MAX_PUSH_BACKLOG: usize = 4096;
 
-/// What an exchange has to move, and what is on its way.
+/// An exchange's queued and in-flight transfers.
 #[derive(Clone, Debug)]
 pub(super) struct StateTransfer {
     id: RequestId,
     partition: Partition,
     peer: NodeId,
-    pull: BTreeMap<Token, Pull>,
+    to_pull: BTreeMap<Token, Pull>,
     /// Tokens that were requested.
     pulling: BTreeMap<Token, Pull>,
-    push: VecDeque<Token>,
-    /// Objects of the last token that found no room. They are read again: a state that waits may be deleted and collected,
-    /// and must not come back (rule 13).
+    to_push: VecDeque<Token>,
+    /// Objects of the last token that exceeded the send capacity. Only their keys are kept, because a waiting
+    /// state may be deleted and collected, and must not be resurrected (rule 13).
     deferred: VecDeque<ObjectKey>,
     /// The sizes of the states that were merged here and are not on disk yet, and their sum.
     unsynced: VecDeque<usize>,
     unsynced_bytes: usize,
-    /// Strong keys that are being decided by a majority.
+    /// The number of strong keys with a Paxos round in progress.
     undecided: usize,
     /// States that were sent and have not been acknowledged.
-    sent: usize,
+    in_flight: usize,
     transferred: u64,
     /// States that could not be merged here.
-    not_pulled: u64,
+    failed_pulls: u64,
     /// States that the peer did not accept.
-    not_pushed: u64,
+    failed_pushes: u64,
 }
 
-/// An answer that a correct peer never gives.
+/// A response that a correct peer never sends.
 #[derive(Debug)]
 pub(super) struct ProtocolError;
 
@@ -64,209 +64,216 @@ impl StateTransfer {
             id,
             partition,
             peer,
-            pull: BTreeMap::new(),
+            to_pull: BTreeMap::new(),
             pulling: BTreeMap::new(),
-            push: VecDeque::new(),
+            to_push: VecDeque::new(),
             deferred: VecDeque::new(),
             unsynced: VecDeque::new(),
             unsynced_bytes: 0,
             undecided: 0,
-            sent: 0,
+            in_flight: 0,
             transferred: 0,
-            not_pulled: 0,
-            not_pushed: 0,
+            failed_pulls: 0,
+            failed_pushes: 0,
         }
     }
 
-    pub(super) fn add(&mut self, found: Differences) {
-        self.pull.extend(found.pull);
-        self.push.extend(found.push);
+    pub(super) fn add(&mut self, diff: Differences) {
+        self.to_pull.extend(diff.pull);
+        self.to_push.extend(diff.push);
     }
 
     /// Whether more leaves may be compared before the known differences have been moved.
     pub(super) fn wants_more(&self, scale: usize) -> bool {
-        self.pull.len() < batch(scale) && self.push.len() < PUSH_BACKLOG
+        self.to_pull.len() < batch_size(scale) && self.to_push.len() < MAX_PUSH_BACKLOG
     }
 
     pub(super) fn has_tokens_to_pull(&self) -> bool {
-        !self.pull.is_empty()
+        !self.to_pull.is_empty()
     }
 
     /// The tokens to request next.
     pub(super) fn next_to_pull(&mut self, scale: usize) -> Vec<Token> {
         let next: Vec<_> =
-            std::iter::from_fn(|| self.pull.pop_first()).take(batch(scale)).collect();
+            std::iter::from_fn(|| self.to_pull.pop_first()).take(batch_size(scale)).collect();
         self.pulling.extend(next.iter().copied());
         next.into_iter().map(|(token, _)| token).collect()
     }
 
-    /// Whether the disk and the majorities of strong keys keep up with the states that have arrived.
-    pub(super) fn keeps_up(&self, turn: &Turn<'_>) -> bool {
+    /// Whether the disk and the Paxos rounds are keeping up with the received states.
+    pub(super) fn is_keeping_up(&self, cx: &StepContext<'_>) -> bool {
         self.unsynced_bytes < MAX_UNSYNCED_BYTES
-            && self.undecided + turn.undecided.len() < DECIDED_AT_ONCE
+            && self.undecided + cx.undecided.len() < MAX_UNDECIDED_KEYS
     }
 
-    /// Merges the peer's states for the first `answered` tokens of a request. The limits on clients' writes
+    /// Merges the peer's states for the first `token_count` tokens of a request. The limits on client writes
     /// don't apply here.
-    pub(super) fn take(
+    pub(super) fn on_states(
         &mut self,
-        asked: &[Token],
-        answered: u32,
+        requested: &[Token],
+        token_count: u32,
         states: Vec<(ObjectKey, EncodedState)>,
         round: CollectRound,
-        turn: &mut Turn<'_>,
+        cx: &mut StepContext<'_>,
     ) -> Result<(), ProtocolError> {
-        let answered = answered as usize;
-        if answered == 0 || answered > asked.len() {
+        let token_count = token_count as usize;
+        if token_count == 0 || token_count > requested.len() {
             return Err(ProtocolError);
         }
-        let tokens: BTreeSet<Token> = asked[..answered].iter().copied().collect();
+        let tokens: BTreeSet<Token> = requested[..token_count].iter().copied().collect();
         if states.iter().any(|(key, _)| !tokens.contains(&key.token())) {
             return Err(ProtocolError);
         }
-        let (states, strong_tokens) = self.take_all(states, round, turn);
-        for &token in asked {
+        let (states, strong_tokens) = self.merge_all(states, round, cx);
+        for &token in requested {
             let Some(pull) = self.pulling.remove(&token) else { continue };
             if !tokens.contains(&token) {
-                self.pull.insert(token, pull);
+                self.to_pull.insert(token, pull);
                 continue;
             }
             if strong_tokens.contains(&token) {
                 continue;
             }
-            let ours = here_of(token, pull, &states, turn);
-            if !ours.is_empty() && sum(&ours) != pull.theirs {
-                self.push.push_back(token);
+            let ours = local_states(token, pull, &states, cx);
+            if !ours.is_empty() && sum(&ours) != pull.their_sum {
+                self.to_push.push_back(token);
             }
         }
         Ok(())
     }
 
-    /// Merges the peer's states, except those of strong keys that need a majority. Returns the former, and the tokens of
-    /// the latter.
-    pub(super) fn take_all(
+    /// Merges the peer's states, except for strong keys that need a Paxos round. Returns the merged states,
+    /// and the tokens of those strong keys.
+    pub(super) fn merge_all(
         &mut self,
         mut states: Vec<(ObjectKey, EncodedState)>,
         round: CollectRound,
-        turn: &mut Turn<'_>,
+        cx: &mut StepContext<'_>,
     ) -> (Vec<(ObjectKey, EncodedState)>, BTreeSet<Token>) {
-        // A node that has lost its data takes what others have. Any other one must not be told what to have of a
-        // strong key by a single owner.
-        let is_lost = turn.readable.is_lost(self.partition);
+        // Only a node that has lost its data may accept a strong key's state from a single owner.
+        let is_lost = cx.readable.is_lost(self.partition);
         let mut strong_tokens = BTreeSet::new();
         for (key, _) in states.extract_if(.., |(_, state)| state.is_strong() && !is_lost) {
             strong_tokens.insert(key.token());
-            self.decide(key, turn);
+            self.repair_strong_key(key, cx);
         }
-        // A state from before a collection round must not bring back what was collected (rule 13).
-        if round < turn.replica.rounds.of(self.partition) {
-            self.not_pulled += states.len() as u64;
+        // A state from before a collection round must not resurrect collected data (rule 13).
+        if round < cx.replica.rounds.get(self.partition) {
+            self.failed_pulls += states.len() as u64;
         } else {
             for (key, state) in &states {
-                self.merge(key, state, turn);
+                self.merge(key, state, cx);
             }
         }
         (states, strong_tokens)
     }
 
-    /// Has a strong key decided by a majority, which brings all owners up to date.
-    fn decide(&mut self, key: ObjectKey, turn: &mut Turn<'_>) {
+    /// Starts a Paxos round for a strong key, which brings all owners up to date.
+    fn repair_strong_key(&mut self, key: ObjectKey, cx: &mut StepContext<'_>) {
         self.undecided += 1;
-        turn.undecided.push((key, self.id));
+        cx.undecided.push((key, self.id));
     }
 
-    /// A strong key was decided, or no majority could be reached.
-    pub(super) fn decided(&mut self, by_majority: bool) {
+    /// Handles the end of a Paxos round. `by_majority` is false if no majority was reachable.
+    pub(super) fn on_decided(&mut self, by_majority: bool) {
         self.undecided = self.undecided.saturating_sub(1);
-        self.not_pulled += u64::from(!by_majority);
+        self.failed_pulls += u64::from(!by_majority);
         self.transferred += u64::from(by_majority);
     }
 
-    fn merge(&mut self, key: &ObjectKey, state: &EncodedState, turn: &mut Turn<'_>) {
+    fn merge(&mut self, key: &ObjectKey, state: &EncodedState, cx: &mut StepContext<'_>) {
         let waiter = Waiter::Coordinator(self.id);
-        match turn.replica.merge(key, state, waiter, turn.store, turn.out) {
+        match cx.replica.merge(key, state, waiter, cx.store, cx.out) {
             Ok(Durability::OnDisk) => {}
             Ok(Durability::Pending) => {
                 self.unsynced.push_back(state.as_bytes().len());
                 self.unsynced_bytes += state.as_bytes().len();
-                self.moved(state.as_bytes().len(), turn);
+                self.record_transfer(state.as_bytes().len(), cx);
             }
-            Err(_) => self.not_pulled += 1,
+            Err(_) => self.failed_pulls += 1,
         }
     }
 
-    /// Sends what the peer lacks, as long as there is room on the way to it. Returns how many states were sent.
-    pub(super) fn push(&mut self, aim: Aim, turn: &mut Turn<'_>) -> usize {
-        let before = self.sent;
-        while self.has_more_to_push() && self.has_room(turn) {
-            let Some(states) = self.next_to_push(turn) else { break };
+    /// Sends the states that the peer is missing, while there is capacity. Returns how many were sent.
+    pub(super) fn push(&mut self, mode: ExchangeMode, cx: &mut StepContext<'_>) -> usize {
+        let before = self.in_flight;
+        while self.has_more_to_push() && self.has_capacity(cx) {
+            let Some(states) = self.next_to_push(cx) else { break };
             for (key, state) in states {
-                if self.has_room(turn) {
-                    self.push_state(aim, key, &state, turn);
+                if self.has_capacity(cx) {
+                    self.push_state(mode, key, &state, cx);
                 } else {
                     self.deferred.push_back(key);
                 }
             }
         }
-        self.sent - before
+        self.in_flight - before
     }
 
     fn has_more_to_push(&self) -> bool {
-        !self.push.is_empty() || !self.deferred.is_empty()
+        !self.to_push.is_empty() || !self.deferred.is_empty()
     }
 
-    fn has_room(&self, turn: &mut Turn<'_>) -> bool {
-        self.undecided < DECIDED_AT_ONCE && turn.may_deliver(self.peer, Reason::Task(self.id))
+    fn has_capacity(&self, cx: &mut StepContext<'_>) -> bool {
+        self.undecided < MAX_UNDECIDED_KEYS
+            && cx.may_deliver(self.peer, DeliveryReason::Task(self.id))
     }
 
     /// The current states of the next deferred key or token.
-    fn next_to_push(&mut self, turn: &Turn<'_>) -> Option<Vec<(ObjectKey, EncodedState)>> {
+    fn next_to_push(&mut self, cx: &StepContext<'_>) -> Option<Vec<(ObjectKey, EncodedState)>> {
         let deferred = self.deferred.pop_front();
-        let token = deferred.as_ref().map(ObjectKey::token).or_else(|| self.push.pop_front())?;
-        let mut states = turn.replica.states_at(token, turn.store);
+        let token = deferred.as_ref().map(ObjectKey::token).or_else(|| self.to_push.pop_front())?;
+        let mut states = cx.replica.states_at(token, cx.store);
         states.retain(|(key, _)| deferred.as_ref().is_none_or(|deferred| deferred == key));
         Some(states)
     }
 
-    fn push_state(&mut self, aim: Aim, key: ObjectKey, state: &EncodedState, turn: &mut Turn<'_>) {
+    fn push_state(
+        &mut self,
+        mode: ExchangeMode,
+        key: ObjectKey,
+        state: &EncodedState,
+        cx: &mut StepContext<'_>,
+    ) {
         if state.is_strong() {
-            // The new owners have what a majority decided before they voted alone. And while this node is refilled it has
-            // no vote, which a majority may lack.
-            if aim != Aim::HandOver && !turn.readable.is_lost(self.partition) {
-                self.decide(key, turn);
+            // A handover needs no Paxos round: the new owners received all decided states before they started
+            // to vote without the old ones. A node that is being refilled skips it too, because it has no
+            // vote, so there may be no majority.
+            if mode != ExchangeMode::HandOver && !cx.readable.is_lost(self.partition) {
+                self.repair_strong_key(key, cx);
             }
             return;
         }
-        let round = turn.replica.rounds.of(self.partition);
-        if turn.deliver(round, self.peer, (&key, state), Reason::Task(self.id)) {
-            turn.counts.exchanged_bytes += state.as_bytes().len() as u64;
-            self.sent += 1;
+        let round = cx.replica.rounds.get(self.partition);
+        if cx.deliver(round, self.peer, (&key, state), DeliveryReason::Task(self.id)) {
+            cx.counts.exchanged_bytes += state.as_bytes().len() as u64;
+            self.in_flight += 1;
         } else {
-            self.not_pushed += 1;
+            self.failed_pushes += 1;
         }
     }
 
-    /// Another merged state is on disk.
-    pub(super) fn synced(&mut self) {
+    /// Records that the oldest unsynced state is on disk.
+    pub(super) fn on_synced(&mut self) {
         self.unsynced_bytes -= self.unsynced.pop_front().unwrap_or(0);
     }
 
-    /// Another state that was sent is on the peer's disk.
-    pub(super) fn delivered(&mut self, turn: &mut Turn<'_>) {
-        self.sent = self.sent.saturating_sub(1);
-        self.moved(0, turn);
+    /// Records that a pushed state is on the peer's disk.
+    pub(super) fn on_delivered(&mut self, cx: &mut StepContext<'_>) {
+        self.in_flight = self.in_flight.saturating_sub(1);
+        self.record_transfer(0, cx);
     }
 
-    /// A state that was sent did not arrive.
-    pub(super) fn not_delivered(&mut self) {
-        self.sent = self.sent.saturating_sub(1);
-        self.not_pushed += 1;
+    /// Records that a pushed state did not arrive.
+    pub(super) fn on_delivery_failed(&mut self) {
+        self.in_flight = self.in_flight.saturating_sub(1);
+        self.failed_pushes += 1;
     }
 
-    fn moved(&mut self, bytes: usize, turn: &mut Turn<'_>) {
+    fn record_transfer(&mut self, bytes: usize, cx: &mut StepContext<'_>) {
         self.transferred += 1;
-        turn.counts.exchanged_objects += 1;
-        turn.counts.exchanged_bytes += bytes as u64;
+        cx.counts.exchanged_objects += 1;
+        cx.counts.exchanged_bytes += bytes as u64;
     }
 
     /// Whether the exchange waits for the disk, or for a majority of owners.
@@ -274,26 +281,29 @@ impl StateTransfer {
         !self.unsynced.is_empty() || self.undecided > 0
     }
 
-    /// States on their way to the peer.
-    pub(super) fn under_way(&self) -> usize {
-        self.sent
+    /// The number of states in flight to the peer.
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        self.pull.is_empty() && !self.has_more_to_push() && self.sent == 0 && !self.is_waiting()
+    pub(super) fn is_finished(&self) -> bool {
+        self.to_pull.is_empty()
+            && !self.has_more_to_push()
+            && self.in_flight == 0
+            && !self.is_waiting()
     }
 
     /// Whether everything that was requested is on disk here.
     pub(super) fn pulled_all(&self) -> bool {
-        self.not_pulled == 0
-            && self.pull.is_empty()
+        self.failed_pulls == 0
+            && self.to_pull.is_empty()
             && self.pulling.is_empty()
             && !self.is_waiting()
     }
 
     /// Whether the peer has accepted everything that was sent.
     pub(super) fn pushed_all(&self) -> bool {
-        self.not_pushed == 0
+        self.failed_pushes == 0
     }
 
     pub(super) fn transferred(&self) -> u64 {
@@ -301,33 +311,35 @@ impl StateTransfer {
     }
 }
 
-fn batch(scale: usize) -> usize {
-    (PULL_AT_ONCE * scale).min(MAX_PULLED)
+fn batch_size(scale: usize) -> usize {
+    (PULL_BATCH_SIZE * scale).min(MAX_PULL_BATCH_SIZE)
 }
 
-/// This node's objects of a token after the merge. If there were none before, these are the received objects.
-/// They are read by name, which saves a search in the store for each object of a refill.
-fn here_of(
+/// The local objects of a token after the merge. If there were none before, the received objects are looked
+/// up by key, which saves a store seek per object during a refill.
+fn local_states(
     token: Token,
     pull: Pull,
-    came: &[(ObjectKey, EncodedState)],
-    turn: &mut Turn<'_>,
+    received: &[(ObjectKey, EncodedState)],
+    cx: &mut StepContext<'_>,
 ) -> Vec<(ObjectKey, EncodedState)> {
-    if pull.is_here {
-        return turn.replica.states_at(token, turn.store);
+    if pull.exists_locally {
+        return cx.replica.states_at(token, cx.store);
     }
-    let of_token = came.iter().map(|(key, _)| key).filter(|key| key.token() == token);
-    let here = of_token.filter_map(|key| {
-        let (state, _) = turn.stored_state(key).ok()?;
+    let keys = received.iter().map(|(key, _)| key).filter(|key| key.token() == token);
+    let states = keys.filter_map(|key| {
+        let (state, _) = cx.stored_state(key).ok()?;
         Some((key.clone(), state?))
     });
-    here.collect()
+    states.collect()
 }
 
-/// The sum of these objects of one token, as a leaf's item has it.
+/// The sum of one token's objects, in the form used by a leaf item.
 fn sum(objects: &[(ObjectKey, EncodedState)]) -> u64 {
     objects
         .iter()
-        .fold(TreeSum::default(), |sum, (key, state)| sum.plus(TreeSum::of(key, state.digest())))
-        .short()
+        .fold(TreeSum::default(), |sum, (key, state)| {
+            sum.plus(TreeSum::for_object(key, state.digest()))
+        })
+        .low_bits()
 }

@@ -1,10 +1,10 @@
-//! The parts of a partition in which this node has nothing. They need no comparison: their objects are pulled page by
-//! page, in several streams at once.
+//! Streams the ranges of a partition that are empty on this node. They need no comparison, so their objects
+//! are pulled page by page, in several concurrent streams.
 
 use std::collections::VecDeque;
 
 use crate::merkle::{LeafIndex, Tree, TreeSum};
-use crate::protocol::message::{MAX_RANGES_ASKED, TokenRange};
+use crate::protocol::message::{MAX_RANGES_PER_REQUEST, TokenRange};
 use crate::token::{Partition, PartitionCount, Token};
 
 /// The streams that wait for their next page to be requested. Each is a list of ascending ranges.
@@ -12,12 +12,13 @@ use crate::token::{Partition, PartitionCount, Token};
 pub(super) struct Streams(VecDeque<Vec<TokenRange>>);
 
 impl Streams {
-    pub(super) fn of_partition(partitions: PartitionCount, partition: Partition) -> Self {
+    pub(super) fn for_partition(partitions: PartitionCount, partition: Partition) -> Self {
         Self([vec![partitions.range_of(partition)]].into())
     }
 
-    /// Takes the leaves out of `differing` that are empty in `ours`. Two share a range if no object here lies between them.
-    pub(super) fn of_leaves(
+    /// Removes the leaves that are empty in `ours` from `differing`, and streams them. Two leaves share a
+    /// range if no local object lies between them.
+    pub(super) fn for_empty_leaves(
         (partitions, partition): (PartitionCount, Partition),
         ours: &Tree,
         differing: &mut Vec<LeafIndex>,
@@ -26,14 +27,14 @@ impl Streams {
         let mut occupied = ours.occupied().map(|(leaf, _)| leaf).peekable();
         let mut ranges: Vec<TokenRange> = Vec::new();
         for leaf in differing.extract_if(.., |leaf| ours.leaf(*leaf) == TreeSum::default()) {
-            let passed = std::iter::from_fn(|| occupied.next_if(|&other| other < leaf)).count();
+            let skipped = std::iter::from_fn(|| occupied.next_if(|&other| other < leaf)).count();
             let (first, last) = leaf.range(partitions, start);
             match ranges.last_mut() {
-                Some((_, end)) if passed == 0 => *end = last,
+                Some((_, end)) if skipped == 0 => *end = last,
                 _ => ranges.push((first, last)),
             }
         }
-        Self(ranges.chunks(MAX_RANGES_ASKED).map(<[_]>::to_vec).collect())
+        Self(ranges.chunks(MAX_RANGES_PER_REQUEST).map(<[_]>::to_vec).collect())
     }
 
     pub(super) fn len(&self) -> usize {
@@ -69,8 +70,8 @@ impl Streams {
 
 /// Whether a token is in one of these ascending ranges.
 pub(super) fn contains(ranges: &[TokenRange], token: Token) -> bool {
-    let at = ranges.partition_point(|&(_, last)| last < token);
-    ranges.get(at).is_some_and(|&(first, _)| first <= token)
+    let index = ranges.partition_point(|&(_, last)| last < token);
+    ranges.get(index).is_some_and(|&(first, _)| first <= token)
 }
 
 #[cfg(test)]
@@ -82,32 +83,37 @@ mod tests {
     }
 
     #[test]
-    fn ranges_end_at_the_leaves_that_have_objects_here() {
+    fn ranges_end_at_occupied_leaves() {
         let leaf = |index| LeafIndex::new(index).expect("a leaf");
-        let (one, mut ours) = (PartitionCount::new(1).expect("a power of two"), Tree::empty());
+        let (partitions, mut ours) =
+            (PartitionCount::new(1).expect("a power of two"), Tree::empty());
         for index in [5, 20] {
             ours.replace(leaf(index), TreeSum::default(), TreeSum::from_bits(1));
         }
         let mut differing = [1, 3, 5, 6, 19, 21].map(leaf).to_vec();
-        let mut streams = Streams::of_leaves((one, Partition::new(0)), &ours, &mut differing);
+        let mut streams =
+            Streams::for_empty_leaves((partitions, Partition::new(0)), &ours, &mut differing);
         let span = |first, last| {
-            (leaf(first).range(one, Token::new(0)).0, leaf(last).range(one, Token::new(0)).1)
+            (
+                leaf(first).range(partitions, Token::new(0)).0,
+                leaf(last).range(partitions, Token::new(0)).1,
+            )
         };
         assert_eq!(streams.pop(), Some(vec![span(1, 3), span(6, 19), span(21, 21)]));
         assert_eq!(differing, [leaf(5)]);
     }
 
     #[test]
-    fn a_split_loses_no_token() {
+    fn split_covers_each_token_once() {
         for ranges in
             [vec![range(0, 9)], vec![range(0, 2), range(4, 6), range(8, 9)], vec![range(5, 5)]]
         {
             let mut streams = Streams::default();
             streams.resume(ranges.clone(), Token::new(5), true);
             for token in (0..12).map(Token::new) {
-                let found = streams.0.iter().filter(|stream| contains(stream, token)).count();
+                let count = streams.0.iter().filter(|stream| contains(stream, token)).count();
                 assert_eq!(
-                    found,
+                    count,
                     usize::from(token.get() >= 5 && contains(&ranges, token)),
                     "{token} of {ranges:?}"
                 );

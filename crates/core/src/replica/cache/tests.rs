@@ -4,8 +4,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::super::tests::{Disk, ONE, WAITER, object, replica_with_cache, write};
-use super::super::{Replica, Scrubbed, Write};
+use super::super::tests::{Disk, ONE_PARTITION, WAITER, object, replica_with_cache, write};
+use super::super::{Replica, ScrubProgress, Write};
 use super::*;
 use crate::merkle::LeafIndex;
 use crate::object::context::Context;
@@ -16,79 +16,79 @@ use crate::time::{Now, WallTime};
 use crate::token::Partition;
 
 const CACHE_BYTES: u64 = 1 << 20;
-const WHOLE: Partition = Partition::new(0);
+const PARTITION: Partition = Partition::new(0);
 
-/// What happens to one of a few objects.
+/// An operation on one of a few objects.
 #[derive(Clone, Debug)]
-enum Act {
+enum Op {
     /// A client writes, with or without the context of what it has seen.
     Mint { key: usize, with_context: bool, last_write_wins: bool, above_seen: bool },
     /// The state of the other replica arrives.
     Merge { key: usize },
     /// The other replica mints a write.
-    Elsewhere { key: usize, last_write_wins: bool },
+    RemoteMint { key: usize, last_write_wins: bool },
     /// A reader requests a digest.
     Digest { key: usize },
     /// All writes are synced.
     Sync,
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn op() -> impl Strategy<Value = Op> {
     let key = || 0..3_usize;
     prop_oneof![
         4 => (key(), any::<bool>(), any::<bool>(), any::<bool>()).prop_map(
             |(key, with_context, last_write_wins, above_seen)| {
-                Act::Mint { key, with_context, last_write_wins, above_seen }
+                Op::Mint { key, with_context, last_write_wins, above_seen }
             }
         ),
-        3 => key().prop_map(|key| Act::Merge { key }),
+        3 => key().prop_map(|key| Op::Merge { key }),
         3 => (key(), any::<bool>())
-            .prop_map(|(key, last_write_wins)| Act::Elsewhere { key, last_write_wins }),
-        2 => key().prop_map(|key| Act::Digest { key }),
-        4 => Just(Act::Sync),
+            .prop_map(|(key, last_write_wins)| Op::RemoteMint { key, last_write_wins }),
+        2 => key().prop_map(|key| Op::Digest { key }),
+        4 => Just(Op::Sync),
     ]
 }
 
 /// A replica, its disk, and the writes that are not synced yet.
-struct Side {
+struct TestNode {
     replica: Replica,
     disk: Disk,
     out: Effects,
-    remembers: bool,
+    use_cache: bool,
 }
 
-impl Side {
-    /// Has a complete tree from the start, so that writes change it.
-    fn new(seed: u8, remembers: bool) -> Self {
+impl TestNode {
+    /// Creates a node whose tree is already built, so that writes update it.
+    fn new(seed: u8, use_cache: bool) -> Self {
         let (mut replica, disk, mut out) =
             (replica_with_cache(seed, CACHE_BYTES), Disk::default(), Effects::new());
-        let scrubbed = replica.scrub(Now::default(), Duration::MAX, 1, &disk, &mut out);
-        assert_eq!(scrubbed, Some(Scrubbed::Finished(WHOLE)));
-        Self { replica, disk, out, remembers }
+        let progress = replica.scrub(Now::default(), Duration::MAX, 1, &disk, &mut out);
+        assert_eq!(progress, Some(ScrubProgress::Finished(PARTITION)));
+        Self { replica, disk, out, use_cache }
     }
 
     fn mint(&mut self, write: Write<'_>) -> Option<Context> {
-        self.forget();
+        self.clear_cache_if_disabled();
         let Self { replica, disk, out, .. } = self;
         let minted = replica.mint(WallTime::from_millis(5), write, WAITER, disk, out);
         minted.ok().map(|minted| minted.context)
     }
 
     fn merge(&mut self, key: &ObjectKey, state: &EncodedState) {
-        self.forget();
+        self.clear_cache_if_disabled();
         let Self { replica, disk, out, .. } = self;
         replica.merge(key, state, WAITER, disk, out).expect("a state");
     }
 
     fn sync(&mut self) {
-        if let Some(ticket) = self.disk.carry_out(&mut self.out) {
-            self.replica.synced(ticket);
+        if let Some(ticket) = self.disk.apply(&mut self.out) {
+            self.replica.on_synced(ticket);
         }
     }
 
-    fn forget(&mut self) {
-        if !self.remembers {
-            self.replica.cache = ObjectCache::within(CACHE_BYTES);
+    fn clear_cache_if_disabled(&mut self) {
+        if !self.use_cache {
+            self.replica.cache = ObjectCache::with_capacity(CACHE_BYTES);
         }
     }
 
@@ -106,15 +106,15 @@ proptest! {
 
     /// A replica with a cache behaves like one that reads everything.
     #[test]
-    fn what_is_remembered_is_what_would_be_read(acts in prop::collection::vec(act(), 1..60)) {
+    fn cached_replica_matches_uncached(ops in prop::collection::vec(op(), 1..60)) {
         let keys = [object("carts", b"a"), object("carts", b"b"), object("carts", b"c")];
-        let (mut with, mut without) = (Side::new(1, true), Side::new(1, false));
-        let mut elsewhere = Side::new(2, true);
+        let (mut cached, mut uncached) = (TestNode::new(1, true), TestNode::new(1, false));
+        let mut remote = TestNode::new(2, true);
         let mut contexts = [const { None }; 3];
-        for (number, act) in acts.iter().enumerate() {
+        for (number, op) in ops.iter().enumerate() {
             let text = format!("{number} {}", "x".repeat(number));
-            match *act {
-                Act::Mint { key, with_context, last_write_wins, above_seen } => {
+            match *op {
+                Op::Mint { key, with_context, last_write_wins, above_seen } => {
                     let context: Context = contexts[key].clone().filter(|_| with_context).unwrap_or_default();
                     let write = || {
                         let mut write = write(&keys[key], &text, context.clone(), 3);
@@ -126,148 +126,158 @@ proptest! {
                         }
                         write
                     };
-                    let minted = with.mint(write());
-                    prop_assert_eq!(&minted, &without.mint(write()));
+                    let minted = cached.mint(write());
+                    prop_assert_eq!(&minted, &uncached.mint(write()));
                     contexts[key] = minted.or(contexts[key].take());
                 }
-                Act::Merge { key } => {
-                    let Some(state) = elsewhere.state(&keys[key]) else { continue };
-                    with.merge(&keys[key], &state);
-                    without.merge(&keys[key], &state);
+                Op::Merge { key } => {
+                    let Some(state) = remote.state(&keys[key]) else { continue };
+                    cached.merge(&keys[key], &state);
+                    uncached.merge(&keys[key], &state);
                 }
-                Act::Elsewhere { key, last_write_wins } => {
-                    if let Some(state) = with.state(&keys[key]).filter(|_| number % 2 == 0) {
-                        elsewhere.merge(&keys[key], &state);
+                Op::RemoteMint { key, last_write_wins } => {
+                    if let Some(state) = cached.state(&keys[key]).filter(|_| number % 2 == 0) {
+                        remote.merge(&keys[key], &state);
                     }
                     let mut write = write(&keys[key], &text, Context::default(), 100);
                     if last_write_wins {
                         write.rule = ConflictRule::LastWriteWins;
                     }
-                    elsewhere.mint(write);
+                    remote.mint(write);
                 }
-                Act::Digest { key } => {
-                    let state = without.state(&keys[key]);
-                    prop_assert_eq!(with.digest(&keys[key]), state.as_ref().map(EncodedState::digest));
+                Op::Digest { key } => {
+                    let state = uncached.state(&keys[key]);
+                    prop_assert_eq!(cached.digest(&keys[key]), state.as_ref().map(EncodedState::digest));
                 }
-                Act::Sync => drop([&mut with, &mut without, &mut elsewhere].map(Side::sync)),
+                Op::Sync => drop([&mut cached, &mut uncached, &mut remote].map(TestNode::sync)),
             }
             for key in &keys {
-                prop_assert_eq!(with.state(key), without.state(key));
+                prop_assert_eq!(cached.state(key), uncached.state(key));
             }
         }
-        let root = |side: &Side| side.replica.tree(WHOLE).expect("it was looked at").root();
-        prop_assert_eq!(root(&with), root(&without));
-        prop_assert_eq!(with.replica.bytes(WHOLE), without.replica.bytes(WHOLE));
+        let root = |node: &TestNode| node.replica.tree(PARTITION).expect("it was looked at").root();
+        prop_assert_eq!(root(&cached), root(&uncached));
+        prop_assert_eq!(cached.replica.bytes(PARTITION), uncached.replica.bytes(PARTITION));
     }
 }
 
-/// A leaf that is computed again leaves out damaged objects, even if nobody had noticed the damage before.
+/// A recomputed leaf omits damaged objects, even if their damage had not been detected before.
 #[test]
-fn what_a_tree_does_not_count_is_not_remembered_as_counted() {
-    let mut side = Side::new(1, true);
-    let leaf = |key: &ObjectKey| LeafIndex::of(ONE, key.token());
+fn leaf_recomputation_invalidates_damaged_entries() {
+    let mut node = TestNode::new(1, true);
+    let leaf = |key: &ObjectKey| LeafIndex::for_token(ONE_PARTITION, key.token());
     let first = object("carts", b"a");
-    let beside = (0_u32..).map(|number| object("carts", &number.to_be_bytes()));
-    let second = beside.into_iter().find(|key| leaf(key) == leaf(&first)).expect("there is one");
+    let candidates = (0_u32..).map(|number| object("carts", &number.to_be_bytes()));
+    let second =
+        candidates.into_iter().find(|key| leaf(key) == leaf(&first)).expect("there is one");
     let contexts = [&first, &second].map(|key| {
-        let context = side.mint(write(key, "x", Context::default(), 100));
-        side.sync();
-        side.disk.damaged.push(StoreKey::of(key).as_bytes().clone());
+        let context = node.mint(write(key, "x", Context::default(), 100));
+        node.sync();
+        node.disk.damaged.push(StoreKey::for_object(key).as_bytes().clone());
         context.expect("minted")
     });
-    side.replica.cache.remove(&StoreKey::of(&first));
-    let read = side.replica.read(&first, &side.disk, &mut side.out);
+    node.replica.cache.remove(&StoreKey::for_object(&first));
+    let read = node.replica.read(&first, &node.disk, &mut node.out);
     assert!(read.is_err(), "it is set aside");
-    assert!(side.replica.clean_leaves(&side.disk));
+    assert!(node.replica.recompute_dirty_leaves(&node.disk));
     let [_, context] = contexts;
-    side.mint(write(&second, "y", context, 100));
-    side.replica.clean_leaves(&side.disk);
-    side.sync();
-    let there = side.replica.items(ONE, WHOLE, leaf(&first), &side.disk).expect("readable");
-    let sum = there.iter().fold(0_u64, |sum, item| sum.wrapping_add(item.sum));
-    let tree = side.replica.tree(WHOLE).expect("nothing is unclear");
-    assert_eq!((there.len(), tree.leaf(leaf(&first)).short()), (1, sum));
+    node.mint(write(&second, "y", context, 100));
+    node.replica.recompute_dirty_leaves(&node.disk);
+    node.sync();
+    let items = node
+        .replica
+        .leaf_items(ONE_PARTITION, PARTITION, leaf(&first), &node.disk)
+        .expect("readable");
+    let sum = items.iter().fold(0_u64, |sum, item| sum.wrapping_add(item.sum));
+    let tree = node.replica.tree(PARTITION).expect("nothing is unclear");
+    assert_eq!((items.len(), tree.leaf(leaf(&first)).low_bits()), (1, sum));
 }
 
 #[test]
-fn nothing_is_remembered_of_a_partition_that_is_given_up() {
-    let mut side = Side::new(1, true);
+fn purging_partition_clears_its_entries() {
+    let mut node = TestNode::new(1, true);
     let key = object("carts", b"a");
-    side.mint(write(&key, "x", Context::default(), 100));
-    side.sync();
-    side.replica.own(ONE, BTreeSet::new());
-    let piece = side.replica.forget(WHOLE, None, 10, &side.disk).expect("readable");
-    assert!(side.state(&key).is_some(), "it is still on the disk");
-    side.replica.commits.write(piece.batch, &mut side.out);
-    side.sync();
-    side.replica.own(ONE, BTreeSet::from([WHOLE]));
-    assert_eq!(side.digest(&key), None);
+    node.mint(write(&key, "x", Context::default(), 100));
+    node.sync();
+    node.replica.set_owned(ONE_PARTITION, BTreeSet::new());
+    let step = node.replica.purge(PARTITION, None, 10, &node.disk).expect("readable");
+    assert!(node.state(&key).is_some(), "it is still on the disk");
+    node.replica.commits.write(step.batch, &mut node.out);
+    node.sync();
+    node.replica.set_owned(ONE_PARTITION, BTreeSet::from([PARTITION]));
+    assert_eq!(node.digest(&key), None);
 }
 
 /// The state of an object with one value of this size, both encoded and decoded.
 fn state(bytes: usize) -> (EncodedState, ObjectState) {
-    let mut side = Side::new(1, true);
+    let mut node = TestNode::new(1, true);
     let key = object("carts", b"a");
-    side.mint(write(&key, &"x".repeat(bytes), Context::default(), 100));
-    let encoded = side.state(&key).expect("it was written");
+    node.mint(write(&key, &"x".repeat(bytes), Context::default(), 100));
+    let encoded = node.state(&key).expect("it was written");
     let state = encoded.decode().expect("a state");
     (encoded, state)
 }
 
 #[test]
-fn what_the_cache_takes_is_bounded() {
+fn memory_is_bounded() {
     const BYTES: u64 = 8 << 20;
     let (encoded, state) = state(10);
-    let mut cache = ObjectCache::within(BYTES);
+    let mut cache = ObjectCache::with_capacity(BYTES);
     for number in 0..200_000_u64 {
         let key = object("carts", &number.to_be_bytes());
-        cache.insert(&StoreKey::of(&key), &encoded, (encoded.digest(), None), || {
+        cache.insert(&StoreKey::for_object(&key), &encoded, (encoded.digest(), None), || {
             Some(state.clone().outline())
         });
     }
     assert!(cache.counts().bytes <= BYTES);
-    let at = |number: u64| StoreKey::of(&object("carts", &number.to_be_bytes()));
-    let cached = (0..200_000).filter(|&number| cache.digest(&at(number)).is_some()).count();
+    let store_key = |number: u64| StoreKey::for_object(&object("carts", &number.to_be_bytes()));
+    let cached = (0..200_000).filter(|&number| cache.digest(&store_key(number)).is_some()).count();
     assert!(cached > 40_000, "{cached} are cached");
-    assert!(cache.digest(&at(199_999)).is_some(), "the newest is");
+    assert!(cache.digest(&store_key(199_999)).is_some(), "the newest is");
 }
 
-/// Different names with the same token can be constructed, so objects must not be distinguished by their
-/// MD5 alone.
+/// MD5 collisions can be constructed, so objects must not be identified by their token alone.
 #[test]
-fn objects_of_one_token_are_not_taken_for_one_another() {
-    let of = |last| StoreKey::from_bytes(Bytes::from([&[7; 40][..], last].concat()));
-    let (one, other, longer) = (of(b"a"), of(b"b"), of(b"ab"));
-    let (mut cache, (encoded, state)) = (ObjectCache::within(CACHE_BYTES), state(10));
-    cache.insert(&one, &encoded, (encoded.digest(), None), || Some(state.clone().outline()));
-    assert_eq!(cache.state(&one), Some((encoded.clone(), encoded.digest())));
+fn distinguishes_keys_with_same_token() {
+    let store_key = |suffix| StoreKey::from_bytes(Bytes::from([&[7; 40][..], suffix].concat()));
+    let (key, other, longer) = (store_key(b"a"), store_key(b"b"), store_key(b"ab"));
+    let (mut cache, (encoded, state)) = (ObjectCache::with_capacity(CACHE_BYTES), state(10));
+    cache.insert(&key, &encoded, (encoded.digest(), None), || Some(state.clone().outline()));
+    assert_eq!(cache.state(&key), Some((encoded.clone(), encoded.digest())));
     assert_eq!((cache.state(&other), cache.digest(&longer)), (None, None));
     cache.insert(&longer, &encoded, (encoded.digest(), None), || Some(state.clone().outline()));
-    assert!(cache.state(&one).is_some() && cache.state(&longer).is_some());
+    assert!(cache.state(&key).is_some() && cache.state(&longer).is_some());
     cache.remove(&longer);
-    assert!(cache.state(&one).is_some() && cache.state(&longer).is_none());
+    assert!(cache.state(&key).is_some() && cache.state(&longer).is_none());
 }
 
 #[test]
-fn a_cache_of_no_bytes_caches_nothing() {
+fn zero_capacity_caches_nothing() {
     let (encoded, state) = state(10);
-    let mut cache = ObjectCache::within(0);
-    let at = StoreKey::of(&object("carts", b"a"));
-    cache.insert(&at, &encoded, (encoded.digest(), None), || Some(state.clone().outline()));
-    assert_eq!(cache.digest(&at), None);
+    let mut cache = ObjectCache::with_capacity(0);
+    let store_key = StoreKey::for_object(&object("carts", b"a"));
+    cache.insert(&store_key, &encoded, (encoded.digest(), None), || Some(state.clone().outline()));
+    assert_eq!(cache.digest(&store_key), None);
 }
 
-/// Whatever the size of the object's previous row: larger, smaller, or much smaller.
+/// Holds whether the object's previous row was larger, smaller or much smaller.
 #[test]
-fn a_small_state_is_cached_whole_and_the_versions_of_a_large_one() {
-    let mut cache = ObjectCache::within(CACHE_BYTES);
-    let at = StoreKey::of(&object("carts", b"a"));
-    for bytes in [10, WHOLE_BYTES + 1, 1000, 990, 11, 20, WHOLE_BYTES * 20, 0] {
+fn caches_small_states_fully_and_large_ones_as_outlines() {
+    let mut cache = ObjectCache::with_capacity(CACHE_BYTES);
+    let store_key = StoreKey::for_object(&object("carts", b"a"));
+    for bytes in [10, MAX_CACHED_STATE_BYTES + 1, 1000, 990, 11, 20, MAX_CACHED_STATE_BYTES * 20, 0]
+    {
         let (encoded, state) = state(bytes);
-        cache.insert(&at, &encoded, (encoded.digest(), None), || Some(state.clone().outline()));
-        let whole = (bytes < WHOLE_BYTES).then(|| encoded.clone());
-        assert_eq!(cache.state(&at), whole.map(|state| (state, encoded.digest())), "{bytes}");
-        let cached = cache.versions(&at).expect("it is cached");
+        cache.insert(&store_key, &encoded, (encoded.digest(), None), || {
+            Some(state.clone().outline())
+        });
+        let expected = (bytes < MAX_CACHED_STATE_BYTES).then(|| encoded.clone());
+        assert_eq!(
+            cache.state(&store_key),
+            expected.map(|state| (state, encoded.digest())),
+            "{bytes}"
+        );
+        let cached = cache.versions(&store_key).expect("it is cached");
         let len = encoded.as_bytes().len() as u64;
         assert_eq!((cached.summary.digest, cached.summary.len), (encoded.digest(), len));
         assert_eq!((cached.summary.values, cached.versions), (1, state.without_contents()));
@@ -275,26 +285,26 @@ fn a_small_state_is_cached_whole_and_the_versions_of_a_large_one() {
 }
 
 #[test]
-fn what_is_asked_for_twice_is_read_once() {
-    let mut side = Side::new(1, true);
+fn second_read_hits_cache() {
+    let mut node = TestNode::new(1, true);
     let key = object("carts", b"a");
-    side.mint(write(&key, "x", Context::default(), 100));
-    side.sync();
-    side.replica.cache = ObjectCache::within(CACHE_BYTES);
-    let first = side.state(&key);
-    // If the store were read now, the object would turn out to be damaged.
-    side.disk.damaged.push(StoreKey::of(&key).as_bytes().clone());
-    assert_eq!(side.state(&key), first);
-    assert_eq!(side.digest(&key), first.map(|state| state.digest()));
+    node.mint(write(&key, "x", Context::default(), 100));
+    node.sync();
+    node.replica.cache = ObjectCache::with_capacity(CACHE_BYTES);
+    let first = node.state(&key);
+    // Damage the stored copy, so that a store read would fail.
+    node.disk.damaged.push(StoreKey::for_object(&key).as_bytes().clone());
+    assert_eq!(node.state(&key), first);
+    assert_eq!(node.digest(&key), first.map(|state| state.digest()));
 }
 
 /// A scrub finds that a cached object is damaged. From then on the object is treated as absent.
 #[test]
-fn nothing_is_remembered_of_an_object_that_is_set_aside() {
-    let mut side = Side::new(1, true);
+fn quarantine_evicts_object() {
+    let mut node = TestNode::new(1, true);
     let key = object("carts", b"a");
-    side.mint(write(&key, "x", Context::default(), 100));
-    side.sync();
-    side.replica.pretend_damaged(&key, &mut side.out);
-    assert_eq!(side.replica.cache.digest(&StoreKey::of(&key)), None);
+    node.mint(write(&key, "x", Context::default(), 100));
+    node.sync();
+    node.replica.inject_damage(&key, &mut node.out);
+    assert_eq!(node.replica.cache.digest(&StoreKey::for_object(&key)), None);
 }

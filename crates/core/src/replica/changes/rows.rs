@@ -1,8 +1,8 @@
-//! How a store keeps change logs.
+//! The on-disk format of change logs.
 //!
 //! ```text
 //! log   = shard (1 byte) offset at which it started (16)
-//! head:   "w/h/" log          shards, bucket, trimmed, until, appended, covered partitions; empty once it has ended
+//! head:   "w/h/" log          shards, bucket, trimmed, expiry, appended, covered partitions; empty once it has ended
 //! entry:  "w/e/" log offset   number, time, then 0 fingerprint key, or 1 partition, or 2,
 //!                             or 3 member key, or 4 fingerprint key
 //! ```
@@ -18,12 +18,12 @@ use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError, s
 use crate::time::WallTime;
 use crate::token::Partition;
 
-const HEADS: &[u8] = b"w/h/";
-const ENTRIES: &[u8] = b"w/e/";
+const HEAD_PREFIX: &[u8] = b"w/h/";
+const ENTRY_PREFIX: &[u8] = b"w/e/";
 
-/// The range of all change logs. Together they can be lost without harm, since readers notice that.
+/// The key range of all change logs. It is safe to lose the whole range, because readers detect the loss.
 pub fn change_log_rows() -> KeyRange {
-    KeyRange::of_prefix(b"w/")
+    KeyRange::for_prefix(b"w/")
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -33,39 +33,40 @@ pub(super) struct LogId {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Head {
+pub(super) struct LogHead {
     pub(super) id: LogId,
-    /// The node's number of shards, which decides what this log is about.
+    /// The node's shard count, which determines the partitions in this log.
     pub(super) shards: u8,
     pub(super) bucket: BucketName,
     /// The log has all entries after this offset.
     pub(super) trimmed: Offset,
-    /// When the log ends unless somebody reads it.
-    pub(super) until: WallTime,
-    /// When it was last read since the start.
+    /// When the log ends, unless a read extends it.
+    pub(super) expires_at: WallTime,
+    /// The time of the last read in this run.
     pub(super) read_at: WallTime,
-    /// How many entries it has ever had, and how many when this head was last written.
+    /// Total number of entries appended, and its value when this head was last saved.
     pub(super) appended: u64,
     pub(super) saved: u64,
     /// The partitions in which every change gets an entry.
     pub(super) covered: BTreeSet<Partition>,
-    /// The last entries since the node's start, from one that is on disk. A new log begins with one for itself.
+    /// Checkpoints of this run's latest entries, starting with a durable one. A new log starts with a
+    /// checkpoint for its creation.
     pub(super) recent: VecDeque<Checkpoint>,
 }
 
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) number: u64,
-    pub(super) at: WallTime,
-    pub(super) subject: Subject,
+    pub(super) written_at: WallTime,
+    pub(super) kind: EntryKind,
 }
 
 #[derive(Debug)]
-pub(super) enum Subject {
+pub(super) enum EntryKind {
     Key(Key, Fingerprint),
     /// The member with this name has changed.
     Member(Key, Bytes),
-    /// The head of a collection has a new stamp, as after each insertion, and says the same as before.
+    /// A collection's head has a new stamp, as after every insertion, but is otherwise unchanged.
     Touched(Key, Fingerprint),
     /// This node has received the whole partition.
     Partition(Partition),
@@ -73,7 +74,7 @@ pub(super) enum Subject {
     Boot,
 }
 
-/// Entries by their offsets; none for a damaged one.
+/// Entries with their offsets; `None` for a damaged entry.
 pub(super) type Entries = Vec<(Offset, Option<Entry>)>;
 
 impl LogId {
@@ -86,11 +87,11 @@ impl LogId {
     }
 
     pub(super) fn head_key(self) -> Bytes {
-        self.key(HEADS).freeze()
+        self.key(HEAD_PREFIX).freeze()
     }
 
     pub(super) fn entry_key(self, offset: Offset) -> Bytes {
-        let mut key = self.key(ENTRIES);
+        let mut key = self.key(ENTRY_PREFIX);
         put_offset(&mut key, offset);
         key.freeze()
     }
@@ -110,10 +111,11 @@ impl LogId {
         limit: usize,
         store: &dyn ReadStore,
     ) -> Result<(Entries, bool), StoreError> {
-        let range = KeyRange { from: self.entry_key(after.next()), to: self.key(ENTRIES).freeze() };
+        let range =
+            KeyRange { from: self.entry_key(after.next()), to: self.key(ENTRY_PREFIX).freeze() };
         let (rows, has_more) = scan_page(store, Keyspace::Meta, &range, limit)?;
         let entries = rows.into_iter().filter_map(|row| {
-            let offset = offset(row.key.get(range.to.len()..)?)?;
+            let offset = parse_offset(row.key.get(range.to.len()..)?)?;
             Some((offset, row.value.ok().and_then(|value| Entry::decode(value).ok())))
         });
         Ok((entries.collect(), has_more))
@@ -121,23 +123,25 @@ impl LogId {
 }
 
 /// The logs of all shards, each with its head unless it has ended or the head is damaged.
-pub(super) fn heads(store: &dyn ReadStore) -> Result<Vec<(LogId, Option<Head>)>, StoreError> {
-    let rows = store.scan(Keyspace::Meta, &KeyRange::of_prefix(HEADS), usize::MAX)?;
+pub(super) fn load_heads(
+    store: &dyn ReadStore,
+) -> Result<Vec<(LogId, Option<LogHead>)>, StoreError> {
+    let rows = store.scan(Keyspace::Meta, &KeyRange::for_prefix(HEAD_PREFIX), usize::MAX)?;
     let heads = rows.into_iter().filter_map(|row| {
-        let (&shard, started) = row.key.get(HEADS.len()..)?.split_first()?;
-        let id = LogId { shard, started: offset(started)? };
-        Some((id, row.value.ok().and_then(|value| Head::decode(id, value).ok())))
+        let (&shard, started) = row.key.get(HEAD_PREFIX.len()..)?.split_first()?;
+        let id = LogId { shard, started: parse_offset(started)? };
+        Some((id, row.value.ok().and_then(|value| LogHead::decode(id, value).ok())))
     });
     Ok(heads.collect())
 }
 
-impl Head {
+impl LogHead {
     pub(super) fn save(&mut self, batch: &mut Batch) {
         let mut row = BytesMut::new();
         row.put_u8(self.shards);
         put_bytes(&mut row, self.bucket.as_bytes());
         put_offset(&mut row, self.trimmed);
-        put_number(&mut row, self.until.as_millis());
+        put_number(&mut row, self.expires_at.as_millis());
         put_number(&mut row, self.appended);
         put_number(&mut row, self.covered.len() as u64);
         for partition in &self.covered {
@@ -150,14 +154,26 @@ impl Head {
     fn decode(id: LogId, row: Bytes) -> Result<Self, DecodeError> {
         let mut row = Reader::new(row);
         let (shards, bucket) = (row.byte()?, BucketName::new(row.bytes()?)?);
-        let trimmed = Offset { boot: row.fixed()?, micros: row.fixed()? };
-        let (until, appended) = (WallTime::from_millis(row.number()?), row.number()?);
-        let covered = (0..row.number()?).map(|_| partition(&mut row)).collect::<Result<_, _>>()?;
+        let trimmed = Offset { boot: row.fixed_u64()?, micros: row.fixed_u64()? };
+        let (expires_at, appended) = (WallTime::from_millis(row.number()?), row.number()?);
+        let covered =
+            (0..row.number()?).map(|_| read_partition(&mut row)).collect::<Result<_, _>>()?;
         let (read_at, saved, recent) = (WallTime::default(), appended, VecDeque::new());
-        Ok(Self { id, shards, bucket, trimmed, until, read_at, appended, saved, covered, recent })
+        Ok(Self {
+            id,
+            shards,
+            bucket,
+            trimmed,
+            expires_at,
+            read_at,
+            appended,
+            saved,
+            covered,
+            recent,
+        })
     }
 
-    /// The newest entry up to an offset that is on disk. Earlier ones are forgotten.
+    /// Returns the newest checkpoint at or before `durable`, and discards earlier ones.
     pub(super) fn advance_checkpoint(&mut self, durable: Offset) -> Option<Checkpoint> {
         while self.recent.get(1).is_some_and(|next| next.offset <= durable) {
             self.recent.pop_front();
@@ -165,10 +181,10 @@ impl Head {
         self.recent.front().copied().filter(|first| first.offset <= durable)
     }
 
-    /// Whether this is the log in which a reader, which has not missed any trimmed entry, got this checkpoint.
-    pub(super) fn has(&self, checkpoint: Checkpoint, store: &dyn ReadStore) -> bool {
+    /// Whether `checkpoint` came from this log. Assumes that the reader has missed no trimmed entry.
+    pub(super) fn has_checkpoint(&self, checkpoint: Checkpoint, store: &dyn ReadStore) -> bool {
         if checkpoint.offset <= self.trimmed {
-            // The reader has passed the last trimmed entry, so it got no older checkpoint from this log.
+            // The reader is past the last trimmed entry, so this log can't have given it an older checkpoint.
             return checkpoint.offset == self.trimmed;
         }
         if self.recent.front() == Some(&checkpoint) {
@@ -176,8 +192,10 @@ impl Head {
         }
         match store.get(Keyspace::Meta, &self.id.entry_key(checkpoint.offset)) {
             Ok(None) => false,
-            Ok(Some(row)) => Entry::decode(row).ok().is_none_or(|it| it.at == checkpoint.written),
-            // Damage is no sign of a restore.
+            Ok(Some(row)) => Entry::decode(row)
+                .ok()
+                .is_none_or(|entry| entry.written_at == checkpoint.written_at),
+            // Damage doesn't indicate a restore.
             Err(_) => true,
         }
     }
@@ -185,34 +203,34 @@ impl Head {
     pub(super) fn append(
         &mut self,
         offset: Offset,
-        at: WallTime,
-        subject: Subject,
+        written_at: WallTime,
+        kind: EntryKind,
         batch: &mut Batch,
     ) {
         let mut row = BytesMut::with_capacity(64);
         put_number(&mut row, self.appended);
-        put_number(&mut row, at.as_millis());
-        let is_touched = matches!(subject, Subject::Touched(..));
-        match subject {
-            Subject::Key(key, Fingerprint(fingerprint))
-            | Subject::Touched(key, Fingerprint(fingerprint)) => {
+        put_number(&mut row, written_at.as_millis());
+        let is_touched = matches!(kind, EntryKind::Touched(..));
+        match kind {
+            EntryKind::Key(key, Fingerprint(fingerprint))
+            | EntryKind::Touched(key, Fingerprint(fingerprint)) => {
                 row.put_u8(if is_touched { 4 } else { 0 });
                 row.put_u64(fingerprint);
                 row.put_slice(key.as_bytes());
             }
-            Subject::Partition(partition) => {
+            EntryKind::Partition(partition) => {
                 row.put_u8(1);
                 put_number(&mut row, partition.get().into());
             }
-            Subject::Boot => row.put_u8(2),
-            Subject::Member(key, name) => {
+            EntryKind::Boot => row.put_u8(2),
+            EntryKind::Member(key, name) => {
                 row.put_u8(3);
                 put_bytes(&mut row, &name);
                 row.put_slice(key.as_bytes());
             }
         }
         self.appended += 1;
-        self.recent.push_back(Checkpoint { offset, written: at });
+        self.recent.push_back(Checkpoint { offset, written_at });
         batch.put(Keyspace::Meta, self.id.entry_key(offset), row.freeze());
     }
 }
@@ -220,29 +238,29 @@ impl Head {
 impl Entry {
     fn decode(row: Bytes) -> Result<Self, DecodeError> {
         let mut row = Reader::new(row);
-        let (number, at) = (row.number()?, WallTime::from_millis(row.number()?));
-        let subject = match row.byte()? {
-            kind @ (0 | 4) => {
-                let (fingerprint, key) = (Fingerprint(row.fixed()?), Key::new(row.rest())?);
-                if kind == 0 {
-                    Subject::Key(key, fingerprint)
+        let (number, written_at) = (row.number()?, WallTime::from_millis(row.number()?));
+        let kind = match row.byte()? {
+            tag @ (0 | 4) => {
+                let (fingerprint, key) = (Fingerprint(row.fixed_u64()?), Key::new(row.rest())?);
+                if tag == 0 {
+                    EntryKind::Key(key, fingerprint)
                 } else {
-                    Subject::Touched(key, fingerprint)
+                    EntryKind::Touched(key, fingerprint)
                 }
             }
-            1 => Subject::Partition(partition(&mut row)?),
-            2 => Subject::Boot,
+            1 => EntryKind::Partition(read_partition(&mut row)?),
+            2 => EntryKind::Boot,
             3 => {
                 let name = row.bytes()?;
-                Subject::Member(Key::new(row.rest())?, name)
+                EntryKind::Member(Key::new(row.rest())?, name)
             }
             _ => return Err(DecodeError::NotCanonical("an unknown kind of entry")),
         };
-        Ok(Self { number, at, subject })
+        Ok(Self { number, written_at, kind })
     }
 }
 
-fn partition(row: &mut Reader) -> Result<Partition, DecodeError> {
+fn read_partition(row: &mut Reader) -> Result<Partition, DecodeError> {
     Ok(Partition::new(row.number()? as u32))
 }
 
@@ -251,6 +269,6 @@ fn put_offset(out: &mut BytesMut, offset: Offset) {
     out.put_u64(offset.micros);
 }
 
-fn offset(mut bytes: &[u8]) -> Option<Offset> {
+fn parse_offset(mut bytes: &[u8]) -> Option<Offset> {
     Some(Offset { boot: bytes.try_get_u64().ok()?, micros: bytes.try_get_u64().ok()? })
 }

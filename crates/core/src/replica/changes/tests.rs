@@ -8,7 +8,7 @@ use crate::replica::Replica;
 use crate::replica::tests::{Disk, WAITER, mint, object, replica, write};
 use crate::time::{Instant, WallTime};
 
-const WHOLE: Partition = Partition::new(0);
+const PARTITION: Partition = Partition::new(0);
 const RETENTION: Duration = Duration::from_hours(1);
 
 /// A replica whose bucket `carts` has one reader.
@@ -34,7 +34,7 @@ impl Rig {
         rig
     }
 
-    /// Starts the node a second after it has stopped.
+    /// Starts the node, one second after it stopped.
     fn start(&mut self, boot: u64, shards: u8) {
         let wall = self.replica.changes.now.wall.after(Duration::from_secs(1));
         self.replica = replica((wall.as_millis() / 1000 % 256) as u8);
@@ -47,8 +47,8 @@ impl Rig {
     }
 
     fn sync(&mut self) {
-        if let Some(ticket) = self.disk.carry_out(&mut self.out) {
-            self.replica.synced(ticket);
+        if let Some(ticket) = self.disk.apply(&mut self.out) {
+            self.replica.on_synced(ticket);
         }
     }
 
@@ -60,7 +60,7 @@ impl Rig {
         let bucket = BucketName::new("carts".into()).expect("a name");
         if !self.replica.changes.is_watched(&bucket) {
             let writer = (&mut self.replica.commits, &mut self.out);
-            let complete = BTreeSet::from([WHOLE]);
+            let complete = BTreeSet::from([PARTITION]);
             self.replica.changes.start(&bucket, |_| true, complete, writer).expect("there is room");
         }
         let (node, prefix, after) = (NodeId::new(1), Bytes::new(), self.offset);
@@ -76,7 +76,7 @@ impl Rig {
     fn read(&mut self) -> Vec<String> {
         let page = self.page();
         assert!(!page.is_rolled_back);
-        (self.offset, self.checkpoint) = (Some(page.reached), page.checkpoint);
+        (self.offset, self.checkpoint) = (Some(page.end_offset), page.checkpoint);
         let keys = page.entries.iter().map(|entry| entry.key.to_string());
         keys.chain(page.partitions.iter().map(|_| "scan".to_owned())).collect()
     }
@@ -86,28 +86,28 @@ impl Rig {
         let bucket = BucketName::new(name.to_owned().into()).expect("a name");
         let exists = |bucket: &BucketName| !bucket.as_bytes().starts_with(b"?");
         let Replica { changes, commits, .. } = &mut self.replica;
-        let started = changes.start(&bucket, exists, BTreeSet::new(), (commits, &mut self.out));
-        assert_eq!(changes.is_watched(&bucket), started.is_ok());
-        started
+        let result = changes.start(&bucket, exists, BTreeSet::new(), (commits, &mut self.out));
+        assert_eq!(changes.is_watched(&bucket), result.is_ok());
+        result
     }
 
-    fn wait(&mut self, time: Duration) {
+    fn advance_time(&mut self, duration: Duration) {
         let Replica { changes, commits, .. } = &mut self.replica;
-        changes.now.wall = changes.now.wall.after(time);
+        changes.now.wall = changes.now.wall.after(duration);
         changes.trim(&self.disk, (commits, &mut self.out));
         self.sync();
     }
 
-    fn rows(&self) -> usize {
+    fn row_count(&self) -> usize {
         self.disk.rows(Keyspace::Meta).keys().filter(|key| change_log_rows().contains(key)).count()
     }
 }
 
 #[test]
-fn only_watched_buckets_are_logged_and_a_key_comes_once() {
+fn logs_only_watched_buckets_and_dedups_keys() {
     let mut rig = Rig::new();
     rig.put("other", "a");
-    assert_eq!(rig.rows(), 1, "only the head");
+    assert_eq!(rig.row_count(), 1, "only the head");
     for key in ["a", "b", "a"] {
         rig.put("carts", key);
     }
@@ -116,19 +116,19 @@ fn only_watched_buckets_are_logged_and_a_key_comes_once() {
 }
 
 #[test]
-fn a_reader_neither_sees_nor_passes_an_entry_before_its_sync() {
+fn unsynced_entry_is_hidden_but_not_skipped() {
     let mut rig = Rig::new();
     let key = object("carts", b"a");
     let put = write(&key, "x", Context::default(), 100);
     rig.replica.mint(WallTime::default(), put, WAITER, &rig.disk, &mut rig.out).expect("minted");
-    let ticket = rig.disk.carry_out(&mut rig.out).expect("it is written");
+    let ticket = rig.disk.apply(&mut rig.out).expect("it is written");
     assert!(rig.read().is_empty());
-    rig.replica.synced(ticket);
+    rig.replica.on_synced(ticket);
     assert_eq!(rig.read(), ["a"]);
 }
 
 #[test]
-fn a_log_outlives_a_restart_but_not_another_number_of_shards() {
+fn log_survives_restart_but_not_resharding() {
     let mut rig = Rig::new();
     rig.put("carts", "a");
     rig.start(2, 1);
@@ -137,42 +137,42 @@ fn a_log_outlives_a_restart_but_not_another_number_of_shards() {
     rig.start(3, 2);
     rig.put("carts", "c");
     rig.start(4, 1);
-    assert!(rig.page().may_lack_deletions);
+    assert!(rig.page().may_miss_deletions);
     assert_eq!(rig.read(), ["scan"]);
 }
 
 #[test]
-fn old_entries_go_and_then_the_log_that_nobody_reads() {
+fn trims_old_entries_then_ends_unread_log() {
     let mut rig = Rig::new();
     rig.put("carts", "a");
-    rig.wait(RETENTION);
+    rig.advance_time(RETENTION);
     assert_eq!(rig.page().entries.len(), 1);
     rig.put("carts", "b");
-    rig.wait(Duration::from_secs(1));
-    assert_eq!((rig.rows(), rig.read()), (2, vec!["scan".to_owned()]));
-    rig.wait(2 * RETENTION);
-    rig.wait(Duration::ZERO);
+    rig.advance_time(Duration::from_secs(1));
+    assert_eq!((rig.row_count(), rig.read()), (2, vec!["scan".to_owned()]));
+    rig.advance_time(2 * RETENTION);
+    rig.advance_time(Duration::ZERO);
     rig.put("carts", "c");
-    assert_eq!(rig.rows(), 0);
+    assert_eq!(rig.row_count(), 0);
     assert!(rig.replica.changes.is_idle());
 }
 
 #[test]
-fn a_partition_that_is_being_filled_gets_one_entry_at_the_end() {
+fn filled_partition_gets_single_entry() {
     let mut rig = Rig::new();
-    let (none, all) = (BTreeSet::new(), BTreeSet::from([WHOLE]));
-    rig.replica.changes.cover((&none, &none), (&mut rig.replica.commits, &mut rig.out));
+    let (none, all) = (BTreeSet::new(), BTreeSet::from([PARTITION]));
+    rig.replica.changes.update_coverage((&none, &none), (&mut rig.replica.commits, &mut rig.out));
     let key = object("carts", b"copied");
     let copy = mint(&mut replica(9), &mut Disk::default(), &key, "x").encoded;
     rig.replica.merge(&key, &copy, WAITER, &rig.disk, &mut rig.out).expect("merged");
-    rig.replica.changes.cover((&all, &all), (&mut rig.replica.commits, &mut rig.out));
+    rig.replica.changes.update_coverage((&all, &all), (&mut rig.replica.commits, &mut rig.out));
     rig.sync();
     rig.put("carts", "later");
     assert_eq!([rig.read(), rig.read()], [["scan"], ["later"]]);
 }
 
 #[test]
-fn a_log_without_a_reader_makes_room_for_a_new_one() {
+fn idle_log_is_evicted_at_limit() {
     let mut rig = Rig::new();
     let start = |rig: &mut Rig, number: usize| rig.watch(&number.to_string()).is_ok();
     assert!((1..MAX_LOGS).all(|number| start(&mut rig, number)) && !start(&mut rig, 0));
@@ -182,7 +182,7 @@ fn a_log_without_a_reader_makes_room_for_a_new_one() {
 }
 
 #[test]
-fn buckets_that_do_not_exist_take_no_room_from_those_that_do() {
+fn nonexistent_buckets_have_separate_limit() {
     let mut rig = Rig::new();
     for (prefix, first, exists) in [("?", 0, false), ("", 1, true)] {
         for number in first..MAX_LOGS {
@@ -194,22 +194,22 @@ fn buckets_that_do_not_exist_take_no_room_from_those_that_do() {
 }
 
 #[test]
-fn a_log_from_a_cold_copy_is_rolled_back_whatever_its_boot_number_is() {
-    for (boot, gone) in [2, 3, 65_538].into_iter().flat_map(|boot| [(boot, 0), (boot, 2)]) {
+fn cold_copy_restore_is_detected_at_any_boot_number() {
+    for (boot, lost_writes) in [2, 3, 65_538].into_iter().flat_map(|boot| [(boot, 0), (boot, 2)]) {
         let mut rig = Rig::new();
         let copy = rig.disk.clone();
         rig.start(2, 1);
-        (0..gone).for_each(|_| rig.put("carts", "gone"));
+        (0..lost_writes).for_each(|_| rig.put("carts", "gone"));
         rig.read();
         rig.disk = copy;
         rig.start(boot, 1);
         (0..4).for_each(|_| rig.put("carts", "new"));
-        assert!(rig.page().is_rolled_back, "boot {boot}, {gone} writes");
+        assert!(rig.page().is_rolled_back, "boot {boot}, {lost_writes} writes");
     }
 }
 
 #[test]
-fn a_log_from_a_snapshot_is_rolled_back_only_if_it_lacks_an_entry() {
+fn snapshot_restore_is_rollback_only_if_entry_is_lost() {
     for is_written in [false, true] {
         let mut rig = Rig::new();
         rig.put("carts", "kept");
@@ -226,7 +226,7 @@ fn a_log_from_a_snapshot_is_rolled_back_only_if_it_lacks_an_entry() {
 }
 
 #[test]
-fn trimming_neither_hides_a_rollback_nor_looks_like_one() {
+fn trimming_does_not_affect_rollback_detection() {
     for is_restored in [false, true] {
         let mut rig = Rig::new();
         let copy = rig.disk.clone();
@@ -239,15 +239,15 @@ fn trimming_neither_hides_a_rollback_nor_looks_like_one() {
             rig.put("carts", "new");
             rig.replica.changes.now.instant = Instant::from_micros(2000);
         }
-        rig.wait(RETENTION / 2);
+        rig.advance_time(RETENTION / 2);
         rig.page();
-        rig.wait(RETENTION);
-        assert_eq!((rig.rows(), rig.page().is_rolled_back), (1, is_restored));
+        rig.advance_time(RETENTION);
+        assert_eq!((rig.row_count(), rig.page().is_rolled_back), (1, is_restored));
     }
 }
 
 #[test]
-fn an_entry_that_a_crash_takes_back_was_no_checkpoint() {
+fn entry_lost_in_crash_is_not_checkpoint() {
     let mut rig = Rig::new();
     let before = rig.disk.clone();
     let key = object("carts", b"a");

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::Scrubbed;
+use super::super::ScrubProgress;
 use super::super::tests::{Disk, WAITER, mint, object, replica_with_cache};
 use super::*;
 use crate::object::context::Context;
@@ -11,30 +11,31 @@ use crate::protocol::collect::MAX_CANDIDATES;
 use crate::time::{Instant, Now, Stamp};
 use crate::version::Dot;
 
-const WHOLE: Partition = Partition::new(0);
+const PARTITION: Partition = Partition::new(0);
 
 fn value() -> Content {
     Content::Value(Value { bytes: Bytes::from_static(b"x"), metadata: Metadata::default() })
 }
 
-/// A state that has seen all writes in `gone`, and has a sibling for each one in `siblings`.
+/// Builds a state with a superseded write from each actor in `superseded`, and a sibling from each in
+/// `siblings`.
 fn state(
-    gone: impl IntoIterator<Item = u64>,
+    superseded: impl IntoIterator<Item = u64>,
     siblings: impl IntoIterator<Item = u64>,
     content: &Content,
 ) -> ObjectState {
     let mut state = ObjectState::default();
     let write = |state: &mut ObjectState, actor, seen: &Context| {
         let dot = Dot { actor: ActorId::new(actor), counter: 1 };
-        let new = Sibling { dot, stamp: Stamp::default(), content: content.clone() };
-        state.write(ConflictRule::Siblings, seen, new);
+        let sibling = Sibling { dot, stamp: Stamp::default(), content: content.clone() };
+        state.write(ConflictRule::Siblings, seen, sibling);
     };
-    for actor in gone {
-        let all = Context::of(&state);
-        write(&mut state, actor, &all);
+    for actor in superseded {
+        let context = Context::from_state(&state);
+        write(&mut state, actor, &context);
     }
-    let all = Context::of(&state);
-    siblings.into_iter().for_each(|actor| write(&mut state, actor, &all));
+    let context = Context::from_state(&state);
+    siblings.into_iter().for_each(|actor| write(&mut state, actor, &context));
     state
 }
 
@@ -42,15 +43,15 @@ fn tombstone(actor: u64) -> ObjectState {
     state([], [actor], &Content::Tombstone)
 }
 
-/// A replica, its disk, and the batches that are not on it yet.
-struct Held {
+/// A replica with its disk and pending batches.
+struct Fixture {
     replica: Replica,
     disk: Disk,
     out: Effects,
     wall: WallTime,
 }
 
-impl Held {
+impl Fixture {
     fn new() -> Self {
         let (disk, out) = (Disk::default(), Effects::new());
         Self { replica: replica_with_cache(1, 1 << 20), disk, out, wall: WallTime::default() }
@@ -58,12 +59,12 @@ impl Held {
 
     fn store(&mut self, name: &str, state: &ObjectState) {
         self.buffer(name, state);
-        let ticket = self.disk.carry_out(&mut self.out).expect("one batch");
-        self.replica.synced(ticket);
+        let ticket = self.disk.apply(&mut self.out).expect("one batch");
+        self.replica.on_synced(ticket);
     }
 
     fn buffer(&mut self, name: &str, state: &ObjectState) {
-        let (key, state) = (object("carts", name.as_bytes()), EncodedState::of(state));
+        let (key, state) = (object("carts", name.as_bytes()), EncodedState::from_state(state));
         self.replica.merge(&key, &state, WAITER, &self.disk, &mut self.out).expect("merged");
     }
 
@@ -71,29 +72,32 @@ impl Held {
         let instant = Instant::default().after(Duration::from_hours(1));
         let (now, interval) = (Now { instant, wall: self.wall }, Duration::ZERO);
         while self.replica.scrub(now, interval, u64::MAX, &self.disk, &mut self.out)
-            != Some(Scrubbed::Finished(WHOLE))
+            != Some(ScrubProgress::Finished(PARTITION))
         {}
     }
 
     fn search(&mut self) -> Candidates {
-        self.replica.begin_pass(Chore::Collect, WHOLE, self.wall);
-        self.replica.candidates(self.wall, WHOLE, &self.disk)
+        self.replica.start_pass(GcTask::Collect, PARTITION, self.wall);
+        self.replica.find_candidates(self.wall, PARTITION, &self.disk)
     }
 
     fn agree(&mut self, round: CollectRound, candidates: &[Candidate]) -> Option<Agreement> {
-        self.replica.agree(self.wall, (WHOLE, round), candidates, &self.disk, &mut self.out)
+        self.replica.agree(self.wall, (PARTITION, round), candidates, &self.disk, &mut self.out)
     }
 
-    fn drop_collected(&mut self, candidates: &[Candidate]) -> Dropped {
+    fn drop_collected(&mut self, candidates: &[Candidate]) -> DropCounts {
         let live = BTreeSet::new();
         let (wall, disk) = (self.wall, &self.disk);
-        self.replica.drop_collected(wall, (WHOLE, true), candidates, &live, disk, &mut self.out)
+        self.replica.drop_collected(wall, (PARTITION, true), candidates, &live, disk, &mut self.out)
     }
 }
 
 fn candidate(name: &str, state: &ObjectState) -> Candidate {
     let key = object("carts", name.as_bytes());
-    Candidate { token: key.token(), sum: TreeSum::of(&key, EncodedState::of(state).digest()) }
+    Candidate {
+        token: key.token(),
+        sum: TreeSum::for_object(&key, EncodedState::from_state(state).digest()),
+    }
 }
 
 fn expiring(actor: u64, millis: u64) -> ObjectState {
@@ -103,181 +107,187 @@ fn expiring(actor: u64, millis: u64) -> ObjectState {
     state([], [actor], &content)
 }
 
-/// Each replica decides by its own clock. A value that has not expired here is not dropped here, whatever
-/// others think. An expired one is collected like a tombstone.
+/// Each replica goes by its own clock, and never drops a value that hasn't expired locally. An expired value
+/// is collected like a tombstone.
 #[test]
-fn an_expired_value_is_collected_like_a_tombstone_and_not_before() {
-    let mut held = Held::new();
+fn value_is_collected_only_after_expiry() {
+    let mut fixture = Fixture::new();
     let (early, late) = (expiring(3, 1000), expiring(4, 2000));
-    let mut beside = expiring(5, 1000);
-    beside = beside.merge(state([], [6], &value()));
-    for (name, state) in [("early", &early), ("late", &late), ("beside", &beside)] {
-        held.store(name, state);
+    let mut with_live_sibling = expiring(5, 1000);
+    with_live_sibling = with_live_sibling.merge(state([], [6], &value()));
+    for (name, state) in [("early", &early), ("late", &late), ("beside", &with_live_sibling)] {
+        fixture.store(name, state);
     }
-    held.scrub();
-    assert_eq!(held.search().found, [], "nothing has expired");
-    held.wall = WallTime::from_millis(1000);
-    held.scrub();
-    assert_eq!(held.replica.found(WHOLE).tombstones, 1);
+    fixture.scrub();
+    assert_eq!(fixture.search().items, [], "nothing has expired");
+    fixture.wall = WallTime::from_millis(1000);
+    fixture.scrub();
+    assert_eq!(fixture.replica.scrub_stats(PARTITION).tombstones, 1);
     let candidates = [candidate("early", &early)];
-    assert_eq!(held.search().found, candidates, "a living value beside it keeps an object");
+    assert_eq!(fixture.search().items, candidates, "a living value beside it keeps an object");
 
-    let agreed = held.agree(CollectRound(1), &candidates).expect("it can tell");
-    assert_eq!(agreed.same, [true]);
-    held.wall = WallTime::from_millis(999);
-    assert_eq!(held.drop_collected(&candidates), Dropped::default(), "a clock that is behind");
-    held.wall = WallTime::from_millis(1000);
-    assert_eq!(held.drop_collected(&candidates), Dropped { tombstones: 1, pruned: 0 });
-    held.scrub();
-    assert_eq!(held.search().found, [], "it is gone");
-    let Held { mut replica, mut disk, mut out, .. } = held;
-    let ticket = disk.carry_out(&mut out).expect("it was dropped");
-    replica.synced(ticket);
+    let agreement = fixture.agree(CollectRound(1), &candidates).expect("it can tell");
+    assert_eq!(agreement.matches, [true]);
+    fixture.wall = WallTime::from_millis(999);
+    assert_eq!(
+        fixture.drop_collected(&candidates),
+        DropCounts::default(),
+        "a clock that is behind"
+    );
+    fixture.wall = WallTime::from_millis(1000);
+    assert_eq!(fixture.drop_collected(&candidates), DropCounts { tombstones: 1, pruned: 0 });
+    fixture.scrub();
+    assert_eq!(fixture.search().items, [], "it is gone");
+    let Fixture { mut replica, mut disk, mut out, .. } = fixture;
+    let ticket = disk.apply(&mut out).expect("it was dropped");
+    replica.on_synced(ticket);
     assert_eq!(replica.read(&object("carts", b"early"), &disk, &mut out), Ok(None), "for good");
 }
 
 #[test]
-fn what_is_dead_and_what_can_be_pruned_of_a_long_vector_may_be_collected() {
-    let long = LONG_VECTOR as u64 + 1;
-    let mut held = Held::new();
+fn dead_and_prunable_objects_are_candidates() {
+    let long = PRUNE_THRESHOLD as u64 + 1;
+    let mut fixture = Fixture::new();
     let (dead, prunable) = (tombstone(1), state(1..long, [50, 51], &value()));
-    held.store("dead", &dead);
-    held.store("prunable", &prunable);
-    held.store("not long", &state(2..long, [50], &value()));
-    held.store("all siblings", &state([], 1..=long, &value()));
-    held.scrub();
-    let found = held.search();
+    fixture.store("dead", &dead);
+    fixture.store("prunable", &prunable);
+    fixture.store("not long", &state(2..long, [50], &value()));
+    fixture.store("all siblings", &state([], 1..=long, &value()));
+    fixture.scrub();
+    let candidates = fixture.search();
     let mut expected = [candidate("dead", &dead), candidate("prunable", &prunable)];
     expected.sort_by_key(|candidate| candidate.token);
-    assert_eq!(found.found, expected);
-    assert_eq!(held.replica.passes(Chore::Collect).count(), 0);
+    assert_eq!(candidates.items, expected);
+    assert_eq!(fixture.replica.active_passes(GcTask::Collect).count(), 0);
 }
 
-/// The entry of the actor id that mints here must stay in the vector. Without it, the next dot would not be
-/// fresh.
+/// The local actor's entry must stay in the vector, or its next dot would not be fresh.
 #[test]
-fn a_vector_of_siblings_and_the_id_that_mints_here_is_left_alone() {
-    let mut held = Held::new();
-    let others = state([], 1..=LONG_VECTOR as u64, &value());
-    held.store("mine", &others);
-    let minted = mint(&mut held.replica, &mut held.disk, &object("carts", b"mine"), "x");
-    let mut mine = minted.encoded.decode().expect("a state");
-    let tombstone = Sibling { content: Content::Tombstone, ..mine.siblings()[0].clone() };
+fn sibling_and_local_actor_entries_are_not_pruned() {
+    let mut fixture = Fixture::new();
+    let others = state([], 1..=PRUNE_THRESHOLD as u64, &value());
+    fixture.store("mine", &others);
+    let minted = mint(&mut fixture.replica, &mut fixture.disk, &object("carts", b"mine"), "x");
+    let mut local = minted.encoded.decode().expect("a state");
+    let tombstone = Sibling { content: Content::Tombstone, ..local.siblings()[0].clone() };
     // A sibling of another actor replaces the one that was minted here.
     let dot = Dot { actor: ActorId::new(1), counter: 2 };
     let seen = Context { dots: vec![minted.dot], ..Context::default() };
-    mine.write(ConflictRule::Siblings, &seen, Sibling { dot, content: value(), ..tombstone });
-    assert_eq!(mine.vector().len(), LONG_VECTOR + 1);
-    held.store("mine", &mine);
-    held.scrub();
-    assert_eq!(held.search().found, []);
+    local.write(ConflictRule::Siblings, &seen, Sibling { dot, content: value(), ..tombstone });
+    assert_eq!(local.vector().len(), PRUNE_THRESHOLD + 1);
+    fixture.store("mine", &local);
+    fixture.scrub();
+    assert_eq!(fixture.search().items, []);
 }
 
 #[test]
-fn a_search_reads_only_where_a_write_or_a_scrub_has_left_a_mark_and_once() {
-    let mut held = Held::new();
-    held.store("value", &state(2..=LONG_VECTOR as u64, [1], &value()));
-    held.scrub();
-    assert_eq!(held.search().bytes, 0, "its longest vector is not long");
+fn search_reads_only_marked_rows_once() {
+    let mut fixture = Fixture::new();
+    fixture.store("value", &state(2..=PRUNE_THRESHOLD as u64, [1], &value()));
+    fixture.scrub();
+    assert_eq!(fixture.search().bytes, 0, "its longest vector is not long");
 
-    let long = state([], 1..=LONG_VECTOR as u64 + 1, &value());
-    held.store("all siblings", &long);
-    assert_eq!(held.search().bytes, long.encode().len() as u64);
-    assert_eq!(held.search().bytes, 0, "until the next scrub");
-    held.scrub();
-    assert!(held.search().bytes > 0);
+    let long = state([], 1..=PRUNE_THRESHOLD as u64 + 1, &value());
+    fixture.store("all siblings", &long);
+    assert_eq!(fixture.search().bytes, long.encode().len() as u64);
+    assert_eq!(fixture.search().bytes, 0, "until the next scrub");
+    fixture.scrub();
+    assert!(fixture.search().bytes > 0);
 
-    held.store("dead", &tombstone(1));
-    assert_eq!(held.replica.garbage(WHOLE), 1);
-    let found = held.search().found;
-    assert_eq!(found, [candidate("dead", &tombstone(1))], "without a scrub");
-    assert_eq!(held.search().found, []);
-    held.replica.retry_candidates(&[found[0].token], held.wall);
-    assert_eq!(held.search().found, found, "after a round that has failed");
-    held.drop_collected(&found);
-    assert_eq!(held.replica.garbage(WHOLE), 0);
+    fixture.store("dead", &tombstone(1));
+    assert_eq!(fixture.replica.garbage_count(PARTITION), 1);
+    let candidates = fixture.search().items;
+    assert_eq!(candidates, [candidate("dead", &tombstone(1))], "without a scrub");
+    assert_eq!(fixture.search().items, []);
+    fixture.replica.retry_candidates(&[candidates[0].token], fixture.wall);
+    assert_eq!(fixture.search().items, candidates, "after a round that has failed");
+    fixture.drop_collected(&candidates);
+    assert_eq!(fixture.replica.garbage_count(PARTITION), 0);
 }
 
 #[test]
-fn a_round_takes_so_many_candidates_and_the_next_goes_on_after_them() {
-    let mut held = Held::new();
+fn search_resumes_after_candidate_limit() {
+    let mut fixture = Fixture::new();
     let dead = tombstone(1);
     for number in 0..=MAX_CANDIDATES {
-        held.buffer(&number.to_string(), &dead);
+        fixture.buffer(&number.to_string(), &dead);
     }
-    held.replica.mark_partition(Chore::Collect, WHOLE, held.wall);
-    let first = held.search();
-    assert_eq!(first.found.len(), MAX_CANDIDATES);
-    let second = held.search();
-    assert_eq!((second.found.len(), held.replica.passes(Chore::Collect).count()), (1, 0));
-    assert!(!first.found.contains(&second.found[0]));
+    fixture.replica.mark_partition(GcTask::Collect, PARTITION, fixture.wall);
+    let first = fixture.search();
+    assert_eq!(first.items.len(), MAX_CANDIDATES);
+    let second = fixture.search();
+    assert_eq!(
+        (second.items.len(), fixture.replica.active_passes(GcTask::Collect).count()),
+        (1, 0)
+    );
+    assert!(!first.items.contains(&second.items[0]));
 }
 
-/// Everybody drops what all agree on, so agreeing to any other state would lose it.
+/// All owners drop the agreed state, so agreeing to any other state would lose data.
 #[test]
-fn only_the_very_state_that_is_here_on_disk_is_agreed_to() {
-    let mut held = Held::new();
+fn agrees_only_to_identical_durable_state() {
+    let mut fixture = Fixture::new();
     let (dead, newer) = (tombstone(1), tombstone(2));
-    held.store("same", &dead);
-    held.store("newer here", &newer);
-    held.buffer("not on disk", &dead);
+    fixture.store("same", &dead);
+    fixture.store("newer here", &newer);
+    fixture.buffer("not on disk", &dead);
     let names = ["same", "newer here", "not on disk", "unknown"];
     let candidates = names.map(|name| candidate(name, &dead));
-    let agreement = held.agree(CollectRound(1), &candidates).expect("it can tell");
-    assert_eq!(agreement.same, [true, false, false, false]);
+    let agreement = fixture.agree(CollectRound(1), &candidates).expect("it can tell");
+    assert_eq!(agreement.matches, [true, false, false, false]);
 }
 
 #[test]
-fn a_round_is_agreed_to_once_and_by_nobody_who_only_rose_to_it() {
-    let mut held = Held::new();
-    assert!(!held.replica.rounds.has_agreed(WHOLE, CollectRound(1)));
-    assert!(held.agree(CollectRound(1), &[]).is_some());
-    assert!(held.replica.rounds.has_agreed(WHOLE, CollectRound(1)));
-    assert!(held.agree(CollectRound(1), &[]).is_none(), "it is not above the one that it is at");
-    held.replica.advance_round(WHOLE, CollectRound(2), &mut held.out);
-    assert!(!held.replica.rounds.has_agreed(WHOLE, CollectRound(2)));
-    assert!(held.agree(CollectRound(2), &[]).is_none());
+fn agrees_only_to_later_rounds() {
+    let mut fixture = Fixture::new();
+    assert!(!fixture.replica.rounds.has_agreed(PARTITION, CollectRound(1)));
+    assert!(fixture.agree(CollectRound(1), &[]).is_some());
+    assert!(fixture.replica.rounds.has_agreed(PARTITION, CollectRound(1)));
+    assert!(fixture.agree(CollectRound(1), &[]).is_none(), "it is not above the one that it is at");
+    fixture.replica.advance_round(PARTITION, CollectRound(2), &mut fixture.out);
+    assert!(!fixture.replica.rounds.has_agreed(PARTITION, CollectRound(2)));
+    assert!(fixture.agree(CollectRound(2), &[]).is_none());
 }
 
-/// Rule 1: dropped tombstones may have been minted here, but a pruned vector has lost nothing of the kind.
+/// Rule 1: dropped tombstones may have been minted here, whereas pruning removes no locally minted dot.
 #[test]
-fn dropped_tombstones_are_counted_and_retire_the_id_and_pruning_does_not() {
-    let mut held = Held::new();
-    mint(&mut held.replica, &mut held.disk, &object("carts", b"minted"), "x");
-    let actor = held.replica.actor(WHOLE);
+fn dropping_retires_actor_id_but_pruning_does_not() {
+    let mut fixture = Fixture::new();
+    mint(&mut fixture.replica, &mut fixture.disk, &object("carts", b"minted"), "x");
+    let actor = fixture.replica.actor(PARTITION);
     assert!(actor.is_some());
     let (dead, prunable) = (tombstone(1), state(1..9, [50], &value()));
     for name in ["dead", "dead too", "stays"] {
-        held.store(name, &dead);
+        fixture.store(name, &dead);
     }
-    held.store("prunable", &prunable);
-    held.store("prunable too", &prunable);
-    held.scrub();
+    fixture.store("prunable", &prunable);
+    fixture.store("prunable too", &prunable);
+    fixture.scrub();
     let pruned = ["prunable", "prunable too"].map(|name| candidate(name, &prunable));
-    assert_eq!(held.drop_collected(&pruned), Dropped { tombstones: 0, pruned: 2 });
-    assert_eq!(held.replica.actor(WHOLE), actor);
-    let gone = ["dead", "dead too"].map(|name| candidate(name, &dead));
-    assert_eq!(held.drop_collected(&gone), Dropped { tombstones: 2, pruned: 0 });
-    assert_eq!(held.replica.actor(WHOLE), None);
-    let found = held.replica.found(WHOLE);
-    assert_eq!((found.tombstones, found.oldest_tombstone), (1, Some(Stamp::default().wall())));
-    held.drop_collected(&[candidate("stays", &dead)]);
-    let found = held.replica.found(WHOLE);
-    assert_eq!((found.tombstones, found.oldest_tombstone), (0, None));
+    assert_eq!(fixture.drop_collected(&pruned), DropCounts { tombstones: 0, pruned: 2 });
+    assert_eq!(fixture.replica.actor(PARTITION), actor);
+    let tombstones = ["dead", "dead too"].map(|name| candidate(name, &dead));
+    assert_eq!(fixture.drop_collected(&tombstones), DropCounts { tombstones: 2, pruned: 0 });
+    assert_eq!(fixture.replica.actor(PARTITION), None);
+    let stats = fixture.replica.scrub_stats(PARTITION);
+    assert_eq!((stats.tombstones, stats.oldest_tombstone), (1, Some(Stamp::default().wall())));
+    fixture.drop_collected(&[candidate("stays", &dead)]);
+    let stats = fixture.replica.scrub_stats(PARTITION);
+    assert_eq!((stats.tombstones, stats.oldest_tombstone), (0, None));
 }
 
 #[test]
-fn the_deletion_of_a_strong_key_goes_when_nobody_can_need_it_any_more() {
+fn strong_tombstone_is_dropped_when_old_and_unfenced() {
     let wall = WallTime::from_millis(1 << 40);
     let ballot = Ballot { round: 9, draw: 1 };
     let old = StrongState { ballot, version: 12, ..StrongState::default() };
-    let young = StrongState { written: wall, ..old.clone() };
+    let recent = StrongState { written_at: wall, ..old.clone() };
     let fenced = StrongState { fence: 3, ..old.clone() };
-    for (state, is_dropped) in [(old, true), (young, false), (fenced, false)] {
+    for (state, is_dropped) in [(old, true), (recent, false), (fenced, false)] {
         let mut candidates = Candidates::default();
         let encoded = EncodedState::from_bytes(state.encode());
         assert_eq!(candidates.may_drop_strong(&encoded, wall), is_dropped, "{state:?}");
         // The next versions must be higher.
-        assert_eq!(candidates.highest, if is_dropped { 12 } else { 0 });
+        assert_eq!(candidates.max_version, if is_dropped { 12 } else { 0 });
     }
 }

@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn batches_are_ordered_and_each_waiter_is_told_once_its_own_is_on_disk() {
+fn waiters_are_released_in_ticket_order() {
     let mut commits = CommitQueue::default();
     let mut out = Effects::new();
     let tickets: Vec<Ticket> = (0..3).map(|_| commits.write(Batch::new(), &mut out)).collect();
@@ -19,8 +19,8 @@ fn batches_are_ordered_and_each_waiter_is_told_once_its_own_is_on_disk() {
         commits.wait(ticket, waiter(number));
     }
     commits.wait(tickets[1], waiter(9));
-    assert_eq!(commits.synced(Ticket(0)), []);
-    assert_eq!(commits.synced(tickets[1]), [waiter(1), waiter(2), waiter(9)]);
-    assert_eq!(commits.synced(tickets[1]), []);
-    assert_eq!(commits.synced(tickets[2]), [waiter(3)]);
+    assert_eq!(commits.on_synced(Ticket(0)), []);
+    assert_eq!(commits.on_synced(tickets[1]), [waiter(1), waiter(2), waiter(9)]);
+    assert_eq!(commits.on_synced(tickets[1]), []);
+    assert_eq!(commits.on_synced(tickets[2]), [waiter(3)]);
 }

@@ -9,7 +9,7 @@ use crate::protocol::request::NewValue;
 use crate::time::EXPIRY_GRACE;
 use crate::types::{Change, Document, Edit, Seen, Update};
 
-const WHOLE: Partition = Partition::new(0);
+const PARTITION: Partition = Partition::new(0);
 const EXPIRY: WallTime = WallTime::from_millis(10_000);
 
 struct Node {
@@ -23,8 +23,8 @@ impl Node {
     }
 
     fn sync(&mut self, out: &mut Effects) {
-        if let Some(ticket) = self.disk.carry_out(out) {
-            self.replica.synced(ticket);
+        if let Some(ticket) = self.disk.apply(out) {
+            self.replica.on_synced(ticket);
         }
     }
 
@@ -48,38 +48,48 @@ impl Node {
     }
 
     fn merge(&mut self, key: &ObjectKey, state: &ObjectState) {
-        let (state, mut out) = (EncodedState::of(state), Effects::new());
+        let (state, mut out) = (EncodedState::from_state(state), Effects::new());
         self.replica.merge(key, &state, WAITER, &self.disk, &mut out).expect("merged");
         self.sync(&mut out);
     }
 
     fn state(&self, key: &ObjectKey) -> ObjectState {
-        self.replica.alone_at(key.token(), &self.disk).expect("stored").1.decode().expect("a state")
+        self.replica
+            .sole_object_at(key.token(), &self.disk)
+            .expect("stored")
+            .1
+            .decode()
+            .expect("a state")
     }
 
-    /// Runs a pass at this time after [`EXPIRY`].
-    fn expire(&mut self, after: Duration, may_strip: bool) -> Expired {
+    /// Runs an expiry pass at [`EXPIRY`] plus `after`.
+    fn expire(&mut self, after: Duration, may_strip: bool) -> ExpiryOutcome {
         let (now, mut out) = (EXPIRY.after(after).before(EXPIRY_GRACE), Effects::new());
-        self.replica.begin_pass(Chore::Expire, WHOLE, now);
-        let expired =
-            self.replica.expire((|_: &ObjectKey| now, may_strip), &[WHOLE], &self.disk, &mut out);
+        self.replica.start_pass(GcTask::Expire, PARTITION, now);
+        let outcome = self.replica.expire(
+            (|_: &ObjectKey| now, may_strip),
+            &[PARTITION],
+            &self.disk,
+            &mut out,
+        );
         self.sync(&mut out);
-        expired
+        outcome
     }
 
     /// Stores a map with one field, and returns the field's row.
     fn put_map(&mut self, head: &ObjectKey, expires_at: Option<WallTime>) -> ObjectKey {
-        let with = |cell| Change { edits: vec![Edit::Write(None, cell)], ..Change::default() };
+        let write_cell =
+            |cell| Change { edits: vec![Edit::Write(None, cell)], ..Change::default() };
         self.change(
             head,
-            Change { expires_at, ..with(Cell::Head(Container::Map)) },
+            Change { expires_at, ..write_cell(Cell::Head(Container::Map)) },
             WallTime::default(),
         );
-        let within = Some((Stamp::default(), self.state(head).newest_stamp()));
-        let field = head.of_member(Container::Map, b"field");
+        let head_stamps = Some((Stamp::default(), self.state(head).newest_stamp()));
+        let field = head.member_key(Container::Map, b"field");
         self.change(
             &field,
-            Change { within, ..with(Cell::Register("large".into())) },
+            Change { head_stamps, ..write_cell(Cell::Register("large".into())) },
             WallTime::default(),
         );
         field
@@ -87,7 +97,7 @@ impl Node {
 }
 
 #[test]
-fn an_expired_value_loses_its_bytes_without_a_scrub_and_other_rows_are_not_read() {
+fn expiry_strips_value_without_reading_other_rows() {
     let (mut node, session, cart) = (Node::new(1), object("b", b"session"), object("b", b"cart"));
     node.put(&session, "secret", Some(EXPIRY));
     node.put(&cart, "apple", None);
@@ -99,29 +109,29 @@ fn an_expired_value_loses_its_bytes_without_a_scrub_and_other_rows_are_not_read(
     assert_eq!(after.without_contents(), before.without_contents());
     assert!(after.siblings().iter().all(Sibling::is_stripped));
     assert_eq!(
-        after.count_shown(WallTime::default()).values,
+        after.count_visible(WallTime::default()).values,
         0,
         "on no clock is it an empty value"
     );
-    assert_eq!(ObjectState::values_in(&after.encode()), Ok(0));
+    assert_eq!(ObjectState::count_encoded_values(&after.encode()), Ok(0));
     assert_eq!(node.expire(Duration::from_hours(1), true).bytes, 0);
 }
 
 #[test]
-fn a_replica_whose_clock_was_ahead_gets_its_value_back() {
+fn merge_restores_prematurely_stripped_value() {
     let (mut node, key) = (Node::new(1), object("b", b"session"));
     node.put(&key, "secret", Some(EXPIRY));
-    let whole = node.state(&key);
-    node.merge(&key, &whole.clone().stripped());
-    assert_eq!(node.state(&key), whole, "a stripped copy replaces nothing");
+    let original = node.state(&key);
+    node.merge(&key, &original.clone().stripped());
+    assert_eq!(node.state(&key), original, "a stripped copy replaces nothing");
     node.expire(EXPIRY_GRACE, true);
-    assert_ne!(node.state(&key), whole);
-    node.merge(&key, &whole);
-    assert_eq!(node.state(&key), whole);
+    assert_ne!(node.state(&key), original);
+    node.merge(&key, &original);
+    assert_eq!(node.state(&key), original);
 }
 
 #[test]
-fn beside_an_older_release_a_value_is_stripped_only_later() {
+fn stripping_is_deferred_in_mixed_version_cluster() {
     let (mut node, key) = (Node::new(1), object("b", b"session"));
     node.put(&key, "secret", Some(EXPIRY));
     node.expire(EXPIRY_GRACE, false);
@@ -132,20 +142,20 @@ fn beside_an_older_release_a_value_is_stripped_only_later() {
 
 /// Otherwise the other replica's copy would become the counter's base, and the increment would expire with it.
 #[test]
-fn an_increment_after_a_value_was_stripped_outranks_its_other_copies() {
+fn increment_after_strip_supersedes_unstripped_copies() {
     let (mut node, key) = (Node::new(1), object("b", b"hits"));
     node.put(&key, "5", Some(EXPIRY));
-    let (whole, now) = (node.state(&key), EXPIRY.after(EXPIRY_GRACE));
+    let (original, now) = (node.state(&key), EXPIRY.after(EXPIRY_GRACE));
     node.expire(EXPIRY_GRACE, true);
     let mut change = Change { seen: Some(Seen::default()), ..Change::default() };
     change.push(None, &Update::add(Amount::from(1)));
     node.change(&key, change, now);
-    node.merge(&key, &whole);
-    assert_eq!(Head::of(&node.state(&key)).live(now), Some(&Document::Counter(1.into())));
+    node.merge(&key, &original);
+    assert_eq!(Head::from_state(&node.state(&key)).live(now), Some(&Document::Counter(1.into())));
 }
 
 #[test]
-fn the_members_of_a_deleted_map_lose_their_bytes() {
+fn deleted_map_members_are_stripped() {
     let (mut node, head) = (Node::new(1), object("b", b"map"));
     let field = node.put_map(&head, None);
     node.expire(EXPIRY_GRACE, true);
@@ -156,22 +166,25 @@ fn the_members_of_a_deleted_map_lose_their_bytes() {
 }
 
 #[test]
-fn an_expired_map_keeps_its_members_until_a_round_gives_it_a_floor() {
+fn expired_map_keeps_members_until_round_sets_floor() {
     let (mut node, head) = (Node::new(1), object("b", b"map"));
     let field = node.put_map(&head, Some(EXPIRY));
     let (hour, mut out) = (Duration::from_hours(1), Effects::new());
-    node.replica.mark_partition(Chore::Collect, WHOLE, EXPIRY);
-    node.replica.begin_pass(Chore::Collect, WHOLE, EXPIRY);
-    let found = node.replica.candidates(EXPIRY.after(hour), WHOLE, &node.disk).found;
-    assert_eq!(found.iter().map(|it| it.token).collect::<Vec<_>>(), [head.token()]);
+    node.replica.mark_partition(GcTask::Collect, PARTITION, EXPIRY);
+    node.replica.start_pass(GcTask::Collect, PARTITION, EXPIRY);
+    let candidates = node.replica.find_candidates(EXPIRY.after(hour), PARTITION, &node.disk).items;
+    assert_eq!(
+        candidates.iter().map(|candidate| candidate.token).collect::<Vec<_>>(),
+        [head.token()]
+    );
     let early = EXPIRY.before(Duration::from_millis(1));
-    for (safe_time, leads, is_kept) in
+    for (safe_time, is_leader, is_kept) in
         [(early, true, true), (EXPIRY.after(hour), false, true), (EXPIRY.after(hour), true, false)]
     {
         node.replica.drop_collected(
             safe_time,
-            (WHOLE, leads),
-            &found,
+            (PARTITION, is_leader),
+            &candidates,
             &[].into(),
             &node.disk,
             &mut out,

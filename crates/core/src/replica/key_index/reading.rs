@@ -1,23 +1,25 @@
-//! Reads a page of keys by an index. The store shows only synced rows, so the object buffer corrects them.
+//! Reads a page of keys from an index. The store only has synced rows, so the object buffer is overlaid on
+//! them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::rows::{IndexId, Listed, Order, sorted_part, token_in};
+use super::rows::{IndexEntry, IndexId, Order, row_token, sort_prefix};
 use crate::object::{BucketName, Generation, Key, ObjectKey};
 use crate::protocol::effect::Effects;
 use crate::protocol::keys::{KeysPage, KeysRequest};
 use crate::protocol::request::{ListEntry, ListPosition};
 use crate::protocol::store::{KeyRange, Keyspace, PAGE_BYTES, ReadStore, scan_page};
-use crate::replica::rows::{Row, Rows};
+use crate::replica::rows::{Row, RowPage};
 use crate::replica::{Replica, StoreKey, Unreadable};
 use crate::token::{Partition, PartitionCount, Token};
 
-/// A shard returns so many keys beyond its share, since keys are spread only about evenly.
-const SPARE_KEYS: u64 = 8;
+/// Extra keys that a shard returns beyond its share, since keys are not spread perfectly evenly.
+const EXTRA_KEYS: u64 = 8;
 
-/// A listing in token order uses an index if its partition is this many times as large as its bucket's part.
+/// A token-order listing uses an index if the partition is this many times larger than the bucket's share of
+/// it.
 const SPARSE_RATIO: u64 = 8;
 
 impl Replica {
@@ -34,27 +36,27 @@ impl Replica {
         };
         partitions.retain(|partition| self.trees.owned.contains(partition));
         let mut index = None;
-        if !partitions.iter().all(|&partition| self.lacks_bucket(partition, bucket)) {
-            index = self.key_index((bucket, Order::Key), &partitions, store, out)?;
+        if !partitions.iter().all(|&partition| self.is_bucket_empty(partition, bucket)) {
+            index = self.ensure_key_index((bucket, Order::Key), &partitions, store, out)?;
             if index.is_none() {
                 return Ok(KeysPage { is_building: true, ..KeysPage::default() });
             }
         }
-        // After the build, which may have found damage.
+        // Check this after the build, which may have detected damage.
         partitions.retain(|&partition| !self.has_damaged_key(partition, bucket));
         let mut page =
             KeysPage { partitions: partitions.iter().copied().collect(), ..KeysPage::default() };
         let evidence = page.evidence.insert(self.evidence(&page.partitions));
         let Some(index) = index else { return Ok(page) };
         let share = u64::from(request.limit) * partitions.len() as u64 / u64::from(count.get());
-        let limit = ((share + share / 8 + SPARE_KEYS) as usize).min(self.limits.page_keys);
-        let Some((keys, reached)) = self.read_keys(index, request, limit, store)? else {
-            self.key_indexes.void(bucket);
+        let limit = ((share + share / 8 + EXTRA_KEYS) as usize).min(self.limits.page_keys);
+        let Some((keys, end_key)) = self.read_keys(index, request, limit, store)? else {
+            self.key_indexes.invalidate(bucket);
             return Ok(KeysPage { is_building: true, ..KeysPage::default() });
         };
-        page.reached = reached.and_then(|key| Key::new(key).ok());
-        for (key, Listed { outline, bytes }) in keys {
-            let Ok(key) = Key::new(key).map(|key| self.name(bucket, key)) else {
+        page.end_key = end_key.and_then(|key| Key::new(key).ok());
+        for (key, IndexEntry { outline, bytes }) in keys {
+            let Ok(key) = Key::new(key).map(|key| self.object_key(bucket, key)) else {
                 continue;
             };
             if partitions.contains(&count.partition_of(key.token())) {
@@ -72,110 +74,116 @@ impl Replica {
         Ok(page)
     }
 
-    /// About `limit` keys, and the last one if there are more. None if the index is damaged.
+    /// Returns about `limit` keys, plus the last key if there are more. Returns `None` if the index is
+    /// damaged.
     fn read_keys(
         &self,
         index: IndexId,
         request: &KeysRequest,
         limit: usize,
         store: &dyn ReadStore,
-    ) -> Result<Option<KeysFound>, Unreadable> {
+    ) -> Result<Option<KeyBatch>, Unreadable> {
         let after = request.after.as_ref().map_or(&[][..], |after| after.as_bytes());
         let is_wanted = |key: &[u8]| key > after && key.starts_with(&request.prefix);
         let (mut range, mut keys) =
-            (index.keys(after.max(&request.prefix), &request.prefix), BTreeMap::new());
-        let reached = loop {
-            let (rows, has_more) =
-                scan_page(store, Keyspace::Meta, &range, limit + 1).map_err(Unreadable::because)?;
-            let Some(found) = rows.iter().map(Listed::decode).collect::<Option<Vec<_>>>() else {
+            (index.key_range(after.max(&request.prefix), &request.prefix), BTreeMap::new());
+        let end_key = loop {
+            let (rows, has_more) = scan_page(store, Keyspace::Meta, &range, limit + 1)
+                .map_err(Unreadable::from_error)?;
+            let Some(entries) = rows.iter().map(IndexEntry::decode).collect::<Option<Vec<_>>>()
+            else {
                 return Ok(None);
             };
-            let group = found.last().map(|(key, _)| Bytes::copy_from_slice(sorted_part(key)));
-            keys.extend(found.into_iter().filter(|(key, _)| is_wanted(key)));
-            let Some((last, group)) = rows.last().zip(group).filter(|_| has_more) else {
+            let last_prefix =
+                entries.last().map(|(key, _)| Bytes::copy_from_slice(sort_prefix(key)));
+            keys.extend(entries.into_iter().filter(|(key, _)| is_wanted(key)));
+            let Some((last, last_prefix)) = rows.last().zip(last_prefix).filter(|_| has_more)
+            else {
                 break None;
             };
-            // Long keys that begin like the last one may still follow, in any order.
-            if let Some((complete, _)) = keys.range(..group.clone()).next_back() {
-                let complete = complete.clone();
-                keys.split_off(&group);
-                break Some(complete);
+            // More long keys with the same sort prefix may follow, in any order.
+            if let Some((last_complete, _)) = keys.range(..last_prefix.clone()).next_back() {
+                let last_complete = last_complete.clone();
+                keys.split_off(&last_prefix);
+                break Some(last_complete);
             }
             range = range.after(&last.key);
         };
-        for (_, (key, state)) in self.buffer.range(&KeyRange::of_prefix(b"")) {
+        for (_, (key, state)) in self.buffer.range(&KeyRange::for_prefix(b"")) {
             let name = key.key().as_bytes();
             if self.is_key_of(key, &request.bucket)
                 && is_wanted(name)
-                && reached.as_ref().is_none_or(|last| name <= last)
+                && end_key.as_ref().is_none_or(|last| name <= last)
             {
                 match state
                     .as_ref()
-                    .and_then(|encoded| Some(Listed::of(encoded, &encoded.decode().ok()?)))
+                    .and_then(|encoded| Some(IndexEntry::new(encoded, &encoded.decode().ok()?)))
                 {
-                    Some(listed) => keys.insert(name.clone(), listed),
+                    Some(entry) => keys.insert(name.clone(), entry),
                     None => keys.remove(name),
                 };
             }
         }
-        Ok(Some((keys, reached)))
+        Ok(Some((keys, end_key)))
     }
 
-    /// The next rows of a bucket in a range of one partition, with those of its members. None if the caller should read
-    /// the rows of all buckets: there are few others, or the index is not built yet.
+    /// Reads a bucket's next rows, including member rows, in a range of one partition. Returns `None` if the
+    /// caller should scan all buckets instead, because there is little other data or the index is not built
+    /// yet.
     pub(in crate::replica) fn sparse_rows(
         &mut self,
         bucket: &BucketName,
         ((count, partition), range): ((PartitionCount, Partition), &KeyRange),
-        (keys, max_rows): (usize, usize),
+        (max_keys, max_rows): (usize, usize),
         store: &dyn ReadStore,
         out: &mut Effects,
-    ) -> Result<Option<Rows>, Unreadable> {
-        let own = self.stored_of(partition, bucket).map_or(0, |stored| stored.bytes);
+    ) -> Result<Option<RowPage>, Unreadable> {
+        let bucket_bytes = self.bucket_usage(partition, bucket).map_or(0, |usage| usage.bytes);
         if self.bytes(partition)
-            <= own.saturating_mul(SPARSE_RATIO).saturating_add(self.limits.sparse_bytes)
+            <= bucket_bytes.saturating_mul(SPARSE_RATIO).saturating_add(self.limits.sparse_bytes)
         {
             return Ok(None);
         }
         let Some(index) =
-            self.key_index((bucket, Order::Token), &[partition].into(), store, out)?
+            self.ensure_key_index((bucket, Order::Token), &[partition].into(), store, out)?
         else {
             return Ok(None);
         };
         let start = ListPosition(range.from.clone()).token().unwrap_or(count.range_of(partition).0);
-        let tokens = index.tokens(start.members().0, count.range_of(partition).1);
-        // The first object may be the one at which the last page has ended, and the last one only tells where to go on.
-        let wanted = keys.min(max_rows) + 3;
-        let rows = store.scan(Keyspace::Meta, &tokens, wanted).map_err(Unreadable::because)?;
+        let tokens = index.token_range(start.member_range().0, count.range_of(partition).1);
+        // Read a few extra: the first object may be where the previous page ended, and the last only marks
+        // where to resume.
+        let limit = max_keys.min(max_rows) + 3;
+        let rows = store.scan(Keyspace::Meta, &tokens, limit).map_err(Unreadable::from_error)?;
         let mut objects: BTreeSet<(Token, Token)> =
-            rows.iter().filter_map(token_in).map(Token::members).collect();
-        let end = objects.last().copied().filter(|_| rows.len() == wanted);
+            rows.iter().filter_map(row_token).map(Token::member_range).collect();
+        let end = objects.last().copied().filter(|_| rows.len() == limit);
         if end.is_some() && objects.len() == 1 {
             return Ok(None);
         }
         let buffered = self.buffer.range(range).filter(|(_, (key, _))| self.is_key_of(key, bucket));
-        objects.extend(buffered.map(|(_, (key, _))| key.token().members()));
-        let (mut found, mut bytes) = (Rows { rows: Vec::new(), more_after: None }, 0);
+        objects.extend(buffered.map(|(_, (key, _))| key.token().member_range()));
+        let (mut result, mut bytes) = (RowPage { rows: Vec::new(), resume_after: None }, 0);
         for (first, last) in objects {
             let object = StoreKey::range(first, last);
-            if end == Some((first, last)) || found.rows.len() >= max_rows || bytes >= PAGE_BYTES {
-                found.more_after = Some(StoreKey::from_bytes(object.from));
+            if end == Some((first, last)) || result.rows.len() >= max_rows || bytes >= PAGE_BYTES {
+                result.resume_after = Some(StoreKey::from_bytes(object.from));
                 break;
             }
             let object = KeyRange { from: object.from.max(range.from.clone()), ..object };
-            let page = self.page_within(
+            let page = self.read_page_bounded(
                 &object,
-                (max_rows - found.rows.len(), PAGE_BYTES - bytes),
+                (max_rows - result.rows.len(), PAGE_BYTES - bytes),
                 store,
             )?;
             bytes += page.rows.iter().map(Row::bytes).sum::<u64>() as usize;
-            found.rows.extend(page.rows);
-            if page.more_after.is_some() {
-                found.more_after = page.more_after;
+            result.rows.extend(page.rows);
+            if page.resume_after.is_some() {
+                result.resume_after = page.resume_after;
                 break;
             }
         }
-        Ok(Some(found))
+        Ok(Some(result))
     }
 
     /// Whether a row is the head of one of a bucket's objects.
@@ -185,4 +193,4 @@ impl Replica {
 }
 
 /// Keys with their outlines, and the last one if there are more.
-type KeysFound = (BTreeMap<Bytes, Listed>, Option<Bytes>);
+type KeyBatch = (BTreeMap<Bytes, IndexEntry>, Option<Bytes>);

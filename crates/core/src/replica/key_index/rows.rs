@@ -1,9 +1,9 @@
-//! How a store keeps the indexes of keys.
+//! The on-disk format of key indexes.
 //!
 //! ```text
-//! index          = shard (1 byte) start that created it (8) number (4)
-//! head:          "i/h/" index            last start, shards, ownership, order, bucket, generation, last use,
-//!                                        covered partitions, format; empty once it has ended
+//! index          = shard (1 byte) creating boot (8) number (4)
+//! head:          "i/h/" index            last boot, shards, ownership, order, bucket, generation, last use,
+//!                                        covered partitions, format; empty once dropped
 //! in key order:  "i/r/" index key        rest of a long key, size of the state, outline
 //! by token:      "i/r/" index token hash nothing
 //! ```
@@ -20,24 +20,25 @@ use crate::protocol::store::{KeyRange, ScanItem};
 use crate::time::WallTime;
 use crate::token::{Partition, Token};
 
-const HEADS: &[u8] = b"i/h/";
-const ROWS: &[u8] = b"i/r/";
+const HEAD_PREFIX: &[u8] = b"i/h/";
+const ROW_PREFIX: &[u8] = b"i/r/";
 const ID_BYTES: usize = 13;
 
-/// The last byte of a head. An older release drops it when it continues the index, which is then built anew: that release
-/// may mark a partition as covered because of a wrong count.
+/// The last byte of a head. An older release omits it when resuming the index, which forces a rebuild. That
+/// is needed because the older release may mark a partition as covered based on a wrong count.
 const FORMAT: u8 = 1;
 
-/// A row has only so many bytes of a key, and then its hash. Keys that begin alike so far are sorted when they are read.
-const MAX_SORTED_BYTES: usize = 2000;
+/// A row key holds at most this many bytes of the object's key, followed by its hash. Keys that share such a
+/// prefix are sorted when read.
+const MAX_SORT_PREFIX_BYTES: usize = 2000;
 
-/// The range of all indexes. Together they can be lost without harm, since readers build them anew.
+/// The key range of all indexes. It is safe to lose the whole range, because listings rebuild them.
 pub fn key_index_rows() -> KeyRange {
-    KeyRange::of_prefix(b"i/")
+    KeyRange::for_prefix(b"i/")
 }
 
-pub(super) const fn heads() -> KeyRange {
-    KeyRange::of_prefix(HEADS)
+pub(super) const fn head_range() -> KeyRange {
+    KeyRange::for_prefix(HEAD_PREFIX)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,8 +58,8 @@ impl IndexId {
         Self(id)
     }
 
-    pub(super) fn of_head(key: &[u8]) -> Option<Self> {
-        key.strip_prefix(HEADS)?.try_into().ok().map(Self)
+    pub(super) fn from_head_key(key: &[u8]) -> Option<Self> {
+        key.strip_prefix(HEAD_PREFIX)?.try_into().ok().map(Self)
     }
 
     pub(super) const fn shard(self) -> u8 {
@@ -66,19 +67,20 @@ impl IndexId {
     }
 
     pub(super) fn head_key(self) -> Bytes {
-        [HEADS, &self.0].concat().into()
+        [HEAD_PREFIX, &self.0].concat().into()
     }
 
-    fn key(self, sorted: &[u8], hash: &[u8]) -> Bytes {
-        [ROWS, &self.0, sorted, hash].concat().into()
+    fn key(self, sort_key: &[u8], hash: &[u8]) -> Bytes {
+        [ROW_PREFIX, &self.0, sort_key, hash].concat().into()
     }
 
-    /// The rows of keys from `from` on that begin with `prefix`, and perhaps some long keys beside them.
-    pub(super) fn keys(self, from: &[u8], prefix: &[u8]) -> KeyRange {
-        KeyRange { from: self.key(sorted_part(from), &[]), to: self.key(sorted_part(prefix), &[]) }
+    /// The row range for keys that start with `prefix`, beginning at `from`. It may include long keys that
+    /// don't match.
+    pub(super) fn key_range(self, from: &[u8], prefix: &[u8]) -> KeyRange {
+        KeyRange { from: self.key(sort_prefix(from), &[]), to: self.key(sort_prefix(prefix), &[]) }
     }
 
-    pub(super) fn tokens(self, first: Token, last: Token) -> KeyRange {
+    pub(super) fn token_range(self, first: Token, last: Token) -> KeyRange {
         KeyRange {
             from: self.key(&first.to_be_bytes(), &[]),
             to: self.key(&last.to_be_bytes(), &[]),
@@ -89,33 +91,35 @@ impl IndexId {
         let key = object.key().as_bytes();
         match order {
             Order::Token => self.key(&object.token().to_be_bytes(), &xxh3_64(key).to_be_bytes()),
-            Order::Key if key.len() <= MAX_SORTED_BYTES => self.key(key, &[]),
-            Order::Key => self.key(sorted_part(key), &xxh3_128(key).to_be_bytes()),
+            Order::Key if key.len() <= MAX_SORT_PREFIX_BYTES => self.key(key, &[]),
+            Order::Key => self.key(sort_prefix(key), &xxh3_128(key).to_be_bytes()),
         }
     }
 }
 
 /// The part of a key by which rows are sorted.
-pub(super) fn sorted_part(key: &[u8]) -> &[u8] {
-    &key[..key.len().min(MAX_SORTED_BYTES)]
+pub(super) fn sort_prefix(key: &[u8]) -> &[u8] {
+    &key[..key.len().min(MAX_SORT_PREFIX_BYTES)]
 }
 
-pub(super) fn token_in(row: &ScanItem) -> Option<Token> {
-    Some(Token::new(u128::from_be_bytes(*row.key.get(ROWS.len() + ID_BYTES..)?.first_chunk()?)))
+pub(super) fn row_token(row: &ScanItem) -> Option<Token> {
+    Some(Token::new(u128::from_be_bytes(
+        *row.key.get(ROW_PREFIX.len() + ID_BYTES..)?.first_chunk()?,
+    )))
 }
 
-/// What a listing shows of an object.
+/// The per-object data that a listing returns.
 #[derive(Clone, Debug)]
-pub(super) struct Listed {
+pub(super) struct IndexEntry {
     pub(super) outline: ObjectState,
     /// The size of the whole state.
     pub(super) bytes: u64,
 }
 
-impl Listed {
+impl IndexEntry {
     pub(super) fn encode(&self, key: &Key) -> Bytes {
         let mut row = BytesMut::new();
-        put_bytes(&mut row, key.as_bytes().get(MAX_SORTED_BYTES..).unwrap_or_default());
+        put_bytes(&mut row, key.as_bytes().get(MAX_SORT_PREFIX_BYTES..).unwrap_or_default());
         put_number(&mut row, self.bytes);
         row.put_slice(&self.outline.encode());
         row.freeze()
@@ -125,14 +129,15 @@ impl Listed {
     pub(super) fn decode(row: &ScanItem) -> Option<(Bytes, Self)> {
         let mut value = Reader::new(row.value.clone().ok()?);
         let (rest, bytes) = (value.bytes().ok()?, value.number().ok()?);
-        let key = [sorted_part(row.key.get(ROWS.len() + ID_BYTES..)?), &rest].concat();
+        let key = [sort_prefix(row.key.get(ROW_PREFIX.len() + ID_BYTES..)?), &rest].concat();
         Some((key.into(), Self { outline: ObjectState::decode(&value.rest()).ok()?, bytes }))
     }
 }
 
-/// The circumstances under which an index was last maintained. Under others it may have missed writes.
+/// The boot and shard layout under which an index was last maintained. After a mismatch, the index may have
+/// missed writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Tenure {
+pub(super) struct IndexScope {
     pub(super) boot: BootNumber,
     pub(super) shards: u8,
     /// A hash of the shard's partitions.
@@ -140,21 +145,21 @@ pub(super) struct Tenure {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Head {
+pub(super) struct IndexHead {
     pub(super) bucket: BucketName,
     pub(super) generation: Generation,
     pub(super) order: Order,
     pub(super) used_at: WallTime,
-    /// The partitions of which the index has every key.
+    /// The partitions that are fully indexed.
     pub(super) covered: BTreeSet<Partition>,
 }
 
-impl Head {
-    pub(super) fn encode(&self, tenure: Tenure) -> Bytes {
+impl IndexHead {
+    pub(super) fn encode(&self, scope: IndexScope) -> Bytes {
         let mut row = BytesMut::new();
-        row.put_u64(tenure.boot.0);
-        row.put_u8(tenure.shards);
-        row.put_u64(tenure.ownership);
+        row.put_u64(scope.boot.0);
+        row.put_u8(scope.shards);
+        row.put_u64(scope.ownership);
         row.put_u8(u8::from(self.order == Order::Token));
         put_bytes(&mut row, self.bucket.as_bytes());
         put_number(&mut row, self.generation.0);
@@ -167,10 +172,13 @@ impl Head {
         row.freeze()
     }
 
-    pub(super) fn decode(row: Bytes) -> Result<(Self, Tenure), DecodeError> {
+    pub(super) fn decode(row: Bytes) -> Result<(Self, IndexScope), DecodeError> {
         let mut row = Reader::new(row);
-        let tenure =
-            Tenure { boot: BootNumber(row.fixed()?), shards: row.byte()?, ownership: row.fixed()? };
+        let scope = IndexScope {
+            boot: BootNumber(row.fixed_u64()?),
+            shards: row.byte()?,
+            ownership: row.fixed_u64()?,
+        };
         let order = if row.flag()? { Order::Token } else { Order::Key };
         let (bucket, generation, used_at) = (
             BucketName::new(row.bytes()?)?,
@@ -180,7 +188,7 @@ impl Head {
         let covered = (0..row.number()?).map(|_| Ok(Partition::new(row.number()? as u32)));
         let covered = covered.collect::<Result<_, DecodeError>>()?;
         match row.byte()? {
-            FORMAT => Ok((Self { bucket, generation, order, used_at, covered }, tenure)),
+            FORMAT => Ok((Self { bucket, generation, order, used_at, covered }, scope)),
             other => Err(DecodeError::UnknownFormat(other)),
         }
     }

@@ -1,8 +1,8 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::super::Scrubbed;
-use super::super::tests::{Disk, ONE, WAITER, object, replica, write};
+use super::super::ScrubProgress;
+use super::super::tests::{Disk, ONE_PARTITION, WAITER, object, replica, write};
 use super::*;
 use crate::identity::NodeId;
 use crate::object::Key;
@@ -13,7 +13,7 @@ use crate::quorum::QuorumOptions;
 use crate::ring::RingVersion;
 use crate::time::{Now, WallTime};
 
-const WHOLE: Partition = Partition::new(0);
+const PARTITION: Partition = Partition::new(0);
 
 struct Node {
     replica: Replica,
@@ -29,8 +29,8 @@ impl Node {
     }
 
     fn sync(&mut self) {
-        if let Some(ticket) = self.disk.carry_out(&mut self.out) {
-            self.replica.synced(ticket);
+        if let Some(ticket) = self.disk.apply(&mut self.out) {
+            self.replica.on_synced(ticket);
         }
     }
 
@@ -52,7 +52,7 @@ impl Node {
             after: None,
             limit: 1,
             ring: RingVersion(1),
-            partitions: vec![WHOLE],
+            partitions: vec![PARTITION],
             unmoved: Vec::new(),
         }
     }
@@ -63,23 +63,23 @@ impl Node {
         loop {
             let page = self
                 .replica
-                .list_keys(&request, [WHOLE].into(), &self.disk, &mut self.out)
+                .list_keys(&request, [PARTITION].into(), &self.disk, &mut self.out)
                 .expect("readable");
             if page.is_building {
                 self.sync();
                 continue;
             }
             keys.extend(page.entries.iter().map(|entry| entry.key.key().as_bytes().to_vec()));
-            let Some(reached) = page.reached else { return keys };
-            request.after = Some(reached);
+            let Some(end_key) = page.end_key else { return keys };
+            request.after = Some(end_key);
         }
     }
 
-    fn by_token(&mut self, limit: u32) -> Vec<Key> {
+    fn keys_by_token(&mut self, limit: u32) -> Vec<Key> {
         let bucket = object("b", b"k").bucket().clone();
         let mut request = ListRequest {
             bucket,
-            partition: WHOLE,
+            partition: PARTITION,
             after: None,
             limit,
             quorum: QuorumOptions::default(),
@@ -87,8 +87,10 @@ impl Node {
         };
         let mut keys = Vec::new();
         loop {
-            let page =
-                self.replica.list(ONE, &request, &self.disk, &mut self.out).expect("readable");
+            let page = self
+                .replica
+                .list(ONE_PARTITION, &request, &self.disk, &mut self.out)
+                .expect("readable");
             keys.extend(page.entries.iter().map(|entry| entry.key.key().clone()));
             let Some(next) = page.next else { return keys };
             request.after = Some(next);
@@ -107,7 +109,7 @@ impl Node {
     }
 }
 
-/// Short keys, and long ones that differ only after the part by which rows are sorted.
+/// Generates short keys, and long ones that differ only after the sort prefix.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     let bytes =
         |length| prop::collection::vec(prop_oneof![Just(0_u8), Just(b'a'), Just(255)], length);
@@ -118,11 +120,11 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
     #[test]
-    fn keys_come_in_order_whenever_they_were_written(
+    fn lists_keys_in_order_regardless_of_write_time(
         [early, late, unsynced] in [(); 3].map(|()| prop::collection::vec(key(), 0..40)),
-        (prefix, cut) in (key(), prop_oneof![0..3_usize, 1999..2004_usize]),
+        (prefix, prefix_len) in (key(), prop_oneof![0..3_usize, 1999..2004_usize]),
     ) {
-        let (mut node, prefix) = (Node::start(Disk::default(), 1), &prefix[..cut.min(prefix.len())]);
+        let (mut node, prefix) = (Node::start(Disk::default(), 1), &prefix[..prefix_len.min(prefix.len())]);
         for key in &early {
             node.put("b", key);
         }
@@ -135,13 +137,13 @@ proptest! {
         for key in &unsynced {
             node.put("b", key);
         }
-        let all: BTreeSet<_> = [early, late, unsynced].concat().into_iter().filter(|key| key.starts_with(prefix)).collect();
-        prop_assert_eq!(node.keys(prefix), Vec::from_iter(all));
+        let expected: BTreeSet<_> = [early, late, unsynced].concat().into_iter().filter(|key| key.starts_with(prefix)).collect();
+        prop_assert_eq!(node.keys(prefix), Vec::from_iter(expected));
     }
 }
 
 #[test]
-fn only_a_listed_bucket_has_an_index_and_only_while_it_is_listed() {
+fn index_is_created_on_demand_and_dropped_when_idle() {
     let mut node = Node::start(Disk::default(), 1);
     node.put("b", b"one");
     node.sync();
@@ -150,13 +152,13 @@ fn only_a_listed_bucket_has_an_index_and_only_while_it_is_listed() {
     node.put("other", b"two");
     node.maintain();
     assert_eq!(node.index_rows(), 2, "a head and one key");
-    node.replica.changes.now.wall = WallTime::default().after(2 * KEPT_FOR);
+    node.replica.changes.now.wall = WallTime::default().after(2 * IDLE_TIMEOUT);
     node.maintain();
     assert_eq!(node.index_rows(), 0);
 }
 
 #[test]
-fn an_index_outlives_a_restart_but_not_a_start_that_has_ignored_it() {
+fn index_survives_restart_unless_boot_skipped_it() {
     let mut node = Node::start(Disk::default(), 1);
     node.put("b", b"one");
     node.keys(b"");
@@ -173,14 +175,14 @@ fn an_index_outlives_a_restart_but_not_a_start_that_has_ignored_it() {
 }
 
 #[test]
-fn an_index_that_an_older_release_has_continued_is_rebuilt() {
+fn index_resumed_by_older_release_is_rebuilt() {
     let mut node = Node::start(Disk::default(), 1);
     node.put("b", b"one");
     node.keys(b"");
     node.maintain();
     let mut older_release = Batch::new();
     for row in node.disk.scan(Keyspace::Meta, &key_index_rows(), 10).expect("readable") {
-        if rows::heads().contains(&row.key) {
+        if rows::head_range().contains(&row.key) {
             let head = row.value.expect("readable");
             older_release.put(Keyspace::Meta, row.key, head.slice(..head.len() - 1));
         } else {
@@ -192,44 +194,44 @@ fn an_index_that_an_older_release_has_continued_is_rebuilt() {
 }
 
 #[test]
-fn a_partition_that_returns_is_indexed_anew() {
+fn reacquired_partition_is_reindexed() {
     let mut node = Node::start(Disk::default(), 1);
     node.put("b", b"deleted elsewhere");
     node.keys(b"");
-    node.replica.own(ONE, BTreeSet::new());
-    let forgotten = node.replica.forget(WHOLE, None, 10, &node.disk).expect("readable");
-    node.disk.write_now(forgotten.batch);
-    node.replica.own(ONE, [WHOLE].into());
+    node.replica.set_owned(ONE_PARTITION, BTreeSet::new());
+    let step = node.replica.purge(PARTITION, None, 10, &node.disk).expect("readable");
+    node.disk.write_now(step.batch);
+    node.replica.set_owned(ONE_PARTITION, [PARTITION].into());
     node.put("b", b"new");
     assert_eq!(node.keys(b""), [b"new"]);
 }
 
 #[test]
-fn a_listing_in_token_order_reads_no_rows_of_a_larger_bucket() {
+fn token_order_listing_skips_larger_bucket() {
     let mut node = Node::start(Disk::default(), 1);
     (0..1500_u32).for_each(|number| node.put("large", &number.to_be_bytes()));
     node.sync();
     while node.replica.scrub(Now::default(), Duration::ZERO, u64::MAX, &node.disk, &mut node.out)
-        != Some(Scrubbed::Finished(WHOLE))
+        != Some(ScrubProgress::Finished(PARTITION))
     {}
     node.disk.objects_read.set(0);
-    assert_eq!((node.by_token(5), node.disk.objects_read.get()), (Vec::new(), 0));
+    assert_eq!((node.keys_by_token(5), node.disk.objects_read.get()), (Vec::new(), 0));
 
     (0..20_u8).for_each(|number| node.put("b", &[number]));
-    node.by_token(5);
+    node.keys_by_token(5);
     node.sync();
     node.put("b", &[20]);
     let mut expected: Vec<_> = (0..=20).map(|number| object("b", &[number])).collect();
     expected.sort();
     for limit in [1, 5, 100] {
         node.disk.objects_read.set(0);
-        assert!(node.by_token(limit).iter().eq(expected.iter().map(ObjectKey::key)));
+        assert!(node.keys_by_token(limit).iter().eq(expected.iter().map(ObjectKey::key)));
         assert!(node.disk.objects_read.get() < 100);
     }
 }
 
 #[test]
-fn a_replica_with_a_damaged_key_counts_in_neither_order() {
+fn damaged_key_excludes_replica_from_listings() {
     let (mut node, key) = (Node::start(Disk::default(), 1), object("b", b"one"));
     node.put("b", b"one");
     node.keys(b"");
@@ -237,8 +239,9 @@ fn a_replica_with_a_damaged_key_counts_in_neither_order() {
     let Node { replica, disk, out } = &mut node;
     let (bucket, quorum) = (key.bucket().clone(), QuorumOptions::default());
     let request =
-        ListRequest { bucket, partition: WHOLE, after: None, limit: 9, quorum, members: None };
-    assert!(replica.list(ONE, &request, disk, out).is_err());
-    let page = replica.list_keys(&Node::request(b""), [WHOLE].into(), disk, out).expect("readable");
+        ListRequest { bucket, partition: PARTITION, after: None, limit: 9, quorum, members: None };
+    assert!(replica.list(ONE_PARTITION, &request, disk, out).is_err());
+    let page =
+        replica.list_keys(&Node::request(b""), [PARTITION].into(), disk, out).expect("readable");
     assert_eq!((page.is_building, page.partitions), (false, Vec::new()));
 }

@@ -1,4 +1,4 @@
-use super::super::tests::{Disk, ONE, WAITER, mint, object, replica, write};
+use super::super::tests::{Disk, ONE_PARTITION, WAITER, mint, object, replica, write};
 use super::super::{MintError, Write as Minting};
 use super::*;
 use crate::object::context::Context;
@@ -6,21 +6,21 @@ use crate::protocol::request::NewValue;
 use crate::quorum::QuorumOptions;
 use crate::time::{Deadline, Instant, WallTime};
 
-const P: Partition = Partition::new(0);
+const PARTITION: Partition = Partition::new(0);
 
-/// A sole owner that has found this object damaged.
-fn having_lost(key: &ObjectKey) -> (Replica, Disk) {
+/// Creates a sole owner on which this object is damaged.
+fn replica_with_lost(key: &ObjectKey) -> (Replica, Disk) {
     let (mut replica, mut disk, mut out) = (replica(1), Disk::default(), Effects::new());
-    replica.set_sole([P].into());
-    replica.pretend_damaged(key, &mut out);
-    disk.carry_out(&mut out);
+    replica.set_sole_owned([PARTITION].into());
+    replica.inject_damage(key, &mut out);
+    disk.apply(&mut out);
     (replica, disk)
 }
 
 #[test]
-fn a_lost_object_is_readable_as_soon_as_it_is_replaced() {
+fn lost_object_is_readable_once_replaced() {
     let key = object("carts", b"alice");
-    let (mut replica, mut disk) = having_lost(&key);
+    let (mut replica, mut disk) = replica_with_lost(&key);
     assert!(replica.check_not_lost(&key).is_err());
     let minted = mint(&mut replica, &mut disk, &key, "pear");
     assert_eq!(replica.read(&key, &disk, &mut Effects::new()), Ok(Some(minted.encoded)));
@@ -29,9 +29,9 @@ fn a_lost_object_is_readable_as_soon_as_it_is_replaced() {
 }
 
 #[test]
-fn a_typed_change_does_not_take_a_lost_value_for_none() {
+fn typed_change_to_lost_value_fails() {
     let key = object("carts", b"visits");
-    let (mut replica, disk) = having_lost(&key);
+    let (mut replica, disk) = replica_with_lost(&key);
     let value = NewValue::Typed(Box::default());
     let change = Minting { value, ..write(&key, "", Context::default(), 100) };
     let minted = replica.mint(WallTime::default(), change, WAITER, &disk, &mut Effects::new());
@@ -39,28 +39,28 @@ fn a_typed_change_does_not_take_a_lost_value_for_none() {
 }
 
 #[test]
-fn only_the_listing_of_its_own_bucket_lacks_a_lost_object() {
-    let (mut replica, disk) = having_lost(&object("carts", b"alice"));
+fn lost_object_fails_only_its_bucket_listing() {
+    let (mut replica, disk) = replica_with_lost(&object("carts", b"alice"));
     let mut list = |bucket: &'static str| {
         let request = ListRequest {
             bucket: BucketName::new(bucket.into()).expect("a bucket"),
-            partition: P,
+            partition: PARTITION,
             after: None,
             limit: 10,
             quorum: QuorumOptions::default(),
             members: None,
         };
-        replica.list(ONE, &request, &disk, &mut Effects::new()).map(drop)
+        replica.list(ONE_PARTITION, &request, &disk, &mut Effects::new()).map(drop)
     };
     assert_eq!(list("carts"), Err(Unreadable(LOST_KEY.to_owned())));
     assert_eq!(list("orders"), Ok(()));
 }
 
-/// Healing takes a limited number of objects at a time.
+/// Healing handles a limited number of objects at a time, so lost ones must not take up slots.
 #[test]
-fn a_lost_object_does_not_wait_to_be_healed() {
-    let (mut replica, _) = having_lost(&object("carts", b"alice"));
+fn lost_object_is_not_healable() {
+    let (mut replica, _) = replica_with_lost(&object("carts", b"alice"));
     for now in [Instant::default(), Instant::default().after(Deadline::MAX_TIMEOUT)] {
-        assert_eq!(replica.healable(P, now).count(), 0);
+        assert_eq!(replica.healable(PARTITION, now).count(), 0);
     }
 }

@@ -1,38 +1,40 @@
-use super::super::tests::{Disk, ONE, WAITER, object, replica, write};
+use super::super::tests::{Disk, ONE_PARTITION, WAITER, object, replica, write};
 use super::super::{MintError, Write};
 use super::*;
 use crate::object::context::Context;
 use crate::object::{Cell, Container};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::Effects;
-use crate::protocol::request::{ListRequest, MembersOf, NewValue};
+use crate::protocol::request::{ListRequest, MemberListing, NewValue};
 use crate::protocol::store::{Batch, Keyspace};
 use crate::quorum::QuorumOptions;
 use crate::token::Partition;
-use crate::types::{Change, Edit, REMEMBERED, Seen};
+use crate::types::{Change, DEDUP_RETENTION, Edit, Seen};
 
 /// A replica with a set of one member.
-struct Set {
+struct SetFixture {
     replica: Replica,
     disk: Disk,
     head: ObjectKey,
     member: ObjectKey,
 }
 
-impl Set {
+impl SetFixture {
     fn new() -> Self {
         let head = object("carts", b"bob");
-        let member = head.of_member(Container::Set, b"apple");
+        let member = head.member_key(Container::Set, b"apple");
         let mut set = Self {
             replica: replica(1),
             disk: Disk::default(),
             head: head.clone(),
             member: member.clone(),
         };
-        let with = |cell| Change { edits: vec![Edit::Write(None, cell)], ..Change::default() };
-        set.mint(&head, with(Cell::Head(Container::Set)), false).expect("a head");
-        let within = Some((Stamp::default(), set.state(&head).newest_stamp()));
-        set.mint(&member, Change { within, ..with(Cell::Member) }, false).expect("a member");
+        let write_cell =
+            |cell| Change { edits: vec![Edit::Write(None, cell)], ..Change::default() };
+        set.mint(&head, write_cell(Cell::Head(Container::Set)), false).expect("a head");
+        let head_stamps = Some((Stamp::default(), set.state(&head).newest_stamp()));
+        set.mint(&member, Change { head_stamps, ..write_cell(Cell::Member) }, false)
+            .expect("a member");
         set
     }
 
@@ -45,21 +47,22 @@ impl Set {
         let (value, mut out) = (NewValue::Typed(Box::new(change)), Effects::new());
         let write = Write { value, is_seen_outdated, ..write(key, "", Context::default(), 100) };
         self.replica.mint(WallTime::default(), write, WAITER, &self.disk, &mut out)?;
-        self.replica.synced(self.disk.carry_out(&mut out).expect("a batch"));
+        self.replica.on_synced(self.disk.apply(&mut out).expect("a batch"));
         Ok(())
     }
 
     fn state(&self, key: &ObjectKey) -> ObjectState {
-        let (_, state) = self.replica.alone_at(key.token(), &self.disk).expect("the row is there");
+        let (_, state) =
+            self.replica.sole_object_at(key.token(), &self.disk).expect("the row is there");
         state.decode().expect("a state")
     }
 
     fn has_data(&mut self) -> bool {
-        let (bucket, all) =
-            (self.head.bucket(), StoreKey::range_after(ONE, Partition::new(0), None));
+        let (bucket, range) =
+            (self.head.bucket(), StoreKey::range_after(ONE_PARTITION, Partition::new(0), None));
         let step = self.replica.inspect(
             bucket,
-            &all,
+            &range,
             WallTime::default(),
             &self.disk,
             &mut Effects::new(),
@@ -74,40 +77,41 @@ impl Set {
             after: None,
             limit: 10,
             quorum: QuorumOptions::default(),
-            members: Some(MembersOf {
+            members: Some(MemberListing {
                 key: self.head.key().clone(),
                 round: CollectRound::default(),
                 query: None,
             }),
         };
-        self.replica.list(ONE, &request, &self.disk, &mut Effects::new()).is_ok()
+        self.replica.list(ONE_PARTITION, &request, &self.disk, &mut Effects::new()).is_ok()
     }
 }
 
 #[test]
-fn the_head_of_a_deleted_set_stays_as_long_as_its_members() {
-    let mut set = Set::new();
+fn deleted_head_outlives_its_members() {
+    let mut set = SetFixture::new();
     let (head, member) = (set.head.clone(), set.member.clone());
     set.mint(&head, Change::delete(Seen::default()), false).expect("a delete");
-    let later = WallTime::default().after(2 * REMEMBERED);
-    let may_go = |key| set.replica.allows_collecting((key, &set.state(key)), later, &set.disk);
-    assert_eq!((may_go(&member), may_go(&head)), (true, false));
+    let later = WallTime::default().after(2 * DEDUP_RETENTION);
+    let is_collectable =
+        |key| set.replica.allows_collecting((key, &set.state(key)), later, &set.disk);
+    assert_eq!((is_collectable(&member), is_collectable(&head)), (true, false));
 }
 
 #[test]
-fn a_replica_with_a_damaged_member_lists_none() {
-    let mut set = Set::new();
+fn damaged_member_fails_listing() {
+    let mut set = SetFixture::new();
     assert!(set.can_list());
-    set.disk.damaged.push(StoreKey::of(&set.member).as_bytes().clone());
+    set.disk.damaged.push(StoreKey::for_object(&set.member).as_bytes().clone());
     assert!(!set.can_list());
     set.disk.damaged.clear();
-    set.replica.pretend_damaged(&set.member, &mut Effects::new());
+    set.replica.inject_damage(&set.member, &mut Effects::new());
     assert!(!set.can_list(), "nor once it is set aside");
 }
 
 #[test]
-fn what_was_read_at_an_earlier_round_is_not_merged() {
-    let mut set = Set::new();
+fn state_seen_at_earlier_round_is_rejected() {
+    let mut set = SetFixture::new();
     let seen = Some(Seen { round: 0, generation: None, state: set.state(&set.head) });
     let collected = object("carts", b"collected");
     let change = Change {
@@ -119,11 +123,11 @@ fn what_was_read_at_an_earlier_round_is_not_merged() {
 }
 
 #[test]
-fn a_lost_member_goes_when_its_set_is_deleted() {
-    let (mut set, mut out) = (Set::new(), Effects::new());
-    set.replica.set_sole([Partition::new(0)].into());
-    set.replica.pretend_damaged(&set.member, &mut out);
-    let seen = Context::of(&set.state(&set.head));
+fn deleting_set_drops_lost_member() {
+    let (mut set, mut out) = (SetFixture::new(), Effects::new());
+    set.replica.set_sole_owned([Partition::new(0)].into());
+    set.replica.inject_damage(&set.member, &mut out);
+    let seen = Context::from_state(&set.state(&set.head));
     for (context, is_lost) in [(Context::default(), true), (seen, false)] {
         let delete = Write { value: NewValue::Tombstone, ..write(&set.head, "", context, 100) };
         set.replica.mint(WallTime::default(), delete, WAITER, &set.disk, &mut out).expect("minted");
@@ -132,8 +136,8 @@ fn a_lost_member_goes_when_its_set_is_deleted() {
 }
 
 #[test]
-fn an_inspection_finds_a_member_unless_its_head_deletes_it() {
-    let mut set = Set::new();
+fn inspection_finds_member_unless_deleted_by_head() {
+    let mut set = SetFixture::new();
     assert!(set.has_data());
     let head = set.head.clone();
     set.mint(&head, Change::delete(Seen::default()), false).expect("a delete");

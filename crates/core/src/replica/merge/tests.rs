@@ -22,8 +22,8 @@ impl Node {
     }
 
     fn sync(&mut self, mut out: Effects) {
-        if let Some(ticket) = self.disk.carry_out(&mut out) {
-            self.replica.synced(ticket);
+        if let Some(ticket) = self.disk.apply(&mut out) {
+            self.replica.on_synced(ticket);
         }
     }
 
@@ -46,11 +46,11 @@ impl Node {
 }
 
 fn context_of(state: &EncodedState) -> Context {
-    Context::of(&state.decode().expect("a state"))
+    Context::from_state(&state.decode().expect("a state"))
 }
 
 #[test]
-fn an_overwrite_names_the_state_that_it_supersedes_and_a_sibling_does_not() {
+fn manifest_supersedes_only_on_overwrite() {
     let (mut node, key) = (Node::new(1, 1 << 20), object("carts", b"k"));
     let supersedes = |state: &EncodedState| state.manifest().expect("a manifest").supersedes;
     let first = node.mint(1, write(&key, "a", Context::default(), 100));
@@ -62,7 +62,7 @@ fn an_overwrite_names_the_state_that_it_supersedes_and_a_sibling_does_not() {
 #[derive(Clone, Debug)]
 enum Step {
     /// `seen` picks an earlier state as the context, counted from the newest.
-    Write { at: usize, millis: u64, seen: usize, is_delete: bool, is_lww: bool, is_amend: bool },
+    Write { writer: usize, millis: u64, seen: usize, is_delete: bool, is_lww: bool, is_amend: bool },
     /// Delivers an earlier state, counted from the newest.
     Deliver { to: usize, state: usize },
 }
@@ -70,8 +70,8 @@ enum Step {
 fn step() -> impl Strategy<Value = Step> {
     let flags = (prop::bool::weighted(0.2), any::<bool>(), prop::bool::weighted(0.2));
     let write = (0..2_usize, 0..50_u64, 0..3_usize, flags).prop_map(
-        |(at, millis, seen, (is_delete, is_lww, is_amend))| Step::Write {
-            at,
+        |(writer, millis, seen, (is_delete, is_lww, is_amend))| Step::Write {
+            writer,
             millis,
             seen,
             is_delete,
@@ -85,13 +85,13 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     /// Two observers receive every state in the order of writing, one with manifests and one without.
     #[test]
-    fn a_manifest_never_changes_the_result_of_a_merge(
+    fn manifest_does_not_affect_merge_result(
         steps in prop::collection::vec(step(), 1..20),
         cache_bytes in prop_oneof![Just(0), Just(1 << 20)],
     ) {
         let key = object("carts", b"k");
         let mut writers = [Node::new(1, 1 << 20), Node::new(2, 1 << 20)];
-        let (mut trusting, mut decoding) = (Node::new(3, cache_bytes), Node::new(3, cache_bytes));
+        let (mut with_manifest, mut without_manifest) = (Node::new(3, cache_bytes), Node::new(3, cache_bytes));
         let mut states: Vec<EncodedState> = Vec::new();
         for step in steps {
             match step {
@@ -100,7 +100,7 @@ proptest! {
                         writers[to].merge(state);
                     }
                 }
-                Step::Write { at, millis, seen, is_delete, is_lww, is_amend } => {
+                Step::Write { writer, millis, seen, is_delete, is_lww, is_amend } => {
                     let context = states.iter().rev().nth(seen).map(context_of).unwrap_or_default();
                     let text = states.len().to_string();
                     let put = write(&key, &text, context, 100);
@@ -110,11 +110,11 @@ proptest! {
                         value: if is_delete { NewValue::Tombstone } else { put.value },
                         ..put
                     };
-                    let state = writers[at].mint(millis, write);
-                    trusting.merge(&state);
-                    decoding.merge(&EncodedState::from_bytes(state.as_bytes().clone()));
-                    prop_assert_eq!(trusting.read(), decoding.read());
-                    prop_assert_eq!(trusting.disk.rows(Keyspace::Objects), decoding.disk.rows(Keyspace::Objects));
+                    let state = writers[writer].mint(millis, write);
+                    with_manifest.merge(&state);
+                    without_manifest.merge(&EncodedState::from_bytes(state.as_bytes().clone()));
+                    prop_assert_eq!(with_manifest.read(), without_manifest.read());
+                    prop_assert_eq!(with_manifest.disk.rows(Keyspace::Objects), without_manifest.disk.rows(Keyspace::Objects));
                     states.push(state);
                 }
             }

@@ -1,45 +1,55 @@
-use super::super::rounds::PROMISED_AT_MOST;
+use super::super::rounds::MAX_BALLOT_LEAD;
 use super::super::{decode_entry, entry_key};
 use super::*;
 use crate::protocol::store::WriteOp;
-use crate::ring::tests::of_one_partition;
+use crate::ring::tests::single_partition_ring;
 
-const P: Partition = Partition::new(0);
+const PARTITION: Partition = Partition::new(0);
 const ME: NodeId = NodeId::new(1);
 
 fn ring(owners: &[u64]) -> Ring {
     let table = vec![owners.iter().copied().map(NodeId::new).collect()];
-    Ring { table, ..of_one_partition(3, 3) }
+    Ring { table, ..single_partition_ring(3, 3) }
 }
 
-fn treatments(ring: &Ring, left: Option<&Ring>) -> [Treatment; 3] {
-    let ownership = Ownership { me: ME, ring, left };
-    [Damage::None, Damage::Values, Damage::Keys].map(|damage| ownership.treatment(P, damage))
-}
-
-#[test]
-fn a_partition_is_dropped_only_if_others_have_it() {
-    let sole = [Treatment::Keep, Treatment::SetAside, Treatment::AcceptLoss];
-    let shared = [Treatment::Keep, Treatment::Refill, Treatment::Refill];
-    assert_eq!(treatments(&ring(&[1, 2]), None), shared);
-    assert_eq!(treatments(&ring(&[2]), None), [Treatment::Keep, Treatment::Drop, Treatment::Drop]);
-    assert_eq!(treatments(&ring(&[1]), None), sole);
-    assert_eq!(treatments(&ring(&[1, 2]), Some(&ring(&[1]))), sole, "a new owner may lack it");
-    let bereft = Ring { dead: [NodeId::new(2)].into(), ..ring(&[1, 2]) };
-    assert_eq!(treatments(&bereft, None), sole);
+fn actions(ring: &Ring, previous: Option<&Ring>) -> [SalvageAction; 3] {
+    let ownership = Ownership { me: ME, ring, previous };
+    [Damage::None, Damage::Values, Damage::Keys].map(|damage| ownership.action(PARTITION, damage))
 }
 
 #[test]
-fn an_accepted_loss_skips_all_versions_even_if_the_record_of_an_earlier_one_is_lost() {
+fn partition_is_dropped_only_if_replicated() {
+    let sole = [SalvageAction::Keep, SalvageAction::Quarantine, SalvageAction::AcceptLoss];
+    let shared = [SalvageAction::Keep, SalvageAction::Refill, SalvageAction::Refill];
+    assert_eq!(actions(&ring(&[1, 2]), None), shared);
+    assert_eq!(
+        actions(&ring(&[2]), None),
+        [SalvageAction::Keep, SalvageAction::Drop, SalvageAction::Drop]
+    );
+    assert_eq!(actions(&ring(&[1]), None), sole);
+    assert_eq!(actions(&ring(&[1, 2]), Some(&ring(&[1]))), sole, "a new owner may lack it");
+    let with_dead_peer = Ring { dead: [NodeId::new(2)].into(), ..ring(&[1, 2]) };
+    assert_eq!(actions(&with_dead_peer, None), sole);
+}
+
+#[test]
+fn accepted_loss_skips_versions_without_round_record() {
     let round_after = |boot| {
         let mut batch = Batch::new();
-        Treatment::AcceptLoss.record(P, &Rounds::default(), BootNumber(boot), &mut batch);
+        SalvageAction::AcceptLoss.record(
+            PARTITION,
+            &Rounds::default(),
+            BootNumber(boot),
+            &mut batch,
+        );
         let entry = batch.into_ops().into_iter().find_map(|op| match op {
-            WriteOp::Put { key, value, .. } if key == entry_key(P) => decode_entry(&key, value),
+            WriteOp::Put { key, value, .. } if key == entry_key(PARTITION) => {
+                decode_entry(&key, value)
+            }
             _ => None,
         });
         entry.expect("the round is written").1.round.0
     };
-    assert!(round_after(1) >= PROMISED_AT_MOST);
-    assert!(round_after(2) >= round_after(1) + PROMISED_AT_MOST);
+    assert!(round_after(1) >= MAX_BALLOT_LEAD);
+    assert!(round_after(2) >= round_after(1) + MAX_BALLOT_LEAD);
 }

@@ -7,14 +7,14 @@ use crate::object::{Content, Metadata, Value};
 
 /// One replica of a last-write-wins object.
 #[derive(Clone, Default)]
-struct One {
+struct LwwReplica {
     actor: u64,
     state: ObjectState,
     stamps: Stamps,
-    minted: u64,
+    counter: u64,
 }
 
-impl One {
+impl LwwReplica {
     fn write(&mut self, text: &'static str, millis: u64, context: Context, precedence: Precedence) {
         let key = object("redis.0", b"k");
         let bytes = Bytes::from_static(text.as_bytes());
@@ -27,10 +27,10 @@ impl One {
             rule: ConflictRule::LastWriteWins,
             max_siblings: 100,
             is_seen_outdated: false,
-            undisputed: None,
+            undisputed_time: None,
         };
-        self.minted += 1;
-        let dot = Dot { actor: ActorId::new(self.actor), counter: self.minted };
+        self.counter += 1;
+        let dot = Dot { actor: ActorId::new(self.actor), counter: self.counter };
         let (state, ..) = write
             .apply(
                 std::mem::take(&mut self.state),
@@ -42,7 +42,7 @@ impl One {
         self.state = state;
     }
 
-    fn holds(&self) -> Bytes {
+    fn value(&self) -> Bytes {
         let [Sibling { content: Content::Value(value), .. }] = self.state.siblings() else {
             panic!("{:?}", self.state)
         };
@@ -54,20 +54,21 @@ impl One {
 /// new expiry. If that write were the newest, an acknowledged value would be lost. The order in which
 /// replicas learn of the two must not matter.
 #[test]
-fn a_value_set_meanwhile_stays_where_what_was_read_is_amended() {
-    let mut here = One { actor: 1, ..One::default() };
-    here.write("old", 10, Context::default(), Precedence::Newest);
-    let (seen, mut there) = (Context::of(&here.state), One { actor: 2, ..here.clone() });
-    here.write("set", 20, Context::default(), Precedence::Newest);
-    there.write("old, expiring", 30, seen.clone(), Precedence::AboveSeen);
-    assert_eq!(there.holds(), "old, expiring", "alone, it takes the place of what it has seen");
+fn metadata_update_does_not_overwrite_concurrent_set() {
+    let mut local = LwwReplica { actor: 1, ..LwwReplica::default() };
+    local.write("old", 10, Context::default(), Precedence::Newest);
+    let (seen, mut remote) =
+        (Context::from_state(&local.state), LwwReplica { actor: 2, ..local.clone() });
+    local.write("set", 20, Context::default(), Precedence::Newest);
+    remote.write("old, expiring", 30, seen.clone(), Precedence::AboveSeen);
+    assert_eq!(remote.value(), "old, expiring", "alone, it takes the place of what it has seen");
     for merged in
-        [here.state.clone().merge(there.state.clone()), there.state.merge(here.state.clone())]
+        [local.state.clone().merge(remote.state.clone()), remote.state.merge(local.state.clone())]
     {
-        assert_eq!(One { state: merged, ..One::default() }.holds(), "set");
+        assert_eq!(LwwReplica { state: merged, ..LwwReplica::default() }.value(), "set");
     }
-    here.write("old, expiring", 30, seen, Precedence::AboveSeen);
-    assert_eq!(here.holds(), "set", "at the replica that has the new value already");
-    here.write("newest", 0, Context::default(), Precedence::Newest);
-    assert_eq!(here.holds(), "newest", "stamps go on from the newest, whatever was amended");
+    local.write("old, expiring", 30, seen, Precedence::AboveSeen);
+    assert_eq!(local.value(), "set", "at the replica that has the new value already");
+    local.write("newest", 0, Context::default(), Precedence::Newest);
+    assert_eq!(local.value(), "newest", "stamps go on from the newest, whatever was amended");
 }

@@ -13,15 +13,15 @@ fn view(names: &[&str]) -> View {
     let me = NodeId::new(1);
     let fact = |name: &&str| {
         let BucketProperties { fixed, mutable } = BucketProperties::defaults(&bucket(name), 3);
-        let made = (Stamp::default(), me);
+        let created_at = (Stamp::default(), me);
         (
             bucket(name),
             BucketFact {
                 cluster_replicas: None,
                 fixed,
-                made,
+                created_at,
                 mutable,
-                changed: LastChanges::all(made),
+                last_changes: LastChanges::all(created_at),
             },
         )
     };
@@ -33,7 +33,7 @@ fn admits(limit: &mut BucketLimit, name: &str, view: &View) -> bool {
 }
 
 #[test]
-fn beyond_the_limit_only_existing_buckets_and_redis_databases_take_writes() {
+fn over_limit_admits_only_existing_buckets_and_redis_databases() {
     let (mut limit, view) = (BucketLimit::new(2), view(&["a", "b", "c"]));
     for name in ["a", "c", "redis.0", "strong.redis.15"] {
         assert!(admits(&mut limit, name, &view), "{name}");
@@ -45,7 +45,7 @@ fn beyond_the_limit_only_existing_buckets_and_redis_databases_take_writes() {
 }
 
 #[test]
-fn an_admitted_bucket_counts_once_before_and_after_it_is_in_the_view() {
+fn admitted_bucket_is_counted_once() {
     let (mut limit, before, after) = (BucketLimit::new(3), view(&["a"]), view(&["a", "b"]));
     assert!(admits(&mut limit, "b", &before));
     assert!(admits(&mut limit, "c", &after));
@@ -54,9 +54,9 @@ fn an_admitted_bucket_counts_once_before_and_after_it_is_in_the_view() {
 }
 
 #[test]
-fn a_write_that_has_created_nothing_gives_up_its_place() {
+fn unused_reservation_expires() {
     let (mut limit, view) = (BucketLimit::new(1), view(&[]));
     assert!(admits(&mut limit, "a", &view) && !admits(&mut limit, "b", &view));
-    let later = Instant::default().after(RESERVATION);
+    let later = Instant::default().after(RESERVATION_TIMEOUT);
     assert_eq!(limit.admit(&bucket("b"), &view, later), Ok(()));
 }

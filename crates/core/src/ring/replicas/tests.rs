@@ -1,6 +1,6 @@
 use super::*;
 use crate::identity::NodeId;
-use crate::ring::tests::of_one_partition;
+use crate::ring::tests::single_partition_ring;
 use crate::ring::{Change, StagedChange, WHOLE_RING, plan};
 use crate::time::Stamp;
 
@@ -9,59 +9,61 @@ fn with_replicas(ring: &Ring, replicas: u8) -> Ring {
     plan(ring, &[change]).expect("it is possible").ring
 }
 
-fn created(ring: &Ring, name: &'static str, n: u8) -> (BucketName, BucketFact) {
-    let (name, made) =
+fn new_bucket(ring: &Ring, name: &'static str, n: u8) -> (BucketName, BucketFact) {
+    let (name, created_at) =
         (BucketName::new(name.into()).expect("a name"), (Stamp::default(), NodeId::new(1)));
     let properties = BucketProperties::defaults(&name, n);
-    (name, BucketFact::new(properties, ring, made, LastChanges::all(made)))
+    (name, BucketFact::new(properties, ring, created_at, LastChanges::all(created_at)))
 }
 
 #[test]
-fn a_bucket_with_all_replicas_follows_the_cluster_and_another_keeps_its_n() {
-    let three = of_one_partition(6, 3);
-    let five = with_replicas(&three, 5);
-    let (one, four) = (with_replicas(&five, 1), with_replicas(&with_replicas(&five, 1), 4));
+fn only_fully_replicated_buckets_follow_cluster_replicas() {
+    let ring_n3 = single_partition_ring(6, 3);
+    let ring_n5 = with_replicas(&ring_n3, 5);
+    let (ring_n1, ring_n4) =
+        (with_replicas(&ring_n5, 1), with_replicas(&with_replicas(&ring_n5, 1), 4));
     let buckets = [
-        created(&three, "a", 3),
-        created(&three, "b", 2),
-        created(&five, "c", 3),
-        created(&five, "d", 5),
+        new_bucket(&ring_n3, "a", 3),
+        new_bucket(&ring_n3, "b", 2),
+        new_bucket(&ring_n5, "c", 3),
+        new_bucket(&ring_n5, "d", 5),
     ];
     let n_in = |ring: &Ring| buckets.each_ref().map(|(_, fact)| fact.properties(ring).fixed.n);
-    assert_eq!([&five, &one, &four].map(n_in), [[5, 2, 3, 5], [1; 4], [4, 2, 3, 4]]);
-    assert_eq!((four.table[0].len(), four.lowest_replicas()), (4, 1));
+    assert_eq!([&ring_n5, &ring_n1, &ring_n4].map(n_in), [[5, 2, 3, 5], [1; 4], [4, 2, 3, 4]]);
+    assert_eq!((ring_n4.table[0].len(), ring_n4.lowest_replicas()), (4, 1));
 }
 
 #[test]
-fn a_plan_names_the_buckets_that_change_and_those_that_may_be_stale() {
-    let three = of_one_partition(6, 3);
-    let mut buckets = BTreeMap::from([created(&three, "carts", 3), created(&three, "cache", 1)]);
-    let (name, mut safe) = created(&three, "orders", 3);
+fn warns_about_changed_n_and_stale_reads() {
+    let ring_n3 = single_partition_ring(6, 3);
+    let mut buckets =
+        BTreeMap::from([new_bucket(&ring_n3, "carts", 3), new_bucket(&ring_n3, "cache", 1)]);
+    let (name, mut safe) = new_bucket(&ring_n3, "orders", 3);
     (safe.mutable.quorum.r, safe.mutable.quorum.w) = (Some(Level::Quorum), Some(Level::Quorum));
     buckets.insert(name, safe);
     let warnings =
-        review_buckets(&buckets, &three, &with_replicas(&three, 5)).expect("it is possible");
+        check_buckets(&buckets, &ring_n3, &with_replicas(&ring_n3, 5)).expect("it is possible");
     assert_eq!(warnings[0], "n changes from 3 to 5 in: carts, orders");
     assert!(warnings[1].starts_with(
         "r + w no longer exceeds n, so a read may miss the latest write, in: carts. "
     ));
-    assert_eq!(review_buckets(&buckets, &three, &three), Ok(Vec::new()));
+    assert_eq!(check_buckets(&buckets, &ring_n3, &ring_n3), Ok(Vec::new()));
 }
 
 #[test]
-fn replicas_are_not_lowered_below_a_default_quorum() {
-    let three = of_one_partition(6, 3);
-    let (name, mut fact) = created(&three, "carts", 3);
+fn rejects_replicas_below_default_quorum() {
+    let ring_n3 = single_partition_ring(6, 3);
+    let (name, mut fact) = new_bucket(&ring_n3, "carts", 3);
     (fact.mutable.quorum.r, fact.mutable.quorum.w) = (Some(Level::Count(2)), Some(Level::Count(3)));
-    let lowered = |replicas| {
-        review_buckets(&[(name.clone(), fact)].into(), &three, &with_replicas(&three, replicas))
+    let lower_to = |replicas| {
+        check_buckets(&[(name.clone(), fact)].into(), &ring_n3, &with_replicas(&ring_n3, replicas))
     };
-    let refused = |replicas, quorums: &[&str]| {
+    let quorum_error = |replicas, quorums: &[&str]| {
         Err(PlanError::QuorumTooHigh {
             replicas,
             quorums: quorums.iter().map(ToString::to_string).collect(),
         })
     };
-    assert_eq!(lowered(2), refused(2, &["w=3 of carts"]));
-    assert_eq!(lowered(1), refused(1, &["r=2 of carts", "w=3 of carts"]));
+    assert_eq!(lower_to(2), quorum_error(2, &["w=3 of carts"]));
+    assert_eq!(lower_to(1), quorum_error(1, &["r=2 of carts", "w=3 of carts"]));
 }

@@ -1,27 +1,26 @@
-//! Checks a plan against the ring before it. The expected values are computed in a different way than by
-//! the planner.
+//! Checks a plan against the previous ring. The expected values are computed independently of the planner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::certificate::moves_fewest;
+use super::certificate::has_minimal_moves;
 use super::reference::fewest_moves;
 use crate::identity::NodeId;
 use crate::ring::{Change, Member, Plan, Ring, StagedChange};
 
 /// Checks everything except the number of moves.
-pub(super) fn check(before: &Ring, planned: &Plan) {
-    let after = &planned.ring;
+pub(super) fn check(before: &Ring, plan: &Plan) {
+    let after = &plan.ring;
     assert_eq!(after.version, before.version.next());
     assert_eq!(after.table.len(), before.table.len());
     assert!(before.removed.is_subset(&after.removed));
     assert!(after.members.keys().all(|node| !after.removed.contains(node)));
-    check_lists(after);
+    check_owner_lists(after);
     check_balance(after);
-    check_moves(before, planned);
-    check_places(after);
+    check_moves(before, plan);
+    check_positions(after);
 }
 
-pub(super) fn copies(ring: &Ring) -> usize {
+pub(super) fn replica_count(ring: &Ring) -> usize {
     ring.members.len().min(usize::from(ring.replicas))
 }
 
@@ -29,181 +28,186 @@ fn zones<'a>(ring: &'a Ring, nodes: impl IntoIterator<Item = &'a NodeId>) -> BTr
     nodes.into_iter().map(|node| ring.members[node].zone.as_str()).collect()
 }
 
-fn check_lists(ring: &Ring) {
-    let copies = copies(ring);
-    let spread = zones(ring, ring.members.keys()).len().min(copies);
+fn check_owner_lists(ring: &Ring) {
+    let replica_count = replica_count(ring);
+    let expected_zones = zones(ring, ring.members.keys()).len().min(replica_count);
     for replicas in &ring.table {
         let distinct: BTreeSet<_> = replicas.iter().collect();
-        assert_eq!(distinct.len(), copies, "{replicas:?}");
-        assert_eq!(replicas.len(), copies, "{replicas:?}");
-        assert_eq!(zones(ring, replicas).len(), spread, "zones of {replicas:?}");
+        assert_eq!(distinct.len(), replica_count, "{replicas:?}");
+        assert_eq!(replicas.len(), replica_count, "{replicas:?}");
+        assert_eq!(zones(ring, replicas).len(), expected_zones, "zones of {replicas:?}");
     }
 }
 
-/// Up to this many pairs of partition and member, the fewest moves are also computed in a second way.
-const SMALL: usize = 128;
-/// How far a member may exceed its bounds because of rounding errors.
+/// The largest ring, in partitions times members, that is also checked against the reference solver.
+const MAX_REFERENCE_SIZE: usize = 128;
+/// The allowance for floating-point error in a member's bounds.
 pub(super) const TOLERANCE: f64 = 1e-7;
 
 fn check_balance(ring: &Ring) {
     for (node, ideal) in ideals(ring) {
-        let held = count(ring, node) as f64;
-        assert!((held - ideal).abs() < 1.0 + TOLERANCE, "{node} holds {held}, ideal {ideal}");
+        let owned = owned_partitions(ring, node) as f64;
+        assert!((owned - ideal).abs() < 1.0 + TOLERANCE, "{node} holds {owned}, ideal {ideal}");
     }
 }
 
-pub(super) fn count(ring: &Ring, node: NodeId) -> usize {
+pub(super) fn owned_partitions(ring: &Ring, node: NodeId) -> usize {
     ring.table.iter().filter(|replicas| replicas.contains(&node)).count()
 }
 
-/// Each member's ideal, found by bisection of the level up to which weights are filled.
+/// Each member's ideal, found by bisecting the water-filling level.
 pub(super) fn ideals(ring: &Ring) -> BTreeMap<NodeId, f64> {
     let partitions = ring.table.len() as f64;
-    let copies = copies(ring);
-    let names = zones(ring, ring.members.keys());
+    let replica_count = replica_count(ring);
+    let zone_names = zones(ring, ring.members.keys());
     let members_of = |zone: &str| -> Vec<(&NodeId, &Member)> {
         ring.members.iter().filter(|(_, member)| member.zone == zone).collect()
     };
-    let filled = |zone: &str, level: f64| -> f64 {
+    let zone_fill = |zone: &str, level: f64| -> f64 {
         let share = |member: &Member| (f64::from(member.weight.get()) * level).min(partitions);
         members_of(zone).iter().map(|(_, member)| share(member)).sum()
     };
-    let bounded = |zone: &str, level: f64| {
-        let amount = filled(zone, level);
-        if names.len() >= copies { amount.min(partitions) } else { amount.max(partitions) }
+    let clamped_fill = |zone: &str, level: f64| {
+        let amount = zone_fill(zone, level);
+        if zone_names.len() >= replica_count {
+            amount.min(partitions)
+        } else {
+            amount.max(partitions)
+        }
     };
-    let total = partitions * copies as f64;
+    let total = partitions * replica_count as f64;
     let level = bisect(partitions, total, |level| {
-        names.iter().map(|zone| bounded(zone, level)).sum::<f64>()
+        zone_names.iter().map(|zone| clamped_fill(zone, level)).sum::<f64>()
     });
     let mut ideals = BTreeMap::new();
-    for zone in &names {
-        let amount = bounded(zone, level);
-        let own = bisect(partitions, amount, |level| filled(zone, level));
+    for zone in &zone_names {
+        let amount = clamped_fill(zone, level);
+        let zone_level = bisect(partitions, amount, |level| zone_fill(zone, level));
         for (node, member) in members_of(zone) {
-            let ideal = (f64::from(member.weight.get()) * own).min(partitions);
+            let ideal = (f64::from(member.weight.get()) * zone_level).min(partitions);
             ideals.insert(*node, ideal);
         }
     }
     ideals
 }
 
-/// The lowest level at which a rising function reaches `wanted`.
-fn bisect(high: f64, wanted: f64, function: impl Fn(f64) -> f64) -> f64 {
+/// The lowest level at which an increasing function reaches `target`.
+fn bisect(high: f64, target: f64, function: impl Fn(f64) -> f64) -> f64 {
     let (mut low, mut high) = (0.0, high);
     for _ in 0..200 {
         let middle = f64::midpoint(low, high);
-        if function(middle) < wanted - 1e-13 * wanted { low = middle } else { high = middle }
+        if function(middle) < target - 1e-13 * target { low = middle } else { high = middle }
     }
     high
 }
 
 /// The moves must be the difference between the two tables.
-fn check_moves(before: &Ring, planned: &Plan) {
+fn check_moves(before: &Ring, plan: &Plan) {
     for partition in before.partitions.all() {
-        let (old, new) = (&before.table[partition.index()], &planned.ring.table[partition.index()]);
-        let moves = planned.moves.iter().filter(|moved| moved.partition == partition);
+        let (old, new) = (&before.table[partition.index()], &plan.ring.table[partition.index()]);
+        let moves = plan.moves.iter().filter(|transfer| transfer.partition == partition);
         let (mut gained, mut lost) = (BTreeSet::new(), BTreeSet::new());
-        for moved in moves {
-            assert!(gained.insert(moved.to), "told once");
-            lost.extend(moved.from.inspect(|from| assert!(!lost.contains(from), "told once")));
+        for transfer in moves {
+            assert!(gained.insert(transfer.to), "told once");
+            lost.extend(transfer.from.inspect(|from| assert!(!lost.contains(from), "told once")));
         }
-        let differ = |one: &[NodeId], other: &[NodeId]| -> BTreeSet<NodeId> {
-            one.iter().filter(|node| !other.contains(node)).copied().collect()
+        let difference = |a: &[NodeId], b: &[NodeId]| -> BTreeSet<NodeId> {
+            a.iter().filter(|node| !b.contains(node)).copied().collect()
         };
-        assert_eq!(gained, differ(new, old));
-        let gone = differ(old, new);
-        assert!(lost.is_subset(&gone));
-        assert_eq!(lost.len(), gone.len().min(gained.len()));
+        assert_eq!(gained, difference(new, old));
+        let removed = difference(old, new);
+        assert!(lost.is_subset(&removed));
+        assert_eq!(lost.len(), removed.len().min(gained.len()));
     }
 }
 
-/// Each member has each place equally often, rounded up or down.
-fn check_places(ring: &Ring) {
-    let places = copies(ring);
+/// Each member must hold each list position equally often, within one.
+fn check_positions(ring: &Ring) {
+    let positions = replica_count(ring);
     let mut counts: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
-    for (place, node) in ring.table.iter().flat_map(|list| list.iter().enumerate()) {
-        counts.entry(*node).or_insert_with(|| vec![0; places])[place] += 1;
+    for (position, node) in ring.table.iter().flat_map(|list| list.iter().enumerate()) {
+        counts.entry(*node).or_insert_with(|| vec![0; positions])[position] += 1;
     }
     for (node, counts) in counts {
-        let (fewest, most) = (counts.iter().min().unwrap(), counts.iter().max().unwrap());
-        assert!(most - fewest <= 1, "{node} has the places {counts:?} times");
+        let (min, max) = (counts.iter().min().unwrap(), counts.iter().max().unwrap());
+        assert!(max - min <= 1, "{node} has the places {counts:?} times");
     }
 }
 
-/// There must not be more moves than any plan needs ([`super::certificate`]). For small rings, the fewest
-/// moves are also computed in a second way ([`super::reference`]).
-pub(super) fn check_movement(before: &Ring, planned: &Plan) {
-    let (before, after) = (with_replacements(before, planned), &planned.ring);
+/// Checks that the number of moves is minimal ([`super::certificate`]). Small rings are also compared with
+/// the reference solver ([`super::reference`]).
+pub(super) fn check_minimal_moves(before: &Ring, plan: &Plan) {
+    let (before, after) = (with_replacements(before, plan), &plan.ring);
     let moves: usize = before
         .table
         .iter()
         .zip(&after.table)
         .map(|(old, new)| new.iter().filter(|node| !old.contains(node)).count())
         .sum();
-    let least = least_moves(&before, after);
-    assert!(moves >= least, "{moves} moves, but {least} are needed");
-    assert!(moves_fewest(&before, after), "fewer than {moves} moves would do");
-    if before.table.len() * after.members.len() <= SMALL {
+    let lower_bound = moves_lower_bound(&before, after);
+    assert!(moves >= lower_bound, "{moves} moves, but {lower_bound} are needed");
+    assert!(has_minimal_moves(&before, after), "fewer than {moves} moves would do");
+    if before.table.len() * after.members.len() <= MAX_REFERENCE_SIZE {
         assert_eq!(moves, fewest_moves(&before, after), "the fewest moves");
     }
 }
 
-/// The ring as if the replacements had always been in it, because the planner has no choice about what they
-/// take over.
-fn with_replacements(before: &Ring, planned: &Plan) -> Ring {
+/// The old ring with replacements already applied, since the planner has no choice about those moves.
+fn with_replacements(before: &Ring, plan: &Plan) -> Ring {
     let mut ring = before.clone();
-    for Change { node: old, change } in &planned.changes {
+    for Change { node: old, change } in &plan.changes {
         let StagedChange::ReplaceBy(new) = change else { continue };
-        for place in ring.table.iter_mut().flatten().filter(|place| **place == *old) {
-            *place = *new;
+        for owner in ring.table.iter_mut().flatten().filter(|owner| **owner == *old) {
+            *owner = *new;
         }
     }
     ring
 }
 
-/// A lower bound for the number of moves of any plan: what balance requires, or what distinct nodes and
-/// zones require.
-fn least_moves(before: &Ring, after: &Ring) -> usize {
-    let total = copies(after) * after.table.len();
-    let can_stay: usize = before.table.iter().map(|replicas| staying(after, replicas)).sum();
-    moves_for_balance(before, after).max(total - can_stay)
+/// A lower bound on any plan's moves: the larger of those needed for balance and those needed for distinct
+/// nodes and zones.
+fn moves_lower_bound(before: &Ring, after: &Ring) -> usize {
+    let total = replica_count(after) * after.table.len();
+    let max_retained: usize =
+        before.table.iter().map(|replicas| retainable_replicas(after, replicas)).sum();
+    moves_for_balance(before, after).max(total - max_retained)
 }
 
 /// The fewest replicas that members must gain if each ends at its ideal, rounded down or up, and each zone
 /// keeps its bound.
 fn moves_for_balance(before: &Ring, after: &Ring) -> usize {
-    let (partitions, copies) = (after.table.len(), copies(after));
+    let (partitions, replica_count) = (after.table.len(), replica_count(after));
     let ideals = ideals(after);
-    let names = zones(after, ideals.keys());
+    let zone_names = zones(after, ideals.keys());
     let (mut gained, mut floors, mut free) = (0, 0, 0);
-    for zone in &names {
-        let (mut low, mut ups, mut kept_ups) = (0, 0, 0);
+    for zone in &zone_names {
+        let (mut zone_floor, mut round_ups, mut free_round_ups) = (0, 0, 0);
         for (node, ideal) in ideals.iter().filter(|(node, _)| after.members[node].zone == *zone) {
-            let (held, floor) = (count(before, *node), (ideal + TOLERANCE).floor() as usize);
-            gained += floor.saturating_sub(held);
-            low += floor;
-            let up = ideal - floor as f64 > TOLERANCE;
-            ups += usize::from(up);
-            kept_ups += usize::from(up && held > floor);
+            let (owned, floor) =
+                (owned_partitions(before, *node), (ideal + TOLERANCE).floor() as usize);
+            gained += floor.saturating_sub(owned);
+            zone_floor += floor;
+            let can_round_up = ideal - floor as f64 > TOLERANCE;
+            round_ups += usize::from(can_round_up);
+            free_round_ups += usize::from(can_round_up && owned > floor);
         }
-        let (least, most) = if names.len() >= copies {
-            (0, ups.min(partitions - low))
+        let (min_round_ups, max_round_ups) = if zone_names.len() >= replica_count {
+            (0, round_ups.min(partitions - zone_floor))
         } else {
-            (partitions.saturating_sub(low), ups)
+            (partitions.saturating_sub(zone_floor), round_ups)
         };
-        gained += least.saturating_sub(kept_ups);
-        free += least.max(kept_ups.min(most));
-        floors += low;
+        gained += min_round_ups.saturating_sub(free_round_ups);
+        free += min_round_ups.max(free_round_ups.min(max_round_ups));
+        floors += zone_floor;
     }
-    gained + (copies * partitions - floors).saturating_sub(free)
+    gained + (replica_count * partitions - floors).saturating_sub(free)
 }
 
 /// How many of a partition's replicas can stay, given the rules for nodes and zones.
-fn staying(after: &Ring, replicas: &[NodeId]) -> usize {
+fn retainable_replicas(after: &Ring, replicas: &[NodeId]) -> usize {
     let members: Vec<_> = replicas.iter().filter(|node| after.members.contains_key(node)).collect();
-    let zones_of_all = zones(after, after.members.keys()).len();
+    let total_zones = zones(after, after.members.keys()).len();
     let distinct = zones(after, members.iter().copied()).len();
-    let sharing = copies(after).saturating_sub(zones_of_all);
-    members.len().min(copies(after)).min(distinct + sharing)
+    let max_shared = replica_count(after).saturating_sub(total_zones);
+    members.len().min(replica_count(after)).min(distinct + max_shared)
 }

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::bounds::{TOLERANCE, copies, count, ideals};
+use super::bounds::{TOLERANCE, ideals, owned_partitions, replica_count};
 use crate::identity::NodeId;
 use crate::ring::Ring;
 
@@ -21,36 +21,36 @@ struct Arc {
 }
 
 /// The residual network: where each replica could go instead, and the cost.
-struct Rest<'a> {
+struct ResidualNetwork<'a> {
     ring: &'a Ring,
     zones: Vec<&'a str>,
     nodes: BTreeMap<NodeId, usize>,
     arcs: Vec<Arc>,
 }
 
-/// The vertex for the replicas beyond the whole parts of ideals.
+/// The vertex for the replicas gained by rounding ideals up.
 const SPARE: usize = 0;
 
-/// Whether every table for the members of `after` that follows rule 14 moves at least as many replicas from
-/// `before` as this one.
-pub(super) fn moves_fewest(before: &Ring, after: &Ring) -> bool {
+/// Whether `after` moves the fewest replicas from `before` among all tables for its members that follow rule
+/// 14.
+pub(super) fn has_minimal_moves(before: &Ring, after: &Ring) -> bool {
     let zones: BTreeSet<&str> = after.members.values().map(|member| &*member.zone).collect();
-    let mut rest = Rest {
+    let mut network = ResidualNetwork {
         ring: after,
         zones: zones.into_iter().collect(),
         nodes: after.members.keys().copied().zip(SPARE + 1..).collect(),
         arcs: Vec::new(),
     };
     for (node, ideal) in ideals(after) {
-        rest.add_spare(node, ideal);
+        network.add_spare(node, ideal);
     }
     for (partition, old) in before.table.iter().enumerate() {
-        rest.add_partition(partition, old);
+        network.add_partition(partition, old);
     }
-    !rest.has_negative_cycle()
+    !network.has_negative_cycle()
 }
 
-impl Rest<'_> {
+impl ResidualNetwork<'_> {
     fn add(&mut self, from: usize, to: usize, cost: i64) {
         self.arcs.push(Arc { from, to, cost });
     }
@@ -60,11 +60,11 @@ impl Rest<'_> {
         if ideal - floor <= TOLERANCE {
             return;
         }
-        let place = self.nodes[&node];
-        if count(self.ring, node) as f64 > floor {
-            self.add(SPARE, place, 0);
+        let vertex = self.nodes[&node];
+        if owned_partitions(self.ring, node) as f64 > floor {
+            self.add(SPARE, vertex, 0);
         } else {
-            self.add(place, SPARE, 0);
+            self.add(vertex, SPARE, 0);
         }
     }
 
@@ -75,27 +75,27 @@ impl Rest<'_> {
         let (sharing, first_zone) = (start + 1, start + 2);
         let ring = self.ring;
         let holders = &ring.table[partition];
-        let may_share = copies(ring).saturating_sub(self.zones.len());
+        let max_shared = replica_count(ring).saturating_sub(self.zones.len());
         let mut shared = 0;
         for zone in 0..self.zones.len() {
-            let place = first_zone + zone;
+            let zone_vertex = first_zone + zone;
             let in_zone = |node: &&NodeId| ring.members[*node].zone == self.zones[zone];
-            let held = holders.iter().filter(in_zone).count();
-            shared += held.saturating_sub(1);
-            if held == 0 {
-                self.add(start, place, 0);
+            let zone_replicas = holders.iter().filter(in_zone).count();
+            shared += zone_replicas.saturating_sub(1);
+            if zone_replicas == 0 {
+                self.add(start, zone_vertex, 0);
             } else {
-                self.add(place, start, 0);
+                self.add(zone_vertex, start, 0);
             }
-            if may_share > 0 {
-                self.add(sharing, place, 0);
+            if max_shared > 0 {
+                self.add(sharing, zone_vertex, 0);
             }
-            if held > 1 {
-                self.add(place, sharing, 0);
+            if zone_replicas > 1 {
+                self.add(zone_vertex, sharing, 0);
             }
         }
-        assert!(shared <= may_share, "spread over as many zones as there are");
-        if shared < may_share {
+        assert!(shared <= max_shared, "spread over as many zones as there are");
+        if shared < max_shared {
             self.add(start, sharing, 0);
         }
         if shared > 0 {
@@ -103,23 +103,24 @@ impl Rest<'_> {
         }
         for (node, member) in &ring.members {
             let zone = self.zones.binary_search(&&*member.zone).expect("a member's zone");
-            let (place, node_place) = (first_zone + zone, self.nodes[node]);
+            let (zone_vertex, node_vertex) = (first_zone + zone, self.nodes[node]);
             let cost = i64::from(!old.contains(node));
             if holders.contains(node) {
-                self.add(node_place, place, -cost);
+                self.add(node_vertex, zone_vertex, -cost);
             } else {
-                self.add(place, node_place, cost);
+                self.add(zone_vertex, node_vertex, cost);
             }
         }
     }
 
     fn has_negative_cycle(&self) -> bool {
-        let places = SPARE + 1 + self.nodes.len() + self.ring.table.len() * (2 + self.zones.len());
+        let vertices =
+            SPARE + 1 + self.nodes.len() + self.ring.table.len() * (2 + self.zones.len());
         // A path may begin at any vertex, so all distances start at 0.
-        let mut distance = vec![0_i64; places];
+        let mut distance = vec![0_i64; vertices];
         // A path without a cycle saves each move at most once.
-        let saved = self.arcs.iter().filter(|arc| arc.cost < 0).count().cast_signed() as i64;
-        for _ in 0..=places {
+        let max_savings = self.arcs.iter().filter(|arc| arc.cost < 0).count().cast_signed() as i64;
+        for _ in 0..=vertices {
             let mut changed = false;
             for arc in &self.arcs {
                 let length = distance[arc.from] + arc.cost;
@@ -131,7 +132,7 @@ impl Rest<'_> {
             if !changed {
                 return false;
             }
-            if distance.iter().any(|length| *length < -saved) {
+            if distance.iter().any(|length| *length < -max_savings) {
                 return true;
             }
         }

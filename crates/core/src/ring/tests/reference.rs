@@ -1,10 +1,10 @@
-//! The fewest moves, computed in the simplest possible way, to compare the planner with. Replicas are added
-//! one at a time along the cheapest path of exchanges (Bellman-Ford), up to the whole parts of ideals
-//! first. This is slow, and only for small rings.
+//! A simple reference solver for the minimum number of moves. It adds one replica at a time along the
+//! cheapest path of exchanges (Bellman-Ford), filling the integer parts of the ideals first. Slow, so only
+//! for small rings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::bounds::{TOLERANCE, copies, ideals};
+use super::bounds::{TOLERANCE, ideals, replica_count};
 use crate::identity::NodeId;
 use crate::ring::Ring;
 
@@ -12,7 +12,7 @@ use crate::ring::Ring;
 struct Arc {
     from: usize,
     to: usize,
-    room: usize,
+    capacity: usize,
     cost: i64,
 }
 
@@ -25,31 +25,31 @@ pub(super) fn fewest_moves(before: &Ring, after: &Ring) -> usize {
         *names.entry(name).or_insert(next)
     };
     let (source, sink) = (vertex("source".into()), vertex("sink".into()));
-    let mut add = |from, to, room, cost| {
-        arcs.push(Arc { from, to, room, cost });
-        arcs.push(Arc { from: to, to: from, room: 0, cost: -cost });
+    let mut add = |from, to, capacity, cost| {
+        arcs.push(Arc { from, to, capacity, cost });
+        arcs.push(Arc { from: to, to: from, capacity: 0, cost: -cost });
     };
-    let copies = copies(after);
+    let replica_count = replica_count(after);
     let zones: BTreeSet<&str> = after.members.values().map(|member| &*member.zone).collect();
-    let spread = zones.len().min(copies);
+    let spread = zones.len().min(replica_count);
     for (partition, old) in before.table.iter().enumerate() {
         let start = vertex(format!("partition {partition}"));
-        let more = vertex(format!("more of {partition}"));
-        add(source, start, copies, 0);
-        add(start, more, copies - spread, 0);
+        let sharing = vertex(format!("more of {partition}"));
+        add(source, start, replica_count, 0);
+        add(start, sharing, replica_count - spread, 0);
         for zone in &zones {
-            let place = vertex(format!("{partition} in {zone}"));
-            add(start, place, 1, 0);
-            add(more, place, copies, 0);
+            let zone_vertex = vertex(format!("{partition} in {zone}"));
+            add(start, zone_vertex, 1, 0);
+            add(sharing, zone_vertex, replica_count, 0);
         }
         for (node, member) in &after.members {
-            let place = vertex(format!("{partition} in {}", member.zone));
+            let zone_vertex = vertex(format!("{partition} in {}", member.zone));
             let cost = i64::from(!old.contains(node));
-            add(place, vertex(format!("member {node}")), 1, cost);
+            add(zone_vertex, vertex(format!("member {node}")), 1, cost);
         }
     }
-    // Replicas beyond the whole parts cost so much that they are placed last, whoever gets them.
-    let dear = 1_000_000;
+    // Replicas beyond the integer parts carry a large penalty, so that they are placed last.
+    let penalty = 1_000_000;
     let ideals: BTreeMap<NodeId, f64> = ideals(after);
     let mut floors = 0;
     for (node, ideal) in &ideals {
@@ -57,15 +57,15 @@ pub(super) fn fewest_moves(before: &Ring, after: &Ring) -> usize {
         floors += floor as usize;
         let member = vertex(format!("member {node}"));
         add(member, sink, floor as usize, 0);
-        add(member, sink, usize::from(ideal - floor > TOLERANCE), dear);
+        add(member, sink, usize::from(ideal - floor > TOLERANCE), penalty);
     }
-    let total = copies * after.table.len();
+    let total = replica_count * after.table.len();
     let mut cost = 0;
     for _ in 0..total {
         cost += push(&mut arcs, names.len(), (source, sink));
     }
-    let dear_units = i64::try_from(total - floors).expect("small rings");
-    usize::try_from(cost - dear * dear_units).expect("no move costs less than nothing")
+    let penalized_units = i64::try_from(total - floors).expect("small rings");
+    usize::try_from(cost - penalty * penalized_units).expect("no move costs less than nothing")
 }
 
 /// Pushes one unit along a cheapest path. Returns the cost.
@@ -75,10 +75,10 @@ fn push(arcs: &mut [Arc], vertices: usize, (source, sink): (usize, usize)) -> i6
     let mut changed = true;
     while changed {
         changed = false;
-        for (index, arc) in arcs.iter().enumerate().filter(|(_, arc)| arc.room > 0) {
-            let Some((so_far, _)) = best[arc.from] else { continue };
-            if best[arc.to].is_none_or(|(known, _)| so_far + arc.cost < known) {
-                best[arc.to] = Some((so_far + arc.cost, index));
+        for (index, arc) in arcs.iter().enumerate().filter(|(_, arc)| arc.capacity > 0) {
+            let Some((distance, _)) = best[arc.from] else { continue };
+            if best[arc.to].is_none_or(|(best_distance, _)| distance + arc.cost < best_distance) {
+                best[arc.to] = Some((distance + arc.cost, index));
                 changed = true;
             }
         }
@@ -86,8 +86,8 @@ fn push(arcs: &mut [Arc], vertices: usize, (source, sink): (usize, usize)) -> i6
     let (cost, _) = best[sink].expect("every replica can be placed");
     let mut vertex = sink;
     while let Some((_, index)) = best[vertex].filter(|_| vertex != source) {
-        arcs[index].room -= 1;
-        arcs[index ^ 1].room += 1;
+        arcs[index].capacity -= 1;
+        arcs[index ^ 1].capacity += 1;
         vertex = arcs[index].from;
     }
     cost

@@ -6,31 +6,31 @@ use std::time::Duration;
 use crate::identity::NodeId;
 use crate::ring::{Move, Ring};
 
-/// The time of a change that moves almost no data: its nodes inform each other of each step.
-const LEAST: Duration = Duration::from_secs(2);
+/// The duration of a change that moves almost no data, which is spent on propagating each step.
+const MIN_DURATION: Duration = Duration::from_secs(2);
 
-/// How long these moves from the ring `left` take, if each replica has `replica_bytes` and each node reads
-/// and sends `bytes_per_second` in the background. The node with the most work determines the time. The old
-/// owners of a partition share the work of sending it.
+/// Estimates the duration of `moves`, if each replica has `replica_bytes` and each node transfers
+/// `bytes_per_second` in the background. The busiest node determines the result. A partition's owners in
+/// `old_ring` share the work of sending it.
 pub fn duration(
     moves: &[Move],
-    left: &Ring,
+    old_ring: &Ring,
     replica_bytes: u64,
     bytes_per_second: u64,
 ) -> Duration {
     if moves.is_empty() {
         return Duration::ZERO;
     }
-    let mut work: BTreeMap<NodeId, u64> = BTreeMap::new();
-    for moved in moves {
-        *work.entry(moved.to).or_default() += replica_bytes;
-        let sources = left.table.get(moved.partition.index()).map_or(&[][..], Vec::as_slice);
+    let mut bytes_by_node: BTreeMap<NodeId, u64> = BTreeMap::new();
+    for transfer in moves {
+        *bytes_by_node.entry(transfer.to).or_default() += replica_bytes;
+        let sources = old_ring.table.get(transfer.partition.index()).map_or(&[][..], Vec::as_slice);
         for &source in sources {
-            *work.entry(source).or_default() += replica_bytes / sources.len() as u64;
+            *bytes_by_node.entry(source).or_default() += replica_bytes / sources.len() as u64;
         }
     }
-    let most = work.into_values().max().unwrap_or(0);
-    LEAST + Duration::from_secs(most / bytes_per_second.max(1))
+    let max_bytes = bytes_by_node.into_values().max().unwrap_or(0);
+    MIN_DURATION + Duration::from_secs(max_bytes / bytes_per_second.max(1))
 }
 
 #[cfg(test)]
@@ -48,23 +48,23 @@ mod tests {
         let partitions = PartitionCount::new(4).expect("a power of two");
         let member =
             Member { name: "n1".to_owned(), zone: "z".to_owned(), weight: Weight::DEFAULT };
-        let ring = Ring::found(ClusterId::new(1), partitions, 3, NodeId::new(1), member);
-        let to = |node| {
-            let all = (0..4).map(Partition::new);
-            all.map(move |partition| Move { partition, from: None, to: NodeId::new(node) })
+        let ring = Ring::bootstrap(ClusterId::new(1), partitions, 3, NodeId::new(1), member);
+        let moves_to = |node| {
+            let partitions = (0..4).map(Partition::new);
+            partitions.map(move |partition| Move { partition, from: None, to: NodeId::new(node) })
         };
-        let moves = to(2).chain(to(3)).collect();
+        let moves = moves_to(2).chain(moves_to(3)).collect();
         (ring, moves)
     }
 
     #[test]
-    fn it_follows_from_bytes_and_rate() {
+    fn duration_scales_with_bytes_and_rate() {
         let (ring, moves) = growing_from_one();
-        let took = |bytes, rate| duration(&moves, &ring, bytes, rate);
+        let estimate = |bytes, rate| duration(&moves, &ring, bytes, rate);
         assert_eq!(duration(&[], &ring, MIB, MIB), Duration::ZERO);
-        assert_eq!(took(100, 64 * MIB), LEAST, "300 small objects");
+        assert_eq!(estimate(100, 64 * MIB), MIN_DURATION, "300 small objects");
         // The first node sends four partitions to each of the two others.
-        assert_eq!(took(100 * MIB, 8 * MIB), LEAST + Duration::from_secs(100));
-        assert_eq!(took(100 * MIB, 80 * MIB), LEAST + Duration::from_secs(10));
+        assert_eq!(estimate(100 * MIB, 8 * MIB), MIN_DURATION + Duration::from_secs(100));
+        assert_eq!(estimate(100 * MIB, 80 * MIB), MIN_DURATION + Duration::from_secs(10));
     }
 }

@@ -9,36 +9,36 @@ use crate::identity::NodeId;
 use crate::ring::Ring;
 use crate::token::Partition;
 
-/// What members have reported about a change, as far as this node knows.
+/// This node's knowledge of the members' progress in a change.
 #[derive(Clone, Debug)]
-pub struct Report<'a> {
+pub struct MoveReports<'a> {
     /// The latest report of each member.
     pub progress: BTreeMap<NodeId, &'a MoveReport>,
-    /// Members that an operator declared dead. Nobody waits for them.
+    /// Members that an operator declared dead. The change doesn't wait for them.
     pub dead: &'a BTreeSet<NodeId>,
 }
 
-/// Which replicas a request involves: those of the ring from which reads are served and writes are minted,
-/// and those of the other ring, if writes must also reach W of its replicas.
+/// The rings that a request involves: the one that serves reads and mints writes, and optionally a second in
+/// which writes must also reach W replicas.
 #[derive(Clone, Copy, Debug)]
 pub struct Placement<'a> {
-    /// The epoch that the request names.
+    /// The epoch sent with the request.
     pub epoch: Epoch,
-    /// The ring that reads go to. Writes need their quorum here, and in `second` if there is one.
-    pub reads: &'a Ring,
+    /// The ring that serves reads. Writes need a quorum here, and in `second_ring` if there is one.
+    pub read_ring: &'a Ring,
     /// The other ring that writes go to.
-    pub second: Option<&'a Ring>,
+    pub second_ring: Option<&'a Ring>,
 }
 
 impl<'a> Placement<'a> {
     /// The placement for a partition that does not move.
     pub const fn settled(ring: &'a Ring) -> Self {
-        Self { epoch: Epoch::settled(ring.version), reads: ring, second: None }
+        Self { epoch: Epoch::settled(ring.version), read_ring: ring, second_ring: None }
     }
 
-    /// The rings whose replicas are written. The one from which reads are served comes first.
+    /// The rings that writes go to, starting with the read ring.
     pub fn rings(&self) -> impl Iterator<Item = &'a Ring> {
-        std::iter::once(self.reads).chain(self.second)
+        std::iter::once(self.read_ring).chain(self.second_ring)
     }
 
     /// Whether `node` is an owner of the partition in a ring that writes go to, and so has its own copy of
@@ -60,9 +60,9 @@ pub struct Transition {
 }
 
 impl Transition {
-    /// The change for a node that has just learned of it; none if nothing moves. A new order of the same
-    /// replicas is also a move, because buckets with fewer replicas use the first ones.
-    pub fn begin(from: Arc<Ring>, to: Arc<Ring>) -> Option<Self> {
+    /// Creates the initial state of a change, or returns `None` if nothing moves. Reordering a partition's
+    /// owners also counts as a move, because buckets with fewer replicas use a prefix of the list.
+    pub fn new(from: Arc<Ring>, to: Arc<Ring>) -> Option<Self> {
         if from.table.len() != to.table.len() || from.version >= to.version {
             return None;
         }
@@ -72,7 +72,7 @@ impl Transition {
         levels.iter().any(Option::is_some).then_some(Self { from, to, levels, settled: false })
     }
 
-    /// Records that the change is known to be settled. Returns false if this was known before.
+    /// Marks the change as settled. Returns false if it already was.
     pub fn settle(&mut self) -> bool {
         if self.settled {
             return false;
@@ -85,7 +85,7 @@ impl Transition {
     }
 
     /// Whether the whole change is known to be settled.
-    pub const fn is_over(&self) -> bool {
+    pub const fn is_marked_settled(&self) -> bool {
         self.settled
     }
 
@@ -109,8 +109,8 @@ impl Transition {
 
     /// The partitions that move, and their levels.
     pub fn moving(&self) -> impl Iterator<Item = (Partition, MoveLevel)> {
-        let all = self.to.partitions.all().zip(&self.levels);
-        all.filter_map(|(partition, level)| level.map(|level| (partition, level)))
+        let levels = self.to.partitions.all().zip(&self.levels);
+        levels.filter_map(|(partition, level)| level.map(|level| (partition, level)))
     }
 
     pub fn old_owners(&self, partition: Partition) -> &[NodeId] {
@@ -122,37 +122,38 @@ impl Transition {
     }
 
     /// Whether `node` is an owner of the partition in the old ring but not in the new one.
-    pub fn leaves(&self, node: NodeId, partition: Partition) -> bool {
+    pub fn is_leaving(&self, node: NodeId, partition: Partition) -> bool {
         self.old_owners(partition).contains(&node) && !self.new_owners(partition).contains(&node)
     }
 
     /// Restores the levels from this node's own last report.
-    pub fn resume(&mut self, own: &MoveReport) {
-        if own.ring != self.to.version {
+    pub fn resume(&mut self, own_report: &MoveReport) {
+        if own_report.ring != self.to.version {
             return;
         }
-        for partition in &own.reads_new {
-            self.lift(*partition, MoveLevel::ReadNew);
+        for partition in &own_report.reads_new {
+            self.raise_level(*partition, MoveLevel::ReadNew);
         }
     }
 
     /// Raises the levels according to the reports. Levels never fall: it is enough that a condition was
     /// true once. Returns whether any level has changed.
-    pub fn raise(&mut self, said: &Report<'_>) -> bool {
-        let reached: Vec<(Partition, MoveLevel)> = self
+    pub fn raise_levels(&mut self, reports: &MoveReports<'_>) -> bool {
+        let new_levels: Vec<(Partition, MoveLevel)> = self
             .moving()
             .filter(|(_, level)| *level < MoveLevel::New)
-            .map(|(partition, _)| (partition, self.reached(partition, said)))
+            .map(|(partition, _)| (partition, self.level_from_reports(partition, reports)))
             .collect();
-        let lifted = reached.into_iter().map(|(partition, level)| self.lift(partition, level));
+        let changes =
+            new_levels.into_iter().map(|(partition, level)| self.raise_level(partition, level));
         // No short-circuit: every partition must be raised.
-        lifted.fold(false, |any, one| any | one)
+        changes.fold(false, |any_changed, changed| any_changed | changed)
     }
 
-    pub(crate) fn lift(&mut self, partition: Partition, to: MoveLevel) -> bool {
+    pub(crate) fn raise_level(&mut self, partition: Partition, new_level: MoveLevel) -> bool {
         match self.levels.get_mut(partition.index()) {
-            Some(Some(level)) if *level < to => {
-                *level = to;
+            Some(Some(level)) if *level < new_level => {
+                *level = new_level;
                 true
             }
             _ => false,
@@ -160,64 +161,67 @@ impl Transition {
     }
 
     /// The level that follows from the reports.
-    fn reached(&self, partition: Partition, said: &Report<'_>) -> MoveLevel {
-        if self.all_read_new(partition, said) {
+    fn level_from_reports(&self, partition: Partition, reports: &MoveReports<'_>) -> MoveLevel {
+        if self.all_read_new(partition, reports) {
             MoveLevel::New
-        } else if self.all_confirmed(partition, said) || self.anybody_reads_new(partition, said) {
+        } else if self.all_confirmed(partition, reports) || self.any_reads_new(partition, reports) {
             MoveLevel::ReadNew
         } else {
             MoveLevel::Both
         }
     }
 
-    fn report_by<'a>(&self, node: NodeId, said: &Report<'a>) -> Option<&'a MoveReport> {
-        said.progress.get(&node).copied().filter(|progress| progress.ring == self.to.version)
+    fn report_from<'a>(&self, node: NodeId, reports: &MoveReports<'a>) -> Option<&'a MoveReport> {
+        reports.progress.get(&node).copied().filter(|progress| progress.ring == self.to.version)
     }
 
-    fn all_confirmed(&self, partition: Partition, said: &Report<'_>) -> bool {
+    fn all_confirmed(&self, partition: Partition, reports: &MoveReports<'_>) -> bool {
         let confirmed = |node: NodeId| {
-            self.report_by(node, said).is_some_and(|said| said.confirmed.contains(&partition))
+            self.report_from(node, reports)
+                .is_some_and(|report| report.confirmed.contains(&partition))
         };
-        all_living(self.new_owners(partition), said, confirmed)
+        all_live(self.new_owners(partition), reports, confirmed)
     }
 
-    fn all_read_new(&self, partition: Partition, said: &Report<'_>) -> bool {
+    fn all_read_new(&self, partition: Partition, reports: &MoveReports<'_>) -> bool {
         let reads_new = |node: NodeId| {
-            self.report_by(node, said).is_some_and(|said| said.reads_new.contains(&partition))
+            self.report_from(node, reports)
+                .is_some_and(|report| report.reads_new.contains(&partition))
         };
-        all_living(self.new_owners(partition), said, reads_new)
-            && living(self.old_owners(partition), said).all(reads_new)
+        all_live(self.new_owners(partition), reports, reads_new)
+            && live_nodes(self.old_owners(partition), reports).all(reads_new)
     }
 
-    /// Whether any node reads from the new owners, and so knew that all had confirmed. It is enough that
-    /// this was true once. A new owner that has lost its store since then no longer reports its
-    /// confirmation, but does not answer reads either.
-    fn anybody_reads_new(&self, partition: Partition, said: &Report<'_>) -> bool {
-        said.progress
+    /// Whether any node reads from the new owners, which proves that all of them had confirmed at some point.
+    /// That suffices: a new owner that has since lost its store no longer reports its confirmation, but
+    /// doesn't serve reads either.
+    fn any_reads_new(&self, partition: Partition, reports: &MoveReports<'_>) -> bool {
+        reports
+            .progress
             .values()
-            .any(|said| said.ring == self.to.version && said.reads_new.contains(&partition))
+            .any(|report| report.ring == self.to.version && report.reads_new.contains(&partition))
     }
 
     /// Whether all owners have finished the change: each reads from the new owners, and each that leaves a
     /// partition has handed it over. Only then can the next change be chosen.
-    pub fn is_settled(&self, said: &Report<'_>) -> bool {
-        self.moving().all(|(partition, _)| self.is_done(partition, said))
+    pub fn is_settled(&self, reports: &MoveReports<'_>) -> bool {
+        self.moving().all(|(partition, _)| self.is_done(partition, reports))
     }
 
-    /// How many partitions are not finished.
-    pub fn unfinished(&self, said: &Report<'_>) -> usize {
-        self.moving().filter(|(partition, _)| !self.is_done(*partition, said)).count()
+    /// The number of partitions that are still moving.
+    pub fn unfinished_count(&self, reports: &MoveReports<'_>) -> usize {
+        self.moving().filter(|(partition, _)| !self.is_done(*partition, reports)).count()
     }
 
-    /// How many replicas are still to be pulled: those that living members gain and have not confirmed.
-    pub fn to_pull(&self, said: &Report<'_>) -> usize {
+    /// The number of replicas that live members gain and have not confirmed yet.
+    pub fn pending_pulls(&self, reports: &MoveReports<'_>) -> usize {
         let unconfirmed = |partition: Partition| {
             let old = self.old_owners(partition);
-            let new = living(self.new_owners(partition), said);
+            let new = live_nodes(self.new_owners(partition), reports);
             new.filter(|node| !old.contains(node))
                 .filter(|node| {
-                    let said = self.report_by(*node, said);
-                    said.is_none_or(|said| !said.confirmed.contains(&partition))
+                    let report = self.report_from(*node, reports);
+                    report.is_none_or(|report| !report.confirmed.contains(&partition))
                 })
                 .count()
         };
@@ -227,59 +231,63 @@ impl Transition {
             .sum()
     }
 
-    fn is_done(&self, partition: Partition, said: &Report<'_>) -> bool {
+    fn is_done(&self, partition: Partition, reports: &MoveReports<'_>) -> bool {
         let handed_over = |node: NodeId| {
             self.new_owners(partition).contains(&node)
                 || self
-                    .report_by(node, said)
-                    .is_some_and(|said| said.handed_over.contains(&partition))
+                    .report_from(node, reports)
+                    .is_some_and(|report| report.handed_over.contains(&partition))
         };
-        self.all_read_new(partition, said)
-            && living(self.old_owners(partition), said).all(handed_over)
+        self.all_read_new(partition, reports)
+            && live_nodes(self.old_owners(partition), reports).all(handed_over)
     }
 
-    /// The living owners for which some partition still waits.
-    pub fn waits_for(&self, said: &Report<'_>) -> BTreeSet<NodeId> {
-        let mut waits = BTreeSet::new();
+    /// The live owners that some partition is still waiting for.
+    pub fn blocking_nodes(&self, reports: &MoveReports<'_>) -> BTreeSet<NodeId> {
+        let mut nodes = BTreeSet::new();
         for (partition, _) in self.moving() {
             let new = self.new_owners(partition);
             let old = self.old_owners(partition).iter().filter(|node| !new.contains(node));
-            let has = |node: NodeId, of: fn(&MoveReport) -> &BTreeSet<Partition>| {
-                self.report_by(node, said).is_some_and(|said| of(said).contains(&partition))
+            let has_reported = |node: NodeId, field: fn(&MoveReport) -> &BTreeSet<Partition>| {
+                self.report_from(node, reports)
+                    .is_some_and(|report| field(report).contains(&partition))
             };
-            let is_last = self.all_read_new(partition, said);
+            let is_last_step = self.all_read_new(partition, reports);
             let has_confirmed =
-                self.all_confirmed(partition, said) || self.anybody_reads_new(partition, said);
-            // Only the next step is waited for, not those that depend on it.
-            let next: fn(&MoveReport) -> &BTreeSet<Partition> = match (has_confirmed, is_last) {
-                (_, true) => |said| &said.handed_over,
-                (true, false) => |said| &said.reads_new,
-                (false, false) => |said| &said.confirmed,
-            };
-            let new = new.iter().filter(|_| !is_last);
+                self.all_confirmed(partition, reports) || self.any_reads_new(partition, reports);
+            // Only nodes that block the next step count, not those of later steps.
+            let next_step: fn(&MoveReport) -> &BTreeSet<Partition> =
+                match (has_confirmed, is_last_step) {
+                    (_, true) => |report| &report.handed_over,
+                    (true, false) => |report| &report.reads_new,
+                    (false, false) => |report| &report.confirmed,
+                };
+            let new = new.iter().filter(|_| !is_last_step);
             let old = old.filter(|_| has_confirmed);
-            let late = new.chain(old).copied().filter(|node| !has(*node, next));
-            waits.extend(late.filter(|node| !said.dead.contains(node)));
+            let lagging = new.chain(old).copied().filter(|node| !has_reported(*node, next_step));
+            nodes.extend(lagging.filter(|node| !reports.dead.contains(node)));
         }
-        waits
+        nodes
     }
 
     /// The partitions that this node reads from the new owners, for its own report.
     pub fn reads_new(&self) -> BTreeSet<Partition> {
-        let reached = |(_, level): &(Partition, MoveLevel)| *level >= MoveLevel::ReadNew;
-        self.moving().filter(reached).map(|(partition, _)| partition).collect()
+        let reads_new = |(_, level): &(Partition, MoveLevel)| *level >= MoveLevel::ReadNew;
+        self.moving().filter(reads_new).map(|(partition, _)| partition).collect()
     }
 
-    /// Which replicas a request for a partition involves if it must be carried out at this level or above.
-    pub fn placement(&self, partition: Partition, at_least: MoveLevel) -> Placement<'_> {
+    /// The placement of a request that must execute at `min_level` or above.
+    pub fn placement(&self, partition: Partition, min_level: MoveLevel) -> Placement<'_> {
         let Some(level) = self.level(partition) else { return Placement::settled(&self.to) };
-        let level = level.max(at_least);
+        let level = level.max(min_level);
         let epoch = Epoch { ring: self.to.version, level };
         let (from, to): (&Ring, &Ring) = (&self.from, &self.to);
         match level {
-            MoveLevel::Old | MoveLevel::Both => Placement { epoch, reads: from, second: Some(to) },
-            MoveLevel::ReadNew => Placement { epoch, reads: to, second: Some(from) },
-            MoveLevel::New => Placement { epoch, reads: to, second: None },
+            MoveLevel::Old | MoveLevel::Both => {
+                Placement { epoch, read_ring: from, second_ring: Some(to) }
+            }
+            MoveLevel::ReadNew => Placement { epoch, read_ring: to, second_ring: Some(from) },
+            MoveLevel::New => Placement { epoch, read_ring: to, second_ring: None },
         }
     }
 
@@ -289,37 +297,45 @@ impl Transition {
         Epoch { ring: self.to.version, level }
     }
 
-    /// Whether `me` refuses a write from a sender at the epoch `of`. A sender that knows only the old ring
-    /// might count only the acknowledgements of old owners, after new owners have pulled the data from
-    /// them.
-    pub fn refuses_write(&self, me: NodeId, partition: Partition, of: Epoch) -> bool {
+    /// Whether `me` refuses a write sent at `sender_epoch`. A sender that knows only the old ring might count
+    /// only old owners' acknowledgements, after the new owners have already pulled from them.
+    pub fn refuses_write(&self, me: NodeId, partition: Partition, sender_epoch: Epoch) -> bool {
         match self.level(partition) {
             None => false,
-            Some(_) if of.ring < self.to.version => true,
-            Some(level) => self.is_done_with(me, partition, level) && of < self.epoch(partition),
+            Some(_) if sender_epoch.ring < self.to.version => true,
+            Some(level) => {
+                self.has_left(me, partition, level) && sender_epoch < self.epoch(partition)
+            }
         }
     }
 
-    /// Whether `me` refuses a read from a sender at the epoch `of`. A sender that reads from old owners
-    /// could miss writes that go only to new owners, and other nodes may already send such writes.
-    pub fn refuses_read(&self, me: NodeId, partition: Partition, of: Epoch) -> bool {
+    /// Whether `me` refuses a read sent at `sender_epoch`. A read from the old owners could miss writes that
+    /// other nodes already send only to the new ones.
+    pub fn refuses_read(&self, me: NodeId, partition: Partition, sender_epoch: Epoch) -> bool {
         let Some(level) = self.level(partition) else { return false };
         let reads_new = Epoch { ring: self.to.version, level: MoveLevel::ReadNew };
-        (level >= MoveLevel::ReadNew && of < reads_new)
-            || (self.is_done_with(me, partition, level) && of < self.epoch(partition))
+        (level >= MoveLevel::ReadNew && sender_epoch < reads_new)
+            || (self.has_left(me, partition, level) && sender_epoch < self.epoch(partition))
     }
 
-    fn is_done_with(&self, me: NodeId, partition: Partition, level: MoveLevel) -> bool {
-        level == MoveLevel::New && self.leaves(me, partition)
+    fn has_left(&self, me: NodeId, partition: Partition, level: MoveLevel) -> bool {
+        level == MoveLevel::New && self.is_leaving(me, partition)
     }
 }
 
-fn living<'a>(nodes: &'a [NodeId], said: &'a Report<'_>) -> impl Iterator<Item = NodeId> {
-    nodes.iter().copied().filter(|node| !said.dead.contains(node))
+fn live_nodes<'a>(
+    nodes: &'a [NodeId],
+    reports: &'a MoveReports<'_>,
+) -> impl Iterator<Item = NodeId> {
+    nodes.iter().copied().filter(|node| !reports.dead.contains(node))
 }
 
-/// Whether at least one of the nodes is alive, and `holds` is true for all that are.
-fn all_living(nodes: &[NodeId], said: &Report<'_>, holds: impl Fn(NodeId) -> bool) -> bool {
-    let mut living = living(nodes, said).peekable();
-    living.peek().is_some() && living.all(holds)
+/// Whether at least one of the nodes is alive, and `predicate` is true for all that are.
+fn all_live(
+    nodes: &[NodeId],
+    reports: &MoveReports<'_>,
+    predicate: impl Fn(NodeId) -> bool,
+) -> bool {
+    let mut live = live_nodes(nodes, reports).peekable();
+    live.peek().is_some() && live.all(predicate)
 }

@@ -8,21 +8,21 @@ use crate::token::PartitionCount;
 /// Members 1 to `members`, alternating between the zones. The first three are the replicas of every
 /// partition.
 fn ring(members: u64, zones: u64) -> Ring {
-    let member = |number: u64| Member {
-        name: format!("n{number}"),
-        zone: format!("z{}", number % zones),
+    let member = |id: u64| Member {
+        name: format!("n{id}"),
+        zone: format!("z{}", id % zones),
         weight: Weight::DEFAULT,
     };
     let partitions = PartitionCount::new(64).expect("a power of two");
-    let mut ring = Ring::found(ClusterId::new(1), partitions, 3, NodeId::new(1), member(1));
-    ring.members = (1..=members).map(|number| (NodeId::new(number), member(number))).collect();
-    let first: Vec<NodeId> = ring.members.keys().take(3).copied().collect();
-    ring.table = vec![first; 64];
+    let mut ring = Ring::bootstrap(ClusterId::new(1), partitions, 3, NodeId::new(1), member(1));
+    ring.members = (1..=members).map(|id| (NodeId::new(id), member(id))).collect();
+    let owners: Vec<NodeId> = ring.members.keys().take(3).copied().collect();
+    ring.table = vec![owners; 64];
     ring
 }
 
 #[test]
-fn twice_n_nodes_that_are_no_replicas() {
+fn fallbacks_are_2n_distinct_non_owners() {
     let ring = ring(12, 1);
     for partition in ring.partitions.all() {
         for n in 1..=3 {
@@ -36,21 +36,21 @@ fn twice_n_nodes_that_are_no_replicas() {
 }
 
 #[test]
-fn all_there_are_if_they_are_few() {
+fn small_cluster_uses_all_non_owners() {
     assert_eq!(ring(3, 1).fallbacks(Partition::new(0), 3), []);
     assert_eq!(ring(4, 1).fallbacks(Partition::new(0), 3), [NodeId::new(4)]);
 }
 
 #[test]
-fn every_other_node_comes_first_for_some_partition() {
+fn every_non_owner_is_first_fallback_somewhere() {
     let ring = ring(8, 1);
-    let first: BTreeSet<NodeId> =
+    let first_fallbacks: BTreeSet<NodeId> =
         ring.partitions.all().map(|partition| ring.fallbacks(partition, 3)[0]).collect();
-    assert_eq!(first.len(), 5);
+    assert_eq!(first_fallbacks.len(), 5);
 }
 
 #[test]
-fn the_walk_goes_around_the_zones_those_without_replicas_first() {
+fn walk_alternates_zones_starting_with_emptiest() {
     // Replicas 1, 2 and 3 are in zones 1, 2 and 3 of four, so zone 0 has none.
     let ring = ring(16, 4);
     for partition in ring.partitions.all() {
@@ -65,30 +65,30 @@ fn the_walk_goes_around_the_zones_those_without_replicas_first() {
 }
 
 #[test]
-fn members_of_a_zone_keep_their_order_when_others_join() {
+fn joins_preserve_order_within_zone() {
     let (small, large) = (ring(9, 2), ring(30, 2));
     for partition in small.partitions.all() {
         let before = small.fallbacks(partition, 3);
         let after = walk(&large, partition);
         for zone in ["z0", "z1"] {
-            let kept = |walk: &[NodeId]| -> Vec<NodeId> {
-                let inside = |node: &&NodeId| large.members[node].zone == zone;
-                walk.iter().filter(|node| before.contains(node)).filter(inside).copied().collect()
+            let zone_order = |walk: &[NodeId]| -> Vec<NodeId> {
+                let in_zone = |node: &&NodeId| large.members[node].zone == zone;
+                walk.iter().filter(|node| before.contains(node)).filter(in_zone).copied().collect()
             };
-            assert_eq!(kept(before), kept(&after));
+            assert_eq!(zone_order(before), zone_order(&after));
         }
     }
 }
 
 #[test]
-fn the_walk_never_changes_between_versions() {
+fn walk_is_stable_across_releases() {
     let ring = ring(9, 1);
     let walk = |ring: &Ring| -> Vec<u64> {
         ring.fallbacks(Partition::new(5), 3).iter().map(|node| node.get()).collect()
     };
     assert_eq!(walk(&ring), vec![5, 7, 4, 6, 8, 9]);
-    let mut larger = ring.clone();
-    larger.table[5] = vec![NodeId::new(5)];
-    assert_eq!(walk(&larger).len(), 6, "a copy has its own walks");
-    assert!(!walk(&larger).contains(&5) && walk(&ring).contains(&5));
+    let mut modified = ring.clone();
+    modified.table[5] = vec![NodeId::new(5)];
+    assert_eq!(walk(&modified).len(), 6, "a copy has its own walks");
+    assert!(!walk(&modified).contains(&5) && walk(&ring).contains(&5));
 }

@@ -1,4 +1,4 @@
-//! What strong keys may use of their shard.
+//! The interface through which strong keys access their shard.
 
 use super::StrongKeys;
 use crate::identity::NodeId;
@@ -6,14 +6,14 @@ use crate::protocol::mark::Mark;
 use crate::protocol::message::RequestId;
 use crate::ring::view::View;
 use crate::shard::{Phase, Shard};
+use crate::step::{Env, Event, StepContext};
 use crate::time::Now;
 use crate::token::Partition;
-use crate::turn::{Env, Event, Turn};
 
 /// The rest of the shard, for one step of [`StrongKeys`].
 ///
-/// A plain [`Turn`] is not enough: a task hears of a decided key in the middle of the step, and may then end and start
-/// others.
+/// A plain [`StepContext`] is not enough: a task is notified of a decided key mid-step, and may then finish
+/// and start other tasks.
 pub(in crate::shard) struct Host<'a, 'env> {
     shard: &'a mut Shard,
     env: &'a mut Env<'env>,
@@ -31,8 +31,8 @@ impl<'env> Host<'_, 'env> {
         shard.strong = Some(strong);
     }
 
-    pub(super) fn turn(&mut self) -> Turn<'_> {
-        self.shard.turn(self.env)
+    pub(super) fn cx(&mut self) -> StepContext<'_> {
+        self.shard.step_context(self.env)
     }
 
     pub(super) const fn now(&self) -> Now {
@@ -48,8 +48,8 @@ impl<'env> Host<'_, 'env> {
         self.shard.config.shard
     }
 
-    /// Whether this node's answers count for a partition.
-    pub(super) fn has_voice(&self, partition: Partition) -> bool {
+    /// Whether this node may act as an acceptor for a partition.
+    pub(super) fn can_vote(&self, partition: Partition) -> bool {
         let Shard { phase, witness, view, readable, replica, .. } = &*self.shard;
         *phase == Phase::Running
             && witness.is_open()
@@ -59,13 +59,13 @@ impl<'env> Host<'_, 'env> {
             && replica.rounds.is_known(partition)
     }
 
-    /// The mark of this store for an answer to a peer (rule 19).
+    /// This store's mark, to include in a response to a peer (rule 19).
     pub(super) fn mark_for(&mut self, peer: NodeId) -> Mark {
         self.shard.witness.mark_for(self.env.now.instant, peer)
     }
 
     /// Passes an event to the task that waits for a key, if it is still running.
-    pub(super) fn tell_task(&mut self, task: RequestId, event: Event) {
+    pub(super) fn notify_task(&mut self, task: RequestId, event: Event) {
         self.shard.step_task(task, event, self.env);
     }
 }

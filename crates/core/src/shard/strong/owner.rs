@@ -1,7 +1,7 @@
-//! This node as an owner of strong keys: it answers proposers.
+//! The acceptor role: serves proposers' requests for the strong keys that this node owns.
 //!
-//! An owner has no *voice* in a partition whose data it has lost, until that is back (rule 19, lost data): it answers
-//! nothing, as if it could not be reached.
+//! An owner can't vote in a partition whose data it has lost, until it has recovered (rule 19, lost data). It
+//! stays silent, as if it were unreachable.
 
 use bytes::{Buf, Bytes};
 
@@ -9,186 +9,207 @@ use super::{Host, StrongKeys};
 use crate::identity::NodeId;
 use crate::object::ObjectKey;
 use crate::protocol::collect::CollectRound;
-use crate::protocol::effect::{DiskRoom, Ticket};
+use crate::protocol::effect::{DiskLevel, Ticket};
 use crate::protocol::message::{RequestId, ShardMessage};
 use crate::protocol::store::{Batch, KeyRange, Keyspace, ReadStore, StoreError};
-use crate::replica::{PROMISED_AT_MOST, Waiter};
+use crate::replica::{MAX_BALLOT_LEAD, Waiter};
 use crate::ring::transfer::Epoch;
 use crate::ring::view::View;
 use crate::shard::partition_of;
-use crate::strong::{self, Acceptor, Answer, Verdict};
+use crate::step::StepContext;
+use crate::strong::{self, Acceptor, AcceptorAction, PaxosResponse};
 use crate::token::Partition;
-use crate::turn::Turn;
 
-const CEILING: &[u8] = b"ceiling/";
+const CEILING_PREFIX: &[u8] = b"ceiling/";
 
-/// Where the answer to a question goes.
+/// The return address of a Paxos request.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::shard) struct Asker {
+pub(in crate::shard) struct Requester {
     pub(in crate::shard) node: NodeId,
     /// The proposer at that node.
     pub(in crate::shard) request: RequestId,
-    /// The number of the question at the proposer.
+    /// The proposer's sequence number for the request.
     pub(in crate::shard) number: u64,
 }
 
-/// A proposer's question to this node.
+/// A Paxos request received from a proposer.
 #[derive(Clone, Debug)]
-pub(in crate::shard) struct Question {
-    pub(in crate::shard) asker: Asker,
+pub(in crate::shard) struct IncomingPaxos {
+    pub(in crate::shard) requester: Requester,
     pub(in crate::shard) epoch: Epoch,
     pub(in crate::shard) round: CollectRound,
     pub(in crate::shard) key: ObjectKey,
-    pub(in crate::shard) question: strong::Question,
+    pub(in crate::shard) body: strong::PaxosRequest,
 }
 
-/// A ceiling that is being written, and the questions that wait for it.
+/// An unsynced ceiling, and the requests waiting for it.
 #[derive(Clone, Debug)]
-pub(super) struct Raising {
+pub(super) struct PendingCeiling {
     ticket: Ticket,
     ceiling: u64,
-    questions: Vec<Question>,
+    requests: Vec<IncomingPaxos>,
 }
 
 impl StrongKeys {
-    /// Answers a proposer, at once or when the disk has done its part.
-    pub(in crate::shard) fn on_question(&mut self, asked: Question, host: &mut Host<'_, '_>) {
-        let partition = partition_of(host.view(), &asked.key);
-        if let Some(epoch) = required_epoch(host.view(), partition, asked.epoch) {
-            return self.answer(asked.asker, Err(epoch), host);
+    /// Responds to a proposer, either immediately or after a sync.
+    pub(in crate::shard) fn on_paxos_request(
+        &mut self,
+        incoming: IncomingPaxos,
+        host: &mut Host<'_, '_>,
+    ) {
+        let partition = partition_of(host.view(), &incoming.key);
+        if let Some(epoch) = required_epoch(host.view(), partition, incoming.epoch) {
+            return self.respond(incoming.requester, Err(epoch), host);
         }
-        if !host.has_voice(partition)
-            || host.view().ring_version() < asked.epoch.ring
-            || host.view().lifecycles.check(&asked.key).is_err()
+        if !host.can_vote(partition)
+            || host.view().ring_version() < incoming.epoch.ring
+            || host.view().lifecycles.check(&incoming.key).is_err()
         {
             return;
         }
-        let Turn { replica, store, out, disk, .. } = host.turn();
-        let round = required_round(&asked.question, replica.rounds.of(partition));
-        replica.advance_round(partition, asked.round.max(round), out);
-        let collected = replica.rounds.of(partition);
-        let is_copy = matches!(asked.question, strong::Question::Copy(_));
-        if is_copy && asked.round < collected {
-            // What it says may have been collected since (rule 13).
+        let StepContext { replica, store, out, disk, .. } = host.cx();
+        let round = required_round(&incoming.body, replica.rounds.get(partition));
+        replica.advance_round(partition, incoming.round.max(round), out);
+        let collected = replica.rounds.get(partition);
+        let is_copy = matches!(incoming.body, strong::PaxosRequest::Copy(_));
+        if is_copy && incoming.round < collected {
+            // The copied state may have been collected since it was read (rule 13).
             return;
         }
-        if disk == DiskRoom::Upkeep && brings_value(&asked.question) {
+        if disk == DiskLevel::Critical && carries_value(&incoming.body) {
             return;
         }
-        let Ok(held) = replica.strong(&asked.key, store, out) else { return };
-        let at = asked.key.store_key();
-        let ticket = match self.acceptor.on(at.as_bytes(), &asked.question, &held, collected.0) {
-            Verdict::Answer(answer) => return self.answer(asked.asker, Ok(answer), host),
-            Verdict::Write(state) => {
-                let written = replica.write_strong(&asked.key, (&state, held), store, out);
-                let Ok(ticket) = written else { return };
+        let Ok(current) = replica.read_strong(&incoming.key, store, out) else { return };
+        let store_key = incoming.key.store_key();
+        let ticket = match self.acceptor.on_request(
+            store_key.as_bytes(),
+            &incoming.body,
+            &current,
+            collected.0,
+        ) {
+            AcceptorAction::Respond(response) => {
+                return self.respond(incoming.requester, Ok(response), host);
+            }
+            AcceptorAction::Write(state) => {
+                let result = replica.write_strong(&incoming.key, (&state, current), store, out);
+                let Ok(ticket) = result else { return };
                 ticket
             }
-            Verdict::Await => match replica.strong_ticket(&asked.key) {
+            AcceptorAction::AwaitSync => match replica.strong_ticket(&incoming.key) {
                 Some(ticket) => ticket,
-                None => return self.answer(asked.asker, Ok(Answer::Accepted), host),
+                None => return self.respond(incoming.requester, Ok(PaxosResponse::Accepted), host),
             },
-            Verdict::Raise(ceiling) => return self.raise_ceiling(ceiling, asked, host),
-            Verdict::Ignore => return,
+            AcceptorAction::RaiseCeiling(ceiling) => {
+                return self.raise_ceiling(ceiling, incoming, host);
+            }
+            AcceptorAction::Ignore => return,
         };
         if !is_copy {
-            let Question { asker: Asker { node, request, number }, epoch, .. } = asked;
+            let IncomingPaxos { requester: Requester { node, request, number }, epoch, .. } =
+                incoming;
             let waiter = Waiter::Proposer { node, request, number, partition, epoch };
             replica.commits.wait(ticket, waiter);
         }
     }
 
-    /// A state that a proposer has sent at `epoch` is on disk. If others decide by now, the acknowledgement could be
-    /// counted without them.
+    /// Acknowledges a state that a proposer sent at `epoch` and that is now on disk. The epoch is rechecked:
+    /// if the voters have changed meanwhile, the proposer could otherwise reach a majority without them.
     pub(in crate::shard) fn on_state_synced(
         &mut self,
-        asker: Asker,
+        requester: Requester,
         partition: Partition,
         epoch: Epoch,
         host: &mut Host<'_, '_>,
     ) {
         let required = required_epoch(host.view(), partition, epoch);
-        self.answer(asker, required.map_or(Ok(Answer::Accepted), Err), host);
+        self.respond(requester, required.map_or(Ok(PaxosResponse::Accepted), Err), host);
     }
 
-    fn answer(&mut self, asker: Asker, answer: Result<Answer, Epoch>, host: &mut Host<'_, '_>) {
-        let Asker { node, request, number } = asker;
+    fn respond(
+        &mut self,
+        requester: Requester,
+        respond: Result<PaxosResponse, Epoch>,
+        host: &mut Host<'_, '_>,
+    ) {
+        let Requester { node, request, number } = requester;
         if node == host.view().me {
-            return self.on_answer(request, node, number, answer, host);
+            return self.on_paxos_response(request, node, number, respond, host);
         }
         let mark = host.mark_for(node);
-        host.turn().send(
+        host.cx().send(
             node,
-            ShardMessage::StrongAnswered { request, number, answer: Box::new(answer), mark },
+            ShardMessage::PaxosResponse { request, number, response: Box::new(respond), mark },
         );
     }
 
-    /// Writes a higher ceiling. Until it is on disk, nothing above the present one is promised.
-    fn raise_ceiling(&mut self, ceiling: u64, asked: Question, host: &mut Host<'_, '_>) {
-        if let Some(raising) = &mut self.raising {
-            return raising.questions.push(asked);
+    /// Persists a higher ceiling. Until it is on disk, nothing above the current one is promised.
+    fn raise_ceiling(&mut self, ceiling: u64, incoming: IncomingPaxos, host: &mut Host<'_, '_>) {
+        if let Some(pending) = &mut self.pending_ceiling {
+            return pending.requests.push(incoming);
         }
         let mut batch = Batch::new();
         let value = Bytes::copy_from_slice(&ceiling.to_be_bytes());
-        batch.put(Keyspace::Meta, row(host.shard_index()), value);
-        let turn = host.turn();
-        let ticket = turn.replica.commits.write(batch, turn.out);
-        self.raising = Some(Raising { ticket, ceiling, questions: vec![asked] });
+        batch.put(Keyspace::Meta, ceiling_key(host.shard_index()), value);
+        let cx = host.cx();
+        let ticket = cx.replica.commits.write(batch, cx.out);
+        self.pending_ceiling = Some(PendingCeiling { ticket, ceiling, requests: vec![incoming] });
     }
 
-    /// All batches up to this ticket are on disk, perhaps with a higher ceiling.
+    /// Applies the pending ceiling if it is now on disk, and serves the requests that waited for it.
     pub(in crate::shard) fn on_synced(&mut self, synced: Ticket, host: &mut Host<'_, '_>) {
-        let Some(raised) = self.raising.take_if(|raising| raising.ticket <= synced) else { return };
-        self.acceptor.raised(raised.ceiling);
-        for question in raised.questions {
-            self.on_question(question, host);
+        let Some(raised) = self.pending_ceiling.take_if(|pending| pending.ticket <= synced) else {
+            return;
+        };
+        self.acceptor.raise_ceiling(raised.ceiling);
+        for incoming in raised.requests {
+            self.on_paxos_request(incoming, host);
         }
     }
 
-    /// Reads the ceiling of the previous run. Everything up to it counts as promised. The number of shards may have
-    /// changed, so the highest ceiling holds for all.
+    /// Loads the previous run's ceiling; all rounds up to it count as promised. The shard count may have
+    /// changed, so the highest ceiling of any shard is used.
     pub(in crate::shard) fn load(&mut self, store: &dyn ReadStore) -> Result<(), StoreError> {
         let mut highest = 0;
-        for row in store.scan(Keyspace::Meta, &KeyRange::of_prefix(CEILING), usize::MAX)? {
+        for row in store.scan(Keyspace::Meta, &KeyRange::for_prefix(CEILING_PREFIX), usize::MAX)? {
             highest = highest.max(row.value?.try_get_u64().unwrap_or_default());
         }
-        self.acceptor = Acceptor::restored(highest);
+        self.acceptor = Acceptor::from_ceiling(highest);
         Ok(())
     }
 }
 
-/// The epoch that this node requires, if the proposer's is too old. By an older ring, the proposer might ask nodes
-/// that no longer decide.
-fn required_epoch(view: &View, partition: Partition, theirs: Epoch) -> Option<Epoch> {
+/// Returns the required epoch if the proposer's is stale. With an older ring, the proposer might contact
+/// nodes that no longer vote.
+fn required_epoch(view: &View, partition: Partition, proposer_epoch: Epoch) -> Option<Epoch> {
     let ring = view.ring.as_ref()?.version;
-    let last = view.transition.as_ref().filter(|change| change.to().version == ring);
-    let oldest = match last {
+    let transition = view.transition.as_ref().filter(|change| change.to().version == ring);
+    let oldest = match transition {
         // The partition had the same owners in the previous ring.
         Some(change) if change.level(partition).is_none() => change.from().version,
         Some(_) | None => ring,
     };
-    if theirs.ring < oldest {
+    if proposer_epoch.ring < oldest {
         return Some(view.epoch(partition));
     }
-    view.refuses_write(partition, theirs)
+    view.refuses_write(partition, proposer_epoch)
 }
 
-/// The collection round that a question requires. Ballots must not be too far above it, since a node that has lost
-/// its store knows from the round what it may have promised.
-fn required_round(question: &strong::Question, current: CollectRound) -> CollectRound {
-    let ballot = match question {
-        strong::Question::Prepare(ballot) => *ballot,
-        strong::Question::Accept { state, .. } => state.ballot(),
+/// The collection round that a request requires. Ballots must stay close to the round, because a node that
+/// has lost its store uses the round to bound its forgotten promises.
+fn required_round(body: &strong::PaxosRequest, current: CollectRound) -> CollectRound {
+    let ballot = match body {
+        strong::PaxosRequest::Prepare(ballot) => *ballot,
+        strong::PaxosRequest::Accept { state, .. } => state.ballot(),
         _ => return CollectRound::default(),
     };
-    let is_far = ballot.round > current.0 + PROMISED_AT_MOST / 2;
-    if is_far { CollectRound(ballot.round - 1) } else { CollectRound::default() }
+    let is_far_ahead = ballot.round > current.0 + MAX_BALLOT_LEAD / 2;
+    if is_far_ahead { CollectRound(ballot.round - 1) } else { CollectRound::default() }
 }
 
-fn brings_value(question: &strong::Question) -> bool {
-    matches!(question, strong::Question::Accept { state, .. } if state.decode().is_ok_and(|state| state.value().is_some()))
+fn carries_value(body: &strong::PaxosRequest) -> bool {
+    matches!(body, strong::PaxosRequest::Accept { state, .. } if state.decode().is_ok_and(|state| state.value().is_some()))
 }
 
-fn row(shard: u8) -> Bytes {
-    [CEILING, &[shard]].concat().into()
+fn ceiling_key(shard: u8) -> Bytes {
+    [CEILING_PREFIX, &[shard]].concat().into()
 }

@@ -1,164 +1,177 @@
-//! Replies to requests for strong keys, in the form in which they were made.
+//! Builds replies to requests for strong keys, matching the kind of request.
 
 use std::time::Duration;
 
-use super::request::{Form, VERSION};
+use super::request::{OperationKind, VERSION_ACTOR};
 use super::{Call, Host, Origin, majority, owner_count};
 use crate::coordinator::RequestInfo;
 use crate::object::context::{Context, SealedContext};
-use crate::object::{Content, ObjectDigest, ObjectKey, Remembered, StrongState};
+use crate::object::{Content, ObjectDigest, ObjectKey, StrongState, WriteRecord};
 use crate::peers::budget::Foreground;
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::Effect;
 use crate::protocol::message::ShardMessage;
 use crate::protocol::observe::Observation;
 use crate::protocol::request::{
-    Answered, ClientReply, Done, GetReply, PutReply, RequestError, StrongDone, StrongReply,
+    ClientResult, GetResponse, PutResponse, ReplicaCounts, RequestError, Response, StrongOutcome,
+    StrongResponse,
 };
 use crate::ring::view::View;
+use crate::step::{Event, StepContext};
 use crate::strong::Outcome;
 use crate::time::Deadline;
-use crate::turn::{Event, Turn};
 use crate::version::VersionVector;
 
-/// Refuses a request that was not begun.
+/// Refuses a request that was never started.
 pub(in crate::shard) fn refuse(
     origin: Origin,
     key: ObjectKey,
     error: RequestError,
     host: &mut Host<'_, '_>,
 ) {
-    let (id, began) = (host.turn().ids.next(), host.now().instant);
-    let info = RequestInfo { id, began, deadline: Deadline::after(began, Duration::ZERO) };
+    let (id, started_at) = (host.cx().ids.next(), host.now().instant);
+    let info =
+        RequestInfo { id, started_at, deadline: Deadline::after(started_at, Duration::ZERO) };
     Call { info, origin, key }.reply(Err(error), host);
 }
 
 /// The result of a request that a proposer has finished. `needed` is the size of a majority.
-pub(super) fn result_of(outcome: Outcome, needed: u8) -> Result<StrongReply, RequestError> {
+pub(super) fn result_of(outcome: Outcome, needed: u8) -> Result<StrongOutcome, RequestError> {
     match outcome {
-        Outcome::Done(state) => Ok(StrongReply::State(state)),
-        Outcome::DoneBefore(Remembered { version, sum, .. }) => {
-            Ok(StrongReply::Before { version, sum })
+        Outcome::Done(state) => Ok(StrongOutcome::State(state)),
+        Outcome::AlreadyApplied(WriteRecord { version, sum, .. }) => {
+            Ok(StrongOutcome::Duplicate { version, sum })
         }
-        Outcome::Refused(why, state) => Ok(StrongReply::Refused(why, state)),
+        Outcome::Refused(reason, state) => Ok(StrongOutcome::Refused(reason, state)),
         Outcome::Indeterminate => Err(RequestError::Indeterminate { needed, acked: 0 }),
         Outcome::ClocksDisagree => Err(RequestError::ClocksDisagree),
         Outcome::Forgotten => Err(RequestError::Forgotten),
-        Outcome::Unavailable => Err(RequestError::ReadTimeout { needed, answered: 0 }),
+        Outcome::Unavailable => Err(RequestError::ReadTimeout { needed, received: 0 }),
     }
 }
 
 impl Call {
-    /// Sends the result to where the request came from.
+    /// Sends the result to the request's origin.
     pub(super) fn reply(
         self,
-        mut result: Result<StrongReply, RequestError>,
+        mut result: Result<StrongOutcome, RequestError>,
         host: &mut Host<'_, '_>,
     ) {
         let Self { info, origin, key } = self;
-        let mut turn = host.turn();
-        if may_exist(&result) && !turn.view.buckets.contains_key(key.bucket()) {
-            turn.out.push(Effect::BucketCreated(key.bucket().clone(), key.generation()));
+        let mut cx = host.cx();
+        if may_exist(&result) && !cx.view.buckets.contains_key(key.bucket()) {
+            cx.out.push(Effect::BucketCreated(key.bucket().clone(), key.generation()));
         }
-        let (request, form) = match origin {
-            Origin::Client(request, form) => (request, form),
-            Origin::Task(task) => return host.tell_task(task, Event::Decided(result.is_ok())),
+        let (request, kind) = match origin {
+            Origin::Client(request, kind) => (request, kind),
+            Origin::Task(task) => return host.notify_task(task, Event::Decided(result.is_ok())),
             Origin::Forwarded { node, request, keeps_value } => {
-                if keeps_value && let Ok(StrongReply::State(state)) = &mut result {
+                if keeps_value && let Ok(StrongOutcome::State(state)) = &mut result {
                     state.trim_for_writer();
                 }
-                return turn
-                    .send(node, ShardMessage::StrongReplied { request, result: Box::new(result) });
+                return cx.send(
+                    node,
+                    ShardMessage::StrongResponse { request, result: Box::new(result) },
+                );
             }
             Origin::ForwardedPut { node, request } => {
-                let answered = answered(turn.view, &key);
-                let result = result.and_then(|reply| put_reply(&key, &reply, answered, &turn));
-                return turn.send(node, ShardMessage::PutAnswered { request, result });
+                let replicas = replica_counts(cx.view, &key);
+                let result = result.and_then(|outcome| put_response(&key, &outcome, replicas, &cx));
+                return cx.send(node, ShardMessage::PutResponse { request, result });
             }
         };
-        let took = turn.now.instant.since(info.began);
-        let answered = answered(turn.view, &key);
+        let elapsed = cx.now.instant.since(info.started_at);
+        let replicas = replica_counts(cx.view, &key);
         let error = result.as_ref().err().cloned();
-        let reply: ClientReply = result.and_then(|reply| match form {
-            Form::StrongRead | Form::StrongWrite => {
-                let context = seal_version(&key, version_of(&reply), &turn);
-                Ok(Done::Strong(Box::new(StrongDone { reply, context, answered })))
+        let reply: ClientResult = result.and_then(|outcome| match kind {
+            OperationKind::StrongRead | OperationKind::StrongWrite => {
+                let context = seal_version(&key, version_of(&outcome), &cx);
+                Ok(Response::Strong(Box::new(StrongResponse { outcome, context, replicas })))
             }
-            Form::Get => Ok(Done::Got(Box::new(get_reply(&key, reply, answered, &turn)))),
-            Form::Put => put_reply(&key, &reply, answered, &turn).map(Done::Written),
+            OperationKind::Get => {
+                Ok(Response::Get(Box::new(get_response(&key, outcome, replicas, &cx))))
+            }
+            OperationKind::Put => put_response(&key, &outcome, replicas, &cx).map(Response::Put),
         });
-        let is_read = matches!(form, Form::Get | Form::StrongRead);
-        let what = if is_read { Foreground::Get } else { Foreground::Put };
-        turn.tell_budget(what, took, error.as_ref());
-        turn.out.push(Effect::Observe(if is_read {
-            Observation::GetFinished { key, took, result: error.map_or(Ok(1), Err) }
+        let is_read = matches!(kind, OperationKind::Get | OperationKind::StrongRead);
+        let foreground = if is_read { Foreground::Get } else { Foreground::Put };
+        cx.record_latency(foreground, elapsed, error.as_ref());
+        cx.out.push(Effect::Observe(if is_read {
+            Observation::GetFinished { key, elapsed, result: error.map_or(Ok(1), Err) }
         } else {
-            Observation::PutFinished { key, took, result: error.map_or(Ok(answered), Err) }
+            Observation::PutFinished { key, elapsed, result: error.map_or(Ok(replicas), Err) }
         }));
-        turn.out.push(Effect::Reply { request, reply });
+        cx.out.push(Effect::Reply { request, reply });
     }
 }
 
-fn answered(view: &View, key: &ObjectKey) -> Answered {
-    let (n, by) = (owner_count(view, key), majority(view, key));
-    Answered { primaries: by, fallbacks: 0, durable: by, wanted: n, existing: n }
+fn replica_counts(view: &View, key: &ObjectKey) -> ReplicaCounts {
+    let (n, quorum) = (owner_count(view, key), majority(view, key));
+    ReplicaCounts { primaries: quorum, fallbacks: 0, durable: quorum, configured: n, existing: n }
 }
 
-fn seal_version(key: &ObjectKey, version: u64, turn: &Turn<'_>) -> SealedContext {
-    let vector = VersionVector::from_entries([(VERSION, version)]);
-    turn.sealer.seal(key, Context { vector, ..Context::default() })
+fn seal_version(key: &ObjectKey, version: u64, cx: &StepContext<'_>) -> SealedContext {
+    let vector = VersionVector::from_entries([(VERSION_ACTOR, version)]);
+    cx.sealer.seal(key, Context { vector, ..Context::default() })
 }
 
-fn get_reply(key: &ObjectKey, reply: StrongReply, answered: Answered, turn: &Turn<'_>) -> GetReply {
-    let mut state = match reply {
-        StrongReply::State(state) | StrongReply::Refused(_, state) => state,
-        StrongReply::Before { .. } => StrongState::default(),
+fn get_response(
+    key: &ObjectKey,
+    outcome: StrongOutcome,
+    replicas: ReplicaCounts,
+    cx: &StepContext<'_>,
+) -> GetResponse {
+    let mut state = match outcome {
+        StrongOutcome::State(state) | StrongOutcome::Refused(_, state) => state,
+        StrongOutcome::Duplicate { .. } => StrongState::default(),
     };
-    // The value lives until a majority has deleted it, whatever this node's clock says.
-    if state.has_expired(turn.now.wall)
+    // The value stays live until a majority has deleted it, regardless of this node's clock.
+    if state.has_expired(cx.now.wall)
         && let Content::Value(value) = &mut state.content
     {
-        value.metadata.expires_at = Some(turn.now.wall.after(Duration::from_secs(1)));
+        value.metadata.expires_at = Some(cx.now.wall.after(Duration::from_secs(1)));
     }
     let mut digest = [0; 16];
     digest[8..].copy_from_slice(&state.version.to_be_bytes());
-    GetReply {
+    GetResponse {
         state: state.as_object(),
-        context: Some(seal_version(key, state.shown_version(), turn)),
+        context: Some(seal_version(key, state.visible_version(), cx)),
         digest: ObjectDigest::new(digest),
         round: CollectRound::default(),
         generation: Some(key.generation()),
-        answered,
+        replicas,
     }
 }
 
-fn put_reply(
+fn put_response(
     key: &ObjectKey,
-    reply: &StrongReply,
-    answered: Answered,
-    turn: &Turn<'_>,
-) -> Result<PutReply, RequestError> {
-    let version = version_of(reply);
-    if let StrongReply::Refused(..) = reply {
+    outcome: &StrongOutcome,
+    replicas: ReplicaCounts,
+    cx: &StepContext<'_>,
+) -> Result<PutResponse, RequestError> {
+    let version = version_of(outcome);
+    if let StrongOutcome::Refused(..) = outcome {
         return Err(RequestError::Changed { version });
     }
-    Ok(PutReply { context: seal_version(key, version, turn), answered, versions: None, row: None })
+    Ok(PutResponse { context: seal_version(key, version, cx), replicas, versions: None, row: None })
 }
 
 /// Whether the key may have a value after a request.
-fn may_exist(result: &Result<StrongReply, RequestError>) -> bool {
+fn may_exist(result: &Result<StrongOutcome, RequestError>) -> bool {
     match result {
-        Ok(StrongReply::State(state) | StrongReply::Refused(_, state)) => state.value().is_some(),
-        Ok(StrongReply::Before { .. })
+        Ok(StrongOutcome::State(state) | StrongOutcome::Refused(_, state)) => {
+            state.value().is_some()
+        }
+        Ok(StrongOutcome::Duplicate { .. })
         | Err(RequestError::Indeterminate { .. } | RequestError::Forgotten) => true,
         Err(_) => false,
     }
 }
 
 /// The version that the key has after a request.
-fn version_of(reply: &StrongReply) -> u64 {
-    match reply {
-        StrongReply::State(state) | StrongReply::Refused(_, state) => state.shown_version(),
-        StrongReply::Before { version, .. } => *version,
+fn version_of(outcome: &StrongOutcome) -> u64 {
+    match outcome {
+        StrongOutcome::State(state) | StrongOutcome::Refused(_, state) => state.visible_version(),
+        StrongOutcome::Duplicate { version, .. } => *version,
     }
 }

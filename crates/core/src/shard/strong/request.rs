@@ -1,7 +1,7 @@
 //! Turns operations into requests for strong keys.
 //!
-//! Clients may read, write and delete strong keys like all others. A context then names the version that was read, and
-//! a put with it is refused if the key has changed since.
+//! Clients may read, write and delete strong keys like any others. The context then holds the version that
+//! was read, and a put with that context is refused if the key has changed since.
 
 use crate::identity::{ActorId, NodeId};
 use crate::object::ObjectKey;
@@ -15,25 +15,25 @@ use crate::strong::{Change, Condition, Work, Write};
 use crate::time::WallTime;
 use crate::types::TypeError;
 
-/// The actor under which a context names the version of a strong key.
-pub(super) const VERSION: ActorId = ActorId::new(0);
+/// The actor id under which a context stores a strong key's version.
+pub(super) const VERSION_ACTOR: ActorId = ActorId::new(0);
 
 /// Where a request came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::shard) enum Origin {
-    Client(ClientRequestId, Form),
+    Client(ClientRequestId, OperationKind),
     Forwarded {
         node: NodeId,
         request: RequestId,
         /// Whether the reply may leave out the value of a put.
         keeps_value: bool,
     },
-    /// As a put, by a node of a release that knows no strong keys.
+    /// Forwarded as a plain put, by a release that predates strong keys.
     ForwardedPut {
         node: NodeId,
         request: RequestId,
     },
-    /// A background task that has found owners to differ.
+    /// A background task that found the key divergent.
     Task(RequestId),
 }
 
@@ -43,9 +43,9 @@ impl Origin {
     }
 }
 
-/// The form of a client's request, which the reply has too.
+/// The kind of a client's request, which determines the reply type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::shard) enum Form {
+pub(in crate::shard) enum OperationKind {
     Get,
     Put,
     StrongRead,
@@ -54,19 +54,19 @@ pub(in crate::shard) enum Form {
 
 /// A valid operation on a strong key.
 #[derive(Debug)]
-pub(in crate::shard) struct Parsed {
-    pub(in crate::shard) form: Form,
+pub(in crate::shard) struct ParsedRequest {
+    pub(in crate::shard) kind: OperationKind,
     pub(in crate::shard) request: StrongRequest,
 }
 
-impl Parsed {
+impl ParsedRequest {
     pub(in crate::shard) fn strong(
         request: StrongRequest,
         sealer: &Sealer,
     ) -> Result<Self, RequestError> {
         let is_write = matches!(request.work, Work::Write(_));
-        let form = if is_write { Form::StrongWrite } else { Form::StrongRead };
-        Ok(Self { form, request: with_condition(request, sealer)? })
+        let kind = if is_write { OperationKind::StrongWrite } else { OperationKind::StrongRead };
+        Ok(Self { kind, request: with_condition(request, sealer)? })
     }
 
     pub(in crate::shard) fn get(
@@ -75,7 +75,7 @@ impl Parsed {
     ) -> Result<Self, RequestError> {
         check_no_quorum(quorum)?;
         let request = StrongRequest { key, work: Work::Read, context: None };
-        Ok(Self { form: Form::Get, request })
+        Ok(Self { kind: OperationKind::Get, request })
     }
 
     pub(in crate::shard) fn put(
@@ -94,7 +94,7 @@ impl Parsed {
         };
         let work = Work::Write(Write::new(now, Condition::None, change));
         let request = with_condition(StrongRequest { key, work, context }, sealer)?;
-        Ok(Self { form: Form::Put, request })
+        Ok(Self { kind: OperationKind::Put, request })
     }
 
     pub(in crate::shard) fn delete(
@@ -104,11 +104,11 @@ impl Parsed {
     ) -> Result<Self, RequestError> {
         check_no_quorum(quorum)?;
         let work = Work::Write(Write::new(now, Condition::None, Change::Delete));
-        Ok(Self { form: Form::Put, request: StrongRequest { key, work, context: None } })
+        Ok(Self { kind: OperationKind::Put, request: StrongRequest { key, work, context: None } })
     }
 }
 
-/// Refuses a request that names a quorum, since a majority always decides.
+/// Rejects explicit quorum options, since strong keys always use a majority.
 fn check_no_quorum(quorum: &QuorumOptions) -> Result<(), RequestError> {
     if *quorum == QuorumOptions::default() { Ok(()) } else { Err(RequestError::MajorityOnly) }
 }
@@ -120,7 +120,7 @@ fn with_condition(
 ) -> Result<StrongRequest, RequestError> {
     if let (Work::Write(write), Some(context)) = (&mut request.work, request.context.take()) {
         let seen = sealer.open(&request.key, &context)?;
-        write.condition = Condition::version(seen.vector.get(VERSION));
+        write.condition = Condition::version(seen.vector.get(VERSION_ACTOR));
     }
     Ok(request)
 }

@@ -11,52 +11,53 @@ use crate::object::context::{ContextKey, Sealer};
 use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effect, Effects};
 use crate::protocol::message::{
-    Completeness, ExchangeAnswer, ExchangeAsk, RequestId, ShardMessage,
+    Completeness, ExchangeRequest, ExchangeResponse, RequestId, ShardMessage,
 };
 use crate::protocol::store::disk::Disk;
 use crate::random::Random;
 use crate::repair::exchange::completeness;
 use crate::repair::exchange::heal::Heal;
-use crate::repair::exchange::tests::world::{node, object, written};
-use crate::ring::tests::of_one_partition;
+use crate::repair::exchange::tests::world::{node, object, state_with_write};
+use crate::ring::tests::single_partition_ring;
 use crate::ring::view::View;
 use crate::shard::{Shard, ShardConfig};
+use crate::step::{Env, Event, StepContext, TaskStep};
 use crate::time::{Deadline, Now};
 use crate::token::Partition;
-use crate::turn::{Env, Event, TaskStep, Turn};
 
 const ID: RequestId = RequestId::new(0, 77);
 const PARTITION: Partition = Partition::new(0);
 
 /// One node of three, and its messages.
-struct Bench {
+struct Fixture {
     now: Now,
     shard: Shard,
     disk: Disk,
     out: Effects,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
-        let view = View { ring: Some(Arc::new(of_one_partition(3, 3))), ..View::alone(node(1)) };
+        let view =
+            View { ring: Some(Arc::new(single_partition_ring(3, 3))), ..View::alone(node(1)) };
         let sealer = Sealer::new(ContextKey::derive(b"secret", ClusterId::new(1)), Vec::new());
-        let config = ShardConfig::usual(node(1), sealer);
+        let config = ShardConfig::new(node(1), sealer);
         let mut shard = Shard::new(config, Random::from_seed([1; 32]), Arc::new(view));
         shard.peers.link_up(node(2));
         shard.peers.link_up(node(3));
         Self { now: Now::default(), shard, disk: Disk::default(), out: Effects::new() }
     }
 
-    fn step<T>(&mut self, take: impl FnOnce(&mut Turn<'_>) -> T) -> T {
+    fn step<T>(&mut self, action: impl FnOnce(&mut StepContext<'_>) -> T) -> T {
         let env = &mut Env { now: self.now, store: &self.disk, out: &mut self.out };
-        take(&mut self.shard.turn(env))
+        action(&mut self.shard.step_context(env))
     }
 
     fn damage(&mut self) {
-        self.shard.replica.pretend_damaged(&object("damaged"), &mut self.out);
+        self.shard.replica.inject_damage(&object("damaged"), &mut self.out);
     }
 
-    fn set_aside(&self) -> usize {
+    fn quarantined_count(&self) -> usize {
         self.shard.replica.quarantined_count(PARTITION)
     }
 
@@ -64,144 +65,155 @@ impl Bench {
         self.shard.replica.healable(PARTITION, self.now.instant).cloned().collect()
     }
 
-    /// The owner to which the last request went, and the request's id.
-    fn asked(&mut self) -> Option<(NodeId, RequestId)> {
-        let asks = self.out.drain().filter_map(|effect| match effect {
+    /// The target and id of the last request.
+    fn last_request(&mut self) -> Option<(NodeId, RequestId)> {
+        let requests = self.out.drain().filter_map(|effect| match effect {
             Effect::Send { to, message: ShardMessage::Exchange { request, .. } } => {
                 Some((to, request))
             }
             _ => None,
         });
-        asks.last()
+        requests.last()
     }
 
-    /// Lets the owner that was asked answer with its data.
-    fn answers(
+    /// Responds to the last request with `state`.
+    fn respond_with_state(
         &mut self,
         heal: &mut Heal,
         state: &EncodedState,
-        has: Completeness,
+        completeness: Completeness,
     ) -> TaskStep<u64> {
         let states = vec![(object("damaged"), state.clone())];
-        self.says(heal, ExchangeAnswer::States { answered: 1, states }, has)
+        self.respond(heal, ExchangeResponse::States { token_count: 1, states }, completeness)
     }
 
-    fn says(
+    fn respond(
         &mut self,
         heal: &mut Heal,
-        answer: ExchangeAnswer,
-        has: Completeness,
+        response: ExchangeResponse,
+        completeness: Completeness,
     ) -> TaskStep<u64> {
-        let (from, request) = self.asked().expect("somebody was asked");
+        let (from, request) = self.last_request().expect("somebody was asked");
         let round = CollectRound::default();
-        let message = ShardMessage::ExchangeAnswered { request, round, has, answer };
-        self.step(|turn| heal.on(Event::Answered(from, message), turn))
+        let message = ShardMessage::ExchangeResponse { request, round, completeness, response };
+        self.step(|cx| heal.on_event(Event::Response(from, message), cx))
     }
 }
 
-fn begin(bench: &mut Bench) -> Heal {
-    bench.damage();
-    assert_eq!(bench.healable(), [], "a coordinator may wait for other acknowledgements");
-    bench.now.instant = bench.now.instant.after(Deadline::MAX_TIMEOUT);
-    let objects = bench.healable();
-    let heal = bench.step(|turn| Heal::begin(ID, PARTITION, objects, turn));
+fn start_heal(fixture: &mut Fixture) -> Heal {
+    fixture.damage();
+    assert_eq!(fixture.healable(), [], "a coordinator may wait for other acknowledgements");
+    fixture.now.instant = fixture.now.instant.after(Deadline::MAX_TIMEOUT);
+    let objects = fixture.healable();
+    let heal = fixture.step(|cx| Heal::start(ID, PARTITION, objects, cx));
     heal.expect("two can be reached")
 }
 
 #[test]
-fn what_two_owners_have_is_merged_and_the_object_is_whole_again() {
-    let mut bench = Bench::new();
-    let mut heal = begin(&mut bench);
-    let (one, two) = (written(1, "one".into()), written(2, "two".into()));
-    let step = bench.answers(&mut heal, &EncodedState::of(&one), Completeness::Whole);
+fn heal_merges_states_of_both_owners() {
+    let mut fixture = Fixture::new();
+    let mut heal = start_heal(&mut fixture);
+    let (first, second) = (state_with_write(1, "one".into()), state_with_write(2, "two".into()));
+    let step = fixture.respond_with_state(
+        &mut heal,
+        &EncodedState::from_state(&first),
+        Completeness::Complete,
+    );
     assert!(matches!(step, TaskStep::Waiting), "one is not enough");
-    assert_eq!(bench.set_aside(), 1);
-    let step = bench.answers(&mut heal, &EncodedState::of(&two), Completeness::Whole);
-    assert!(matches!(step, TaskStep::Ended(1)));
-    let healed = bench.step(|turn| turn.stored_state(&object("damaged")));
-    assert_eq!(healed.expect("it can be read").0, Some(EncodedState::of(&one.merge(two))));
-    assert_eq!(bench.set_aside(), 0);
-    assert_eq!(bench.shard.counts.refilled_objects, 1);
+    assert_eq!(fixture.quarantined_count(), 1);
+    let step = fixture.respond_with_state(
+        &mut heal,
+        &EncodedState::from_state(&second),
+        Completeness::Complete,
+    );
+    assert!(matches!(step, TaskStep::Finished(1)));
+    let healed = fixture.step(|cx| cx.stored_state(&object("damaged")));
+    assert_eq!(
+        healed.expect("it can be read").0,
+        Some(EncodedState::from_state(&first.merge(second)))
+    );
+    assert_eq!(fixture.quarantined_count(), 0);
+    assert_eq!(fixture.shard.counts.refilled_objects, 1);
 }
 
-/// An owner that has set the same object aside doesn't count either.
+/// An owner that has quarantined the same object doesn't count either.
 #[test]
-fn an_owner_that_does_not_count_heals_nothing() {
-    for has in [Completeness::Lost(BootNumber(2)), Completeness::Damaged] {
-        let mut bench = Bench::new();
-        let mut heal = begin(&mut bench);
-        let state = EncodedState::of(&written(1, "one".into()));
-        bench.answers(&mut heal, &state, has);
-        let step = bench.answers(&mut heal, &state, Completeness::Whole);
-        assert!(matches!(step, TaskStep::Ended(0)));
-        assert_eq!(bench.set_aside(), 1);
+fn incomplete_owner_prevents_healing() {
+    for completeness in [Completeness::Lost(BootNumber(2)), Completeness::Damaged] {
+        let mut fixture = Fixture::new();
+        let mut heal = start_heal(&mut fixture);
+        let state = EncodedState::from_state(&state_with_write(1, "one".into()));
+        fixture.respond_with_state(&mut heal, &state, completeness);
+        let step = fixture.respond_with_state(&mut heal, &state, Completeness::Complete);
+        assert!(matches!(step, TaskStep::Finished(0)));
+        assert_eq!(fixture.quarantined_count(), 1);
     }
 }
 
 #[test]
-fn who_has_set_an_object_aside_says_that_it_leaves_it_out() {
-    let mut bench = Bench::new();
-    bench.damage();
-    let states = |name: &str| ExchangeAsk::States(vec![object(name).token()]);
-    let said = |ask| completeness(&bench.shard.replica, PARTITION, &ask);
-    assert_eq!(said(ExchangeAsk::Root(TreeSum::default())), Completeness::Damaged);
-    assert_eq!(said(states("damaged")), Completeness::Damaged);
-    assert_eq!(said(states("other")), Completeness::Whole);
+fn quarantine_is_reported_as_damaged() {
+    let mut fixture = Fixture::new();
+    fixture.damage();
+    let states = |name: &str| ExchangeRequest::States(vec![object(name).token()]);
+    let completeness_for = |request| completeness(&fixture.shard.replica, PARTITION, &request);
+    assert_eq!(completeness_for(ExchangeRequest::Root(TreeSum::default())), Completeness::Damaged);
+    assert_eq!(completeness_for(states("damaged")), Completeness::Damaged);
+    assert_eq!(completeness_for(states("other")), Completeness::Complete);
 }
 
 #[test]
-fn with_too_few_in_reach_nothing_begins() {
-    let mut bench = Bench::new();
-    bench.shard.peers.link_down(node(3));
+fn heal_requires_enough_reachable_owners() {
+    let mut fixture = Fixture::new();
+    fixture.shard.peers.link_down(node(3));
     let objects = vec![object("damaged")];
-    assert!(bench.step(|turn| Heal::begin(ID, PARTITION, objects, turn)).is_none());
+    assert!(fixture.step(|cx| Heal::start(ID, PARTITION, objects, cx)).is_none());
 }
 
 #[test]
-fn a_lost_connection_passes_the_question_on() {
-    let mut bench = Bench::new();
-    let mut heal = begin(&mut bench);
-    let (first, _) = bench.asked().expect("somebody was asked");
-    bench.step(|turn| heal.on(Event::LinkDown(first), turn));
-    let (second, _) = bench.asked().expect("the next one is asked");
+fn link_down_tries_next_owner() {
+    let mut fixture = Fixture::new();
+    let mut heal = start_heal(&mut fixture);
+    let (first, _) = fixture.last_request().expect("somebody was asked");
+    fixture.step(|cx| heal.on_event(Event::LinkDown(first), cx));
+    let (second, _) = fixture.last_request().expect("the next one is asked");
     assert_ne!(first, second);
 }
 
 #[test]
-fn an_answer_to_more_than_was_asked_is_none_and_the_question_is_passed_on() {
-    let mut bench = Bench::new();
-    let mut heal = begin(&mut bench);
-    let answer = ExchangeAnswer::States { answered: 2, states: Vec::new() };
-    bench.says(&mut heal, answer, Completeness::Whole);
-    assert!(bench.asked().is_some(), "the next one is asked");
-    assert_eq!(bench.set_aside(), 1);
+fn invalid_response_tries_next_owner() {
+    let mut fixture = Fixture::new();
+    let mut heal = start_heal(&mut fixture);
+    let response = ExchangeResponse::States { token_count: 2, states: Vec::new() };
+    fixture.respond(&mut heal, response, Completeness::Complete);
+    assert!(fixture.last_request().is_some(), "the next one is asked");
+    assert_eq!(fixture.quarantined_count(), 1);
 }
 
 #[test]
-fn an_owner_that_stays_silent_is_not_waited_for_any_longer() {
-    let mut bench = Bench::new();
-    let mut heal = begin(&mut bench);
-    let (first, _) = bench.asked().expect("somebody was asked");
-    bench.step(|turn| heal.on(Event::Deadline, turn));
-    assert_eq!(bench.asked(), None, "it has time yet");
-    bench.now.instant = bench.now.instant.after(Duration::from_hours(1));
-    bench.step(|turn| heal.on(Event::Deadline, turn));
-    let (second, _) = bench.asked().expect("the next one is asked");
+fn timeout_tries_next_owner() {
+    let mut fixture = Fixture::new();
+    let mut heal = start_heal(&mut fixture);
+    let (first, _) = fixture.last_request().expect("somebody was asked");
+    fixture.step(|cx| heal.on_event(Event::Deadline, cx));
+    assert_eq!(fixture.last_request(), None, "it has time yet");
+    fixture.now.instant = fixture.now.instant.after(Duration::from_hours(1));
+    fixture.step(|cx| heal.on_event(Event::Deadline, cx));
+    let (second, _) = fixture.last_request().expect("the next one is asked");
     assert_ne!(first, second);
 }
 
 #[test]
 fn owner_with_damage_on_an_earlier_page_does_not_count() {
-    let mut bench = Bench::new();
-    bench.shard.replica.pretend_damaged(&object("second"), &mut bench.out);
-    let mut heal = begin(&mut bench);
+    let mut fixture = Fixture::new();
+    fixture.shard.replica.inject_damage(&object("second"), &mut fixture.out);
+    let mut heal = start_heal(&mut fixture);
     let mut completeness = Completeness::Damaged;
     let healed = loop {
-        let page = ExchangeAnswer::States { answered: 1, states: Vec::new() };
-        if let TaskStep::Ended(healed) = bench.says(&mut heal, page, completeness) {
+        let page = ExchangeResponse::States { token_count: 1, states: Vec::new() };
+        if let TaskStep::Finished(healed) = fixture.respond(&mut heal, page, completeness) {
             break healed;
         }
-        completeness = Completeness::Whole;
+        completeness = Completeness::Complete;
     };
-    assert_eq!((healed, bench.set_aside()), (0, 2));
+    assert_eq!((healed, fixture.quarantined_count()), (0, 2));
 }

@@ -1,43 +1,45 @@
-//! The scrub and the search for candidates read no object before it was read ahead.
+//! The scrub and the candidate search only read objects that have been prefetched.
 
 use std::time::Duration;
 
-use super::alone::Alone;
+use super::single_node::SingleNode;
 use crate::protocol::effect::{Effect, Input, Scan, Timer};
 
-fn start() -> Alone {
-    Alone::new(1, 1, |config| (config.reads_ahead, config.collect_every) = (true, Duration::ZERO))
+fn start() -> SingleNode {
+    SingleNode::new(1, 1, |config| {
+        (config.read_ahead, config.collect_interval) = (true, Duration::ZERO)
+    })
 }
 
-/// Returns whether the step has read objects, and which scans it has asked to read ahead.
-fn step(alone: &mut Alone, input: Input) -> (bool, Vec<Scan>) {
-    alone.now.instant = alone.now.instant.after(Duration::from_secs(1));
-    alone.disk.objects_read.set(0);
-    let mut out = alone.step(input);
+/// Returns whether the step read any objects, and which scans requested a read-ahead.
+fn step(node: &mut SingleNode, input: Input) -> (bool, Vec<Scan>) {
+    node.now.instant = node.now.instant.after(Duration::from_secs(1));
+    node.disk.objects_read.set(0);
+    let mut out = node.step(input);
     let scans = out.drain().filter_map(|effect| match effect {
         Effect::ReadAhead { scan, .. } => Some(scan),
         _ => None,
     });
-    (alone.disk.objects_read.get() > 0, scans.collect())
+    (node.disk.objects_read.get() > 0, scans.collect())
 }
 
 const TICK: Input = Input::Timer(Timer::Tick);
 
 #[test]
-fn scans_wait_until_their_page_was_read_ahead() {
-    let mut alone = start();
+fn scans_wait_for_read_ahead() {
+    let mut node = start();
     for scan in [Scan::Scrub, Scan::Search] {
-        assert_eq!(step(&mut alone, TICK), (false, vec![scan]));
-        assert_eq!(step(&mut alone, TICK), (false, vec![]));
-        assert_eq!(step(&mut alone, Input::ReadAhead(scan)), (true, vec![]));
-        assert!(!alone.shard.replica.lacks_trees());
+        assert_eq!(step(&mut node, TICK), (false, vec![scan]));
+        assert_eq!(step(&mut node, TICK), (false, vec![]));
+        assert_eq!(step(&mut node, Input::ReadAhead(scan)), (true, vec![]));
+        assert!(!node.shard.replica.is_missing_trees());
     }
 }
 
 #[test]
-fn a_page_that_arrives_after_the_trees_were_saved_is_not_scrubbed() {
-    let mut alone = start();
-    assert_eq!(step(&mut alone, TICK), (false, vec![Scan::Scrub]));
-    step(&mut alone, Input::Stopping);
-    assert_eq!(step(&mut alone, Input::ReadAhead(Scan::Scrub)), (false, vec![]));
+fn page_is_not_scrubbed_after_shutdown() {
+    let mut node = start();
+    assert_eq!(step(&mut node, TICK), (false, vec![Scan::Scrub]));
+    step(&mut node, Input::Stopping);
+    assert_eq!(step(&mut node, Input::ReadAhead(Scan::Scrub)), (false, vec![]));
 }

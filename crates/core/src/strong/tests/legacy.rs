@@ -3,65 +3,74 @@
 use bytes::Bytes;
 
 use crate::identity::NodeId;
-use crate::object::legacy_tests::{NOW, values, written};
+use crate::object::legacy_tests::{NOW, legacy_object, values};
 use crate::object::{ObjectState, StrongState, WriteId};
 use crate::strong::{
-    Acceptor, Answer, Change, Condition, EncodedStrong, Held, Outcome, Proposer, Refusal, Request,
-    Step, Verdict, Work, Write,
+    Acceptor, AcceptorAction, Change, Condition, EncodedStrong, LocalState, Outcome, PaxosResponse,
+    Proposer, Refusal, Request, Step, Work, Write,
 };
 use crate::time::{Instant, Now};
 
 struct Owners {
     stored: [StrongState; 3],
-    /// How many owners answer, from the first on.
-    up: usize,
+    /// Only the first `live_count` owners respond.
+    live_count: usize,
     acceptors: [Acceptor; 3],
 }
 
 impl Owners {
-    fn with(objects: [Option<ObjectState>; 3]) -> Self {
-        let stored = objects.map(|it| it.map(StrongState::of_legacy).unwrap_or_default());
+    fn new(objects: [Option<ObjectState>; 3]) -> Self {
+        let stored = objects.map(|object| object.map(StrongState::from_legacy).unwrap_or_default());
         let mut acceptors = <[Acceptor; 3]>::default();
         for acceptor in &mut acceptors {
-            acceptor.raised(1000);
+            acceptor.raise_ceiling(1000);
         }
-        Self { stored, up: 3, acceptors }
+        Self { stored, live_count: 3, acceptors }
     }
 
     /// Only the last owner has the second sibling.
-    fn differing() -> Self {
-        let tea = written(1, "tea", None);
-        Self::with([Some(tea.clone()), Some(tea), Some(written(2, "milk", None))])
+    fn divergent() -> Self {
+        let tea = legacy_object(1, "tea", None);
+        Self::new([Some(tea.clone()), Some(tea), Some(legacy_object(2, "milk", None))])
     }
 
-    /// Has a new proposer at the first owner carry out a request.
+    /// Executes a request with a new proposer on the first owner.
     fn run(&mut self, work: Work) -> Outcome {
         let nodes = [1, 2, 3].map(NodeId::new);
         let mut proposer = Proposer::new(nodes[0], vec![nodes.into_iter().collect()], 0);
         let (mut now, mut step) = (Now { instant: Instant::default(), wall: NOW }, Step::default());
-        proposer.request(Request { number: 1, deadline: super::never(), work }, 7, now, &mut step);
+        proposer.request(
+            Request { id: 1, deadline: super::no_deadline(), work },
+            7,
+            now,
+            &mut step,
+        );
         while step.outcomes.is_empty() {
-            let asks = std::mem::take(&mut step.asks);
-            if asks.is_empty() {
+            let outgoing = std::mem::take(&mut step.outgoing);
+            if outgoing.is_empty() {
                 now.instant = proposer.next_timer().expect("it waits for something");
                 assert!(now.instant < Instant::from_micros(1_000_000), "it gets no further");
                 proposer.on_timer(7, now, &mut step);
             }
-            for (place, node) in nodes.into_iter().enumerate().take(self.up) {
-                for ask in asks.iter().filter(|ask| ask.to.contains(&node)) {
-                    let stored = &mut self.stored[place];
-                    let state = EncodedStrong::of(stored);
-                    let held = Held { newest: state.clone(), durable: state };
-                    let answer =
-                        match self.acceptors[place].on(&Bytes::new(), &ask.question, &held, 0) {
-                            Verdict::Answer(answer) => answer,
-                            Verdict::Write(state) => {
-                                *stored = state.decode().expect("it is canonical");
-                                Answer::Accepted
-                            }
-                            _ => continue,
-                        };
-                    proposer.answer(node, (ask.number, answer), 7, now, &mut step);
+            for (index, node) in nodes.into_iter().enumerate().take(self.live_count) {
+                for message in outgoing.iter().filter(|message| message.to.contains(&node)) {
+                    let stored = &mut self.stored[index];
+                    let state = EncodedStrong::from_state(stored);
+                    let held = LocalState { newest: state.clone(), durable: state };
+                    let response = match self.acceptors[index].on_request(
+                        &Bytes::new(),
+                        &message.request,
+                        &held,
+                        0,
+                    ) {
+                        AcceptorAction::Respond(response) => response,
+                        AcceptorAction::Write(state) => {
+                            *stored = state.decode().expect("it is canonical");
+                            PaxosResponse::Accepted
+                        }
+                        _ => continue,
+                    };
+                    proposer.on_response(node, (message.id, response), 7, now, &mut step);
                 }
             }
         }
@@ -76,63 +85,76 @@ impl Owners {
 
 fn write(condition: Condition, change: Change) -> Write {
     let id = WriteId(1 << 64);
-    Write { id, is_named: false, asked: NOW, may_be_done: false, condition, fence: None, change }
+    Write {
+        id,
+        has_client_id: false,
+        requested_at: NOW,
+        may_be_applied: false,
+        condition,
+        fence: None,
+        change,
+    }
 }
 
 #[test]
-fn a_read_merges_all_owners_and_writes_nothing() {
-    let mut owners = Owners::differing();
+fn read_merges_all_owners_without_writing() {
+    let mut owners = Owners::divergent();
     let before = owners.stored.clone();
-    owners.up = 2;
+    owners.live_count = 2;
     assert_eq!(values(&owners.read()), ["tea"]);
-    owners.up = 3;
+    owners.live_count = 3;
     assert_eq!(values(&owners.read()), ["tea", "milk"]);
     assert_eq!(owners.stored, before);
 }
 
 #[test]
-fn an_expired_value_does_not_delete_that_of_an_absent_owner() {
-    let mut owners =
-        Owners::with([Some(written(2, "milk", Some(1))), None, Some(written(1, "tea", None))]);
-    owners.up = 2;
-    assert_eq!(owners.read().shown_version(), 0);
-    owners.up = 3;
+fn expired_value_does_not_delete_sibling_on_down_owner() {
+    let mut owners = Owners::new([
+        Some(legacy_object(2, "milk", Some(1))),
+        None,
+        Some(legacy_object(1, "tea", None)),
+    ]);
+    owners.live_count = 2;
+    assert_eq!(owners.read().visible_version(), 0);
+    owners.live_count = 3;
     assert_eq!(values(&owners.read()), ["tea"]);
 }
 
 #[test]
-fn a_write_replaces_siblings_only_if_its_condition_has_seen_all() {
-    let mut owners = Owners::differing();
-    let delete = |seen| Work::Write(write(Condition::version(seen), Change::Delete));
-    owners.up = 2;
-    let partial = owners.read().version;
-    owners.up = 3;
-    assert!(matches!(owners.run(delete(partial)), Outcome::Refused(Refusal::Condition, _)));
-    let whole = owners.read().version;
-    assert!(matches!(owners.run(delete(whole)), Outcome::Done(state) if state.version > whole));
+fn conditional_write_must_cover_all_siblings() {
+    let mut owners = Owners::divergent();
+    let delete = |version| Work::Write(write(Condition::version(version), Change::Delete));
+    owners.live_count = 2;
+    let partial_version = owners.read().version;
+    owners.live_count = 3;
+    assert!(matches!(owners.run(delete(partial_version)), Outcome::Refused(Refusal::Condition, _)));
+    let full_version = owners.read().version;
+    assert!(
+        matches!(owners.run(delete(full_version)), Outcome::Done(state) if state.version > full_version)
+    );
     assert!(values(&owners.read()).is_empty());
 }
 
 #[test]
-fn a_majority_can_replace_a_legacy_object() {
-    let mut owners = Owners::differing();
-    owners.up = 2;
+fn majority_can_replace_legacy_object() {
+    let mut owners = Owners::divergent();
+    owners.live_count = 2;
     let outcome = owners.run(Work::Write(write(Condition::Exists, Change::Delete)));
     assert!(matches!(outcome, Outcome::Done(_)));
 }
 
 #[test]
-fn refused_writes_keep_all_siblings_also_if_they_are_remembered() {
+fn recorded_refusal_keeps_all_siblings() {
     for (condition, change) in [
         (Condition::absent(), Change::Delete),
         (Condition::Equals("milk".into()), Change::Delete),
         (Condition::None, Change::Append("s".into())),
         (Condition::None, Change::Expire(None)),
     ] {
-        let mut owners = Owners::differing();
+        let mut owners = Owners::divergent();
         let version = owners.read().version;
-        let repeated = Write { may_be_done: true, ..write(condition, change) };
-        assert!(matches!(owners.run(Work::Write(repeated)), Outcome::Refused(..)));
+        let retry = Write { may_be_applied: true, ..write(condition, change) };
+        assert!(matches!(owners.run(Work::Write(retry)), Outcome::Refused(..)));
         let state = owners.read();
         assert_eq!(values(&state), ["tea", "milk"]);
         assert_eq!((state.version, state.recent.len()), (version, 1));
@@ -140,8 +162,9 @@ fn refused_writes_keep_all_siblings_also_if_they_are_remembered() {
 }
 
 #[test]
-fn nothing_is_added_to_one_of_several_numbers() {
-    let mut owners = Owners::with([Some(written(1, "4", None)), Some(written(2, "5", None)), None]);
-    let add = write(Condition::None, Change::Add { number: 1, expires_at: None });
+fn add_is_refused_with_siblings() {
+    let mut owners =
+        Owners::new([Some(legacy_object(1, "4", None)), Some(legacy_object(2, "5", None)), None]);
+    let add = write(Condition::None, Change::Add { delta: 1, expires_at: None });
     assert!(matches!(owners.run(Work::Write(add)), Outcome::Refused(Refusal::NotANumber, _)));
 }

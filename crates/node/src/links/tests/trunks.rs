@@ -23,7 +23,7 @@ fn probe() -> ShardMessage {
 }
 
 fn answer() -> ShardMessage {
-    ShardMessage::ChangesAnswered { request: RequestId::new(1, 7), page: None }
+    ShardMessage::ChangesResponse { request: RequestId::new(1, 7), page: None }
 }
 
 async fn accept_lane(listener: &TcpListener, me: &Me) -> (Lane, Incoming) {

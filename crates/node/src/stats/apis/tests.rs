@@ -2,7 +2,7 @@ use bytes::Bytes;
 use stator_core::identity::ActorId;
 use stator_core::object::context::Context;
 use stator_core::object::{ConflictRule, Content, Metadata, ObjectDigest, Sibling, Value};
-use stator_core::protocol::request::{Answered, GetReply};
+use stator_core::protocol::request::{GetResponse, ReplicaCounts};
 use stator_core::quorum::QuorumOptions;
 use stator_core::time::Stamp;
 use stator_core::version::Dot;
@@ -17,7 +17,7 @@ fn value(bytes: &'static str, expires_at: Option<WallTime>) -> Content {
     Content::Value(Value { bytes: Bytes::from_static(bytes.as_bytes()), metadata })
 }
 
-fn got(versions: impl IntoIterator<Item = Content>) -> GetReply {
+fn got(versions: impl IntoIterator<Item = Content>) -> GetResponse {
     let mut state = ObjectState::default();
     for (counter, content) in (1..).zip(versions) {
         let dot = Dot { actor: ActorId::new(5), counter };
@@ -25,11 +25,11 @@ fn got(versions: impl IntoIterator<Item = Content>) -> GetReply {
         state.write(ConflictRule::Siblings, &Context::default(), sibling);
     }
     let digest = ObjectDigest::new([0; 16]);
-    GetReply {
+    GetResponse {
         state,
         context: None,
         digest,
-        answered: Answered::default(),
+        replicas: ReplicaCounts::default(),
         round: stator_core::protocol::collect::CollectRound(0),
         generation: None,
     }
@@ -37,7 +37,7 @@ fn got(versions: impl IntoIterator<Item = Content>) -> GetReply {
 
 #[test]
 fn what_a_get_found_is_told_as_clients_see_it() {
-    let of = |reply| RequestOutcome::of(OperationKind::Get, &Ok(Done::Got(reply)), NOW);
+    let of = |reply| RequestOutcome::of(OperationKind::Get, &Ok(Response::Get(reply)), NOW);
     assert_eq!(of(Box::new(got([]))), RequestOutcome::NotFound);
     assert_eq!(of(Box::new(got([Content::Tombstone]))), RequestOutcome::NotFound);
     assert_eq!(
@@ -65,7 +65,7 @@ fn doubt_is_never_told_as_a_refusal_and_a_clients_fault_not_as_the_clusters() {
         RequestOutcome::Indeterminate
     );
     assert_eq!(
-        of(RequestError::ReadTimeout { needed: 2, answered: 1 }),
+        of(RequestError::ReadTimeout { needed: 2, received: 1 }),
         RequestOutcome::Indeterminate
     );
     assert_eq!(of(RequestError::Overloaded), RequestOutcome::Refused);

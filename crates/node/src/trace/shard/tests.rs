@@ -52,7 +52,7 @@ fn replicate(request: RequestId, purpose: Purpose) -> Input {
         round: CollectRound::default(),
         purpose,
         key: key("milk"),
-        state: EncodedState::of(&ObjectState::default()),
+        state: EncodedState::from_state(&ObjectState::default()),
         acks: AckMode::ReceivedAndDurable,
     };
     Input::Peer { from: PEER, message }
@@ -63,9 +63,9 @@ fn replicated(request: RequestId, stage: AckStage) -> ShardMessage {
         mark: Mark::default(),
         request,
         round: CollectRound::default(),
-        kept_for: None,
+        hint_owner: None,
         stage: Ok(stage),
-        held: None,
+        service_time: None,
     }
 }
 
@@ -133,7 +133,7 @@ fn a_request_that_fails_says_why() {
     let request = RequestId::new(1, 9);
     tracer.takes(&get(4));
     tracer.sets(Timer::Deadline(request));
-    let late = RequestError::ReadTimeout { needed: 2, answered: 1 };
+    let late = RequestError::ReadTimeout { needed: 2, received: 1 };
     let root = tracer.replies(ClientRequestId(4), &Err(late.clone()));
     assert_eq!(root, Some(SpanName::root(ME, request)));
     let [span] = &spans.take()[..] else { panic!("one span") };

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::Serialize;
 use stator_core::object::{Content, ObjectKey, Sibling};
-use stator_core::protocol::request::{GetReply, PutReply};
+use stator_core::protocol::request::{GetResponse, PutResponse};
 use stator_core::time::WallTime;
 use stator_db::{Budget, context};
 
@@ -17,9 +17,9 @@ use crate::http::problem::{Document, Intent, Problem};
 /// The outcome of an operation.
 pub(super) enum Outcome {
     /// The result of a get.
-    Got { key: ObjectKey, reply: GetReply },
+    Got { key: ObjectKey, reply: GetResponse },
     /// A put or a delete that was acknowledged.
-    Written(PutReply),
+    Written(PutResponse),
     /// Any other outcome.
     Problem(Problem, Intent),
 }
@@ -67,7 +67,7 @@ impl Outcome {
             Self::Written(reply) => {
                 let line = Line {
                     context: Some(context::text(&reply.context)),
-                    replicas: Some(Replicas::of(reply.answered, Intent::Write)),
+                    replicas: Some(Replicas::of(reply.replicas, Intent::Write)),
                     versions: reply.versions.and_then(Count::of),
                     ..Line::new(index, 204)
                 };
@@ -88,7 +88,7 @@ impl Outcome {
 }
 
 /// The size of the values that a get found.
-fn size(reply: &GetReply) -> usize {
+fn size(reply: &GetResponse) -> usize {
     let of = |content: &Content| match content {
         Content::Value(value) => value.bytes.len(),
         Content::Tombstone => 0,
@@ -116,11 +116,11 @@ impl Line {
         Self { problem: document, ..Self::new(index, problem.status()) }
     }
 
-    fn got(index: usize, key: &ObjectKey, reply: &GetReply, at: WallTime) -> Self {
+    fn got(index: usize, key: &ObjectKey, reply: &GetResponse, at: WallTime) -> Self {
         let tell = |sibling: &Sibling| Version::of(sibling, at);
-        let shown = reply.state.shown(at);
+        let shown = reply.state.visible(at);
         let versions = shown.versions();
-        let line = match shown.only() {
+        let line = match shown.single_value() {
             _ if versions.values == 0 => Self::failed(index, &nothing(key, reply), Intent::Read),
             Some((sibling, _)) => Self { object: Some(tell(sibling)), ..Self::new(index, 200) },
             None => {
@@ -137,7 +137,7 @@ impl Line {
         Self {
             versions: Count::of(versions).filter(|_| line.problem.is_none()),
             context: reply.context.as_ref().map(context::text),
-            replicas: Some(Replicas::of(reply.answered, Intent::Read)),
+            replicas: Some(Replicas::of(reply.replicas, Intent::Read)),
             etag: tag.map(str::to_owned),
             ..line
         }

@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use http::{Method, StatusCode};
 use serde::Serialize;
-use stator_core::membership::admin::{AdminDone, AdminRequest};
+use stator_core::membership::admin::{AdminRequest, AdminResponse};
 
 use super::properties;
 use crate::http::front::Shared;
@@ -33,7 +33,7 @@ pub(in crate::http) async fn answer(front: Shared, request: Request) -> Answer {
     let params = QueryParams::parse(Target::of(&request).query, &["timeout"])?;
     let timeout = params.timeout(ADMIN_TIMEOUT)?;
     let done = front.administer(AdminRequest::Buckets, timeout).await?;
-    let AdminDone::Buckets { buckets, not_asked } = done else {
+    let AdminResponse::Buckets { buckets, unreachable: not_asked } = done else {
         return Err(Problem::mismatched(Intent::Read));
     };
     let buckets = buckets.iter().map(|(name, held)| super::describe(&front, name, held, true));

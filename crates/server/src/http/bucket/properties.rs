@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use stator_client::human;
 use stator_core::access::Limits;
-use stator_core::bucket::{BucketFact, BucketProperties, MutableProperties, Part};
+use stator_core::bucket::{BucketFact, BucketProperties, MutableProperties, PropertyGroup};
 use stator_core::lifecycle::Lifecycles;
 use stator_core::object::{BucketName, ConflictRule};
 use stator_core::quorum::{
@@ -97,7 +97,7 @@ pub(super) fn document(
 ) -> Document {
     let n = properties.fixed.n;
     let own = properties.mutable.quorum;
-    let count = ReplicaCount { wanted: n, existing: n };
+    let count = ReplicaCount { configured: n, existing: n };
     let nothing = QuorumOptions::default();
     let read = ReadQuorum::resolve(count, &nothing, &own).ok();
     let write = WriteQuorum::resolve(count, &nothing, &own).ok();
@@ -213,13 +213,13 @@ impl Changes {
     }
 
     /// The parts of the changeable properties that these changes are about.
-    pub(super) fn parts(&self) -> Vec<Part> {
+    pub(super) fn parts(&self) -> Vec<PropertyGroup> {
         let part = |change: &Change| match change {
-            Change::Level("r" | "pr", _) => Part::Reads,
-            Change::Level(..) => Part::Writes,
-            Change::Mode(_) => Part::Mode,
-            Change::Ttl(_) => Part::Ttl,
-            Change::MaxSiblings(_) => Part::MaxSiblings,
+            Change::Level("r" | "pr", _) => PropertyGroup::Reads,
+            Change::Level(..) => PropertyGroup::Writes,
+            Change::Mode(_) => PropertyGroup::Mode,
+            Change::Ttl(_) => PropertyGroup::Ttl,
+            Change::MaxSiblings(_) => PropertyGroup::MaxSiblings,
         };
         self.mutable.iter().map(part).collect()
     }
@@ -268,7 +268,7 @@ impl Changes {
 }
 
 fn possible(n: u8, asked: &QuorumOptions) -> Result<(), ImpossibleQuorum> {
-    let count = ReplicaCount { wanted: n, existing: n };
+    let count = ReplicaCount { configured: n, existing: n };
     let nothing = QuorumOptions::default();
     ReadQuorum::resolve(count, asked, &nothing)?;
     WriteQuorum::resolve(count, asked, &nothing)?;

@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use stator_core::object::ObjectKey;
-use stator_core::protocol::request::{GetReply, RequestError};
+use stator_core::protocol::request::{GetResponse, RequestError};
 use stator_core::types::{Document, Kind, TypeError};
 use stator_db::{Error, json};
 
@@ -32,7 +32,7 @@ enum Rest {
 }
 
 /// The type of a collection; none if its head shows that there is none now.
-pub(super) fn kind_of(key: &ObjectKey, head: &GetReply) -> Option<Kind> {
+pub(super) fn kind_of(key: &ObjectKey, head: &GetResponse) -> Option<Kind> {
     Current::without_members(key, head)?.paged
 }
 

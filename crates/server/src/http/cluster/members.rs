@@ -3,7 +3,7 @@
 use axum::extract::Request;
 use http::{Method, StatusCode};
 use serde::Serialize;
-use stator_core::membership::admin::{AdminDone, AdminRequest, MemberStatus};
+use stator_core::membership::admin::{AdminRequest, AdminResponse, MemberStatus};
 
 use super::status::state;
 use crate::http::front::Shared;
@@ -55,7 +55,7 @@ pub(in crate::http) async fn answer(front: Shared, request: Request) -> Answer {
     let timeout = super::timeout(&request)?;
     // The cluster's whole state requires a right.
     let status = front.unguarded.admin(AdminRequest::Status, timeout).await;
-    let AdminDone::Status(status) = status.map_err(|error| Problem::of_admin(&error))? else {
+    let AdminResponse::Status(status) = status.map_err(|error| Problem::of_admin(&error))? else {
         return Err(Problem::mismatched(Intent::Read));
     };
     let document = Document { members: status.members.iter().map(Place::from).collect() };

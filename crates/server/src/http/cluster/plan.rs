@@ -89,7 +89,7 @@ pub(super) fn document(
     let took = |left| estimate::duration(&plan.moves, left, replica_bytes, bytes_per_second);
     Document {
         version: plan.version().0,
-        digest: PlanDigest::of(plan).to_string(),
+        digest: PlanDigest::from_plan(plan).to_string(),
         changes: changes(plan, view),
         moves: plan.moves.iter().map(|moved| moved_replica(plan, view, moved)).collect(),
         members: members(plan, view),

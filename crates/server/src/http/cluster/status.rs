@@ -97,7 +97,7 @@ fn endures(endurance: &Endurance) -> EnduresDocument {
     let losses = |tolerance: &Tolerance| LossesDocument {
         nodes: tolerance.nodes,
         zones: tolerance.zones,
-        partitions_short: tolerance.short,
+        partitions_short: tolerance.under_replicated,
     };
     EnduresDocument { data: losses(&endurance.data), quorum: losses(&endurance.quorum) }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use maud::{Markup, html};
 use stator_client::human::name_list;
 use stator_client::{StoredBucketDocument, StoredBucketsDocument, StoredDocument};
-use stator_core::access::Right;
+use stator_core::access::Permission;
 use stator_core::object::BucketName;
 
 use super::content::Content;
@@ -53,7 +53,7 @@ impl Asked {
 /// Refuses clients that may list no key of the bucket, if one is open.
 pub(super) fn check(front: &Front, asked: &Asked) -> Result<(), Problem> {
     let checked = match asked.bucket() {
-        Ok(Some(bucket)) => front.client.may_all(&[Right::List], On::Some(&bucket)),
+        Ok(Some(bucket)) => front.client.may_all(&[Permission::List], On::Some(&bucket)),
         _ => front.client.may(Needs::User),
     };
     checked.map_err(|denied| Problem::from(&denied))

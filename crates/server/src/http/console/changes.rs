@@ -9,8 +9,8 @@ use maud::{Markup, html};
 use stator_client::human::name_list;
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{
-    AdminDone, AdminError, AdminRequest, ChangeStatus, ClusterStatus, MemberState, MemberStatus,
-    PlanDigest,
+    AdminError, AdminRequest, AdminResponse, ChangeStatus, ClusterStatus, MemberState,
+    MemberStatus, PlanDigest,
 };
 use stator_core::ring::{Change, MAX_REPLICAS, Plan, StagedChange};
 
@@ -58,7 +58,7 @@ pub(super) async fn content(front: &Front, asked: &Asked) -> Result<Content, Pro
 async fn plan(front: &Front) -> Result<Option<Plan>, String> {
     let says = |plan: &Plan| !plan.changes.is_empty() || !plan.warnings.is_empty();
     match front.backend.admin(AdminRequest::Plan, ADMIN_TIMEOUT).await {
-        Ok(AdminDone::Plan(plan)) => Ok(Some(plan).filter(says)),
+        Ok(AdminResponse::Plan(plan)) => Ok(Some(plan).filter(says)),
         Ok(_) => Err(Problem::mismatched(Intent::Read).detail().to_owned()),
         Err(AdminError::NothingStaged) => Ok(None),
         Err(error) => Err(error.to_string()),
@@ -184,7 +184,7 @@ fn decide(front: &Front, plan: &Result<Option<Plan>, String>) -> Markup {
         Ok(None) => return html! {},
         Ok(Some(plan)) if plan.changes.is_empty() => return html! {},
         Ok(Some(plan)) => {
-            let digest = PlanDigest::of(plan).to_string();
+            let digest = PlanDigest::from_plan(plan).to_string();
             (Some((plan.version().0, digest)), !plan.give_up.is_empty())
         }
         Err(_) => (None, false),

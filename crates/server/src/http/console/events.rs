@@ -14,7 +14,7 @@ use futures_util::stream::{Stream, unfold};
 use http::HeaderValue;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use serde::Serialize;
-use stator_core::access::Right;
+use stator_core::access::Permission;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 
 use super::layout;
@@ -35,7 +35,7 @@ const LASTS: Duration = Duration::from_mins(30);
 /// `GET /console/events/…`: the stream of a page.
 pub(super) fn answer(front: Shared, page: Page) -> Answer {
     let client = &front.client;
-    let audience = if client.allows(&[Right::Cluster], On::Cluster) {
+    let audience = if client.allows(&[Permission::Cluster], On::Cluster) {
         Audience::Administrators
     } else {
         Audience::Others

@@ -133,7 +133,7 @@ pub(super) fn object(form: &Form, max_key: usize) -> Result<Option<ObjectKey>, P
     let bytes = KeyForm::of(form)?.bytes(key)?;
     let max = max_key.min(Key::MAX_LEN);
     if bytes.len() > max {
-        return Err(NameError::TooLong { what: "key", len: bytes.len(), max }.into());
+        return Err(NameError::TooLong { kind: "key", len: bytes.len(), max }.into());
     }
     let bucket = form.get("bucket").unwrap_or("default");
     let bucket = BucketName::new(KeyForm::named(form, "bucket_form")?.bytes(bucket)?)?;

@@ -10,7 +10,7 @@ use maud::{Markup, html};
 use stator_client::human::name_list;
 use stator_client::zones::is_large;
 use stator_client::{Health, HealthState, NodeDocument, needing_attention};
-use stator_core::access::Right;
+use stator_core::access::Permission;
 
 use super::{layout, show, survey};
 use crate::access::Needs;
@@ -105,7 +105,7 @@ pub(in crate::http) async fn home(front: Shared, request: Request) -> Answer {
     let mut response = if wants_page(request.headers()) {
         layout::see_other("/console")
     } else {
-        let needs = Needs::Cluster(Right::Monitor);
+        let needs = Needs::Cluster(Permission::Monitor);
         front.client.may(needs).map_err(|denied| Problem::from(&denied))?;
         let mut response = Response::new(Body::from(text(&front).await));
         let plain = HeaderValue::from_static("text/plain; charset=utf-8");

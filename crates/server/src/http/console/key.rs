@@ -11,7 +11,7 @@ mod side;
 mod value;
 
 use maud::{Markup, html};
-use stator_core::access::Right;
+use stator_core::access::Permission;
 use stator_core::object::ObjectKey;
 
 use super::content::Content;
@@ -53,7 +53,7 @@ impl Asked {
 /// Refuses clients that may not read the object, if one is requested.
 pub(super) fn check(front: &Front, asked: &Asked) -> Result<(), Problem> {
     match asked.key(front) {
-        Ok(Some(key)) => front.may(&[Right::Read], &key),
+        Ok(Some(key)) => front.may(&[Permission::Read], &key),
         _ => front.client.may(Needs::User).map_err(|denied| Problem::from(&denied)),
     }
 }

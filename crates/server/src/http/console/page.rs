@@ -1,6 +1,6 @@
 //! The console's pages, and their parameters.
 
-use stator_core::access::Right;
+use stator_core::access::Permission;
 
 use super::content::Content;
 use super::form::Form;
@@ -102,7 +102,7 @@ impl Page {
             | Self::Ring(_)
             | Self::Nodes(_)
             | Self::Changes(_)
-            | Self::Traffic(_) => Needs::Cluster(Right::Monitor),
+            | Self::Traffic(_) => Needs::Cluster(Permission::Monitor),
         };
         front.client.may(needs).map_err(|denied| Problem::from(&denied))
     }

@@ -11,7 +11,7 @@ use axum::response::Response;
 use http::header::SET_COOKIE;
 use http::{HeaderValue, Method, StatusCode};
 use maud::html;
-use stator_core::access::Right;
+use stator_core::access::Permission;
 
 use super::form::{self, Form};
 use super::{layout, sent, show};
@@ -52,7 +52,7 @@ pub(super) async fn sign_in(front: &Front, request: Request) -> Answer {
         }
     };
     let access = Arc::clone(&front.backend.view().access);
-    let may_see_all = front.client.caller().may(&access, Right::Monitor, On::Cluster).is_ok();
+    let may_see_all = front.client.caller().may(&access, Permission::Monitor, On::Cluster).is_ok();
     let first = if may_see_all { "/console" } else { "/console/key" };
     let next = form.get("next").filter(|next| is_of_console(next) && *next != "/console");
     let next = next.unwrap_or(first);

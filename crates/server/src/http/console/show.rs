@@ -205,7 +205,7 @@ fn members_within(value: &Document, max_bytes: usize) -> (Markup, usize) {
         Document::Sorted(members) => {
             let mut ranked: Vec<_> = members.iter().collect();
             ranked.sort_by_cached_key(|(_, text)| {
-                std::cmp::Reverse(types::score(text).map(types::Score::of))
+                std::cmp::Reverse(types::parse_score(text).map(types::Score::new))
             });
             let (list, shown) = list_within(ranked, max_bytes, |(name, score), _| {
                 row(name, html! { (member(score)) })

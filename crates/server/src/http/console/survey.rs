@@ -13,7 +13,7 @@ use stator_client::{
     Detail, NodeCapacity, NodeDocument, ObjectName, ReplicaDocument, StalenessQuery,
 };
 use stator_core::membership::admin::{
-    AdminDone, AdminRequest, ClusterStatus, MemberState, MemberStatus,
+    AdminRequest, AdminResponse, ClusterStatus, MemberState, MemberStatus,
 };
 use stator_core::object::ObjectKey;
 use tokio::time::{Instant, timeout_at};
@@ -48,7 +48,7 @@ pub(super) async fn all(front: &Front) -> Result<Arc<Survey>, Problem> {
         return Ok(Arc::clone(last));
     }
     let status = cluster(front).await?;
-    let shards = front.backend.inspect().await.whole;
+    let shards = front.backend.inspect().await.total;
     let own = told::Own::of(&front.backend.view(), &shards);
     let cluster = told::document(&status, &own);
     let members = status.members;
@@ -68,7 +68,7 @@ pub(super) async fn all(front: &Front) -> Result<Arc<Survey>, Problem> {
 
 async fn departing(front: &Front, members: &[MemberStatus]) -> Vec<String> {
     if members.iter().any(|member| member.state == MemberState::Down)
-        && let Ok(AdminDone::Plan(plan)) =
+        && let Ok(AdminResponse::Plan(plan)) =
             front.unguarded.admin(AdminRequest::Plan, PLAN_TIMEOUT).await
     {
         let departures = plan.changes.iter().filter(|staged| is_departure(&staged.change));

@@ -2,7 +2,9 @@ use stator_core::identity::ClusterId;
 use stator_core::membership::admin::{ChangeStatus, MemberState, MemberStatus};
 use stator_core::membership::facts::Addresses;
 use stator_core::protocol::collect::CollectRound;
-use stator_core::protocol::status::{Compared, Found, HeldHints, PartitionStatus, ShardStatus};
+use stator_core::protocol::status::{
+    HintStats, LastComparison, PartitionStatus, ScrubStats, ShardStatus,
+};
 use stator_core::ring::{Member, Ring, RingVersion, Weight};
 use stator_core::time::WallTime;
 use stator_core::token::{Partition, PartitionCount};
@@ -64,7 +66,7 @@ fn member(id: u64, name: &str, state: MemberState) -> MemberStatus {
 fn cluster(state: MemberState, change: Option<ChangeStatus>) -> ClusterStatus {
     let founder = Member { name: "n1".to_owned(), zone: "z".to_owned(), weight: Weight::DEFAULT };
     let partitions = PartitionCount::new(4).expect("a power of two");
-    let ring = Ring::found(ClusterId::new(1), partitions, 3, NodeId::new(1), founder);
+    let ring = Ring::bootstrap(ClusterId::new(1), partitions, 3, NodeId::new(1), founder);
     let members = vec![member(1, "n1", MemberState::Up), member(2, "n2", state)];
     ClusterStatus { ring: Some(ring.into()), members, change }
 }
@@ -76,7 +78,7 @@ fn events_are_what_changed_since_the_last_look() {
     let up = cluster(MemberState::Up, None);
     assert_eq!(seen.compare(N1, &up, &calm), [""; 0], "the first look compares with nothing");
     assert_eq!(seen.compare(N1, &up, &calm), [""; 0]);
-    let held = HeldHints { objects: 3, bytes: 9, oldest: Some(WallTime::from_millis(1)) };
+    let held = HintStats { objects: 3, bytes: 9, oldest: Some(WallTime::from_millis(1)) };
     let hints = ShardStatus { hints: [(NodeId::new(2), held)].into(), ..ShardStatus::default() };
     let down = cluster(MemberState::Down, None);
     assert_eq!(seen.compare(N1, &down, &hints), ["n2 is down"]);
@@ -118,9 +120,9 @@ fn a_new_owner_tells_of_all_partitions_that_it_takes_over() {
         quarantined: 0,
         bytes: 0,
         round: CollectRound::default(),
-        found: Found::default(),
-        scrubbed: None,
-        compared: Compared::ByOthers,
+        scrub_stats: ScrubStats::default(),
+        scrubbed_at: None,
+        last_comparison: LastComparison::ByPeers,
     };
     let condition =
         ShardStatus { partitions: [(Partition::new(2), arrived)].into(), ..ShardStatus::default() };

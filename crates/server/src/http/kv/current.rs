@@ -2,7 +2,7 @@
 
 use serde::{Serialize, Serializer};
 use stator_core::object::ObjectKey;
-use stator_core::protocol::request::{GetReply, RequestError};
+use stator_core::protocol::request::{GetResponse, RequestError};
 use stator_core::types::Kind;
 use stator_db::{Error, context, json, outline};
 
@@ -43,7 +43,7 @@ impl Current {
     pub(in crate::http) async fn read(
         front: &Front,
         key: &ObjectKey,
-        reply: &GetReply,
+        reply: &GetResponse,
         options: DbOptions,
     ) -> Result<Option<Self>, Error> {
         let whole = async {
@@ -64,18 +64,18 @@ impl Current {
     }
 
     /// The same without reading the members of a set or a map.
-    pub(in crate::http) fn without_members(key: &ObjectKey, reply: &GetReply) -> Option<Self> {
+    pub(in crate::http) fn without_members(key: &ObjectKey, reply: &GetResponse) -> Option<Self> {
         let is_head = !reply.state.entries().is_empty();
         Self::of(
             key,
-            &GetReply { state: outline(reply.state.clone(), false), ..reply.clone() },
+            &GetResponse { state: outline(reply.state.clone(), false), ..reply.clone() },
             is_head,
         )
     }
 
-    fn of(key: &ObjectKey, reply: &GetReply, is_head: bool) -> Option<Self> {
+    fn of(key: &ObjectKey, reply: &GetResponse, is_head: bool) -> Option<Self> {
         let (at, mut values, mut paged) = (clock::now(), Vec::new(), None);
-        for sibling in reply.state.shown(at).siblings() {
+        for sibling in reply.state.visible(at).siblings() {
             let Some(value) = sibling.live(at) else { continue };
             let kind = json::kind_of(value).filter(|kind| is_head && kind.container().is_some());
             let version = Version::of(sibling, at);

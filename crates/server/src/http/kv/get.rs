@@ -8,7 +8,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderValue, StatusCode};
 use stator_core::object::{ObjectKey, Sibling, Value};
-use stator_core::protocol::request::GetReply;
+use stator_core::protocol::request::GetResponse;
 use stator_core::time::WallTime;
 
 use super::siblings::{self, Form};
@@ -32,9 +32,9 @@ pub(super) async fn get(
 }
 
 /// The answer: one value, all versions if there are several values, or why there is nothing.
-fn respond(key: &ObjectKey, reply: &GetReply, headers: &HeaderMap, at: WallTime) -> Answer {
+fn respond(key: &ObjectKey, reply: &GetResponse, headers: &HeaderMap, at: WallTime) -> Answer {
     let mut common = common(reply);
-    let shown = reply.state.shown(at);
+    let shown = reply.state.visible(at);
     if shown.versions().values == 0 {
         return Err(nothing(key, reply).extend_headers(&common));
     }
@@ -52,7 +52,7 @@ fn respond(key: &ObjectKey, reply: &GetReply, headers: &HeaderMap, at: WallTime)
         response.headers_mut().insert(ETAG, tag);
         return Ok(response);
     }
-    let mut response = match shown.only() {
+    let mut response = match shown.single_value() {
         Some((sibling, value)) => one(sibling, value),
         None => siblings::respond(shown.siblings(), reply, form, at),
     };
@@ -64,9 +64,9 @@ fn respond(key: &ObjectKey, reply: &GetReply, headers: &HeaderMap, at: WallTime)
 /// The headers of every answer to a get. Caches must not keep a stored value, since they would hand
 /// out old contexts. Browsers must not run a stored page as one of the node's own, since it could
 /// administer the node.
-pub(super) fn common(reply: &GetReply) -> HeaderMap {
+pub(super) fn common(reply: &GetResponse) -> HeaderMap {
     let mut common = HeaderMap::new();
-    common.insert(headers::REPLICAS, replicas(reply.answered, Intent::Read));
+    common.insert(headers::REPLICAS, replicas(reply.replicas, Intent::Read));
     if let Some(context) = &reply.context {
         common.insert(headers::CONTEXT, headers::context_value(context));
     }
@@ -84,7 +84,7 @@ fn one(sibling: &Sibling, value: &Value) -> Response {
 }
 
 /// Why there is no value.
-pub(in crate::http) fn nothing(key: &ObjectKey, reply: &GetReply) -> Problem {
+pub(in crate::http) fn nothing(key: &ObjectKey, reply: &GetResponse) -> Problem {
     let detail = if key.bucket().is_strong() {
         format!("{} does not exist", shortened(key))
     } else if reply.context.is_some() {

@@ -8,7 +8,7 @@ use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use stator_client::human;
 use stator_core::object::context::SealedContext;
-use stator_core::object::{Metadata, ObjectDigest, Sibling, Value, Versions};
+use stator_core::object::{Metadata, ObjectDigest, Sibling, Value, VersionCounts};
 use stator_core::time::WallTime;
 use stator_db::Expiry;
 
@@ -170,8 +170,8 @@ pub(in crate::http) fn describe(value: &Value) -> HeaderMap {
 }
 
 /// The header with the number of versions, if there is more than one.
-pub(super) fn versions(versions: Versions) -> Option<(HeaderName, HeaderValue)> {
-    let Versions { values, deletions } = versions;
+pub(super) fn versions(versions: VersionCounts) -> Option<(HeaderName, HeaderValue)> {
+    let VersionCounts { values, deletions } = versions;
     let text = format!("values={values}; deletions={deletions}");
     let value = HeaderValue::from_str(&text).expect("words and numbers are a header's value");
     (versions.total() > 1).then_some((VERSIONS, value))

@@ -11,7 +11,7 @@ use http::header::LAST_MODIFIED;
 use http::{HeaderName, HeaderValue, StatusCode};
 use serde::Serialize;
 use stator_core::object::ObjectKey;
-use stator_core::protocol::request::GetReply;
+use stator_core::protocol::request::GetResponse;
 use stator_core::types::{Document, Rank, Score, ScoreRange, parse_bound};
 use stator_db::{Error, json, outline};
 
@@ -56,7 +56,7 @@ async fn page(front: &Front, key: &ObjectKey, params: &QueryParams, limit: u32) 
     let db = front.db(params.db_options()?);
     let reply = db.get_row(key.clone()).await.map_err(Problem::of_read)?;
     let (head, at) =
-        (GetReply { state: outline(reply.state.clone(), false), ..reply }, clock::now());
+        (GetResponse { state: outline(reply.state.clone(), false), ..reply }, clock::now());
     let not_found = || get::nothing(key, &head).extend_headers(&get::common(&head));
     let mut living =
         head.state.siblings().iter().filter_map(|sibling| Some((sibling, sibling.live(at)?)));

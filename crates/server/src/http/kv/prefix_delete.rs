@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::Serialize;
-use stator_core::access::{Denied, Right};
+use stator_core::access::{Denied, Permission};
 use stator_core::object::{BucketName, ObjectKey};
 use stator_core::protocol::request::Outcome;
 use stator_db::{Error, Guard, KeyScan, Mutation, Throttle};
@@ -63,7 +63,8 @@ impl PrefixDelete {
             let detail = "DELETE requires a key or a prefix, but the URL names only a bucket: use /v1/kv/BUCKET/KEY or /v1/kv/BUCKET?prefix=PREFIX. To delete all keys, drop the bucket with DELETE /v1/buckets/BUCKET";
             return Err(Problem::new(kind::QUERY_INVALID, detail));
         }
-        let allowed = front.client.may_on_prefix(&[Right::List, Right::Delete], &bucket, &prefix);
+        let allowed =
+            front.client.may_on_prefix(&[Permission::List, Permission::Delete], &bucket, &prefix);
         allowed.map_err(|denied| Problem::from(&denied))?;
         front.check_in_use(&bucket)?;
         let scan = KeyScan::new(bucket, prefix, None);
@@ -97,10 +98,10 @@ impl PrefixDelete {
         let mut batch = Vec::new();
         while let Some(key) = self.keys.last().filter(|_| batch.len() < BATCH) {
             match self.front.client.count(|| [(key.bucket().clone(), 1)].into()) {
-                Err(Denied::TooFast { .. }) if batch.is_empty() => {
+                Err(Denied::RateLimited { .. }) if batch.is_empty() => {
                     tokio::time::sleep(LIMITED_PAUSE).await;
                 }
-                Err(Denied::TooFast { .. }) => break,
+                Err(Denied::RateLimited { .. }) => break,
                 _ => batch.extend(self.keys.pop()),
             }
         }

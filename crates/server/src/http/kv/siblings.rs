@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG, LAST_MODIFIED, VARY};
 use http::{HeaderName, HeaderValue, StatusCode};
 use stator_core::object::{ObjectDigest, Sibling, Value};
-use stator_core::protocol::request::GetReply;
+use stator_core::protocol::request::GetResponse;
 use stator_core::time::WallTime;
 
 pub(super) use self::form::Form;
@@ -23,7 +23,7 @@ use stator_db::context;
 /// `multipart/mixed`, since an answer in the wrong form is better than none.
 pub(super) fn respond(
     siblings: &[&Sibling],
-    reply: &GetReply,
+    reply: &GetResponse,
     form: Form,
     at: WallTime,
 ) -> Response {
@@ -36,7 +36,7 @@ pub(super) fn respond(
     response
 }
 
-fn as_json(siblings: &[&Sibling], reply: &GetReply, at: WallTime) -> Response {
+fn as_json(siblings: &[&Sibling], reply: &GetResponse, at: WallTime) -> Response {
     let document = told::Siblings {
         context: reply.context.as_ref().map(context::text),
         siblings: siblings.iter().map(|sibling| told::Version::of(sibling, at)).collect(),

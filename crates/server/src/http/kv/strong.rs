@@ -12,7 +12,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use stator_core::object::{ObjectDigest, ObjectKey, StrongState, WriteId};
-use stator_core::protocol::request::{StrongDone, StrongReply};
+use stator_core::protocol::request::{StrongOutcome, StrongResponse};
 use stator_core::strong::{Condition, Refusal};
 use stator_core::time::WallTime;
 use stator_db::{Guard, HAS_SIBLINGS, Idempotency, Mutation};
@@ -86,21 +86,21 @@ impl Conditions {
     }
 }
 
-pub(super) fn respond(done: &StrongDone, is_sum: bool) -> Answer {
-    let StrongDone { reply, context, answered } = done;
+pub(super) fn respond(done: &StrongResponse, is_sum: bool) -> Answer {
+    let StrongResponse { outcome: reply, context, replicas: answered } = done;
     let (version, sum) = match reply {
-        StrongReply::State(state) => {
+        StrongOutcome::State(state) => {
             let sum = state.value().map(|value| String::from_utf8_lossy(&value.bytes).into_owned());
-            (state.shown_version(), sum)
+            (state.visible_version(), sum)
         }
-        StrongReply::Before { version, sum } => (*version, sum.map(|sum| sum.to_string())),
-        StrongReply::Refused(_, state) => (state.shown_version(), None),
+        StrongOutcome::Duplicate { version, sum } => (*version, sum.map(|sum| sum.to_string())),
+        StrongOutcome::Refused(_, state) => (state.visible_version(), None),
     };
     let mut common = HeaderMap::new();
     common.insert(headers::CONTEXT, headers::context_value(context));
     common.insert(headers::REPLICAS, replicas(*answered, Intent::Write));
     common.extend(tag(version).map(|tag| (ETAG, tag)));
-    if let StrongReply::Refused(why, state) = reply {
+    if let StrongOutcome::Refused(why, state) = reply {
         return Err(refused(*why, state).extend_headers(&common));
     }
     let sum = sum.filter(|_| is_sum);
@@ -114,7 +114,7 @@ pub(super) fn respond(done: &StrongDone, is_sum: bool) -> Answer {
 }
 
 fn refused(why: Refusal, state: &StrongState) -> Problem {
-    let (version, has_siblings) = (state.shown_version(), state.has_siblings(clock::now()));
+    let (version, has_siblings) = (state.visible_version(), state.has_siblings(clock::now()));
     let now = if version == 0 {
         "the object does not exist".to_owned()
     } else if has_siblings {
@@ -141,7 +141,7 @@ fn refused(why: Refusal, state: &StrongState) -> Problem {
             Problem::new(kind::NOT_A_NUMBER, detail)
         }
         Refusal::TooLarge => Problem::new(kind::NOT_A_NUMBER, "the sum does not fit into 64 bits"),
-        Refusal::OtherWrite => {
+        Refusal::IdReused => {
             let detail = "another request to this object had the same Idempotency-Key: send each request with \
                           a new one, and repeat it unchanged";
             Problem::new(kind::KEY_REUSED, detail)
@@ -261,5 +261,5 @@ fn write_id(
             parts.extend(value.metadata.user.iter().flat_map(|(name, text)| [&name[..], text]));
         }
     }
-    WriteId::of_request(key, &parts)
+    WriteId::for_request(key, &parts)
 }

@@ -7,8 +7,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::CONTENT_TYPE;
 use serde::Serialize;
-use stator_core::object::{Sibling, Versions};
-use stator_core::protocol::request::Answered;
+use stator_core::object::{Sibling, VersionCounts};
+use stator_core::protocol::request::ReplicaCounts;
 use stator_core::time::WallTime;
 
 use super::headers;
@@ -80,8 +80,8 @@ pub(in crate::http) struct Count {
 
 impl Count {
     /// None if there is only one version.
-    pub(in crate::http) fn of(versions: Versions) -> Option<Self> {
-        let Versions { values, deletions } = versions;
+    pub(in crate::http) fn of(versions: VersionCounts) -> Option<Self> {
+        let VersionCounts { values, deletions } = versions;
         (versions.total() > 1).then_some(Self { values, deletions })
     }
 }
@@ -113,9 +113,9 @@ pub(in crate::http) struct Replicas {
 }
 
 impl Replicas {
-    pub(in crate::http) fn of(answered: Answered, intent: Intent) -> Self {
+    pub(in crate::http) fn of(answered: ReplicaCounts, intent: Intent) -> Self {
         let write = intent == Intent::Write;
-        let short = answered.existing < answered.wanted;
+        let short = answered.existing < answered.configured;
         Self {
             answered: (!write).then_some(answered.total()),
             acked: write.then_some(answered.total()),
@@ -123,7 +123,7 @@ impl Replicas {
             fallbacks: answered.fallbacks,
             durable: write.then_some(answered.durable),
             n: short.then_some(answered.existing),
-            wanted: short.then_some(answered.wanted),
+            wanted: short.then_some(answered.configured),
         }
     }
 }

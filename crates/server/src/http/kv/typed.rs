@@ -20,7 +20,7 @@ pub(super) fn updated(updated: &Updated, is_sum: bool) -> Response {
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     }
     // Clients tell a node's answers from a proxy's by its headers.
-    let answered = updated.written.as_ref().map(|written| written.answered).unwrap_or_default();
+    let answered = updated.written.as_ref().map(|written| written.replicas).unwrap_or_default();
     response.headers_mut().insert(headers::REPLICAS, replicas(answered, Intent::Write));
     response
 }

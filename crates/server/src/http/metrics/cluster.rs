@@ -95,7 +95,7 @@ fn peers(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
 }
 
 fn endurance(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    let shards = &reading.condition.whole;
+    let shards = &reading.condition.total;
     let found = reading.view.ring.as_ref().map(|ring| Endurance::of(ring, &reading.view, shards));
     let each = |of: fn(&stator_core::ring::Tolerance) -> u32| {
         found.iter().flat_map(move |found| {
@@ -118,7 +118,7 @@ fn endurance(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
         "stator_partitions_short",
         "Partitions of which no copy (data) or no majority of copies (quorum) is in sync and \
          reachable.",
-        each(|tolerance| tolerance.short),
+        each(|tolerance| tolerance.under_replicated),
     )?;
     page.gauge(
         "stator_partitions_under_replicated",

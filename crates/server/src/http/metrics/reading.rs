@@ -8,10 +8,10 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use stator_client::StalenessDocument;
 use stator_core::identity::NodeId;
-use stator_core::membership::admin::{AdminDone, AdminRequest, ClusterStatus};
+use stator_core::membership::admin::{AdminRequest, AdminResponse, ClusterStatus};
 use stator_core::protocol::query::Query;
 use stator_core::protocol::status::NodeStatus;
-use stator_core::protocol::stored::StoredPart;
+use stator_core::protocol::stored::PartialUsage;
 use stator_core::ring::view::View;
 use stator_core::time::WallTime;
 use stator_node::{NodeStats, Readiness};
@@ -40,7 +40,7 @@ pub(super) struct Reading {
     /// At most a few seconds old: it costs more than everything else.
     pub(super) staleness: Arc<StalenessDocument>,
     /// What this node counts of everything that is stored.
-    pub(super) stored: StoredPart,
+    pub(super) stored: PartialUsage,
     /// None if membership did not answer.
     pub(super) cluster: Option<ClusterStatus>,
     /// The answers of the HTTP API, by the first digit of their status.
@@ -59,7 +59,7 @@ impl Reading {
         let status = backend.admin(AdminRequest::Status, PATIENCE);
         let (condition, status) = tokio::join!(backend.inspect(), status);
         let cluster = match status {
-            Ok(AdminDone::Status(status)) => Some(status),
+            Ok(AdminResponse::Status(status)) => Some(status),
             _ => None,
         };
         let members = cluster.iter().flat_map(|status| &status.members);
@@ -75,7 +75,7 @@ impl Reading {
             // The sums say nothing of a single bucket.
             stored: front
                 .unguarded
-                .query(Query::Stored { without: away.collect() })
+                .query(Query::Stored { excluded: away.collect() })
                 .await
                 .into_stored(),
             cluster,

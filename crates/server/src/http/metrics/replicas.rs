@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use stator_core::identity::NodeId;
-use stator_core::protocol::status::{HeldHints, PartitionStatus};
-use stator_core::protocol::stored::Stored;
+use stator_core::protocol::status::{HintStats, PartitionStatus};
+use stator_core::protocol::stored::StorageUsage;
 use stator_core::time::WallTime;
 
 use super::page::{Page, by, flag, seconds};
@@ -24,7 +24,7 @@ pub(super) fn write(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
 
 fn stored(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     let parts = reading.stored.buckets.values();
-    let all = parts.fold(Stored::default(), |all, part| all.plus(part.stored));
+    let all = parts.fold(StorageUsage::default(), |all, part| all.plus(part.usage));
     page.gauge(
         "stator_stored_objects",
         "Objects with a value that this node counts for the cluster.",
@@ -49,7 +49,7 @@ fn stored(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
 
 fn hints(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     let held = by_owner(reading);
-    let each = |of: fn(&HeldHints, WallTime) -> f64| {
+    let each = |of: fn(&HintStats, WallTime) -> f64| {
         held.iter().map(move |(name, held)| (by("owner", name.clone()), of(held, reading.at)))
     };
     page.gauges(
@@ -63,14 +63,14 @@ fn hints(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
         "Age of the oldest hint; 0 if there are none.",
         each(|held, at| held.oldest.map_or(0.0, |oldest| age(oldest, at))),
     )?;
-    let whole = &reading.condition.whole;
+    let whole = &reading.condition.total;
     page.gauge(
         "stator_hints_counting",
         "1 while the hints found at startup are still being counted; until then, the number, bytes \
          and age of hints are too low.",
         flag(whole.counting_hints),
     )?;
-    let done = &whole.upkeep;
+    let done = &whole.background;
     page.counter("stator_hints_stored", "Hints accepted.", done.hints_stored)?;
     page.counter(
         "stator_hints_delivered",
@@ -85,12 +85,12 @@ fn hints(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
 }
 
 /// Hints by the owner's name. All other members are included, so that those without hints have 0.
-fn by_owner(reading: &Reading) -> BTreeMap<String, HeldHints> {
+fn by_owner(reading: &Reading) -> BTreeMap<String, HintStats> {
     let ring = reading.view.ring.as_ref();
     let others = ring.iter().flat_map(|ring| ring.members.keys()).filter(|id| **id != reading.me);
-    let mut held: BTreeMap<String, HeldHints> =
-        others.map(|&id| (name_of(reading, id), HeldHints::default())).collect();
-    for (&owner, hints) in &reading.condition.whole.hints {
+    let mut held: BTreeMap<String, HintStats> =
+        others.map(|&id| (name_of(reading, id), HintStats::default())).collect();
+    for (&owner, hints) in &reading.condition.total.hints {
         // A replacement may have the name of the node that it replaces.
         let sum = held.entry(name_of(reading, owner)).or_default();
         sum.objects += hints.objects;
@@ -105,8 +105,8 @@ pub(super) fn name_of(reading: &Reading, node: NodeId) -> String {
 }
 
 fn exchanges(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    let whole = &reading.condition.whole;
-    let done = &whole.upkeep;
+    let whole = &reading.condition.total;
+    let done = &whole.background;
     page.counters(
         "stator_exchanges",
         "Comparisons of a partition with another replica that this node started: both are equal \
@@ -149,7 +149,7 @@ fn exchanges(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
 }
 
 fn partitions(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    let whole = &reading.condition.whole;
+    let whole = &reading.condition.total;
     let replicas = &whole.partitions;
     let those = |of: fn(&PartitionStatus) -> bool| {
         replicas.values().filter(|partition| of(partition)).count() as f64
@@ -179,7 +179,7 @@ fn partitions(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
         "Damaged objects that wait to be replaced by their peers' copies.",
         replicas.values().map(|replica| u64::from(replica.quarantined)).sum::<u64>() as f64,
     )?;
-    let done = &whole.upkeep;
+    let done = &whole.background;
     page.counter("stator_objects_damaged", "Objects found damaged.", done.damaged)?;
     page.counter(
         "stator_objects_healed",
@@ -201,7 +201,7 @@ fn partitions(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
 
 /// How long ago replicas were last checked.
 fn ages(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    let found = Ages::of(&reading.condition.whole.partitions, reading.stats.uptime);
+    let found = Ages::of(&reading.condition.total.partitions, reading.stats.uptime);
     page.gauge(
         "stator_replica_comparison_oldest_age_seconds",
         "Longest time since a comparison that this node is responsible for last ended with equal \
@@ -223,8 +223,8 @@ fn ages(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
 }
 
 fn collection(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
-    let whole = &reading.condition.whole;
-    let found = || whole.partitions.values().map(|replica| replica.found);
+    let whole = &reading.condition.total;
+    let found = || whole.partitions.values().map(|replica| replica.scrub_stats);
     page.gauge(
         "stator_tombstones",
         "Tombstones and expired values that the last scan of each partition counted.",
@@ -244,7 +244,7 @@ fn collection(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     page.counter(
         "stator_tombstones_collected",
         "Tombstones dropped by collection.",
-        whole.upkeep.collected,
+        whole.background.collected,
     )?;
     page.gauge(
         "stator_version_vector_longest_entries",
@@ -254,7 +254,7 @@ fn collection(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     page.counter(
         "stator_version_vectors_pruned",
         "Version vectors pruned by collection.",
-        whole.upkeep.pruned,
+        whole.background.pruned,
     )
 }
 

@@ -30,7 +30,7 @@ fn store(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
         "Approximate number of stored objects.",
         store.approximate_objects as f64,
     )?;
-    let cache = &reading.condition.whole.cache;
+    let cache = &reading.condition.total.cache;
     page.gauge(
         "stator_object_cache_bytes",
         "Bytes of cached objects; the limit is cache_bytes less a part for the engine.",
@@ -72,7 +72,7 @@ fn store(reading: &Reading, page: &mut Page<'_>) -> fmt::Result {
     page.gauge(
         "stator_disk_reserve_reached",
         "1 while new values are refused because the disk is nearly full.",
-        flag(reading.condition.whole.disk_reserved),
+        flag(reading.condition.total.disk_reserved),
     )
 }
 

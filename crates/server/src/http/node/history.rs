@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::extract::Request;
 use http::{Method, StatusCode};
 use stator_client::HistoryDocument;
-use stator_core::membership::admin::{AdminDone, AdminRequest, ClusterStatus};
+use stator_core::membership::admin::{AdminRequest, AdminResponse, ClusterStatus};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::http::front::{Front, Shared};
@@ -30,7 +30,7 @@ pub(in crate::http) async fn keep(front: Weak<Front>) {
         let Some(front) = front.upgrade() else { return };
         let condition = front.backend.inspect().await;
         let cluster = match front.backend.admin(AdminRequest::Status, PATIENCE).await {
-            Ok(AdminDone::Status(cluster)) => cluster,
+            Ok(AdminResponse::Status(cluster)) => cluster,
             _ => ClusterStatus::default(),
         };
         let (me, stats) = ((front.backend.me(), front.backend.name()), front.backend.stats());

@@ -15,9 +15,9 @@ use super::{Intent, Kind, Problem, kind};
 impl From<NameError> for Problem {
     fn from(error: NameError) -> Self {
         let kind = match error {
-            NameError::Empty { what: "bucket" } => kind::BUCKET_EMPTY,
+            NameError::Empty { kind: "bucket" } => kind::BUCKET_EMPTY,
             NameError::Empty { .. } => kind::KEY_EMPTY,
-            NameError::TooLong { what: "bucket", .. } => kind::BUCKET_TOO_LARGE,
+            NameError::TooLong { kind: "bucket", .. } => kind::BUCKET_TOO_LARGE,
             NameError::TooLong { .. } => kind::KEY_TOO_LARGE,
         };
         Self::new(kind, error.to_string())
@@ -33,8 +33,8 @@ impl From<&Denied> for Problem {
     fn from(denied: &Denied) -> Self {
         let kind = match denied {
             Denied::NotSignedIn(_) | Denied::NoUser | Denied::SignedOut(_) => kind::NOT_SIGNED_IN,
-            Denied::NoRight { .. } => kind::NO_RIGHT,
-            Denied::TooFast { .. } => kind::TOO_FAST,
+            Denied::NoPermission { .. } => kind::NO_RIGHT,
+            Denied::RateLimited { .. } => kind::TOO_FAST,
             Denied::Full { .. } => kind::BUCKET_FULL,
             Denied::TooLarge { .. } => kind::OBJECT_TOO_LARGE,
             Denied::TooManyBuckets { .. } => kind::TOO_MANY_BUCKETS,
@@ -47,7 +47,7 @@ impl From<&Denied> for Problem {
             429 if matches!(denied, Denied::Full { .. }) => {
                 problem.with_header(RETRY_AFTER, HeaderValue::from_static("60"))
             }
-            429 if let Denied::TooFast { seconds, .. } = denied => {
+            429 if let Denied::RateLimited { retry_after_secs: seconds, .. } = denied => {
                 problem.with_header(RETRY_AFTER, HeaderValue::from(*seconds))
             }
             _ => problem,
@@ -108,8 +108,8 @@ impl Problem {
             AdminError::NoMajority { names } | AdminError::Unconfirmed { names, .. } => {
                 problem.with_outcome(Outcome::Refused).with_member("nodes", json!(names))
             }
-            AdminError::Overtaken { chosen } => problem.with_member("version", json!(chosen.0)),
-            AdminError::UnderWay { version, partitions_left, names } => problem
+            AdminError::Superseded { chosen } => problem.with_member("version", json!(chosen.0)),
+            AdminError::ChangeInProgress { version, partitions_left, names } => problem
                 .with_member("version", json!(version.0))
                 .with_member("partitions_left", json!(partitions_left))
                 .with_member("nodes", json!(names)),
@@ -156,29 +156,31 @@ fn request_kind(error: &RequestError, intent: Intent) -> Kind {
 fn admin_kind(error: &AdminError) -> Kind {
     match error {
         AdminError::NotMember => kind::NOT_MEMBER,
-        AdminError::StaleVersion { .. } | AdminError::Overtaken { .. } => kind::STALE_VERSION,
+        AdminError::StaleVersion { .. } | AdminError::Superseded { .. } => kind::STALE_VERSION,
         AdminError::Danger { .. } => kind::DATA_LOSS,
         AdminError::NothingStaged => kind::NOTHING_STAGED,
         AdminError::Plan(_) => kind::PLAN_IMPOSSIBLE,
-        AdminError::UnderWay { .. } => kind::CHANGE_UNDER_WAY,
-        AdminError::MajorityLives { .. } | AdminError::AnotherSecret { .. } => kind::MAJORITY_LIVES,
+        AdminError::ChangeInProgress { .. } => kind::CHANGE_UNDER_WAY,
+        AdminError::MajorityAlive { .. } | AdminError::SecretMismatch { .. } => {
+            kind::MAJORITY_LIVES
+        }
         AdminError::Unreachable { .. }
         | AdminError::NoMajority { .. }
         | AdminError::Unconfirmed { .. } => kind::UNREACHABLE,
         AdminError::UnknownBucket(_) => kind::BUCKET_UNKNOWN,
         AdminError::NotEmpty { .. } => kind::NOT_EMPTY,
         AdminError::InvalidChange(_) => kind::CHANGE_INVALID,
-        AdminError::NotBuilt(_) => kind::NOT_BUILT,
+        AdminError::Unsupported(_) => kind::NOT_BUILT,
         AdminError::BucketFixed { .. } => kind::BUCKET_FIXED,
         AdminError::InvalidBucket(_) => kind::BUCKET_INVALID,
         AdminError::User(ChangeError::Exists(_)) => kind::USER_EXISTS,
         AdminError::User(ChangeError::Unknown(_)) => kind::USER_UNKNOWN,
         AdminError::User(_) => kind::USER_INVALID,
-        AdminError::TooOld { .. }
-        | AdminError::WithoutTypes { .. }
-        | AdminError::WithoutLifecycles { .. }
-        | AdminError::WithoutResizing { .. }
-        | AdminError::Unheard { .. } => kind::OLD_NODES,
+        AdminError::UsersUnsupported { .. }
+        | AdminError::TypesUnsupported { .. }
+        | AdminError::LifecyclesUnsupported { .. }
+        | AdminError::ResizingUnsupported { .. }
+        | AdminError::VersionUnknown { .. } => kind::OLD_NODES,
         AdminError::Busy => kind::COMMIT_UNDER_WAY,
         _ => kind::INTERNAL,
     }

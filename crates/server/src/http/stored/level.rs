@@ -10,7 +10,7 @@ use bytes::Bytes;
 use memchr::memmem;
 use stator_core::object::BucketName;
 use stator_core::protocol::request::{ListEntry, ListPage, ListPosition};
-use stator_core::protocol::stored::Stored;
+use stator_core::protocol::stored::StorageUsage;
 use stator_core::quorum::{Level as Replicas, QuorumOptions};
 use stator_core::time::WallTime;
 use stator_core::token::Token;
@@ -57,15 +57,15 @@ impl Asked {
 pub(in crate::http) struct Level {
     pub(in crate::http) asked: Asked,
     /// Everything with the prefix.
-    pub(in crate::http) all: Stored,
+    pub(in crate::http) all: StorageUsage,
     /// The objects without a further delimiter.
-    pub(in crate::http) keys: Stored,
-    pub(in crate::http) prefixes: BTreeMap<Bytes, Stored>,
+    pub(in crate::http) keys: StorageUsage,
+    pub(in crate::http) prefixes: BTreeMap<Bytes, StorageUsage>,
     prefix_bytes: usize,
     /// How many objects came without their size, from nodes of the first release.
     without_size: u64,
     /// What belongs to prefixes that are too many.
-    pub(in crate::http) others: Stored,
+    pub(in crate::http) others: StorageUsage,
 }
 
 impl Level {
@@ -78,7 +78,7 @@ impl Level {
         let Some(rest) = self.asked.rest(key) else { return };
         // At the beginning of time, nothing had expired.
         let values = entry.outline.outlined_versions(WallTime::default()).values;
-        let object = Stored::object(values, entry.bytes);
+        let object = StorageUsage::object(values, entry.bytes);
         self.without_size += u64::from(entry.bytes == 0);
         self.all = self.all.plus(object);
         let place = match self.asked.next_level(rest) {
@@ -90,7 +90,7 @@ impl Level {
                 if has_room && !self.prefixes.contains_key(prefix) {
                     self.prefix_bytes += end;
                     // A copy, since the key may share the memory of a whole page.
-                    self.prefixes.insert(Bytes::copy_from_slice(prefix), Stored::default());
+                    self.prefixes.insert(Bytes::copy_from_slice(prefix), StorageUsage::default());
                 }
                 self.prefixes.get_mut(prefix).unwrap_or(&mut self.others)
             }
@@ -109,10 +109,10 @@ impl Level {
     }
 
     /// What the whole bucket has, if this was found in what was read.
-    pub(in crate::http) fn estimate(&self, found: Stored, reading: &Reading) -> Stored {
+    pub(in crate::http) fn estimate(&self, found: StorageUsage, reading: &Reading) -> StorageUsage {
         let whole = if reading.is_whole() { found } else { found.scaled(reading.read(), u64::MAX) };
         let (sized, all) = (self.read_keys() - self.without_size, self.read_keys());
-        Stored { bytes: whole.scaled(sized, all).bytes, ..whole }
+        StorageUsage { bytes: whole.scaled(sized, all).bytes, ..whole }
     }
 }
 

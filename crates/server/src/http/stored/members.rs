@@ -2,8 +2,10 @@
 
 use stator_core::object::ObjectKey;
 use stator_core::protocol::collect::CollectRound;
-use stator_core::protocol::request::{Done, ListPosition, ListRequest, MembersOf, Operation};
-use stator_core::protocol::stored::Stored;
+use stator_core::protocol::request::{
+    ListPosition, ListRequest, MemberListing, Operation, Response,
+};
+use stator_core::protocol::stored::StorageUsage;
 use stator_core::quorum::QuorumOptions;
 use tokio::time::Instant;
 
@@ -32,7 +34,7 @@ pub(super) async fn measure(
         after: None,
         limit: PAGE,
         quorum,
-        members: Some(MembersOf {
+        members: Some(MemberListing {
             key: key.key().clone(),
             round: CollectRound::default(),
             query: None,
@@ -40,7 +42,7 @@ pub(super) async fn measure(
     };
     let (mut bytes, timeout) = (0, front.config.request_timeout);
     // A client that may list the key learns its size, even without the right to read the members.
-    while let Ok(Done::Listed(page)) =
+    while let Ok(Response::List(page)) =
         front.unguarded.request(Operation::List(Box::new(request.clone())), timeout).await
     {
         bytes += page.entries.iter().map(|row| row.key.counted_bytes() + row.bytes).sum::<u64>();
@@ -52,9 +54,9 @@ pub(super) async fn measure(
             break;
         }
     }
-    let (first, _) = key.token().members();
+    let (first, _) = key.token().member_range();
     let reached = request.after.as_ref().and_then(ListPosition::token).unwrap_or(first);
     let read = u64::try_from(reached.get().saturating_sub(first.get())).unwrap_or(u64::MAX);
-    let bytes = Stored { bytes, ..Stored::default() }.scaled(read, u64::MAX).bytes;
+    let bytes = StorageUsage { bytes, ..StorageUsage::default() }.scaled(read, u64::MAX).bytes;
     Size { bytes, is_exact: false }
 }

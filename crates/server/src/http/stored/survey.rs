@@ -13,7 +13,7 @@ use stator_client::{BucketPartDocument, StoredPartReport};
 use stator_core::identity::NodeId;
 use stator_core::membership::admin::{MemberState, MemberStatus};
 use stator_core::protocol::query::Query;
-use stator_core::protocol::stored::{BucketPart, Stored, StoredPart};
+use stator_core::protocol::stored::{BucketPart, PartialUsage, StorageUsage};
 use tokio::time::Instant;
 
 use crate::access::Shown;
@@ -57,7 +57,7 @@ pub(in crate::http) async fn all(front: &Front) -> Result<Arc<Counted>, Problem>
 /// The answers of several nodes.
 #[derive(Default)]
 struct Sum {
-    part: StoredPart,
+    part: PartialUsage,
     lacks_names: bool,
     /// The nodes that did not answer.
     silent: BTreeSet<NodeId>,
@@ -70,7 +70,7 @@ async fn ask(front: &Front, members: &[MemberStatus], without: &BTreeSet<NodeId>
     let asked: Vec<MemberStatus> = asked.collect();
     let answers = stream::iter(asked).map(async |member: MemberStatus| {
         if member.id == front.backend.me() {
-            let query = Query::Stored { without: without.clone() };
+            let query = Query::Stored { excluded: without.clone() };
             let part = front.unguarded.query(query).await.into_stored();
             return Sum { part, ..Sum::default() };
         }
@@ -84,7 +84,7 @@ async fn ask(front: &Front, members: &[MemberStatus], without: &BTreeSet<NodeId>
     let answers: Vec<Sum> = answers.buffered(AT_ONCE).collect().await;
     let mut sum = Sum::default();
     for answer in answers {
-        sum.part.absorb(&answer.part);
+        sum.part.merge(&answer.part);
         sum.lacks_names |= answer.lacks_names;
         sum.silent.extend(answer.silent);
     }
@@ -94,16 +94,16 @@ async fn ask(front: &Front, members: &[MemberStatus], without: &BTreeSet<NodeId>
 /// What another node has counted; none if its answer has no sense.
 fn read(said: StoredPartReport) -> Option<Sum> {
     let bucket = |part: BucketPartDocument| {
-        let stored = Stored {
+        let stored = StorageUsage {
             objects: part.stored.objects,
             conflicts: part.stored.conflicts,
             deletions: part.stored.deletions,
             bytes: part.stored.bytes,
         };
         let name = path::bucket(part.bucket.as_bytes()).ok()?;
-        Some((name, BucketPart { stored, partitions: part.partitions }))
+        Some((name, BucketPart { usage: stored, partitions: part.partitions }))
     };
     let buckets = said.part.buckets.into_iter().map(bucket).collect::<Option<_>>()?;
-    let part = StoredPart { buckets, others_empty: said.part.others_empty };
+    let part = PartialUsage { buckets, complete_partitions: said.part.others_empty };
     Some(Sum { part, lacks_names: !said.counts_names, silent: BTreeSet::new() })
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use stator_core::access::{Right, User, UserName};
+use stator_core::access::{Permission, User, UserName};
 use stator_redis::database::DATABASES;
 use stator_redis::{Answer, Failure, Protocol, Reply, integer};
 
@@ -77,7 +77,7 @@ fn log_in(client: &Client, user: &[u8]) -> Result<(), Failure> {
 pub(super) fn acl(front: &Front, client: &mut Client, arguments: &[Bytes]) -> Answer {
     let subcommand = arguments.get(1).map(|word| word.to_ascii_uppercase()).unwrap_or_default();
     let access = Arc::clone(&front.backend.view().access);
-    let only_for_operators = || client.node.may(Needs::Cluster(Right::Cluster));
+    let only_for_operators = || client.node.may(Needs::Cluster(Permission::Cluster));
     match (&subcommand[..], &arguments[2..]) {
         (b"WHOAMI", []) if access.is_enforced() => Ok(Reply::text(client.node.caller().name())),
         (b"WHOAMI", []) => Ok(Reply::text("default")),
@@ -91,7 +91,7 @@ pub(super) fn acl(front: &Front, client: &mut Client, arguments: &[Bytes]) -> An
                 return Ok(Reply::Array(vec![Reply::text("user default on nopass ~* &* +@all")]));
             }
             let line = |(name, user): (&UserName, &User)| {
-                let grants: Vec<String> = user.granted().map(ToString::to_string).collect();
+                let grants: Vec<String> = user.active_grants().map(ToString::to_string).collect();
                 Reply::text(format!("user {name} on {}", grants.join(" ")))
             };
             Ok(Reply::Array(access.users().map(line).collect()))

@@ -1,7 +1,7 @@
 //! `PUBLISH` and `PUBSUB`.
 
 use bytes::Bytes;
-use stator_core::access::Right;
+use stator_core::access::Permission;
 use stator_core::protocol::request::RequestError;
 use stator_node::Subscribers;
 use stator_redis::{Answer, Failure, Reply};
@@ -19,7 +19,7 @@ const MAX_MESSAGE_BYTES: usize = 1 << 20;
 /// `PUBLISH channel message`. As in Redis Cluster, the reply counts only this node's subscribers.
 pub(super) async fn publish(front: &Front, client: &Client, arguments: &[Bytes]) -> Answer {
     let [_, channel, payload] = arguments else { return Err(Failure::Syntax) };
-    client.node.may_all(&[Right::Write], On::Key(&channels::key(channel)?))?;
+    client.node.may_all(&[Permission::Write], On::Key(&channels::key(channel)?))?;
     // Clients trust these channels: a forged `+switch-master` would send them to another host.
     if channel.starts_with(b"__keyspace@")
         || channel.starts_with(b"__keyevent@")
@@ -49,7 +49,7 @@ pub(super) async fn pubsub(front: &Front, client: &Client, arguments: &[Bytes]) 
     }
     let names = &arguments[2..];
     for name in names {
-        client.node.may_all(&[Right::Read], On::Key(&channels::key(name)?))?;
+        client.node.may_all(&[Permission::Read], On::Key(&channels::key(name)?))?;
     }
     let elsewhere = match &front.pubsub {
         Some(peers) => peers.count(names, front.config.request_timeout).await,

@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use stator_core::membership::admin::{AdminDone, AdminRequest, MemberState, MemberStatus};
+use stator_core::membership::admin::{AdminRequest, AdminResponse, MemberState, MemberStatus};
 use stator_core::protocol::request::RequestError;
 use stator_node::Readiness;
 use stator_redis::{Answer, Failure, Reply, glob};
@@ -109,7 +109,7 @@ pub(super) async fn sentinel(front: &Front, arguments: &[Bytes]) -> Answer {
 impl Topology {
     async fn of(front: &Front) -> Result<Self, Failure> {
         let reply = front.backend.admin(AdminRequest::Status, front.config.request_timeout).await;
-        let Ok(AdminDone::Status(status)) = reply else {
+        let Ok(AdminResponse::Status(status)) = reply else {
             return Err(RequestError::Overloaded.into());
         };
         let (own, others): (Vec<_>, Vec<_>) =

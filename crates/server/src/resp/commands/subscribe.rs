@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use stator_core::access::Right;
+use stator_core::access::Permission;
 use stator_core::protocol::request::RequestError;
 use stator_redis::database::{self, DATABASES};
 use stator_redis::{Answer, Command, Failure, Reply, Session};
@@ -41,7 +41,7 @@ pub(super) fn subscribe(front: &Front, client: &mut Client, arguments: &[Bytes])
     if wants_keys && followers.is_empty() {
         // `PSUBSCRIBE *` would be allowed with either permission, and that for channels grants less.
         if !names.iter().any(|name| name.starts_with(b"__key")) {
-            client.node.may_all(&[Right::Read], On::Some(&channels::bucket()))?;
+            client.node.may_all(&[Permission::Read], On::Some(&channels::bucket()))?;
         }
         client.node.may_all(WATCH, On::Some(&database::bucket(front.database(client.database))))?;
     }
@@ -63,7 +63,7 @@ fn gets_messages(
     name: &Bytes,
     concerns_keys: bool,
 ) -> Result<bool, Failure> {
-    let (read, bucket) = (&[Right::Read], channels::bucket());
+    let (read, bucket) = (&[Permission::Read], channels::bucket());
     match (kind, concerns_keys || sentinel::is_event(kind, name)) {
         (Kind::Channel, true) => return Ok(false),
         (Kind::Pattern, true) => return Ok(node.allows(read, On::Some(&bucket))),

@@ -168,7 +168,7 @@ mod tests {
         let size = 32 << 10;
         let fitting = (MOST_BYTES / (size + BYTES_EACH)) as u64;
         for at in (0..fitting + 10).rev() {
-            let key = ObjectKey::named("redis.0", format!("{at:size$}")).expect("a name");
+            let key = ObjectKey::from_names("redis.0", format!("{at:size$}")).expect("a name");
             expiries.set(&key, Some(WallTime::from_millis(at)));
         }
         assert_eq!(expiries.by_key.len() as u64, fitting);

@@ -73,7 +73,7 @@ async fn writes_come_to_the_node_as_they_are_and_values_expire_as_they_should() 
     let mut client = api.client().await;
     let written = client.ask(1, put("alice", value(b"apple"))).await;
     let Ok(Answer::Written(reply)) = written.outcome else { panic!("{written:?}") };
-    assert_eq!((reply.context, reply.answered.durable), (sealed(), 3));
+    assert_eq!((reply.context, reply.replicas.durable), (sealed(), 3));
     client.ask(2, put("alice", Content::Tombstone)).await.outcome.expect("acknowledged");
     let name = key("carts", b"alice");
     let delete = Ask::Delete { key: name.clone(), quorum: QuorumOptions::default() };

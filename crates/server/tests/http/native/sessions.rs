@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use stator_core::object::context::{ContextError, SealedContext};
-use stator_core::protocol::request::{Answered, Done, GetReply, Operation, RequestError};
+use stator_core::protocol::request::{
+    GetResponse, Operation, ReplicaCounts, RequestError, Response,
+};
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_wire::client::{Answer, Ask, CallError};
 
@@ -22,15 +24,15 @@ fn newer() -> SealedContext {
 
 /// A node whose first reads do not have what the reader has seen; the one with `r=all` is answered
 /// as told.
-fn behind(at_all: Result<GetReply, RequestError>) -> (Arc<Fake>, Arc<AtomicUsize>) {
+fn behind(at_all: Result<GetResponse, RequestError>) -> (Arc<Fake>, Arc<AtomicUsize>) {
     let reads = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&reads);
     let fake = Fake::answering(move |operation| {
         let Operation::Get { quorum, .. } = operation else { panic!("{operation:?}") };
         counted.fetch_add(1, Ordering::Relaxed);
         match quorum.r {
-            Some(Level::All) => at_all.clone().map(|reply| Done::Got(Box::new(reply))),
-            _ => Ok(Done::Got(Box::new(found(state([value(b"old")]))))),
+            Some(Level::All) => at_all.clone().map(|reply| Response::Get(Box::new(reply))),
+            _ => Ok(Response::Get(Box::new(found(state([value(b"old")]))))),
         }
     });
     (fake, reads)
@@ -43,9 +45,10 @@ async fn ask(fake: Arc<Fake>, seen: &SealedContext) -> Result<Answer, CallError>
     outcome
 }
 
-fn all_primaries(context: SealedContext) -> GetReply {
-    let answered = Answered { primaries: 3, wanted: 3, existing: 3, ..Answered::default() };
-    GetReply { context: Some(context), answered, ..found(state([value(b"new")])) }
+fn all_primaries(context: SealedContext) -> GetResponse {
+    let answered =
+        ReplicaCounts { primaries: 3, configured: 3, existing: 3, ..ReplicaCounts::default() };
+    GetResponse { context: Some(context), replicas: answered, ..found(state([value(b"new")])) }
 }
 
 #[tokio::test]
@@ -57,8 +60,9 @@ async fn what_has_all_that_was_seen_is_answered_at_once() {
 
 #[tokio::test]
 async fn what_lacks_something_is_read_from_all() {
-    let two = Answered { primaries: 2, wanted: 3, existing: 3, ..Answered::default() };
-    let (fake, reads) = behind(Ok(GetReply { answered: two, ..all_primaries(newer()) }));
+    let two =
+        ReplicaCounts { primaries: 2, configured: 3, existing: 3, ..ReplicaCounts::default() };
+    let (fake, reads) = behind(Ok(GetResponse { replicas: two, ..all_primaries(newer()) }));
     let Ok(Answer::Got(got)) = ask(fake, &newer()).await else { panic!("it was found") };
     assert_eq!(got.siblings[0].content, value(b"new"));
     assert_eq!(reads.load(Ordering::Relaxed), 2);
@@ -66,11 +70,11 @@ async fn what_lacks_something_is_read_from_all() {
 
 #[tokio::test]
 async fn less_than_was_seen_is_no_answer() {
-    let two = Answered { primaries: 2, fallbacks: 1, wanted: 3, existing: 3, durable: 0 };
-    let lacking = GetReply { answered: two, ..all_primaries(sealed()) };
+    let two = ReplicaCounts { primaries: 2, fallbacks: 1, configured: 3, existing: 3, durable: 0 };
+    let lacking = GetResponse { replicas: two, ..all_primaries(sealed()) };
     let (few, late) = (
         RequestError::NotEnoughReplicas { needed: 3, reachable: 2 },
-        RequestError::ReadTimeout { needed: 3, answered: 2 },
+        RequestError::ReadTimeout { needed: 3, received: 2 },
     );
     for at_all in [Ok(lacking), Err(few), Err(late)] {
         let (fake, _) = behind(at_all);

@@ -8,9 +8,9 @@ use stator_core::membership::facts::Facts;
 use stator_core::membership::register::{Ballot, RegisterMessage};
 use stator_core::merkle::TreeSum;
 use stator_core::object::ObjectState;
-use stator_core::protocol::collect::{CollectAsk, CollectRound};
+use stator_core::protocol::collect::{CollectRequest, CollectRound};
 use stator_core::protocol::message::{
-    AckMode, ExchangeAsk, Purpose, ReadKind, RequestId, ShardMessage,
+    AckMode, ExchangeRequest, Purpose, ReadKind, RequestId, ShardMessage,
 };
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
@@ -52,7 +52,7 @@ fn messages_of_peers() -> Vec<(&'static str, BytesMut)> {
                 ring: RingVersion(1),
                 partition,
                 round,
-                ask: ExchangeAsk::Root(TreeSum::default()),
+                body: ExchangeRequest::Root(TreeSum::default()),
             },
         ),
         (
@@ -62,7 +62,7 @@ fn messages_of_peers() -> Vec<(&'static str, BytesMut)> {
                 ring: RingVersion(1),
                 partition,
                 round,
-                ask: CollectAsk::Confirm,
+                body: CollectRequest::Confirm,
             },
         ),
     ];
@@ -73,9 +73,9 @@ fn messages_of_peers() -> Vec<(&'static str, BytesMut)> {
             "heartbeat",
             MembershipMessage::Heartbeat {
                 sequence: 1,
-                heard: 1,
-                wants_answer: false,
-                supports: 1,
+                echo: 1,
+                wants_response: false,
+                feature_level: 1,
                 clock: None,
             },
         ),

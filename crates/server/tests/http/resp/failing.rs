@@ -35,7 +35,7 @@ async fn an_error_says_what_is_known_of_the_write() {
 
 #[tokio::test]
 async fn a_read_that_fails_is_no_absent_value() {
-    let timeout = RequestError::ReadTimeout { needed: 2, answered: 1 };
+    let timeout = RequestError::ReadTimeout { needed: 2, received: 1 };
     let api = Api::open(Fake::refusing(timeout.clone())).await;
     let mut talk = api.connect().await;
     for line in [
@@ -61,10 +61,10 @@ async fn a_command_of_which_a_part_was_written_is_not_called_refused() {
         Operation::Put(request) if request.key == key("redis.0", b"b") => {
             Err(RequestError::Overloaded)
         }
-        Operation::Put(_) => Ok(stator_core::protocol::request::Done::Written(
-            stator_core::protocol::request::PutReply {
+        Operation::Put(_) => Ok(stator_core::protocol::request::Response::Put(
+            stator_core::protocol::request::PutResponse {
                 context: crate::fake::sealed(),
-                answered: stator_core::protocol::request::Answered::default(),
+                replicas: stator_core::protocol::request::ReplicaCounts::default(),
                 versions: None,
                 row: None,
             },

@@ -10,8 +10,8 @@ use stator_core::object::context::Context;
 use stator_core::object::{ConflictRule, Content, ObjectDigest, ObjectKey, ObjectState, Sibling};
 use stator_core::protocol::request::NewValue;
 use stator_core::protocol::request::{
-    Answered, ClientReply, Done, GetReply, ListEntry, ListPage, ListPosition, ListRequest,
-    Operation, PutReply,
+    ClientResult, GetResponse, ListEntry, ListPage, ListPosition, ListRequest, Operation,
+    PutResponse, ReplicaCounts, Response,
 };
 use stator_core::time::Stamp;
 use stator_core::token::PartitionCount;
@@ -28,7 +28,7 @@ pub(crate) fn shelf() -> Arc<Fake> {
 /// A node with these objects, whose writes fail.
 pub(super) fn read_only(
     objects: impl IntoIterator<Item = (ObjectKey, ObjectState)>,
-    write: impl Fn() -> ClientReply + Send + 'static,
+    write: impl Fn() -> ClientResult + Send + 'static,
 ) -> Arc<Fake> {
     let mut shelf = Shelf { objects: objects.into_iter().collect(), writes: 0 };
     Fake::answering(move |operation| match operation {
@@ -44,15 +44,15 @@ struct Shelf {
 }
 
 impl Shelf {
-    fn answer(&mut self, operation: &Operation) -> Done {
+    fn answer(&mut self, operation: &Operation) -> Response {
         match operation {
             Operation::Get { key, .. } => {
                 let state = self.objects.get(key).cloned().unwrap_or_default();
-                Done::Got(Box::new(GetReply {
+                Response::Get(Box::new(GetResponse {
                     context: (!state.is_unwritten()).then(sealed),
                     state,
                     digest: ObjectDigest::new([0; 16]),
-                    answered: Answered::default(),
+                    replicas: ReplicaCounts::default(),
                     round: stator_core::protocol::collect::CollectRound(0),
                     generation: None,
                 }))
@@ -62,14 +62,14 @@ impl Shelf {
                 _ => self.write(&request.key, Content::Tombstone),
             },
             Operation::Delete { key, .. } => self.write(key, Content::Tombstone),
-            Operation::List(request) => Done::Listed(self.list(request)),
+            Operation::List(request) => Response::List(self.list(request)),
             Operation::Strong(_) | Operation::Keys(_) | Operation::Changes(_) => {
                 panic!("these are tested with real nodes")
             }
         }
     }
 
-    fn write(&mut self, key: &ObjectKey, content: Content) -> Done {
+    fn write(&mut self, key: &ObjectKey, content: Content) -> Response {
         self.writes += 1;
         let dot = Dot { actor: ActorId::new(1), counter: self.writes };
         let stamp = Stamp::from_bits(Stamp::at(WRITTEN).to_bits() + self.writes);
@@ -80,10 +80,10 @@ impl Shelf {
         };
         let state = self.objects.entry(key.clone()).or_default();
         state.write(rule, &Context::default(), Sibling { dot, stamp, content });
-        let versions = state.count_shown(WRITTEN).several();
-        Done::Written(PutReply {
+        let versions = state.count_visible(WRITTEN).if_multiple();
+        Response::Put(PutResponse {
             context: sealed(),
-            answered: Answered::default(),
+            replicas: ReplicaCounts::default(),
             versions,
             row: None,
         })

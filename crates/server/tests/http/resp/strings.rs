@@ -159,9 +159,9 @@ async fn values_of_a_bucket_that_expires_expire() {
         let fact = BucketFact {
             cluster_replicas: None,
             fixed: FixedProperties { n: 3, conflicts: ConflictRule::LastWriteWins },
-            made: (Stamp::default(), ME),
+            created_at: (Stamp::default(), ME),
             mutable: MutableProperties { ttl, ..MutableProperties::default() },
-            changed: LastChanges::all((Stamp::default(), ME)),
+            last_changes: LastChanges::all((Stamp::default(), ME)),
         };
         Arc::make_mut(&mut view.buckets).insert(key("redis.0", b"k").bucket().clone(), fact);
     });

@@ -154,7 +154,7 @@ fn a_minority_that_starts_first_deletes_nothing_by_its_own_clocks() {
         }
         drill.start(&nodes[..2]);
         // Even before the silent peers are suspected.
-        assert!(drill.world.view_of(nodes[0]).is_some_and(|view| view.dissent.is_some()));
+        assert!(drill.world.view_of(nodes[0]).is_some_and(|view| view.dissenting_clock.is_some()));
         drill.wait(20);
         let update = Update::Fields([("other".into(), Some(add(1)))].into());
         assert!(
@@ -243,7 +243,7 @@ fn a_renewal_at_the_last_moment_keeps_its_key_or_says_not_found() {
 fn a_healthy_cluster_frees_values_in_seconds_and_collections_in_70() {
     play(5, 8, |drill| {
         let (map, values) = (key("redis.0", "map"), [key("redis.0", "k"), key("strong.a", "k")]);
-        let (field, expiry) = (map.of_member(Container::Map, b"field"), drill.in_seconds(1));
+        let (field, expiry) = (map.member_key(Container::Map, b"field"), drill.in_seconds(1));
         drill.update(0, &map, session(), Expiry::At(expiry));
         for key in &values {
             drill.set(0, key, "a", Expiry::At(expiry));

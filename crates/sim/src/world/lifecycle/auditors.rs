@@ -105,7 +105,7 @@ impl Auditor {
         let listing: BTreeMap<_, _> =
             entries.into_iter().map(|entry| (entry.key, entry.outline)).collect();
         let describe = |state: Option<&ObjectState>| match state {
-            Some(state) if state.count_shown(db.now()).values > 0 => {
+            Some(state) if state.count_visible(db.now()).values > 0 => {
                 format!("present until {:?}", state.last_expiry().map(WallTime::as_millis))
             }
             _ => "absent".to_owned(),

@@ -6,10 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use stator_core::object::context::SealedContext;
 use stator_core::object::{BucketName, Key, Metadata, ObjectKey, Value};
-use stator_core::protocol::request::{ListEntry, Outcome, RequestError, StrongDone, StrongReply};
+use stator_core::protocol::request::{
+    ListEntry, Outcome, RequestError, StrongOutcome, StrongResponse,
+};
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::time::Instant;
-use stator_core::types::{Document, Kind, Rank, Score, ScoreRange, Update, score};
+use stator_core::types::{Document, Kind, Rank, Score, ScoreRange, Update, parse_score};
 use stator_db::{Db, Error, Expiry, Guard, KeyScan, Mutation, Put, Scan, Written};
 
 use super::{LOCKS, SHOP, bucket};
@@ -112,7 +114,7 @@ impl Call {
     fn bucket(&self) -> BucketName {
         match self {
             Self::Lock(_) => bucket(LOCKS),
-            Self::Set(database) => BucketName::of_redis_database(*database),
+            Self::Set(database) => BucketName::for_redis_database(*database),
             _ => bucket(SHOP),
         }
     }
@@ -149,9 +151,9 @@ impl Call {
                 .write(lock(number), Mutation::Put(value, Expiry::Never), Guard::default())
                 .await?
             {
-                Written::Strong(StrongDone { reply: StrongReply::State(state), .. }) => {
-                    Response::Version(state.shown_version())
-                }
+                Written::Strong(StrongResponse {
+                    outcome: StrongOutcome::State(state), ..
+                }) => Response::Version(state.visible_version()),
                 _ => Response::Written(None),
             },
         })
@@ -203,7 +205,7 @@ async fn rank(db: &Db<'_>, key: &ObjectKey) -> Result<Option<String>, Error> {
     }
     let Some(Document::Sorted(members)) = before else { return Ok(None) };
     let rank = |(name, text): (Bytes, Bytes)| -> Rank {
-        (Score::of(score(&text).unwrap_or_default()), name)
+        (Score::new(parse_score(&text).unwrap_or_default()), name)
     };
     let merged = (members.len(), range.select(members.into_iter().map(rank).collect(), TOP));
     Ok((indexed != merged)

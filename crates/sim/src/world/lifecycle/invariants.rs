@@ -19,7 +19,9 @@ impl World {
         let hidden = disk
             .keys(Keyspace::Objects)
             .filter_map(|at| ObjectKey::from_store_key(StoreKey::from_bytes(at.clone())))
-            .filter(|key| self.shard_with(node, key).is_some_and(|shard| shard.skips(key)))
+            .filter(|key| {
+                self.shard_with(node, key).is_some_and(|shard| shard.is_skipped_by_listings(key))
+            })
             .find(|key| disk.latest(Keyspace::Objects, key.store_key().as_bytes()).is_some());
         if let Some(key) = hidden {
             self.amiss(
@@ -39,7 +41,7 @@ impl World {
             view.lifecycles.resolve(&mut key);
             let highest = versions.highest_before(key.generation().0);
             let partition = ring.partition_of(key.token());
-            let owners = &view.placement(ring, partition, None).reads.table[partition.index()];
+            let owners = &view.placement(ring, partition, None).read_ring.table[partition.index()];
             let floors: Vec<u64> = owners
                 .iter()
                 .filter_map(|&owner| self.shard_with(self.layout.place_of(owner), &key)?.version_floor(&key))

@@ -32,10 +32,10 @@ use stator_core::merkle::TreeSum;
 use stator_core::object::{Ballot, ObjectDigest, ObjectKey, StoreKey};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::mark::Mark;
-use stator_core::protocol::message::{Purpose, ReadAnswer, RequestId, ShardMessage};
+use stator_core::protocol::message::{Purpose, ReadResponse, RequestId, ShardMessage};
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
-use stator_core::strong::{Answer, EncodedStrong, Question};
+use stator_core::strong::{EncodedStrong, PaxosRequest, PaxosResponse};
 
 use super::super::code::Code;
 use crate::error::WireError;
@@ -68,21 +68,23 @@ pub(crate) fn state_bytes(message: &ShardMessage) -> Option<usize> {
     let spelled = |key: &ObjectKey, bytes| (!key.store_key().is_hashed()).then_some(bytes);
     match message {
         ShardMessage::Read { key, .. } => spelled(key, 0),
-        ShardMessage::ReadAnswered { answer: ReadAnswer::Digest(Some(_)), .. }
-        | ShardMessage::Replicated { kept_for: None, held: Some(_), stage: Ok(_), .. } => Some(0),
-        ShardMessage::ReadAnswered { answer: ReadAnswer::State(Some(state)), .. } => {
+        ShardMessage::ReadResponse { response: ReadResponse::Digest(Some(_)), .. }
+        | ShardMessage::Replicated {
+            hint_owner: None, service_time: Some(_), stage: Ok(_), ..
+        } => Some(0),
+        ShardMessage::ReadResponse { response: ReadResponse::State(Some(state)), .. } => {
             Some(state.as_bytes().len())
         }
         ShardMessage::Replicate { purpose: Purpose::Write, key, state, .. } => {
             spelled(key, state.as_bytes().len())
         }
-        ShardMessage::AskStrong { key, question, .. } => match &**question {
-            Question::ReadBallot => spelled(key, 0),
-            Question::Accept { state, .. } => spelled(key, state.encoded().as_bytes().len()),
+        ShardMessage::Paxos { key, body: question, .. } => match &**question {
+            PaxosRequest::ReadBallot => spelled(key, 0),
+            PaxosRequest::Accept { state, .. } => spelled(key, state.encoded().as_bytes().len()),
             _ => None,
         },
-        ShardMessage::StrongAnswered { answer, .. } => {
-            matches!(**answer, Ok(Answer::At(_) | Answer::Accepted)).then_some(0)
+        ShardMessage::PaxosResponse { response: answer, .. } => {
+            matches!(**answer, Ok(PaxosResponse::Ballot(_) | PaxosResponse::Accepted)).then_some(0)
         }
         _ => None,
     }
@@ -96,10 +98,18 @@ pub(crate) fn encode(message: &ShardMessage, header: &mut Header, out: &mut Byte
             out.ring(epoch.ring).head(READ, *request).number(round.0);
             out.codes(epoch.level, *kind).key(key);
         }
-        ShardMessage::ReadAnswered { request, round, answer: ReadAnswer::Digest(Some(digest)) } => {
+        ShardMessage::ReadResponse {
+            request,
+            round,
+            response: ReadResponse::Digest(Some(digest)),
+        } => {
             out.head(DIGEST, *request).number(round.0).fixed(digest.as_bytes());
         }
-        ShardMessage::ReadAnswered { request, round, answer: ReadAnswer::State(Some(state)) } => {
+        ShardMessage::ReadResponse {
+            request,
+            round,
+            response: ReadResponse::State(Some(state)),
+        } => {
             out.head(STATE, *request).number(round.0).state(state);
         }
         ShardMessage::Replicate { request, epoch, round, key, state, acks, .. } => {
@@ -109,7 +119,7 @@ pub(crate) fn encode(message: &ShardMessage, header: &mut Header, out: &mut Byte
         ShardMessage::Replicated {
             request,
             round,
-            held: Some(held),
+            service_time: Some(held),
             stage: Ok(stage),
             mark,
             ..
@@ -117,20 +127,21 @@ pub(crate) fn encode(message: &ShardMessage, header: &mut Header, out: &mut Byte
             out.mark(*mark).head(REPLICATED, *request).number(round.0).code(*stage);
             out.number(u64::try_from(held.as_micros()).unwrap_or(u64::MAX));
         }
-        ShardMessage::AskStrong { request, number, epoch, round, key, question } => {
-            let kind = if matches!(**question, Question::ReadBallot) { ASK_BALLOT } else { ACCEPT };
+        ShardMessage::Paxos { request, number, epoch, round, key, body: question } => {
+            let kind =
+                if matches!(**question, PaxosRequest::ReadBallot) { ASK_BALLOT } else { ACCEPT };
             out.ring(epoch.ring).head(kind, *request).number(*number);
             out.number(round.0).code(epoch.level);
             match &**question {
-                Question::Accept { state, next } => {
+                PaxosRequest::Accept { state, next } => {
                     out.ballot(*next).key(key).state(state.encoded())
                 }
                 _ => out.key(key),
             };
         }
-        ShardMessage::StrongAnswered { request, number, answer, mark } => {
+        ShardMessage::PaxosResponse { request, number, response: answer, mark } => {
             match **answer {
-                Ok(Answer::At(at)) => {
+                Ok(PaxosResponse::Ballot(at)) => {
                     out.mark(*mark).head(BALLOT, *request).number(*number).ballot(at)
                 }
                 _ => out.mark(*mark).head(ACCEPTED, *request).number(*number),
@@ -265,12 +276,12 @@ impl Reader<'_> {
                 ShardMessage::Read { request, epoch, round, key: self.key()?, kind }
             }
             DIGEST => {
-                let answer = ReadAnswer::Digest(Some(ObjectDigest::new(self.fixed()?)));
-                ShardMessage::ReadAnswered { request, round, answer }
+                let answer = ReadResponse::Digest(Some(ObjectDigest::new(self.fixed()?)));
+                ShardMessage::ReadResponse { request, round, response: answer }
             }
             STATE => {
-                let answer = ReadAnswer::State(Some(self.state()?));
-                ShardMessage::ReadAnswered { request, round, answer }
+                let answer = ReadResponse::State(Some(self.state()?));
+                ShardMessage::ReadResponse { request, round, response: answer }
             }
             REPLICATE => {
                 let (epoch, acks, key) = (self.epoch()?, self.code()?, self.key()?);
@@ -280,7 +291,14 @@ impl Reader<'_> {
             _ => {
                 let (stage, mark) = (Ok(self.code()?), self.header.mark);
                 let held = Some(Duration::from_micros(self.number()?));
-                ShardMessage::Replicated { request, round, kept_for: None, held, stage, mark }
+                ShardMessage::Replicated {
+                    request,
+                    round,
+                    hint_owner: None,
+                    service_time: held,
+                    stage,
+                    mark,
+                }
             }
         })
     }
@@ -288,30 +306,31 @@ impl Reader<'_> {
     fn strong(&mut self, kind: u8, request: RequestId) -> Option<ShardMessage> {
         let (number, mark) = (self.number()?, self.header.mark);
         let answer = match kind {
-            BALLOT => Answer::At(self.ballot()?),
-            ACCEPTED => Answer::Accepted,
+            BALLOT => PaxosResponse::Ballot(self.ballot()?),
+            ACCEPTED => PaxosResponse::Accepted,
             ASK_BALLOT | ACCEPT => {
                 let (round, epoch) = (CollectRound(self.number()?), self.epoch()?);
                 let next = if kind == ACCEPT { Some(self.ballot()?) } else { None };
                 let key = self.key()?;
                 let question = Box::new(match next {
-                    Some(next) => {
-                        Question::Accept { state: EncodedStrong::new(self.state()?).ok()?, next }
-                    }
-                    None => Question::ReadBallot,
+                    Some(next) => PaxosRequest::Accept {
+                        state: EncodedStrong::new(self.state()?).ok()?,
+                        next,
+                    },
+                    None => PaxosRequest::ReadBallot,
                 });
-                return Some(ShardMessage::AskStrong {
+                return Some(ShardMessage::Paxos {
                     request,
                     number,
                     epoch,
                     round,
                     key,
-                    question,
+                    body: question,
                 });
             }
             _ => return None,
         };
-        Some(ShardMessage::StrongAnswered { request, number, answer: Box::new(Ok(answer)), mark })
+        Some(ShardMessage::PaxosResponse { request, number, response: Box::new(Ok(answer)), mark })
     }
 
     #[inline]

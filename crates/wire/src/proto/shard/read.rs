@@ -8,7 +8,7 @@ use stator_core::encoded::EncodedState;
 use stator_core::identity::NodeId;
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::message::{
-    Purpose, ReadAnswer, ReplicateRefusal, RequestId, ShardMessage,
+    Purpose, ReadResponse, ReplicateRefusal, RequestId, ShardMessage,
 };
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
@@ -43,8 +43,8 @@ impl TryFrom<ShardFrame> for ShardMessage {
             ShardKind::Replicated(message) => Self::Replicated {
                 request: RequestId::from_bits(message.request),
                 round: CollectRound(message.round),
-                kept_for: message.kept_for.map(NodeId::new),
-                held: message.held.map(Duration::from_micros),
+                hint_owner: message.kept_for.map(NodeId::new),
+                service_time: message.held.map(Duration::from_micros),
                 mark: mark(message.mark),
                 stage: match known("replicated.stage", message.stage)? {
                     Stage::Reached(code) => Ok(Code::of_code("replicated.stage", code)?),
@@ -62,20 +62,20 @@ impl TryFrom<ShardFrame> for ShardMessage {
                 key: object_key("read.key", (message.bucket, message.key))?,
                 kind: Code::of_code("read.wish", message.kind)?,
             },
-            ShardKind::ReadAnswered(message) => Self::ReadAnswered {
+            ShardKind::ReadAnswered(message) => Self::ReadResponse {
                 request: RequestId::from_bits(message.request),
                 round: CollectRound(message.round),
-                answer: known("read_answered.answer", message.answer)?.try_into()?,
+                response: known("read_answered.answer", message.answer)?.try_into()?,
             },
             ShardKind::ForwardPut(message) => Self::ForwardPut {
                 request: RequestId::from_bits(message.request),
                 ring: RingVersion(message.ring),
-                asked: Box::new(required("forward_put.asked", message.asked)?.try_into()?),
+                body: Box::new(required("forward_put.asked", message.asked)?.try_into()?),
                 remaining: required("forward_put.remaining", message.remaining)?
                     .duration("forward_put.remaining")?,
                 expires: message.expires.map(Into::into),
             },
-            ShardKind::PutAnswered(message) => Self::PutAnswered {
+            ShardKind::PutAnswered(message) => Self::PutResponse {
                 request: RequestId::from_bits(message.request),
                 result: match known("put_answered.result", message.result)? {
                     PutResult::Done(reply) => Ok(reply.try_into()?),
@@ -85,9 +85,9 @@ impl TryFrom<ShardFrame> for ShardMessage {
             ShardKind::List(message) => Self::List {
                 request: RequestId::from_bits(message.request),
                 epoch: epoch(message.ring, message.level)?,
-                asked: Box::new(required("list.asked", message.asked)?.try_into()?),
+                body: Box::new(required("list.asked", message.asked)?.try_into()?),
             },
-            ShardKind::Listed(message) => Self::Listed {
+            ShardKind::Listed(message) => Self::ListResponse {
                 request: RequestId::from_bits(message.request),
                 page: message.page.map(TryInto::try_into).transpose()?,
             },
@@ -113,7 +113,7 @@ pub(super) fn epoch(ring: u64, level: u32) -> Result<Epoch, WireError> {
     Ok(Epoch { ring: RingVersion(ring), level: Code::of_code("epoch.level", level)? })
 }
 
-impl TryFrom<Answer> for ReadAnswer {
+impl TryFrom<Answer> for ReadResponse {
     type Error = WireError;
 
     fn try_from(answer: Answer) -> Result<Self, WireError> {

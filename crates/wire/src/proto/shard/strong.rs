@@ -8,11 +8,11 @@ use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::mark::Mark;
 use stator_core::protocol::message::{RequestId, ShardMessage};
 use stator_core::protocol::probe::ProcessTime;
-use stator_core::protocol::request::{RequestError, StrongReply, StrongRequest};
+use stator_core::protocol::request::{RequestError, StrongOutcome, StrongRequest};
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
 use stator_core::strong::{
-    Answer, Change, Condition, EncodedStrong, Question, Refusal, Revision, Work, Write,
+    Change, Condition, EncodedStrong, PaxosRequest, PaxosResponse, Refusal, Revision, Work, Write,
 };
 use stator_core::time::WallTime;
 
@@ -88,38 +88,40 @@ impl From<StrongBallotMessage> for Ballot {
 }
 
 /// A question, and the siblings of its state.
-fn from_question(question: &Question) -> (QuestionKind, Option<Bytes>) {
+fn from_question(question: &PaxosRequest) -> (QuestionKind, Option<Bytes>) {
     let parts = |encoded: &EncodedStrong| match encoded.decode() {
         Ok(state) if state.legacy.is_some() => (state.encode_without_legacy(), legacy(&state)),
         _ => (encoded.encoded().as_bytes().clone(), None),
     };
     match question {
-        Question::Read => (QuestionKind::Read(()), None),
-        Question::ReadBallot => (QuestionKind::ReadBallot(()), None),
-        Question::Prepare(ballot) => (QuestionKind::Prepare((*ballot).into()), None),
-        Question::Accept { state, next } => {
+        PaxosRequest::Read => (QuestionKind::Read(()), None),
+        PaxosRequest::ReadBallot => (QuestionKind::ReadBallot(()), None),
+        PaxosRequest::Prepare(ballot) => (QuestionKind::Prepare((*ballot).into()), None),
+        PaxosRequest::Accept { state, next } => {
             let (state, legacy) = parts(state);
             (QuestionKind::Accept(AcceptMessage { state, next: Some((*next).into()) }), legacy)
         }
-        Question::Copy(state) => {
+        PaxosRequest::Copy(state) => {
             let (state, legacy) = parts(state);
             (QuestionKind::Copy(state), legacy)
         }
     }
 }
 
-fn question(kind: QuestionKind, legacy: Option<&Bytes>) -> Result<Question, WireError> {
+fn question(kind: QuestionKind, legacy: Option<&Bytes>) -> Result<PaxosRequest, WireError> {
     Ok(match kind {
-        QuestionKind::Read(()) => Question::Read,
-        QuestionKind::ReadBallot(()) => Question::ReadBallot,
-        QuestionKind::Prepare(ballot) => Question::Prepare(ballot.into()),
-        QuestionKind::Accept(accept) => Question::Accept {
-            state: EncodedStrong::of(&state("ask_strong.accept", &accept.state, legacy)?),
+        QuestionKind::Read(()) => PaxosRequest::Read,
+        QuestionKind::ReadBallot(()) => PaxosRequest::ReadBallot,
+        QuestionKind::Prepare(ballot) => PaxosRequest::Prepare(ballot.into()),
+        QuestionKind::Accept(accept) => PaxosRequest::Accept {
+            state: EncodedStrong::from_state(&state("ask_strong.accept", &accept.state, legacy)?),
             next: required("ask_strong.next", accept.next)?.into(),
         },
-        QuestionKind::Copy(bytes) => {
-            Question::Copy(EncodedStrong::of(&state("ask_strong.copy", &bytes, legacy)?))
-        }
+        QuestionKind::Copy(bytes) => PaxosRequest::Copy(EncodedStrong::from_state(&state(
+            "ask_strong.copy",
+            &bytes,
+            legacy,
+        )?)),
     })
 }
 
@@ -128,7 +130,7 @@ impl AskStrong {
         (request, number): (RequestId, u64),
         (epoch, round): (Epoch, CollectRound),
         key: &ObjectKey,
-        question: &Question,
+        question: &PaxosRequest,
     ) -> Self {
         let ((bucket, key), (question, legacy)) = (from_object_key(key), from_question(question));
         Self {
@@ -149,13 +151,13 @@ impl TryFrom<AskStrong> for ShardMessage {
     type Error = WireError;
 
     fn try_from(message: AskStrong) -> Result<Self, WireError> {
-        Ok(Self::AskStrong {
+        Ok(Self::Paxos {
             request: RequestId::from_bits(message.request),
             number: message.number,
             epoch: epoch(message.ring, message.level)?,
             round: CollectRound(message.round),
             key: object_key("ask_strong.key", (message.bucket, message.key))?,
-            question: Box::new(question(
+            body: Box::new(question(
                 known("ask_strong.question", message.question)?,
                 message.legacy.as_ref(),
             )?),
@@ -167,23 +169,23 @@ impl StrongAnswered {
     pub(super) fn of(
         request: RequestId,
         number: u64,
-        answer: &Result<Answer, Epoch>,
+        answer: &Result<PaxosResponse, Epoch>,
         mark: Mark,
     ) -> Self {
         let legacy = match answer {
-            Ok(Answer::Has { state, .. }) => legacy(state),
+            Ok(PaxosResponse::State { state, .. }) => legacy(state),
             _ => None,
         };
         let answer = match answer {
-            Ok(Answer::Has { state, is_durable: true }) => {
+            Ok(PaxosResponse::State { state, is_durable: true }) => {
                 AnswerKind::Durable(state.encode_without_legacy())
             }
-            Ok(Answer::Has { state, is_durable: false }) => {
+            Ok(PaxosResponse::State { state, is_durable: false }) => {
                 AnswerKind::Received(state.encode_without_legacy())
             }
-            Ok(Answer::At(ballot)) => AnswerKind::At((*ballot).into()),
-            Ok(Answer::Accepted) => AnswerKind::Accepted(()),
-            Ok(Answer::Outbid(ballot)) => AnswerKind::Outbid((*ballot).into()),
+            Ok(PaxosResponse::Ballot(ballot)) => AnswerKind::At((*ballot).into()),
+            Ok(PaxosResponse::Accepted) => AnswerKind::Accepted(()),
+            Ok(PaxosResponse::Outbid(ballot)) => AnswerKind::Outbid((*ballot).into()),
             Err(epoch) => AnswerKind::Behind((*epoch).into()),
         };
         Self {
@@ -201,21 +203,21 @@ impl TryFrom<StrongAnswered> for ShardMessage {
 
     fn try_from(message: StrongAnswered) -> Result<Self, WireError> {
         let has = |bytes: &Bytes, is_durable| {
-            Ok::<_, WireError>(Answer::Has {
+            Ok::<_, WireError>(PaxosResponse::State {
                 state: state("strong_answered.state", bytes, message.legacy.as_ref())?,
                 is_durable,
             })
         };
-        Ok(Self::StrongAnswered {
+        Ok(Self::PaxosResponse {
             request: RequestId::from_bits(message.request),
             number: message.number,
             mark: mark(message.mark),
-            answer: Box::new(match known("strong_answered.answer", message.answer)? {
+            response: Box::new(match known("strong_answered.answer", message.answer)? {
                 AnswerKind::Durable(bytes) => Ok(has(&bytes, true)?),
                 AnswerKind::Received(bytes) => Ok(has(&bytes, false)?),
-                AnswerKind::At(ballot) => Ok(Answer::At(ballot.into())),
-                AnswerKind::Accepted(()) => Ok(Answer::Accepted),
-                AnswerKind::Outbid(ballot) => Ok(Answer::Outbid(ballot.into())),
+                AnswerKind::At(ballot) => Ok(PaxosResponse::Ballot(ballot.into())),
+                AnswerKind::Accepted(()) => Ok(PaxosResponse::Accepted),
+                AnswerKind::Outbid(ballot) => Ok(PaxosResponse::Outbid(ballot.into())),
                 AnswerKind::Behind(behind) => Err(epoch(behind.ring, behind.level)?),
             }),
         })
@@ -228,9 +230,9 @@ impl From<&Write> for WriteMessage {
         Self {
             id_high,
             id_low,
-            asked: write.asked.as_millis(),
-            may_be_done: write.may_be_done,
-            is_named: write.is_named,
+            asked: write.requested_at.as_millis(),
+            may_be_done: write.may_be_applied,
+            is_named: write.has_client_id,
             fence: write.fence,
             condition: Some(match &write.condition {
                 Condition::None => ConditionKind::Always(()),
@@ -243,7 +245,7 @@ impl From<&Write> for WriteMessage {
                 Condition::Exists => ConditionKind::Exists(()),
                 Condition::Equals(bytes) => ConditionKind::Equals(bytes.clone()),
                 Condition::Unchanged(revision) => ConditionKind::Versions(VersionsMessage {
-                    versions: vec![revision.shown_version()],
+                    versions: vec![revision.visible_version()],
                 }),
             }),
             revision: match write.condition {
@@ -253,7 +255,7 @@ impl From<&Write> for WriteMessage {
             change: Some(match &write.change {
                 Change::Put(value) => ChangeKind::Put((&Content::Value(value.clone())).into()),
                 Change::Delete => ChangeKind::Put((&Content::Tombstone).into()),
-                Change::Add { number, expires_at } => ChangeKind::Add(AddMessage {
+                Change::Add { delta: number, expires_at } => ChangeKind::Add(AddMessage {
                     number: *number,
                     expires_at: expires_at.map(WallTime::as_millis),
                 }),
@@ -271,9 +273,9 @@ impl TryFrom<WriteMessage> for Write {
     fn try_from(write: WriteMessage) -> Result<Self, WireError> {
         Ok(Self {
             id: joined(write.id_high, write.id_low),
-            asked: WallTime::from_millis(write.asked),
-            may_be_done: write.may_be_done,
-            is_named: write.is_named,
+            requested_at: WallTime::from_millis(write.asked),
+            may_be_applied: write.may_be_done,
+            has_client_id: write.is_named,
             fence: write.fence,
             condition: match known("write.condition", write.condition)? {
                 _ if let Some(revision) = write.revision => Condition::Unchanged(revision.into()),
@@ -289,7 +291,7 @@ impl TryFrom<WriteMessage> for Write {
                     Content::Tombstone => Change::Delete,
                 },
                 ChangeKind::Add(AddMessage { number, expires_at }) => {
-                    Change::Add { number, expires_at: expires_at.map(WallTime::from_millis) }
+                    Change::Add { delta: number, expires_at: expires_at.map(WallTime::from_millis) }
                 }
                 ChangeKind::Append(bytes) => Change::Append(bytes),
                 ChangeKind::ExpireAt(at) => Change::Expire(Some(WallTime::from_millis(at))),
@@ -334,7 +336,7 @@ impl TryFrom<ForwardStrong> for ShardMessage {
         Ok(Self::ForwardStrong {
             request: RequestId::from_bits(message.request),
             ring: RingVersion(message.ring),
-            asked: Box::new(StrongRequest {
+            body: Box::new(StrongRequest {
                 key,
                 work: write.map_or(Work::Read, Work::Write),
                 context: None,
@@ -348,24 +350,24 @@ impl TryFrom<ForwardStrong> for ShardMessage {
 }
 
 impl StrongReplied {
-    pub(super) fn of(request: RequestId, result: &Result<StrongReply, RequestError>) -> Self {
+    pub(super) fn of(request: RequestId, result: &Result<StrongOutcome, RequestError>) -> Self {
         let legacy = match result {
-            Ok(StrongReply::State(state) | StrongReply::Refused(_, state)) => legacy(state),
+            Ok(StrongOutcome::State(state) | StrongOutcome::Refused(_, state)) => legacy(state),
             _ => None,
         };
         let result = match result {
-            Ok(StrongReply::State(state)) => ResultKind::State(state.encode_without_legacy()),
-            Ok(StrongReply::Before { version, sum }) => {
+            Ok(StrongOutcome::State(state)) => ResultKind::State(state.encode_without_legacy()),
+            Ok(StrongOutcome::Duplicate { version, sum }) => {
                 ResultKind::Before(BeforeMessage { version: *version, sum: *sum })
             }
-            Ok(StrongReply::Refused(why, state)) => ResultKind::Refused(RefusedMessage {
+            Ok(StrongOutcome::Refused(why, state)) => ResultKind::Refused(RefusedMessage {
                 state: state.encode_without_legacy(),
                 why: Some(match why {
                     Refusal::Condition => RefusalKind::Condition(()),
                     Refusal::Fence(token) => RefusalKind::Fence(*token),
                     Refusal::NotANumber => RefusalKind::NotANumber(()),
                     Refusal::TooLarge => RefusalKind::TooLarge(()),
-                    Refusal::OtherWrite => RefusalKind::OtherWrite(()),
+                    Refusal::IdReused => RefusalKind::OtherWrite(()),
                 }),
             }),
             Err(error) => ResultKind::Failed(error.into()),
@@ -382,10 +384,10 @@ impl TryFrom<StrongReplied> for ShardMessage {
         let legacy = message.legacy.as_ref();
         let result = match known("strong_replied.result", message.result)? {
             ResultKind::State(bytes) => {
-                Ok(StrongReply::State(state("strong_replied.state", &bytes, legacy)?))
+                Ok(StrongOutcome::State(state("strong_replied.state", &bytes, legacy)?))
             }
             ResultKind::Before(BeforeMessage { version, sum }) => {
-                Ok(StrongReply::Before { version, sum })
+                Ok(StrongOutcome::Duplicate { version, sum })
             }
             ResultKind::Refused(refused) => {
                 let why = match known("strong_replied.why", refused.why)? {
@@ -393,15 +395,15 @@ impl TryFrom<StrongReplied> for ShardMessage {
                     RefusalKind::Fence(token) => Refusal::Fence(token),
                     RefusalKind::NotANumber(()) => Refusal::NotANumber,
                     RefusalKind::TooLarge(()) => Refusal::TooLarge,
-                    RefusalKind::OtherWrite(()) => Refusal::OtherWrite,
+                    RefusalKind::OtherWrite(()) => Refusal::IdReused,
                 };
-                Ok(StrongReply::Refused(
+                Ok(StrongOutcome::Refused(
                     why,
                     state("strong_replied.refused", &refused.state, legacy)?,
                 ))
             }
             ResultKind::Failed(error) => Err(error.try_into()?),
         };
-        Ok(Self::StrongReplied { request, result: Box::new(result) })
+        Ok(Self::StrongResponse { request, result: Box::new(result) })
     }
 }

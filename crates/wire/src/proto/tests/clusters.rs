@@ -8,7 +8,7 @@ use proptest::option;
 use proptest::prelude::{BoxedStrategy, Just, Strategy, any, prop_oneof};
 use proptest::sample::{Index, select};
 use stator_core::access::{
-    Access, Grant, Known, Limits, PasswordHash, Right, Scope, Secret, SecretId, User,
+    Access, Grant, Limits, PasswordHash, Permission, Scope, Secret, SecretId, User, UserEntry,
 };
 use stator_core::bucket::{BucketFact, FixedProperties, LastChanges, Moment, MutableProperties};
 use stator_core::identity::{BootNonce, BootNumber, ClusterId, NodeId};
@@ -156,9 +156,9 @@ pub(super) fn bucket_fact() -> impl Strategy<Value = BucketFact> {
     (fixed, at(), mutable, changed).prop_map(|(fixed, made, mutable, changed)| BucketFact {
         cluster_replicas: None,
         fixed,
-        made,
+        created_at: made,
         mutable,
-        changed,
+        last_changes: changed,
     })
 }
 
@@ -193,9 +193,10 @@ fn grant() -> impl Strategy<Value = Grant> {
     let keys = (bucket(), vec(any::<u8>(), 0..4));
     let keys = keys.prop_map(|(bucket, prefix)| Scope::Keys { bucket, prefix: prefix.into() });
     // `backup` has no code and no scope of its own, and a test of its own.
-    let rights: Vec<_> = Right::ALL.into_iter().filter(|right| *right != Right::Backup).collect();
+    let rights: Vec<_> =
+        Permission::ALL.into_iter().filter(|right| *right != Permission::Backup).collect();
     (select(rights), prop_oneof![Just(Scope::Everything), keys])
-        .prop_map(|(right, scope)| Grant { right, scope })
+        .prop_map(|(right, scope)| Grant { permission: right, scope })
 }
 
 fn user() -> impl Strategy<Value = User> {
@@ -212,9 +213,14 @@ fn user() -> impl Strategy<Value = User> {
 pub(super) fn access() -> impl Strategy<Value = Access> {
     let name = "[a-z0-9@.][a-z0-9@._-]{0,5}".prop_map(|name| name.parse().expect("a name"));
     let known = (option::of(moment()), option::of(user()));
-    let names = btree_map(name, known.prop_map(|(removed, user)| Known { removed, user }), 0..3);
-    (names, btree_map(bucket(), limits(), 0..3), option::of(moment()))
-        .prop_map(|(names, limits, reset)| Access { names, limits, reset, ..Access::default() })
+    let names = btree_map(
+        name,
+        known.prop_map(|(removed, user)| UserEntry { removed_at: removed, user }),
+        0..3,
+    );
+    (names, btree_map(bucket(), limits(), 0..3), option::of(moment())).prop_map(
+        |(names, limits, reset)| Access { names, limits, reset_at: reset, ..Access::default() },
+    )
 }
 
 pub(super) fn facts() -> BoxedStrategy<Facts> {
@@ -298,13 +304,19 @@ pub(super) fn membership_message() -> BoxedStrategy<MembershipMessage> {
         )
             .prop_map(|(sequence, heard, wants_answer, supports, clock)| {
                 let clock = clock.map(|(instant, wall, echo)| ClockSample {
-                    sent: Now {
+                    sent_at: Now {
                         instant: Instant::from_micros(instant),
                         wall: WallTime::from_millis(wall),
                     },
                     echo: echo.map(Instant::from_micros),
                 });
-                MembershipMessage::Heartbeat { sequence, heard, wants_answer, supports, clock }
+                MembershipMessage::Heartbeat {
+                    sequence,
+                    echo: heard,
+                    wants_response: wants_answer,
+                    feature_level: supports,
+                    clock,
+                }
             }),
         any::<u64>().prop_map(|fingerprint| MembershipMessage::Probe { fingerprint }),
         facts_digest().prop_map(MembershipMessage::Digest),
@@ -312,7 +324,7 @@ pub(super) fn membership_message() -> BoxedStrategy<MembershipMessage> {
             .prop_map(|(facts, wants)| MembershipMessage::Delta { facts, wants }),
         (any::<u64>(), boxed_facts())
             .prop_map(|(number, facts)| MembershipMessage::Push { number, facts }),
-        any::<u64>().prop_map(|number| MembershipMessage::Pushed { number }),
+        any::<u64>().prop_map(|number| MembershipMessage::PushAck { number }),
         (ring_version(), register_message())
             .prop_map(|(base, message)| MembershipMessage::Register { base, message }),
     ]

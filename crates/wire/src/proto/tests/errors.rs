@@ -2,8 +2,8 @@
 
 use stator_core::identity::{ActorId, BootNumber};
 use stator_core::object::context::ContextError;
-use stator_core::protocol::collect::{CollectAnswer, CollectRound};
-use stator_core::protocol::message::{Completeness, ExchangeAnswer};
+use stator_core::protocol::collect::{CollectResponse, CollectRound};
+use stator_core::protocol::message::{Completeness, ExchangeResponse};
 use stator_core::protocol::request::RequestError;
 use stator_core::quorum::ImpossibleQuorum;
 use stator_core::token::Partition;
@@ -24,15 +24,19 @@ fn errors() -> Vec<RequestError> {
         RequestError::NotMember,
         RequestError::Expired,
         RequestError::Indeterminate { needed: 3, acked: 1 },
-        RequestError::ReadTimeout { needed: 3, answered: 1 },
+        RequestError::ReadTimeout { needed: 3, received: 1 },
         RequestError::Damaged("a record's checksum is wrong".to_owned()),
     ];
     for name in ["r", "pr", "w", "pw", "dw", "node_confirms"] {
-        errors.push(ImpossibleQuorum::MoreThanReplicas { name, asked: 4, n: 3 }.into());
+        errors.push(ImpossibleQuorum::MoreThanReplicas { name, requested: 4, n: 3 }.into());
         errors.push(ImpossibleQuorum::Zero { name }.into());
         for whole_name in ["r", "w"] {
-            let impossible =
-                ImpossibleQuorum::MoreThanWhole { name, asked: 3, whole_name, whole: 2 };
+            let impossible = ImpossibleQuorum::MoreThanTotal {
+                name,
+                requested: 3,
+                total_name: whole_name,
+                total: 2,
+            };
             errors.push(impossible.into());
         }
     }
@@ -42,7 +46,7 @@ fn errors() -> Vec<RequestError> {
 #[test]
 fn every_error_of_a_forwarded_put_comes_back() {
     for error in errors() {
-        let sent = ShardMessage::PutAnswered { request: RequestId::new(1, 2), result: Err(error) };
+        let sent = ShardMessage::PutResponse { request: RequestId::new(1, 2), result: Err(error) };
         assert_eq!(decode_shard(encoded(&sent, encode_shard)), Ok(sent));
     }
 }
@@ -52,20 +56,25 @@ fn every_error_of_a_forwarded_put_comes_back() {
 fn pins_and_a_common_loss_come_back() {
     let (request, round) = (RequestId::new(1, 2), CollectRound(3));
     let pinned = [(1, ActorId::new(7))].into();
-    let answer = CollectAnswer::Agreed { same: vec![false, true], live: None, pinned };
+    let answer = CollectResponse::Agreed { matches: vec![false, true], live: None, pinned };
     for sent in [
-        ShardMessage::Collected { request, partition: Partition::new(9), round, answer },
-        ShardMessage::ExchangeAnswered {
+        ShardMessage::CollectResponse {
             request,
+            partition: Partition::new(9),
             round,
-            has: Completeness::Reset(BootNumber(4)),
-            answer: ExchangeAnswer::Same,
+            response: answer,
         },
-        ShardMessage::ExchangeAnswered {
+        ShardMessage::ExchangeResponse {
             request,
             round,
-            has: Completeness::Lost(BootNumber(5)),
-            answer: ExchangeAnswer::Same,
+            completeness: Completeness::Reset(BootNumber(4)),
+            response: ExchangeResponse::Same,
+        },
+        ShardMessage::ExchangeResponse {
+            request,
+            round,
+            completeness: Completeness::Lost(BootNumber(5)),
+            response: ExchangeResponse::Same,
         },
     ] {
         assert_eq!(decode_shard(encoded(&sent, encode_shard)), Ok(sent));

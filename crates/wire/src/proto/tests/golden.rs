@@ -23,7 +23,7 @@ use stator_core::object::ObjectState;
 use stator_core::protocol::changes::{ChangeEntry, ChangesPage, Fingerprint, Offset};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::copy::{CopiedLeaves, CopyAnswer};
-use stator_core::protocol::message::{Completeness, ExchangeAnswer, ExchangeAsk, RequestId};
+use stator_core::protocol::message::{Completeness, ExchangeRequest, ExchangeResponse, RequestId};
 use stator_core::protocol::request::{RequestError, StrongRequest};
 use stator_core::ring::transfer::MoveLevel;
 use stator_core::ring::{ReplicaHistory, Ring, StagedChange, WHOLE_RING};
@@ -208,7 +208,7 @@ fn later_fields(golden: &mut Golden) {
     let forward = ShardMessage::ForwardStrong {
         request: RequestId::from_bits(1),
         ring: RingVersion(2),
-        asked: Box::new(StrongRequest { key: key(), work: Work::Read, context: None }),
+        body: Box::new(StrongRequest { key: key(), work: Work::Read, context: None }),
         remaining: Duration::from_secs(3),
         expires: None,
         keeps_value: true,
@@ -227,14 +227,14 @@ fn later_fields(golden: &mut Golden) {
     let page = Some(Box::new(ChangesPage { shards: 1, entries, ..ChangesPage::default() }));
     golden.sample(
         "changes, members",
-        ShardMessage::ChangesAnswered { request, page },
+        ShardMessage::ChangesResponse { request, page },
         encode_shard,
         decode_shard,
     );
 
     let fact = first_of(clusters::node_fact());
     let conversion = ConversionFact {
-        led: Some(Conversion { database: 0, id: 7 }),
+        leading: Some(Conversion { database: 0, id: 7 }),
         verdicts: [(7, true), (8, false)].into(),
     };
     let facts = Facts {
@@ -254,7 +254,7 @@ fn first_of<T: std::fmt::Debug>(strategy: impl Strategy<Value = T>) -> T {
 /// Streamed ranges, and changes of the whole ring.
 fn scaling(golden: &mut Golden) {
     let (request, round, token) = (RequestId::from_bits(1), CollectRound(2), Token::new);
-    let ask = ExchangeAsk::Ranges {
+    let ask = ExchangeRequest::Ranges {
         ranges: vec![(token(1), token(2)), (token(5), token(5))],
         page_bytes: 300,
     };
@@ -263,17 +263,22 @@ fn scaling(golden: &mut Golden) {
         ring: RingVersion(3),
         partition: Partition::new(4),
         round,
-        ask,
+        body: ask,
     };
     golden.sample("exchange, ranges", ranges, encode_shard, decode_shard);
-    let answer = ExchangeAnswer::Page {
-        states: vec![(key(), EncodedState::of(&ObjectState::default()))],
+    let answer = ExchangeResponse::Page {
+        states: vec![(key(), EncodedState::from_state(&ObjectState::default()))],
         next: Some(token(5)),
     };
-    let page = ShardMessage::ExchangeAnswered { request, round, has: Completeness::Whole, answer };
+    let page = ShardMessage::ExchangeResponse {
+        request,
+        round,
+        completeness: Completeness::Complete,
+        response: answer,
+    };
     golden.sample("exchange, page", page, encode_shard, decode_shard);
 
-    let replica_history = Some(ReplicaHistory { founding: 3, lowest: 1 });
+    let replica_history = Some(ReplicaHistory { initial: 3, lowest: 1 });
     let staged = |change: StagedChange| {
         (
             (WHOLE_RING, change.slot()),

@@ -212,6 +212,6 @@ fn facts_that_contradict_themselves() {
 fn a_founded_ring_can_be_sent() {
     let member = Member { name: "n1".into(), zone: String::new(), weight: Weight::DEFAULT };
     let count = PartitionCount::new(256).unwrap();
-    let ring = Ring::found(ClusterId::new(1), count, 3, NodeId::new(1), member);
+    let ring = Ring::bootstrap(ClusterId::new(1), count, 3, NodeId::new(1), member);
     assert_eq!(decode_ring(encoded(&ring, encode_ring)), Ok(ring));
 }

@@ -3,12 +3,12 @@
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::{BoxedStrategy, Just, Strategy, any, prop_oneof};
-use stator_core::object::{Ballot, Content, Remembered, StrongState, WriteId};
+use stator_core::object::{Ballot, Content, StrongState, WriteId, WriteRecord};
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::message::{RequestId, ShardMessage};
-use stator_core::protocol::request::{StrongReply, StrongRequest};
+use stator_core::protocol::request::{StrongOutcome, StrongRequest};
 use stator_core::strong::{
-    Answer, Change, Condition, EncodedStrong, Question, Refusal, Revision, Work, Write,
+    Change, Condition, EncodedStrong, PaxosRequest, PaxosResponse, Refusal, Revision, Work, Write,
 };
 use stator_core::time::WallTime;
 
@@ -28,16 +28,16 @@ fn id() -> impl Strategy<Value = WriteId> {
 
 fn state() -> BoxedStrategy<StrongState> {
     let write = (id(), any::<(bool, bool)>(), time(), any::<u64>(), option::of(any::<i64>()))
-        .prop_map(|(id, (is_named, is_refused), asked, version, sum)| Remembered {
+        .prop_map(|(id, (is_named, is_refused), asked, version, sum)| WriteRecord {
             id,
-            is_named,
+            is_retryable: is_named,
             is_refused,
-            asked,
+            requested_at: asked,
             version,
             sum,
         });
     let numbers = (ballot(), any::<u64>(), any::<u64>());
-    let recent = vec(write, 0..=StrongState::MOST_RECENT);
+    let recent = vec(write, 0..=StrongState::MAX_RECENT_WRITES);
     let legacy = option::of(values::object_state());
     (numbers, values::content(), legacy, time(), recent, [time(), time()])
         .prop_map(|((ballot, version, fence), content, legacy, written, recent, forgotten)| {
@@ -47,33 +47,36 @@ fn state() -> BoxedStrategy<StrongState> {
                 content,
                 legacy: None,
                 fence,
-                written,
+                written_at: written,
                 recent,
-                forgotten,
+                forgotten_until: forgotten,
             };
             legacy.into_iter().fold(state, StrongState::with_legacy)
         })
         .boxed()
 }
 
-fn question() -> BoxedStrategy<Question> {
+fn question() -> BoxedStrategy<PaxosRequest> {
     prop_oneof![
-        Just(Question::Read),
-        Just(Question::ReadBallot),
-        ballot().prop_map(Question::Prepare),
-        (state(), ballot())
-            .prop_map(|(state, next)| Question::Accept { state: EncodedStrong::of(&state), next }),
-        state().prop_map(|state| Question::Copy(EncodedStrong::of(&state))),
+        Just(PaxosRequest::Read),
+        Just(PaxosRequest::ReadBallot),
+        ballot().prop_map(PaxosRequest::Prepare),
+        (state(), ballot()).prop_map(|(state, next)| PaxosRequest::Accept {
+            state: EncodedStrong::from_state(&state),
+            next
+        }),
+        state().prop_map(|state| PaxosRequest::Copy(EncodedStrong::from_state(&state))),
     ]
     .boxed()
 }
 
-fn answer() -> BoxedStrategy<Answer> {
+fn answer() -> BoxedStrategy<PaxosResponse> {
     prop_oneof![
-        (state(), any::<bool>()).prop_map(|(state, is_durable)| Answer::Has { state, is_durable }),
-        ballot().prop_map(Answer::At),
-        Just(Answer::Accepted),
-        ballot().prop_map(Answer::Outbid),
+        (state(), any::<bool>())
+            .prop_map(|(state, is_durable)| PaxosResponse::State { state, is_durable }),
+        ballot().prop_map(PaxosResponse::Ballot),
+        Just(PaxosResponse::Accepted),
+        ballot().prop_map(PaxosResponse::Outbid),
     ]
     .boxed()
 }
@@ -102,7 +105,7 @@ fn write() -> BoxedStrategy<Write> {
             Content::Tombstone => Change::Delete,
         }),
         (any::<i64>(), option::of(time()))
-            .prop_map(|(number, expires_at)| Change::Add { number, expires_at }),
+            .prop_map(|(number, expires_at)| Change::Add { delta: number, expires_at }),
         values::bytes(20).prop_map(Change::Append),
         option::of(time()).prop_map(Change::Expire),
     ];
@@ -110,9 +113,9 @@ fn write() -> BoxedStrategy<Write> {
     (known, condition, option::of(any::<u64>()), change)
         .prop_map(|((id, is_named, asked, may_be_done), condition, fence, change)| Write {
             id,
-            is_named,
-            asked,
-            may_be_done,
+            has_client_id: is_named,
+            requested_at: asked,
+            may_be_applied: may_be_done,
             condition,
             fence,
             change,
@@ -120,19 +123,19 @@ fn write() -> BoxedStrategy<Write> {
         .boxed()
 }
 
-fn reply() -> BoxedStrategy<StrongReply> {
+fn reply() -> BoxedStrategy<StrongOutcome> {
     let refusal = prop_oneof![
         Just(Refusal::Condition),
         any::<u64>().prop_map(Refusal::Fence),
         Just(Refusal::NotANumber),
         Just(Refusal::TooLarge),
-        Just(Refusal::OtherWrite),
+        Just(Refusal::IdReused),
     ];
     prop_oneof![
-        state().prop_map(StrongReply::State),
+        state().prop_map(StrongOutcome::State),
         (any::<u64>(), option::of(any::<i64>()))
-            .prop_map(|(version, sum)| StrongReply::Before { version, sum }),
-        (refusal, state()).prop_map(|(why, state)| StrongReply::Refused(why, state)),
+            .prop_map(|(version, sum)| StrongOutcome::Duplicate { version, sum }),
+        (refusal, state()).prop_map(|(why, state)| StrongOutcome::Refused(why, state)),
     ]
     .boxed()
 }
@@ -147,19 +150,12 @@ pub(super) fn message() -> BoxedStrategy<ShardMessage> {
         (heading, values::object_key(), question()).prop_map(
             |((request, number, epoch, round), key, question)| {
                 let round = CollectRound(round);
-                ShardMessage::AskStrong {
-                    request,
-                    number,
-                    epoch,
-                    round,
-                    key,
-                    question: Box::new(question),
-                }
+                ShardMessage::Paxos { request, number, epoch, round, key, body: Box::new(question) }
             }
         ),
         (request(), any::<u64>(), answered, values::mark()).prop_map(
             |(request, number, answer, mark)| {
-                ShardMessage::StrongAnswered { request, number, answer: Box::new(answer), mark }
+                ShardMessage::PaxosResponse { request, number, response: Box::new(answer), mark }
             }
         ),
         (
@@ -175,13 +171,13 @@ pub(super) fn message() -> BoxedStrategy<ShardMessage> {
                 ShardMessage::ForwardStrong {
                     request,
                     ring,
-                    asked: Box::new(asked),
+                    body: Box::new(asked),
                     remaining,
                     expires,
                     keeps_value: false,
                 }
             }),
-        (request(), result).prop_map(|(request, result)| ShardMessage::StrongReplied {
+        (request(), result).prop_map(|(request, result)| ShardMessage::StrongResponse {
             request,
             result: Box::new(result)
         }),

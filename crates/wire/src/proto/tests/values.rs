@@ -13,21 +13,22 @@ use stator_core::merkle::{BranchSet, FAN_OUT, LEAVES, LeafIndex, TreeSum};
 use stator_core::object::context::{Context, ContextError, SealedContext};
 use stator_core::object::{
     BucketName, ConflictRule, Content, Key, Metadata, ObjectDigest, ObjectKey, ObjectState,
-    Sibling, Value, Versions,
+    Sibling, Value, VersionCounts,
 };
 use stator_core::protocol::changes::{
     ChangeEntry, ChangesPage, ChangesRequest, Checkpoint, Fingerprint, Offset,
 };
-use stator_core::protocol::collect::{Candidate, CollectAnswer, CollectAsk, CollectRound};
+use stator_core::protocol::collect::{Candidate, CollectRequest, CollectResponse, CollectRound};
 use stator_core::protocol::mark::Mark;
 use stator_core::protocol::message::{
-    AckMode, AckStage, Completeness, ExchangeAnswer, ExchangeAsk, LeafItem, MAX_LEAVES_ASKED,
-    Purpose, ReadAnswer, ReadKind, ReplicateRefusal, RequestId, ShardMessage,
+    AckMode, AckStage, Completeness, ExchangeRequest, ExchangeResponse, LeafItem,
+    MAX_LEAVES_PER_REQUEST, Purpose, ReadKind, ReadResponse, ReplicateRefusal, RequestId,
+    ShardMessage,
 };
-use stator_core::protocol::probe::{ProbeAnswer, ProcessTime};
+use stator_core::protocol::probe::{ProbeResponse, ProcessTime};
 use stator_core::protocol::request::{
-    Answered, ListEntry, ListPage, ListPosition, ListRequest, MembersOf, NewValue, Precedence,
-    PutReply, PutRequest, RequestError,
+    ListEntry, ListPage, ListPosition, ListRequest, MemberListing, NewValue, Precedence,
+    PutRequest, PutResponse, ReplicaCounts, RequestError,
 };
 use stator_core::quorum::{ImpossibleQuorum, Level, QuorumMode, QuorumOptions};
 use stator_core::ring::RingVersion;
@@ -168,7 +169,7 @@ fn position() -> impl Strategy<Value = ListPosition> {
 }
 
 fn list_request() -> impl Strategy<Value = ListRequest> {
-    let members = option::of((object_key(), any::<u64>()).prop_map(|(of, round)| MembersOf {
+    let members = option::of((object_key(), any::<u64>()).prop_map(|(of, round)| MemberListing {
         key: of.key().clone(),
         round: CollectRound(round),
         query: None,
@@ -200,21 +201,26 @@ fn list_page() -> impl Strategy<Value = ListPage> {
     })
 }
 
-pub(super) fn put_reply() -> impl Strategy<Value = PutReply> {
+pub(super) fn put_reply() -> impl Strategy<Value = PutResponse> {
     let versions = (any::<u32>(), any::<u32>())
-        .prop_map(|(values, deletions)| Versions { values, deletions }.several());
+        .prop_map(|(values, deletions)| VersionCounts { values, deletions }.if_multiple());
     (sealed(), answered(), versions, option::of(bytes(40))).prop_map(
-        |(context, answered, versions, row)| PutReply { context, answered, versions, row },
+        |(context, answered, versions, row)| PutResponse {
+            context,
+            replicas: answered,
+            versions,
+            row,
+        },
     )
 }
 
-pub(super) fn answered() -> impl Strategy<Value = Answered> {
+pub(super) fn answered() -> impl Strategy<Value = ReplicaCounts> {
     (0..100_u8, 0..100_u8, any::<u8>(), any::<u8>(), any::<u8>()).prop_map(
-        |(primaries, fallbacks, durable, wanted, existing)| Answered {
+        |(primaries, fallbacks, durable, wanted, existing)| ReplicaCounts {
             primaries,
             fallbacks,
             durable,
-            wanted,
+            configured: wanted,
             existing,
         },
     )
@@ -223,10 +229,16 @@ pub(super) fn answered() -> impl Strategy<Value = Answered> {
 fn impossible() -> impl Strategy<Value = ImpossibleQuorum> {
     let name = || proptest::sample::select(vec!["r", "pr", "w", "pw", "dw", "node_confirms"]);
     prop_oneof![
-        (name(), any::<u8>(), any::<u8>())
-            .prop_map(|(name, asked, n)| ImpossibleQuorum::MoreThanReplicas { name, asked, n }),
+        (name(), any::<u8>(), any::<u8>()).prop_map(|(name, asked, n)| {
+            ImpossibleQuorum::MoreThanReplicas { name, requested: asked, n }
+        }),
         (name(), any::<u8>(), name(), any::<u8>()).prop_map(|(name, asked, whole_name, whole)| {
-            ImpossibleQuorum::MoreThanWhole { name, asked, whole_name, whole }
+            ImpossibleQuorum::MoreThanTotal {
+                name,
+                requested: asked,
+                total_name: whole_name,
+                total: whole,
+            }
         }),
         name().prop_map(|name| ImpossibleQuorum::Zero { name }),
     ]
@@ -252,7 +264,10 @@ pub(super) fn request_error() -> BoxedStrategy<RequestError> {
         Just(RequestError::NotMember),
         Just(RequestError::Expired),
         pair().prop_map(|(needed, acked)| RequestError::Indeterminate { needed, acked }),
-        pair().prop_map(|(needed, answered)| RequestError::ReadTimeout { needed, answered }),
+        pair().prop_map(|(needed, answered)| RequestError::ReadTimeout {
+            needed,
+            received: answered
+        }),
         ".{0,20}".prop_map(RequestError::Damaged),
         Just(RequestError::DiskReserve),
         any::<u64>().prop_map(|version| RequestError::Changed { version }),
@@ -262,14 +277,14 @@ pub(super) fn request_error() -> BoxedStrategy<RequestError> {
     .boxed()
 }
 
-fn read_answer() -> impl Strategy<Value = ReadAnswer> {
+fn read_answer() -> impl Strategy<Value = ReadResponse> {
     let digest = any::<[u8; 16]>().prop_map(ObjectDigest::new);
     prop_oneof![
         option::of(object_state())
-            .prop_map(|state| ReadAnswer::State(state.as_ref().map(EncodedState::of))),
-        option::of(digest).prop_map(ReadAnswer::Digest),
-        Just(ReadAnswer::Unknown),
-        epoch().prop_map(ReadAnswer::Behind),
+            .prop_map(|state| ReadResponse::State(state.as_ref().map(EncodedState::from_state))),
+        option::of(digest).prop_map(ReadResponse::Digest),
+        Just(ReadResponse::Unknown),
+        epoch().prop_map(ReadResponse::Behind),
     ]
 }
 
@@ -289,61 +304,68 @@ fn candidates() -> BoxedStrategy<Vec<Candidate>> {
     vec(candidate, 0..5).boxed()
 }
 
-fn collect_ask() -> BoxedStrategy<CollectAsk> {
+fn collect_ask() -> BoxedStrategy<CollectRequest> {
     let live = btree_set(any::<u64>().prop_map(ActorId::new), 0..4);
     prop_oneof![
-        Just(CollectAsk::Round),
-        candidates().prop_map(CollectAsk::Agree),
-        Just(CollectAsk::Confirm),
-        (candidates(), live).prop_map(|(candidates, live)| CollectAsk::Drop { candidates, live }),
+        Just(CollectRequest::Round),
+        candidates().prop_map(CollectRequest::Agree),
+        Just(CollectRequest::Confirm),
+        (candidates(), live)
+            .prop_map(|(candidates, live)| CollectRequest::Drop { candidates, live }),
     ]
     .boxed()
 }
 
-fn collect_answer() -> BoxedStrategy<CollectAnswer> {
+fn collect_answer() -> BoxedStrategy<CollectResponse> {
     let agreed = (vec(any::<bool>(), 0..5), option::of(any::<u64>()));
     prop_oneof![
-        Just(CollectAnswer::Declined),
-        Just(CollectAnswer::Round),
+        Just(CollectResponse::Declined),
+        Just(CollectResponse::Round),
         agreed.prop_map(|(same, live)| {
-            CollectAnswer::Agreed { same, live: live.map(ActorId::new), pinned: [].into() }
+            CollectResponse::Agreed {
+                matches: same,
+                live: live.map(ActorId::new),
+                pinned: [].into(),
+            }
         }),
-        Just(CollectAnswer::Confirmed),
-        Just(CollectAnswer::Dropped),
+        Just(CollectResponse::Confirmed),
+        Just(CollectResponse::Dropped),
     ]
     .boxed()
 }
 
-fn exchange_ask() -> impl Strategy<Value = ExchangeAsk> {
+fn exchange_ask() -> impl Strategy<Value = ExchangeRequest> {
     let leaf = (0..LEAVES as u16).prop_map(|leaf| LeafIndex::new(leaf).expect("below the bound"));
     prop_oneof![
-        sum().prop_map(ExchangeAsk::Root),
-        any::<u64>().prop_map(|branches| ExchangeAsk::Leaves(BranchSet(branches))),
-        vec(leaf, 0..=MAX_LEAVES_ASKED).prop_map(ExchangeAsk::Items),
-        vec(any::<u128>().prop_map(Token::new), 0..20).prop_map(ExchangeAsk::States),
+        sum().prop_map(ExchangeRequest::Root),
+        any::<u64>().prop_map(|branches| ExchangeRequest::Leaves(BranchSet(branches))),
+        vec(leaf, 0..=MAX_LEAVES_PER_REQUEST).prop_map(ExchangeRequest::Items),
+        vec(any::<u128>().prop_map(Token::new), 0..20).prop_map(ExchangeRequest::States),
     ]
 }
 
 fn completeness() -> impl Strategy<Value = Completeness> {
     prop_oneof![
-        Just(Completeness::Whole),
+        Just(Completeness::Complete),
         Just(Completeness::Damaged),
         Just(Completeness::Lost(BootNumber(0)))
     ]
 }
 
-fn exchange_answer() -> impl Strategy<Value = ExchangeAnswer> {
+fn exchange_answer() -> impl Strategy<Value = ExchangeResponse> {
     let item = (any::<u128>(), any::<u64>())
         .prop_map(|(token, sum)| LeafItem { token: Token::new(token), sum });
-    let state = (object_key(), object_state().prop_map(|state| EncodedState::of(&state)));
+    let state = (object_key(), object_state().prop_map(|state| EncodedState::from_state(&state)));
     prop_oneof![
-        Just(ExchangeAnswer::NotReady),
-        Just(ExchangeAnswer::Same),
-        vec(sum(), 0..=FAN_OUT).prop_map(ExchangeAnswer::Branches),
-        vec(sum(), 0..3 * FAN_OUT).prop_map(ExchangeAnswer::Leaves),
-        vec(item, 0..40).prop_map(ExchangeAnswer::Items),
-        (any::<u32>(), vec(state, 0..4))
-            .prop_map(|(answered, states)| ExchangeAnswer::States { answered, states }),
+        Just(ExchangeResponse::NotReady),
+        Just(ExchangeResponse::Same),
+        vec(sum(), 0..=FAN_OUT).prop_map(ExchangeResponse::Branches),
+        vec(sum(), 0..3 * FAN_OUT).prop_map(ExchangeResponse::Leaves),
+        vec(item, 0..40).prop_map(ExchangeResponse::Items),
+        (any::<u32>(), vec(state, 0..4)).prop_map(|(answered, states)| ExchangeResponse::States {
+            token_count: answered,
+            states
+        }),
     ]
 }
 
@@ -384,7 +406,7 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
                 round,
                 purpose,
                 key,
-                state: EncodedState::of(&state),
+                state: EncodedState::from_state(&state),
                 acks,
             }
         ),
@@ -393,8 +415,8 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
                 mark,
                 request,
                 round,
-                kept_for,
-                held: held.map(Duration::from_micros),
+                hint_owner: kept_for,
+                service_time: held.map(Duration::from_micros),
                 stage,
             }
         ),
@@ -408,7 +430,7 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
             }
         ),
         (request(), round(), read_answer()).prop_map(|(request, round, answer)| {
-            ShardMessage::ReadAnswered { request, round, answer }
+            ShardMessage::ReadResponse { request, round, response: answer }
         }),
         (request(), ring(), partition(), round(), exchange_ask()).prop_map(
             |(request, ring, partition, round, ask)| ShardMessage::Exchange {
@@ -416,15 +438,15 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
                 ring,
                 partition,
                 round,
-                ask,
+                body: ask,
             }
         ),
         (request(), round(), completeness(), exchange_answer()).prop_map(
-            |(request, round, has, answer)| ShardMessage::ExchangeAnswered {
+            |(request, round, has, answer)| ShardMessage::ExchangeResponse {
                 request,
                 round,
-                has,
-                answer,
+                completeness: has,
+                response: answer,
             }
         ),
         (request(), ring(), partition(), round(), collect_ask()).prop_map(
@@ -433,15 +455,15 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
                 ring,
                 partition,
                 round,
-                ask,
+                body: ask,
             }
         ),
         (request(), partition(), round(), collect_answer()).prop_map(
-            |(request, partition, round, answer)| ShardMessage::Collected {
+            |(request, partition, round, answer)| ShardMessage::CollectResponse {
                 request,
                 partition,
                 round,
-                answer,
+                response: answer,
             }
         ),
         (request(), any::<u8>(), mark()).prop_map(|(request, shard, mark)| ShardMessage::Probe {
@@ -451,9 +473,9 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
         }),
         (request(), any::<(u8, u8)>(), process_time(), mark()).prop_map(
             |(request, (shard, shards), time, witnessed)| {
-                ShardMessage::ProbeAnswered {
+                ShardMessage::ProbeResponse {
                     request,
-                    answer: ProbeAnswer { shard, shards, time, witnessed },
+                    response: ProbeResponse { shard, shards, time, witnessed },
                 }
             }
         ),
@@ -462,17 +484,17 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
                 expires,
                 request,
                 ring,
-                asked: Box::new(asked),
+                body: Box::new(asked),
                 remaining,
             }
         ),
         (request(), put_result)
-            .prop_map(|(request, result)| ShardMessage::PutAnswered { request, result }),
+            .prop_map(|(request, result)| ShardMessage::PutResponse { request, result }),
         (request(), epoch(), list_request()).prop_map(|(request, epoch, asked)| {
-            ShardMessage::List { request, epoch, asked: Box::new(asked) }
+            ShardMessage::List { request, epoch, body: Box::new(asked) }
         }),
         (request(), option::of(list_page()))
-            .prop_map(|(request, page)| ShardMessage::Listed { request, page }),
+            .prop_map(|(request, page)| ShardMessage::ListResponse { request, page }),
         super::strong::message(),
         changes_message(),
     ]
@@ -484,7 +506,10 @@ fn changes_message() -> BoxedStrategy<ShardMessage> {
     let offset = || any::<(u64, u64)>().prop_map(|(boot, micros)| Offset { boot, micros });
     let checkpoint = || {
         let written = any::<u64>().prop_map(WallTime::from_millis);
-        option::of((offset(), written).prop_map(|(offset, written)| Checkpoint { offset, written }))
+        option::of(
+            (offset(), written)
+                .prop_map(|(offset, written)| Checkpoint { offset, written_at: written }),
+        )
     };
     let asked = (any::<(u64, u8, bool)>(), object_key(), option::of(offset()), checkpoint())
         .prop_map(|((node, shard, may_resume), key, after, checkpoint)| {
@@ -522,17 +547,17 @@ fn changes_message() -> BoxedStrategy<ShardMessage> {
                 shards,
                 entries,
                 partitions,
-                reached,
+                end_offset: reached,
                 has_more,
-                may_lack_deletions,
+                may_miss_deletions: may_lack_deletions,
                 checkpoint,
                 is_rolled_back,
             }
         });
     prop_oneof![
         (request(), asked)
-            .prop_map(|(request, asked)| ShardMessage::Changes { request, asked: Box::new(asked) }),
-        (request(), option::of(page)).prop_map(|(request, page)| ShardMessage::ChangesAnswered {
+            .prop_map(|(request, asked)| ShardMessage::Changes { request, body: Box::new(asked) }),
+        (request(), option::of(page)).prop_map(|(request, page)| ShardMessage::ChangesResponse {
             request,
             page: page.map(Box::new)
         }),

@@ -1,12 +1,12 @@
-//! Random disturbances for a while, after which all nodes must agree.
+//! Injects random faults for a while, then checks that all nodes converge.
 //!
-//! The world checks safety all the time: one ring for each version, and levels that never fall. Liveness is
-//! checked at the end.
+//! The world checks safety continuously: there is one ring per version, and levels never decrease. Liveness
+//! is checked at the end.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::world::{Weather, World, id};
+use super::world::{NetworkFaults, World, id};
 use crate::membership::admin::AdminRequest;
 use crate::ring::{RingVersion, StagedChange, Weight};
 
@@ -17,7 +17,7 @@ fn any_node(world: &mut World) -> u64 {
     1 + u64::from(world.random.below(NODES as u32))
 }
 
-/// One random disturbance.
+/// Injects one random fault or operator request.
 fn disturb(world: &mut World) {
     let (number, other) = (any_node(world), any_node(world));
     let node = id(number);
@@ -30,20 +30,20 @@ fn disturb(world: &mut World) {
             world.split(&side, &rest);
         }
         4 => {
-            world.cut.insert((node, id(other)));
+            world.cut_links.insert((node, id(other)));
         }
         5 | 6 => world.heal(),
         7 | 8 => {
             let weight = 50 * (1 + world.random.below(8));
             let change = StagedChange::Weight(Weight::new(weight).expect("it is possible"));
-            world.ask(node, AdminRequest::Stage { node: id(other), change });
+            world.submit(node, AdminRequest::Stage { node: id(other), change });
         }
         9 if world.random.below(4) == 0 => {
-            world.ask(node, AdminRequest::Discard);
+            world.submit(node, AdminRequest::Discard);
         }
         _ => {
             let version = RingVersion(world.version(node) + 1);
-            world.ask(node, AdminRequest::Commit { version, give_up: BTreeSet::new() });
+            world.submit(node, AdminRequest::Commit { version, give_up: BTreeSet::new() });
         }
     }
 }
@@ -63,43 +63,43 @@ fn has_settled(world: &World) -> bool {
 /// Returns how many rings were chosen.
 fn run(seed: u64) -> usize {
     let mut world = World::cluster(seed, NODES);
-    world.weather = Weather { lost_percent: 5, doubled_percent: 5, delay_max_millis: 100 };
+    world.faults = NetworkFaults { loss_percent: 5, duplicate_percent: 5, delay_max_millis: 100 };
     for _ in 0..150 {
         disturb(&mut world);
-        let pause = u64::from(world.random.below(1500));
-        world.run(Duration::from_millis(pause));
+        let delay_ms = u64::from(world.random.below(1500));
+        world.run(Duration::from_millis(delay_ms));
     }
     world.heal();
-    world.weather = Weather { delay_max_millis: 20, ..Weather::default() };
+    world.faults = NetworkFaults { delay_max_millis: 20, ..NetworkFaults::default() };
     for number in 1..=NODES {
-        assert_eq!(world.nodes[&id(number)].stop, None, "seed {seed}");
+        assert_eq!(world.nodes[&id(number)].stop_reason, None, "seed {seed}");
         if !world.is_up(id(number)) {
             world.restart(id(number));
         }
     }
-    let end = world.now.after(Duration::from_secs(90));
+    let deadline = world.now.after(Duration::from_secs(90));
     while !has_settled(&world) {
-        assert!(world.now < end, "seed {seed} does not come to rest");
+        assert!(world.now < deadline, "seed {seed} does not come to rest");
         world.run(Duration::from_secs(1));
     }
     world.rings.len()
 }
 
 #[test]
-fn a_cluster_survives_anything_and_agrees_in_the_end() {
+fn cluster_converges_after_random_faults() {
     let rings: usize = (0..2 * SEEDS).map(run).sum();
     assert!(rings > 3 * 2 * SEEDS as usize, "only {rings} rings: too little was going on");
 }
 
-/// Operators commit different changes at the same moment, give up early, and are cut off from each other meanwhile.
-fn quarrel(seed: u64) -> usize {
+/// Operators commit conflicting changes concurrently, with short timeouts and during network splits.
+fn run_competing_commits(seed: u64) -> usize {
     let mut world = World::cluster(seed, NODES);
-    world.weather.delay_max_millis = 30;
+    world.faults.delay_max_millis = 30;
     for number in 1..=NODES {
         let weight = 50 * (1 + world.random.below(8));
         let change = StagedChange::Weight(Weight::new(weight).expect("it is possible"));
         let node = id(number);
-        world.ask(node, AdminRequest::Stage { node, change });
+        world.submit(node, AdminRequest::Stage { node, change });
     }
     for _ in 0..60 {
         let (number, other) = (any_node(&mut world), any_node(&mut world));
@@ -107,7 +107,7 @@ fn quarrel(seed: u64) -> usize {
         let timeout = Duration::from_millis(u64::from(world.random.below(600)));
         match world.random.below(8) {
             0 => {
-                world.cut.insert((id(number), id(other)));
+                world.cut_links.insert((id(number), id(other)));
             }
             1 => world.split(&[number], &[1, 2, 3, 4, 5]),
             2 | 3 => world.heal(),
@@ -116,15 +116,15 @@ fn quarrel(seed: u64) -> usize {
                 world.restart(id(number));
             }
             _ => {
-                world.ask_within(
+                world.submit_with_timeout(
                     id(number),
                     AdminRequest::Commit { version, give_up: BTreeSet::new() },
                     timeout,
                 );
             }
         }
-        let pause = u64::from(world.random.below(150));
-        world.run(Duration::from_millis(pause));
+        let delay_ms = u64::from(world.random.below(150));
+        world.run(Duration::from_millis(delay_ms));
     }
     world.heal();
     world.run(Duration::from_secs(40));
@@ -133,14 +133,14 @@ fn quarrel(seed: u64) -> usize {
 }
 
 #[test]
-fn operators_who_quarrel_get_one_ring_after_the_other() {
-    let rings: usize = (0..150).map(quarrel).sum();
+fn competing_commits_are_serialised() {
+    let rings: usize = (0..150).map(run_competing_commits).sum();
     assert!(rings > 2 * 150, "only {rings} rings: too little was going on");
 }
 
 #[test]
-fn the_same_seed_is_the_same_story() {
-    let story = |seed| {
+fn same_seed_gives_same_trace() {
+    let trace = |seed| {
         let mut world = World::cluster(seed, NODES);
         for _ in 0..40 {
             disturb(&mut world);
@@ -148,6 +148,6 @@ fn the_same_seed_is_the_same_story() {
         }
         world.sent
     };
-    assert_eq!(story(7), story(7));
-    assert_ne!(story(7), story(8));
+    assert_eq!(trace(7), trace(7));
+    assert_ne!(trace(7), trace(8));
 }

@@ -1,4 +1,4 @@
-//! Peers that fail, paths that fail in one direction, and identities that are copies.
+//! Tests peer failures, one-way link failures, and copied identities.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,7 @@ fn suspects(world: &World, node: NodeId) -> BTreeSet<NodeId> {
 }
 
 #[test]
-fn a_dead_peer_is_down_at_once_and_up_again_when_it_is_back() {
+fn killed_peer_is_down_until_restart() {
     let mut world = World::cluster(1, 3);
     world.kill(id(2));
     world.run(Duration::from_millis(50));
@@ -25,16 +25,16 @@ fn a_dead_peer_is_down_at_once_and_up_again_when_it_is_back() {
     assert_eq!(status.members[1].state, MemberState::Down);
     world.restart(id(2));
     world.run_until("it is heard", |world| suspects(world, id(1)).is_empty());
-    let observed = &world.nodes[&id(1)].observed;
-    assert!(observed.contains(&MembershipObservation::PeerDown(id(2))));
-    assert!(observed.contains(&MembershipObservation::PeerUp(id(2))));
+    let observations = &world.nodes[&id(1)].observations;
+    assert!(observations.contains(&MembershipObservation::PeerDown(id(2))));
+    assert!(observations.contains(&MembershipObservation::PeerUp(id(2))));
     assert_eq!(world.version(id(1)), 2, "no ownership was changed (rule 18)");
 }
 
 #[test]
-fn a_path_that_fails_one_way_is_noticed_at_both_ends() {
+fn both_ends_detect_one_way_failure() {
     let mut world = World::cluster(1, 3);
-    world.cut.insert((id(1), id(2)));
+    world.cut_links.insert((id(1), id(2)));
     world.run(Duration::from_secs(25));
     assert_eq!(suspects(&world, id(1)), BTreeSet::from([id(2)]));
     assert_eq!(suspects(&world, id(2)), BTreeSet::from([id(1)]));
@@ -46,7 +46,7 @@ fn a_path_that_fails_one_way_is_noticed_at_both_ends() {
 }
 
 #[test]
-fn a_shards_suspicion_counts_at_once_and_ends_with_a_round_trip() {
+fn shard_suspicion_lasts_until_round_trip() {
     let mut world = World::cluster(1, 3);
     world.step(id(1), MembershipInput::Suspect(id(3)));
     assert_eq!(suspects(&world, id(1)), BTreeSet::from([id(3)]));
@@ -55,18 +55,18 @@ fn a_shards_suspicion_counts_at_once_and_ends_with_a_round_trip() {
 }
 
 #[test]
-fn losing_a_fifth_of_all_messages_raises_no_alarm() {
+fn tolerates_20_percent_message_loss() {
     let mut world = World::cluster(1, 3);
-    world.weather.lost_percent = 20;
+    world.faults.loss_percent = 20;
     world.run(Duration::from_mins(10));
     for node in world.nodes.values() {
-        let alarm = |o: &MembershipObservation| matches!(o, MembershipObservation::PeerDown(_));
-        assert!(!node.observed.iter().any(alarm));
+        let is_alarm = |o: &MembershipObservation| matches!(o, MembershipObservation::PeerDown(_));
+        assert!(!node.observations.iter().any(is_alarm));
     }
 }
 
 #[test]
-fn what_is_said_before_a_node_belongs_to_a_cluster_changes_nothing() {
+fn node_without_cluster_ignores_messages() {
     let mut world = World::cluster(1, 2);
     let facts = Box::new(world.facts(id(1)).clone());
     world.start(id(7), &Flags { seeds: vec!["nobody".to_owned()], ..Flags::default() });
@@ -76,7 +76,7 @@ fn what_is_said_before_a_node_belongs_to_a_cluster_changes_nothing() {
 }
 
 #[test]
-fn its_own_voice_is_no_peer() {
+fn ignores_peer_message_from_self() {
     let mut world = World::cluster(1, 2);
     world.sent.clear();
     let digest = FactsDigest::default();
@@ -86,7 +86,7 @@ fn its_own_voice_is_no_peer() {
 }
 
 #[test]
-fn a_second_process_on_a_copy_of_an_identity_stops() {
+fn process_with_copied_identity_stops() {
     let mut world = World::cluster(1, 3);
     // Another process has started from a copy with the same boot number, and connects to node 1.
     let copy = Introduction {
@@ -95,7 +95,7 @@ fn a_second_process_on_a_copy_of_an_identity_stops() {
         boot: BootNumber(world.nodes[&id(2)].directory.boot),
         nonce: BootNonce(0),
     };
-    // Node 1 would send this to it: what it remembers of node 2.
+    // Node 1 must first send it the stored fact about node 2.
     world.sent.clear();
     world.step(id(1), MembershipInput::Introduced(copy));
     assert_eq!(world.sent[0], (id(1), id(2), "delta"), "before anything else");
@@ -104,20 +104,20 @@ fn a_second_process_on_a_copy_of_an_identity_stops() {
     let facts = Box::new(Facts { nodes: [(id(2), fact)].into(), ..Facts::default() });
     let message = MembershipMessage::Delta { facts, wants: None };
     world.step(id(2), MembershipInput::Peer { from: id(1), message });
-    assert!(world.nodes[&id(2)].stop.as_ref().is_some_and(|why| why.contains("copy")));
+    assert!(world.nodes[&id(2)].stop_reason.as_ref().is_some_and(|reason| reason.contains("copy")));
 }
 
 #[test]
-fn meeting_itself_under_another_nonce_stops_a_node() {
+fn handshake_with_own_id_and_other_nonce_stops_node() {
     let mut world = World::cluster(1, 2);
     let cluster = world.nodes[&id(1)].directory.cluster;
     let twin = Introduction { node: id(1), cluster, boot: BootNumber(1), nonce: BootNonce(0) };
     world.step(id(1), MembershipInput::Introduced(twin));
-    assert!(world.nodes[&id(1)].stop.is_some());
+    assert!(world.nodes[&id(1)].stop_reason.is_some());
 }
 
 #[test]
-fn an_identity_restored_from_a_copy_stops_before_it_votes() {
+fn restored_identity_stops_before_voting() {
     let mut world = World::cluster(1, 3);
     let copy = world.nodes[&id(3)].directory.clone();
     for _ in 0..2 {
@@ -129,11 +129,13 @@ fn an_identity_restored_from_a_copy_stops_before_it_votes() {
     world.nodes.get_mut(&id(3)).expect("it was started").directory = copy;
     world.restart(id(3));
     world.run(Duration::from_secs(3));
-    assert!(world.nodes[&id(3)].stop.as_ref().is_some_and(|why| why.contains("older")));
+    assert!(
+        world.nodes[&id(3)].stop_reason.as_ref().is_some_and(|reason| reason.contains("older"))
+    );
 }
 
 #[test]
-fn votes_that_peers_remember_and_the_node_does_not_stop_it() {
+fn node_with_forgotten_votes_stops() {
     let mut world = World::cluster(1, 3);
     world.kill(id(3));
     let directory = &mut world.nodes.get_mut(&id(3)).expect("it was started").directory;
@@ -145,5 +147,7 @@ fn votes_that_peers_remember_and_the_node_does_not_stop_it() {
     let facts = Box::new(Facts { nodes: [(id(3), fact)].into(), ..Facts::default() });
     let message = MembershipMessage::Delta { facts, wants: None };
     world.step(id(3), MembershipInput::Peer { from: id(1), message });
-    assert!(world.nodes[&id(3)].stop.as_ref().is_some_and(|why| why.contains("votes")));
+    assert!(
+        world.nodes[&id(3)].stop_reason.as_ref().is_some_and(|reason| reason.contains("votes"))
+    );
 }

@@ -7,22 +7,22 @@ use super::world::{
 };
 use crate::identity::{BootNonce, BootNumber, ClusterId};
 use crate::membership::MembershipMessage;
-use crate::membership::admin::{AdminDone, AdminRequest, MemberState};
+use crate::membership::admin::{AdminRequest, AdminResponse, MemberState};
 use crate::membership::effect::{Introduction, MembershipInput, MembershipObservation};
 use crate::ring::RingVersion;
 
-fn alone() -> Flags {
-    Flags { found: Some(CLUSTER), ..Flags::default() }
+fn founder_flags() -> Flags {
+    Flags { bootstrap: Some(CLUSTER), ..Flags::default() }
 }
 
-fn joining(seeds: &[&str]) -> Flags {
+fn join_flags(seeds: &[&str]) -> Flags {
     Flags { seeds: seeds.iter().map(|&seed| seed.to_owned()).collect(), ..Flags::default() }
 }
 
 #[test]
-fn a_founder_owns_everything_once_that_is_durable() {
+fn founder_publishes_ring_once_durable() {
     let mut world = World::new(1);
-    world.start(id(1), &alone());
+    world.start(id(1), &founder_flags());
     assert!(world.nodes[&id(1)].ring().is_none(), "nothing is durable yet");
     world.run(Duration::from_millis(50));
     let ring = world.nodes[&id(1)].ring().expect("it was saved by now");
@@ -38,18 +38,20 @@ fn one_node_becomes_three_then_five() {
     let states: Vec<_> = status.members.iter().map(|m| (m.name.as_str(), m.state)).collect();
     let (up, joining_state) = (MemberState::Up, MemberState::Joining);
     assert_eq!(states, [("n1", up), ("n2", joining_state), ("n3", joining_state)]);
-    let Ok(AdminDone::Plan(plan)) = world.get(id(1), AdminRequest::Plan) else { panic!("no plan") };
+    let Ok(AdminResponse::Plan(plan)) = world.call(id(1), AdminRequest::Plan) else {
+        panic!("no plan")
+    };
     assert_eq!((plan.version(), plan.changes.len()), (RingVersion(2), 2));
 
-    let reply = world.commit(id(1), 2);
-    let Ok(AdminDone::Committed(ring)) = reply else { panic!("{reply:?}") };
+    let result = world.commit(id(1), 2);
+    let Ok(AdminResponse::Committed(ring)) = result else { panic!("{result:?}") };
     assert_eq!(*ring, plan.ring);
     for number in 1..=3 {
         assert_eq!(world.version(id(number)), 2, "all know it when the operator is answered");
     }
 
     for number in 4..=5 {
-        world.start(id(number), &joining(&["n2", "n3"]));
+        world.start(id(number), &join_flags(&["n2", "n3"]));
     }
     world.run(Duration::from_secs(10));
     // A commit works on any member.
@@ -62,36 +64,36 @@ fn one_node_becomes_three_then_five() {
         assert!(status.members.iter().all(|member| member.share > 0.1));
         assert!(status.members.iter().all(|member| member.ring == RingVersion(3)));
         let node = &world.nodes[&id(number)];
-        assert!(!node.observed.iter().any(|o| matches!(o, MembershipObservation::PeerDown(_))));
+        assert!(!node.observations.iter().any(|o| matches!(o, MembershipObservation::PeerDown(_))));
     }
 }
 
 #[test]
-fn who_joins_knows_its_cluster_durably_before_it_says_a_word() {
+fn joiner_saves_cluster_id_before_sending() {
     let mut world = World::new(1);
-    world.start(id(1), &alone());
+    world.start(id(1), &founder_flags());
     world.run(Duration::from_secs(1));
-    world.start(id(2), &joining(&["n1"]));
+    world.start(id(2), &join_flags(&["n1"]));
     while world.nodes[&id(2)].directory.cluster.is_none() {
         assert!(!world.sent.iter().any(|(from, _, _)| *from == id(2)));
         world.run(Duration::from_micros(100));
     }
     let staged = MembershipObservation::JoinStaged(id(2));
-    world.run_until("it joins", |world| world.nodes[&id(2)].observed.contains(&staged));
+    world.run_until("it joins", |world| world.nodes[&id(2)].observations.contains(&staged));
     assert!(world.sent.iter().any(|(from, _, _)| *from == id(2)));
 }
 
 #[test]
-fn a_seed_that_comes_up_late_is_found() {
+fn finds_seed_that_starts_late() {
     let mut world = World::new(1);
-    world.start(id(2), &joining(&["n1"]));
+    world.start(id(2), &join_flags(&["n1"]));
     world.run(Duration::from_secs(20));
-    world.start(id(1), &alone());
+    world.start(id(1), &founder_flags());
     world.run_until("the seed is asked again", |world| world.version(id(2)) == 1);
 }
 
 #[test]
-fn a_restarted_node_needs_no_seed_and_is_a_member_still() {
+fn member_restarts_without_seeds() {
     let mut world = World::cluster(1, 3);
     world.kill(id(2));
     world.run(Duration::from_secs(2));
@@ -99,13 +101,13 @@ fn a_restarted_node_needs_no_seed_and_is_a_member_still() {
     let view = world.nodes[&id(2)].view.clone().expect("it shows what it knew");
     assert!(view.ring_as_member().is_some());
     world.run(Duration::from_secs(5));
-    let pending = world.get(id(1), AdminRequest::Plan);
-    assert_nothing_planned(&pending);
+    let plan = world.call(id(1), AdminRequest::Plan);
+    assert_nothing_planned(&plan);
     assert!(world.nodes[&id(1)].view.as_ref().is_some_and(|view| view.suspected.is_empty()));
 }
 
 #[test]
-fn a_whole_cluster_restarts_without_flags() {
+fn whole_cluster_restarts_without_flags() {
     let mut world = World::cluster(1, 3);
     for number in 1..=3 {
         world.kill(id(number));
@@ -121,12 +123,12 @@ fn a_whole_cluster_restarts_without_flags() {
 }
 
 #[test]
-fn a_joining_node_that_restarts_stages_its_join_anew() {
+fn restarted_joiner_restages_join() {
     let mut world = World::with_joiners(1, 2);
-    let done = world.get(id(1), AdminRequest::Discard);
-    assert_eq!(done, Ok(AdminDone::Discarded));
+    let result = world.call(id(1), AdminRequest::Discard);
+    assert_eq!(result, Ok(AdminResponse::Discarded));
     world.run(Duration::from_secs(3));
-    let plan = world.get(id(1), AdminRequest::Plan);
+    let plan = world.call(id(1), AdminRequest::Plan);
     assert_nothing_planned(&plan);
     world.kill(id(2));
     world.restart(id(2));
@@ -135,45 +137,51 @@ fn a_joining_node_that_restarts_stages_its_join_anew() {
 }
 
 #[test]
-fn a_node_of_another_cluster_is_ignored() {
+fn ignores_node_of_other_cluster() {
     let mut world = World::cluster(1, 2);
     let cluster = ClusterId::new(0xf0);
-    world.start(id(9), &Flags { found: Some(cluster), ..Flags::default() });
+    world.start(id(9), &Flags { bootstrap: Some(cluster), ..Flags::default() });
     world.run(Duration::from_secs(1));
     let facts = Box::new(world.facts(id(9)).clone());
     let before = world.facts(id(1)).clone();
 
     let (boot, nonce) = (BootNumber(1), BootNonce(1));
-    let stranger = Introduction { node: id(9), cluster: Some(cluster), boot, nonce };
-    world.step(id(1), MembershipInput::Introduced(stranger));
+    let foreign_peer = Introduction { node: id(9), cluster: Some(cluster), boot, nonce };
+    world.step(id(1), MembershipInput::Introduced(foreign_peer));
     let message = MembershipMessage::Delta { facts, wants: None };
     world.step(id(1), MembershipInput::Peer { from: id(9), message });
 
     assert_eq!(*world.facts(id(1)), before);
-    let met = MembershipObservation::ForeignCluster { node: id(9), cluster };
-    assert!(world.nodes[&id(1)].observed.contains(&met));
+    let expected = MembershipObservation::ForeignCluster { node: id(9), cluster };
+    assert!(world.nodes[&id(1)].observations.contains(&expected));
 }
 
 #[test]
-fn init_with_join_founds_only_if_every_named_peer_knows_no_cluster() {
+fn init_with_join_founds_only_if_no_seed_has_cluster() {
     let mut world = World::new(1);
-    let flags =
-        Flags { found: Some(CLUSTER), seeds: vec!["n2".into(), "n3".into()], ..Flags::default() };
-    world.start(id(2), &joining(&["n1"]));
+    let flags = Flags {
+        bootstrap: Some(CLUSTER),
+        seeds: vec!["n2".into(), "n3".into()],
+        ..Flags::default()
+    };
+    world.start(id(2), &join_flags(&["n1"]));
     world.start(id(1), &flags);
     world.run(Duration::from_mins(1));
     assert_eq!(world.version(id(1)), 0, "n3 was never reached");
-    world.start(id(3), &joining(&["n1"]));
+    world.start(id(3), &join_flags(&["n1"]));
     world.run_until("all were asked", |world| world.version(id(1)) == 1);
     world.run_until("they join it", |world| world.version(id(3)) == 1 && world.version(id(2)) == 1);
 }
 
 #[test]
-fn init_with_join_joins_the_cluster_that_a_named_peer_knows() {
+fn init_with_join_joins_cluster_of_seed() {
     let mut world = World::cluster(1, 2);
-    let wiped =
-        Flags { found: Some(ClusterId::new(0xbad)), seeds: vec![name(id(2))], ..Flags::default() };
-    world.start(id(3), &wiped);
+    let flags = Flags {
+        bootstrap: Some(ClusterId::new(0xbad)),
+        seeds: vec![name(id(2))],
+        ..Flags::default()
+    };
+    world.start(id(3), &flags);
     world.run(Duration::from_secs(5));
     assert_eq!(world.nodes[&id(3)].directory.cluster, Some(CLUSTER));
     assert_committed(&world.commit(id(1), 3));

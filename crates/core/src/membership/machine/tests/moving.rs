@@ -1,36 +1,37 @@
-//! All moves of a ring are settled before another ring follows. Levels rise with the facts that arrive (rule 17).
+//! Tests that a ring's moves settle before the next ring is chosen, and that levels rise as facts arrive
+//! (rule 17).
 
 use std::time::Duration;
 
 use super::world::{World, assert_committed, assert_refused, id};
 use crate::identity::NodeId;
-use crate::membership::admin::{AdminDone, AdminError, AdminReply, AdminRequest, MemberState};
+use crate::membership::admin::{AdminError, AdminRequest, AdminResponse, AdminResult, MemberState};
 use crate::ring::{RingVersion, StagedChange, Weight};
 
-fn stage(world: &mut World, node: u64, change: StagedChange) -> AdminReply {
-    world.get(id(1), AdminRequest::Stage { node: id(node), change })
+fn stage(world: &mut World, node: u64, change: StagedChange) -> AdminResult {
+    world.call(id(1), AdminRequest::Stage { node: id(node), change })
 }
 
 /// Stages a new weight for a node, so that a commit moves partitions.
-fn weigh(world: &mut World, node: u64, weight: u32) {
+fn stage_weight(world: &mut World, node: u64, weight: u32) {
     let weight = Weight::new(weight).expect("the test names a possible weight");
-    assert_eq!(stage(world, node, StagedChange::Weight(weight)), Ok(AdminDone::Staged));
+    assert_eq!(stage(world, node, StagedChange::Weight(weight)), Ok(AdminResponse::Staged));
 }
 
 fn all_have_settled(world: &World, version: u64) -> bool {
-    let settled = |node: NodeId| world.version(node) == version && world.is_settled(node);
-    world.nodes.keys().filter(|node| world.is_up(**node)).all(|&node| settled(node))
+    let is_settled = |node: NodeId| world.version(node) == version && world.is_settled(node);
+    world.nodes.keys().filter(|node| world.is_up(**node)).all(|&node| is_settled(node))
 }
 
-/// The state of a node as node 1 shows it; none if it isn't listed any more.
+/// A node's state in node 1's status, or `None` if it is no longer listed.
 fn state_of(world: &mut World, node: u64) -> Option<MemberState> {
     let members = world.status(id(1)).members;
     members.iter().find(|member| member.id == id(node)).map(|member| member.state)
 }
 
-fn under_way(reply: &AdminReply, waits_for: &str) {
-    assert_refused(reply, |error| match error {
-        AdminError::UnderWay { partitions_left, names, .. } => {
+fn assert_in_progress(result: &AdminResult, waits_for: &str) {
+    assert_refused(result, |error| match error {
+        AdminError::ChangeInProgress { partitions_left, names, .. } => {
             *partitions_left > 0 && names.iter().any(|name| name == waits_for)
         }
         _ => false,
@@ -38,56 +39,56 @@ fn under_way(reply: &AdminReply, waits_for: &str) {
 }
 
 #[test]
-fn what_moves_is_settled_once_everybody_has_done_his_part() {
+fn change_settles_once_all_nodes_finish() {
     let mut world = World::cluster(1, 4);
-    weigh(&mut world, 1, 300);
+    stage_weight(&mut world, 1, 300);
     assert_committed(&world.commit(id(1), 3));
     assert!(world.status(id(1)).change.is_some_and(|change| change.version == RingVersion(3)));
     world.run_until("it is settled", |world| all_have_settled(world, 3));
     assert_eq!(world.status(id(1)).change, None);
-    weigh(&mut world, 1, 100);
+    stage_weight(&mut world, 1, 100);
     assert_committed(&world.commit(id(1), 4));
 }
 
 #[test]
-fn one_change_at_a_time_and_who_holds_it_up_is_named() {
+fn second_change_is_refused_and_names_blocker() {
     let mut world = World::cluster(1, 4);
-    world.idle.insert(id(1));
-    weigh(&mut world, 1, 300);
+    world.stalled_nodes.insert(id(1));
+    stage_weight(&mut world, 1, 300);
     assert_committed(&world.commit(id(1), 3));
-    weigh(&mut world, 1, 100);
+    stage_weight(&mut world, 1, 100);
     world.run(Duration::from_secs(20));
-    under_way(&world.commit(id(1), 4), "n1");
+    assert_in_progress(&world.commit(id(1), 4), "n1");
     let change = world.status(id(2)).change.expect("it is under way");
     assert_eq!(change.waits_for, [id(1)]);
     assert!(change.partitions_left > 0 && change.partitions_left <= change.partitions);
 }
 
 #[test]
-fn a_node_that_never_comes_back_in_the_middle_of_its_own_join_is_declared_dead() {
+fn node_lost_during_join_can_be_declared_dead() {
     let mut world = World::with_joiners(1, 4);
-    world.idle.insert(id(4));
+    world.stalled_nodes.insert(id(4));
     assert_committed(&world.commit(id(1), 2));
     world.run(Duration::from_secs(3));
     world.kill(id(4));
     world.run(Duration::from_secs(30));
-    assert_eq!(stage(&mut world, 4, StagedChange::RemoveDead), Ok(AdminDone::Staged));
-    let declared = AdminDone::DeclaredDead { names: vec!["n4".to_owned()] };
-    assert_eq!(world.commit(id(1), 3), Ok(declared));
+    assert_eq!(stage(&mut world, 4, StagedChange::RemoveDead), Ok(AdminResponse::Staged));
+    let expected = AdminResponse::DeclaredDead { names: vec!["n4".to_owned()] };
+    assert_eq!(world.commit(id(1), 3), Ok(expected));
     world.run_until("it is settled", |world| all_have_settled(world, 2));
     assert_committed(&world.commit(id(1), 3));
     world.run_until("its places are taken", |world| all_have_settled(world, 3));
     assert!(world.nodes[&id(1)].ring().is_some_and(|ring| ring.dead.contains(&id(4))));
     // If the node comes back after all, it learns that it was removed.
     world.restart(id(4));
-    world.run_until("it learns", |world| world.is_apart(id(4)));
+    world.run_until("it learns", |world| world.is_removed(id(4)));
 }
 
 #[test]
-fn who_leaves_is_heard_until_it_has_handed_over_and_coordinates_on() {
+fn leaving_node_hands_over_and_keeps_coordinating() {
     let mut world = World::cluster(1, 5);
-    world.idle.insert(id(5));
-    assert_eq!(stage(&mut world, 5, StagedChange::Leave), Ok(AdminDone::Staged));
+    world.stalled_nodes.insert(id(5));
+    assert_eq!(stage(&mut world, 5, StagedChange::Leave), Ok(AdminResponse::Staged));
     assert_committed(&world.commit(id(1), 3));
     world.run(Duration::from_secs(20));
     let status = world.status(id(1));
@@ -96,7 +97,7 @@ fn who_leaves_is_heard_until_it_has_handed_over_and_coordinates_on() {
     assert!(!world.is_settled(id(1)) && world.facts(id(1)).nodes.contains_key(&id(5)));
 
     // After a restart, the node continues from the level that it had reached.
-    world.idle.clear();
+    world.stalled_nodes.clear();
     world.kill(id(5));
     world.restart(id(5));
     world.run_until("it is settled", |world| all_have_settled(world, 3));
@@ -108,36 +109,38 @@ fn who_leaves_is_heard_until_it_has_handed_over_and_coordinates_on() {
 }
 
 #[test]
-fn a_node_that_was_replaced_and_is_dead_is_not_waited_for_once_that_is_said() {
+fn declaring_replaced_node_dead_unblocks_change() {
     let mut world = World::cluster(1, 4);
     world.start(id(6), &super::world::Flags { seeds: vec!["n1".into()], ..Default::default() });
     world.run(Duration::from_secs(5));
     world.kill(id(3));
     world.run(Duration::from_secs(30));
-    assert_eq!(stage(&mut world, 3, StagedChange::ReplaceBy(id(6))), Ok(AdminDone::Staged));
-    let Ok(AdminDone::Plan(plan)) = world.get(id(1), AdminRequest::Plan) else { panic!("no plan") };
+    assert_eq!(stage(&mut world, 3, StagedChange::ReplaceBy(id(6))), Ok(AdminResponse::Staged));
+    let Ok(AdminResponse::Plan(plan)) = world.call(id(1), AdminRequest::Plan) else {
+        panic!("no plan")
+    };
     assert!(plan.warnings[0].contains("not settled until n3 is up again"), "{:?}", plan.warnings);
     assert_committed(&world.commit(id(1), 3));
     world.run(Duration::from_secs(20));
     assert!(!world.is_settled(id(1)));
     assert_eq!(state_of(&mut world, 3), Some(MemberState::Down));
-    let declared = AdminDone::DeclaredDead { names: vec!["n3".to_owned()] };
-    assert_eq!(stage(&mut world, 3, StagedChange::RemoveDead), Ok(declared));
+    let expected = AdminResponse::DeclaredDead { names: vec!["n3".to_owned()] };
+    assert_eq!(stage(&mut world, 3, StagedChange::RemoveDead), Ok(expected));
     assert!(matches!(state_of(&mut world, 3), None | Some(MemberState::Removed)));
     world.run_until("it is settled", |world| all_have_settled(world, 3));
 }
 
 #[test]
-fn levels_outlive_crashes_at_any_moment() {
+fn levels_survive_random_crashes() {
     for seed in 0..20 {
         let mut world = World::cluster(seed, 4);
-        weigh(&mut world, 1, 300);
+        stage_weight(&mut world, 1, 300);
         assert_committed(&world.commit(id(1), 3));
         // The world checks that no level goes down.
         for _ in 0..12 {
             let victim = id(1 + u64::from(world.random.below(4)));
-            let pause = u64::from(world.random.below(900));
-            world.run(Duration::from_millis(pause));
+            let delay_ms = u64::from(world.random.below(900));
+            world.run(Duration::from_millis(delay_ms));
             world.kill(victim);
             world.restart(victim);
         }
@@ -147,7 +150,7 @@ fn levels_outlive_crashes_at_any_moment() {
 
 /// Rule 19: losing the votes never leads to a second vote, since a node without them has a new id.
 #[test]
-fn a_node_that_lost_its_directory_asks_for_its_own_places() {
+fn wiped_node_replaces_its_old_identity() {
     let mut world = World::cluster(1, 3);
     world.kill(id(3));
     world.start_as(
@@ -161,37 +164,39 @@ fn a_node_that_lost_its_directory_asks_for_its_own_places() {
     // The node has a new address, so only silence shows that the old one is gone.
     world.run(Duration::from_mins(1));
     let before = world.nodes[&id(1)].ring().expect("a ring").clone();
-    let Ok(AdminDone::Plan(plan)) = world.get(id(1), AdminRequest::Plan) else { panic!("no plan") };
+    let Ok(AdminResponse::Plan(plan)) = world.call(id(1), AdminRequest::Plan) else {
+        panic!("no plan")
+    };
     assert!(plan.warnings.iter().any(|warning| warning.contains("an empty node")));
     assert_committed(&world.commit(id(1), 3));
     world.run_until("it is settled", |world| all_have_settled(world, 3));
     let after = world.nodes[&id(9)].ring().expect("a ring").clone();
-    let renamed = |node: &NodeId| if *node == id(3) { id(9) } else { *node };
+    let map_id = |node: &NodeId| if *node == id(3) { id(9) } else { *node };
     for (old, new) in before.table.iter().zip(&after.table) {
-        assert_eq!(old.iter().map(renamed).collect::<Vec<_>>(), *new);
+        assert_eq!(old.iter().map(map_id).collect::<Vec<_>>(), *new);
     }
     assert!(after.dead.contains(&id(3)) && after.members[&id(9)].name == "n3");
 }
 
 #[test]
-fn those_who_are_left_go_on_without_a_majority_once_that_is_forced() {
+fn minority_continues_after_forced_recovery() {
     let mut world = World::cluster(1, 5);
     world.kill(id(4));
     world.run(Duration::from_secs(30));
-    let refused = world.get(id(1), AdminRequest::Recover);
-    assert_refused(&refused, |error| matches!(error, AdminError::MajorityLives { .. }));
+    let result = world.call(id(1), AdminRequest::Recover);
+    assert_refused(&result, |error| matches!(error, AdminError::MajorityAlive { .. }));
 
     world.kill(id(3));
     world.kill(id(5));
     world.run(Duration::from_secs(30));
-    weigh_alone(&mut world);
-    world.idle.insert(id(2));
-    assert_committed(&world.get(id(1), AdminRequest::Recover));
-    for given_up in 3..=5 {
-        let state = state_of(&mut world, given_up);
+    assert_minority_cannot_commit(&mut world);
+    world.stalled_nodes.insert(id(2));
+    assert_committed(&world.call(id(1), AdminRequest::Recover));
+    for number in 3..=5 {
+        let state = state_of(&mut world, number);
         assert_eq!(state, Some(MemberState::Removed), "it must not be started again");
     }
-    world.idle.clear();
+    world.stalled_nodes.clear();
     world.kill(id(2));
     world.restart(id(2));
     world.run_until("it is settled", |world| all_have_settled(world, 3));
@@ -200,61 +205,63 @@ fn those_who_are_left_go_on_without_a_majority_once_that_is_forced() {
     assert!(ring.forced.contains(&RingVersion(3)) && ring.dead.contains(&id(5)));
 
     // Every later ring remembers this, and the nodes that were given up are refused.
-    weigh(&mut world, 1, 50);
+    stage_weight(&mut world, 1, 50);
     assert_committed(&world.commit(id(1), 4));
     assert!(world.nodes[&id(1)].ring().is_some_and(|ring| ring.forced.contains(&RingVersion(3))));
     world.restart(id(5));
-    world.run_until("it learns", |world| world.is_apart(id(5)));
+    world.run_until("it learns", |world| world.is_removed(id(5)));
     let members = world.status(id(5)).members;
-    let own = members.iter().find(|member| member.id == id(5)).map(|member| member.state);
-    assert_eq!(own, Some(MemberState::Removed), "its own ring still has it as a member");
+    let own_state = members.iter().find(|member| member.id == id(5)).map(|member| member.state);
+    assert_eq!(own_state, Some(MemberState::Removed), "its own ring still has it as a member");
 }
 
 #[test]
-fn after_a_restart_nobody_is_said_to_be_reached_before_it_was_heard() {
+fn unseen_peers_are_not_reachable_after_restart() {
     let mut world = World::cluster(1, 3);
     for number in 1..=3 {
         world.kill(id(number));
     }
     world.restart(id(1));
-    let silent = ["n2", "n3"].map(str::to_owned).to_vec();
+    let unseen = ["n2", "n3"].map(str::to_owned).to_vec();
     for seconds in [0, 10] {
         world.run(Duration::from_secs(seconds));
-        let reply = world.get(id(1), AdminRequest::Recover);
+        let result = world.call(id(1), AdminRequest::Recover);
         assert_refused(
-            &reply,
-            |error| matches!(error, AdminError::MajorityLives { missing, .. } if *missing == silent),
+            &result,
+            |error| matches!(error, AdminError::MajorityAlive { missing, .. } if *missing == unseen),
         );
     }
     world.run(Duration::from_mins(1));
-    assert_committed(&world.get(id(1), AdminRequest::Recover));
+    assert_committed(&world.call(id(1), AdminRequest::Recover));
 }
 
 #[test]
-fn who_is_given_up_with_the_majority_is_no_longer_waited_for() {
+fn recovery_unblocks_change_in_progress() {
     let mut world = World::cluster(1, 5);
-    world.idle.insert(id(2));
-    weigh(&mut world, 2, 300);
+    world.stalled_nodes.insert(id(2));
+    stage_weight(&mut world, 2, 300);
     assert_committed(&world.commit(id(1), 3));
-    for lost in 3..=5 {
-        world.kill(id(lost));
+    for number in 3..=5 {
+        world.kill(id(number));
     }
     world.run(Duration::from_mins(1));
     let names = ["n3", "n4", "n5"].map(str::to_owned).to_vec();
-    assert_eq!(world.get(id(1), AdminRequest::Recover), Ok(AdminDone::DeclaredDead { names }));
-    world.idle.clear();
+    assert_eq!(world.call(id(1), AdminRequest::Recover), Ok(AdminResponse::DeclaredDead { names }));
+    world.stalled_nodes.clear();
     world.kill(id(2));
     world.restart(id(2));
     world.run_until("it is settled", |world| all_have_settled(world, 3));
 }
 
 /// Without a majority, nothing can be committed.
-fn weigh_alone(world: &mut World) {
+fn assert_minority_cannot_commit(world: &mut World) {
     let weight = Weight::new(50).expect("it is possible");
-    assert_eq!(stage(world, 1, StagedChange::Weight(weight)), Ok(AdminDone::Staged));
-    let Ok(AdminDone::Plan(plan)) = world.get(id(1), AdminRequest::Plan) else { panic!("no plan") };
+    assert_eq!(stage(world, 1, StagedChange::Weight(weight)), Ok(AdminResponse::Staged));
+    let Ok(AdminResponse::Plan(plan)) = world.call(id(1), AdminRequest::Plan) else {
+        panic!("no plan")
+    };
     assert!(plan.warnings[0].contains("requires 3 of 5 members"), "{:?}", plan.warnings);
-    let reply = world.commit(id(1), 3);
-    assert_refused(&reply, |error| matches!(error, AdminError::Unreachable { .. }));
-    assert_eq!(world.get(id(1), AdminRequest::Discard), Ok(AdminDone::Discarded));
+    let result = world.commit(id(1), 3);
+    assert_refused(&result, |error| matches!(error, AdminError::Unreachable { .. }));
+    assert_eq!(world.call(id(1), AdminRequest::Discard), Ok(AdminResponse::Discarded));
 }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::MAX_BUCKETS_BESIDE_FACTS;
+use super::super::MAX_INLINE_BUCKETS;
 use super::world::{World, assert_nothing_planned, assert_refused, id};
-use crate::bucket::{MutableProperties, Part};
+use crate::bucket::{MutableProperties, PropertyGroup};
 use crate::membership::MembershipMessage;
-use crate::membership::admin::{AdminDone, AdminError, AdminReply, AdminRequest};
+use crate::membership::admin::{AdminError, AdminRequest, AdminResponse, AdminResult};
 use crate::membership::effect::{MembershipEffect, MembershipInput};
 use crate::membership::facts::FactsDigest;
 use crate::object::{BucketName, ConflictRule};
@@ -22,12 +22,12 @@ fn carts() -> BucketName {
 
 fn set(bucket: BucketName, n: Option<u8>, conflicts: Option<ConflictRule>) -> AdminRequest {
     let mutable = MutableProperties::default();
-    AdminRequest::SetBucket { bucket, n, conflicts, mutable, parts: Vec::new() }
+    AdminRequest::SetBucket { bucket, n, conflicts, mutable, groups: Vec::new() }
 }
 
-fn change(part: Part, mutable: MutableProperties) -> AdminRequest {
-    let (bucket, parts) = (carts(), vec![part]);
-    AdminRequest::SetBucket { bucket, n: None, conflicts: None, mutable, parts }
+fn change(group: PropertyGroup, mutable: MutableProperties) -> AdminRequest {
+    let (bucket, groups) = (carts(), vec![group]);
+    AdminRequest::SetBucket { bucket, n: None, conflicts: None, mutable, groups }
 }
 
 fn is_invalid(error: &AdminError) -> bool {
@@ -35,44 +35,47 @@ fn is_invalid(error: &AdminError) -> bool {
 }
 
 #[test]
-fn a_buckets_properties_come_to_all_nodes() {
+fn bucket_properties_reach_all_nodes() {
     let mut world = World::cluster(1, 3);
-    let reply = world.get(id(2), set(carts(), Some(2), Some(ConflictRule::LastWriteWins)));
-    let Ok(AdminDone::BucketSet(properties)) = reply else { panic!("{reply:?}") };
+    let result = world.call(id(2), set(carts(), Some(2), Some(ConflictRule::LastWriteWins)));
+    let Ok(AdminResponse::BucketSet(properties)) = result else { panic!("{result:?}") };
     assert_eq!(properties.fixed.n, 2);
     world.run(Duration::from_secs(3));
     for number in 1..=3 {
         let view = world.nodes[&id(number)].view.clone().expect("a view was shown");
         assert_eq!(view.bucket(&carts()), properties);
-        let reply = world.get(id(number), AdminRequest::Bucket(carts()));
-        assert!(matches!(reply, Ok(AdminDone::Bucket { fact: Some(_), .. })));
+        let result = world.call(id(number), AdminRequest::Bucket(carts()));
+        assert!(matches!(result, Ok(AdminResponse::Bucket { fact: Some(_), .. })));
     }
 }
 
-fn buckets(reply: &AdminReply) -> (Vec<String>, &[String]) {
-    let Ok(AdminDone::Buckets { buckets, not_asked }) = reply else { panic!("{reply:?}") };
-    (buckets.iter().map(|(name, _)| name.to_string()).collect(), not_asked)
+fn buckets(result: &AdminResult) -> (Vec<String>, &[String]) {
+    let Ok(AdminResponse::Buckets { buckets, unreachable }) = result else { panic!("{result:?}") };
+    (buckets.iter().map(|(name, _)| name.to_string()).collect(), unreachable)
 }
 
 #[test]
-fn all_buckets_are_listed_even_those_made_elsewhere_a_moment_ago() {
+fn listing_includes_buckets_just_created_elsewhere() {
     for seed in 1..20 {
         let mut world = World::cluster(seed, 3);
-        let reply = world.get(id(1), AdminRequest::Buckets);
-        assert_eq!(buckets(&reply), (vec![], &[][..]));
+        let result = world.call(id(1), AdminRequest::Buckets);
+        assert_eq!(buckets(&result), (vec![], &[][..]));
         world.step(
             id(3),
             MembershipInput::BucketsCreated([(carts(), crate::object::Generation::FIRST)].into()),
         );
-        let asked = world.now;
-        let reply = world.get(id(1), AdminRequest::Buckets);
-        assert_eq!(buckets(&reply), (vec!["carts".to_owned()], &[][..]), "seed {seed}");
-        assert!(world.now.since(asked) < Duration::from_millis(200), "it waits for no heartbeat");
+        let started_at = world.now;
+        let result = world.call(id(1), AdminRequest::Buckets);
+        assert_eq!(buckets(&result), (vec!["carts".to_owned()], &[][..]), "seed {seed}");
+        assert!(
+            world.now.since(started_at) < Duration::from_millis(200),
+            "it waits for no heartbeat"
+        );
     }
 }
 
 #[test]
-fn a_list_of_buckets_names_the_members_that_could_not_be_asked() {
+fn listing_reports_unreachable_members() {
     let mut world = World::cluster(1, 3);
     world.split(&[1, 2], &[3]);
     world.step(
@@ -81,20 +84,20 @@ fn a_list_of_buckets_names_the_members_that_could_not_be_asked() {
     );
     for _ in 0..2 {
         // The first request waits for n3. By the second one, n3 is known to be down.
-        let reply = world.get(id(1), AdminRequest::Buckets);
-        assert_eq!(buckets(&reply), (vec![], &["n3".to_owned()][..]));
+        let result = world.call(id(1), AdminRequest::Buckets);
+        assert_eq!(buckets(&result), (vec![], &["n3".to_owned()][..]));
         world.run(Duration::from_mins(1));
     }
     world.heal();
     world.run(Duration::from_secs(10));
-    let reply = world.get(id(2), AdminRequest::Buckets);
-    assert_eq!(buckets(&reply), (vec!["carts".to_owned()], &[][..]));
+    let result = world.call(id(2), AdminRequest::Buckets);
+    assert_eq!(buckets(&result), (vec!["carts".to_owned()], &[][..]));
 }
 
 #[test]
-fn many_new_buckets_reach_all_nodes_and_travel_apart_from_the_other_facts() {
+fn many_buckets_are_sent_in_separate_message() {
     let mut world = World::cluster(1, 3);
-    let count = MAX_BUCKETS_BESIDE_FACTS + 1;
+    let count = MAX_INLINE_BUCKETS + 1;
     let bucket = |number: usize| BucketName::new(number.to_string().into()).expect("a name");
     world.step(
         id(1),
@@ -119,14 +122,14 @@ fn many_new_buckets_reach_all_nodes_and_travel_apart_from_the_other_facts() {
     assert_eq!(sent.collect::<Vec<_>>(), [(true, 0), (false, count)]);
 }
 
-/// The writer's node had not heard of the bucket yet and considers it new.
+/// The writer's node doesn't know the bucket yet, and creates it with defaults.
 #[test]
-fn a_first_write_takes_back_no_properties() {
+fn first_write_does_not_reset_properties() {
     let mut world = World::cluster(1, 3);
     world.split(&[1], &[2, 3]);
     let mutable = MutableProperties { max_siblings: 7, ..MutableProperties::default() };
-    let reply = world.get(id(2), change(Part::MaxSiblings, mutable));
-    assert!(matches!(reply, Ok(AdminDone::BucketSet(_))));
+    let result = world.call(id(2), change(PropertyGroup::MaxSiblings, mutable));
+    assert!(matches!(result, Ok(AdminResponse::BucketSet(_))));
     world.run(Duration::from_secs(1));
     world.step(
         id(1),
@@ -141,27 +144,28 @@ fn a_first_write_takes_back_no_properties() {
 }
 
 #[test]
-fn what_is_fixed_when_a_bucket_is_made_stays() {
+fn fixed_properties_cannot_change() {
     let mut world = World::cluster(1, 3);
     world.step(
         id(1),
         MembershipInput::BucketsCreated([(carts(), crate::object::Generation::FIRST)].into()),
     );
     world.run(Duration::from_secs(5));
-    for kind in [set(carts(), Some(2), None), set(carts(), None, Some(ConflictRule::LastWriteWins))]
+    for request in
+        [set(carts(), Some(2), None), set(carts(), None, Some(ConflictRule::LastWriteWins))]
     {
-        let reply = world.get(id(3), kind);
+        let result = world.call(id(3), request);
         assert_refused(
-            &reply,
+            &result,
             |error| matches!(error, AdminError::BucketFixed { fixed, .. } if fixed.n == 3),
         );
     }
-    let reply = world.get(id(3), set(carts(), Some(3), Some(ConflictRule::Siblings)));
-    assert!(matches!(reply, Ok(AdminDone::BucketSet(_))));
+    let result = world.call(id(3), set(carts(), Some(3), Some(ConflictRule::Siblings)));
+    assert!(matches!(result, Ok(AdminResponse::BucketSet(_))));
 }
 
 #[test]
-fn two_makings_of_one_bucket_end_in_the_earlier() {
+fn earlier_bucket_creation_wins() {
     let mut world = World::cluster(1, 3);
     world.split(&[1], &[2, 3]);
     world.step(
@@ -169,8 +173,8 @@ fn two_makings_of_one_bucket_end_in_the_earlier() {
         MembershipInput::BucketsCreated([(carts(), crate::object::Generation::FIRST)].into()),
     );
     world.run(Duration::from_millis(10));
-    let reply = world.get(id(2), set(carts(), Some(1), None));
-    assert!(matches!(reply, Ok(AdminDone::BucketSet(_))));
+    let result = world.call(id(2), set(carts(), Some(1), None));
+    assert!(matches!(result, Ok(AdminResponse::BucketSet(_))));
     world.heal();
     world.run(Duration::from_secs(10));
     for number in 1..=3 {
@@ -182,72 +186,73 @@ fn two_makings_of_one_bucket_end_in_the_earlier() {
 #[test]
 fn impossible_buckets_are_refused() {
     let mut world = World::cluster(1, 3);
-    assert_refused(&world.get(id(1), set(carts(), Some(0), None)), is_invalid);
-    assert_refused(&world.get(id(1), set(carts(), Some(4), None)), is_invalid);
+    assert_refused(&world.call(id(1), set(carts(), Some(0), None)), is_invalid);
+    assert_refused(&world.call(id(1), set(carts(), Some(4), None)), is_invalid);
     let redis = BucketName::new(Bytes::from_static(b"redis.3")).expect("a name");
-    let reply = world.get(id(1), set(redis, None, Some(ConflictRule::Siblings)));
-    assert_refused(&reply, is_invalid);
+    let result = world.call(id(1), set(redis, None, Some(ConflictRule::Siblings)));
+    assert_refused(&result, is_invalid);
     let quorum = QuorumOptions { w: Some(Level::Count(4)), ..QuorumOptions::default() };
-    let never = MutableProperties { max_siblings: 0, ..MutableProperties::default() };
-    for mutable in [MutableProperties { quorum, ..MutableProperties::default() }, never] {
-        assert_refused(&world.get(id(1), change(Part::Writes, mutable)), is_invalid);
+    let no_siblings = MutableProperties { max_siblings: 0, ..MutableProperties::default() };
+    for mutable in [MutableProperties { quorum, ..MutableProperties::default() }, no_siblings] {
+        assert_refused(&world.call(id(1), change(PropertyGroup::Writes, mutable)), is_invalid);
     }
 }
 
 #[test]
-fn an_operator_on_the_small_side_is_told_who_did_not_hear() {
+fn minority_side_reports_unreachable_members() {
     let mut world = World::cluster(1, 5);
     world.split(&[1, 2], &[3, 4, 5]);
-    let reply = world.get(id(1), set(carts(), None, None));
+    let result = world.call(id(1), set(carts(), None, None));
     let names = ["n3", "n4", "n5"].map(str::to_owned).to_vec();
-    assert_refused(&reply, |error| *error == AdminError::Unreachable { names: names.clone() });
+    assert_refused(&result, |error| *error == AdminError::Unreachable { names: names.clone() });
     world.heal();
     world.run(Duration::from_secs(10));
     assert!(world.facts(id(5)).buckets.contains_key(&carts()), "it spread all the same");
 }
 
-/// The other side may create the same bucket with other properties, and lose values to these later.
+/// The other side could create the same bucket with different properties, and lose values when the sides
+/// merge.
 #[test]
-fn a_node_that_knows_of_no_majority_sets_nothing() {
+fn set_bucket_is_refused_without_majority() {
     let mut world = World::cluster(1, 3);
     world.split(&[1], &[2, 3]);
     world.run(Duration::from_mins(1));
-    let reply = world.get(id(1), set(carts(), None, Some(ConflictRule::LastWriteWins)));
+    let result = world.call(id(1), set(carts(), None, Some(ConflictRule::LastWriteWins)));
     let names = ["n2", "n3"].map(str::to_owned).to_vec();
-    assert_refused(&reply, |error| *error == AdminError::NoMajority { names: names.clone() });
+    assert_refused(&result, |error| *error == AdminError::NoMajority { names: names.clone() });
     world.heal();
     world.run(Duration::from_secs(10));
     assert!((1..=3).all(|node| world.facts(id(node)).buckets.is_empty()));
 }
 
 #[test]
-fn changes_of_different_properties_on_two_nodes_at_once_both_hold() {
+fn concurrent_changes_to_different_properties_merge() {
     for seed in 1..20 {
         let mut world = World::cluster(seed, 3);
-        assert!(world.get(id(3), set(carts(), None, None)).is_ok());
+        assert!(world.call(id(3), set(carts(), None, None)).is_ok());
         world.run(Duration::from_secs(3));
-        let fewer = MutableProperties { max_siblings: 7, ..MutableProperties::default() };
+        let with_limit = MutableProperties { max_siblings: 7, ..MutableProperties::default() };
         let ttl = Some(Duration::from_mins(5));
-        let expiring = MutableProperties { ttl, ..MutableProperties::default() };
-        world.ask(id(1), change(Part::MaxSiblings, fewer));
-        world.ask(id(2), change(Part::Ttl, expiring));
+        let with_ttl = MutableProperties { ttl, ..MutableProperties::default() };
+        world.submit(id(1), change(PropertyGroup::MaxSiblings, with_limit));
+        world.submit(id(2), change(PropertyGroup::Ttl, with_ttl));
         world.run(Duration::from_secs(10));
         for number in 1..=3 {
             let view = world.nodes[&id(number)].view.clone().expect("a view was shown");
-            assert_eq!(view.bucket(&carts()).mutable, MutableProperties { ttl, ..fewer });
+            assert_eq!(view.bucket(&carts()).mutable, MutableProperties { ttl, ..with_limit });
         }
     }
 }
 
 #[test]
-fn changes_that_make_no_sense_are_refused_when_they_are_staged() {
+fn invalid_changes_are_refused_when_staged() {
     let mut world = World::with_joiners(1, 2);
     let join = |name: &str| StagedChange::Join {
         name: name.to_owned(),
         zone: String::new(),
         weight: Weight::DEFAULT,
     };
-    let nonsense = [
+    let invalid_changes = [
         (id(99), StagedChange::Leave),
         (id(99), StagedChange::Weight(Weight::DEFAULT)),
         (id(99), join("n99")),
@@ -258,27 +263,29 @@ fn changes_that_make_no_sense_are_refused_when_they_are_staged() {
         (id(1), StagedChange::ReplaceBy(id(1))),
         (id(1), StagedChange::Zone(String::new())),
     ];
-    for (node, change) in nonsense {
-        let reply = world.get(id(1), AdminRequest::Stage { node, change: change.clone() });
-        let refused = |error: &AdminError| matches!(error, AdminError::InvalidChange(_));
-        assert!(reply.as_ref().is_err_and(refused), "{change:?}: {reply:?}");
+    for (node, change) in invalid_changes {
+        let result = world.call(id(1), AdminRequest::Stage { node, change: change.clone() });
+        let is_invalid_change = |error: &AdminError| matches!(error, AdminError::InvalidChange(_));
+        assert!(result.as_ref().is_err_and(is_invalid_change), "{change:?}: {result:?}");
     }
 }
 
 #[test]
-fn a_later_change_takes_the_place_of_an_earlier_and_discard_of_all() {
+fn later_change_replaces_earlier_and_discard_clears_all() {
     let mut world = World::cluster(1, 3);
     for weight in [200, 300] {
         let change = StagedChange::Weight(Weight::new(weight).expect("it is possible"));
-        let reply = world.get(id(2), AdminRequest::Stage { node: id(3), change });
-        assert_eq!(reply, Ok(AdminDone::Staged));
+        let result = world.call(id(2), AdminRequest::Stage { node: id(3), change });
+        assert_eq!(result, Ok(AdminResponse::Staged));
     }
     world.run(Duration::from_secs(3));
-    let Ok(AdminDone::Plan(plan)) = world.get(id(1), AdminRequest::Plan) else { panic!("no plan") };
+    let Ok(AdminResponse::Plan(plan)) = world.call(id(1), AdminRequest::Plan) else {
+        panic!("no plan")
+    };
     assert_eq!(plan.changes.len(), 1);
     assert_eq!(plan.ring.members[&id(3)].weight.get(), 300);
-    assert_eq!(world.get(id(3), AdminRequest::Discard), Ok(AdminDone::Discarded));
+    assert_eq!(world.call(id(3), AdminRequest::Discard), Ok(AdminResponse::Discarded));
     world.run(Duration::from_secs(3));
-    let reply = world.get(id(1), AdminRequest::Plan);
-    assert_nothing_planned(&reply);
+    let result = world.call(id(1), AdminRequest::Plan);
+    assert_nothing_planned(&result);
 }

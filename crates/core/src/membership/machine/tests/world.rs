@@ -13,12 +13,12 @@ pub(super) use operator::{assert_committed, assert_nothing_planned, assert_refus
 
 use crate::identity::{BootNonce, BootNumber, ClusterId, NodeId};
 use crate::membership::MembershipMessage;
-use crate::membership::admin::{AdminId, AdminReply};
+use crate::membership::admin::{AdminId, AdminResult};
 use crate::membership::effect::{
     Introduction, MembershipEffect, MembershipInput, MembershipObservation, Save, SaveId,
 };
 use crate::membership::facts::{Addresses, Facts};
-use crate::membership::machine::{FoundCluster, Membership, MembershipConfig, Restored};
+use crate::membership::machine::{BootstrapConfig, Membership, MembershipConfig, RestoredState};
 use crate::membership::register::Votes;
 use crate::random::Random;
 use crate::ring::transfer::MoveLevel;
@@ -31,7 +31,7 @@ pub(super) const CLUSTER: ClusterId = ClusterId::new(0xc1);
 pub(super) const PARTITIONS: u32 = 16;
 const SHARDS: u8 = 2;
 
-/// What a node has on disk.
+/// A node's durable state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Directory {
     pub(super) cluster: Option<ClusterId>,
@@ -43,7 +43,7 @@ pub(super) struct Directory {
 /// The options with which a node is started for the first time.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Flags {
-    pub(super) found: Option<ClusterId>,
+    pub(super) bootstrap: Option<ClusterId>,
     pub(super) seeds: Vec<String>,
     /// The node's address. By default it follows from the node's number.
     pub(super) address: Option<String>,
@@ -57,13 +57,13 @@ pub(super) struct Node {
     timer: Option<Instant>,
     address: String,
     pub(super) view: Option<Arc<View>>,
-    /// The nodes to which it keeps links.
+    /// The peer addresses that the node has published.
     pub(super) addresses: Arc<BTreeMap<NodeId, String>>,
-    /// The nodes to which it has a link. Links carry messages one way.
-    met: BTreeSet<NodeId>,
+    /// The nodes that this node has an outgoing link to. Links carry messages one way.
+    links: BTreeSet<NodeId>,
     nonce: u64,
-    pub(super) observed: Vec<MembershipObservation>,
-    pub(super) stop: Option<String>,
+    pub(super) observations: Vec<MembershipObservation>,
+    pub(super) stop_reason: Option<String>,
 }
 
 impl Node {
@@ -84,9 +84,9 @@ enum Event {
 
 /// How reliable the network is.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Weather {
-    pub(super) lost_percent: u32,
-    pub(super) doubled_percent: u32,
+pub(super) struct NetworkFaults {
+    pub(super) loss_percent: u32,
+    pub(super) duplicate_percent: u32,
     pub(super) delay_max_millis: u32,
 }
 
@@ -95,21 +95,21 @@ pub(super) struct World {
     pub(super) nodes: BTreeMap<NodeId, Node>,
     events: BTreeMap<(Instant, u64), (NodeId, Event)>,
     event_number: u64,
-    turns_at_once: u32,
-    pub(super) cut: BTreeSet<(NodeId, NodeId)>,
-    pub(super) weather: Weather,
+    steps_at_same_time: u32,
+    pub(super) cut_links: BTreeSet<(NodeId, NodeId)>,
+    pub(super) faults: NetworkFaults,
     /// Nodes whose shards make no progress.
-    pub(super) idle: BTreeSet<NodeId>,
+    pub(super) stalled_nodes: BTreeSet<NodeId>,
     /// The levels that each node has published for each ring. They never fall.
     levels: BTreeMap<(NodeId, RingVersion), BTreeMap<Partition, MoveLevel>>,
-    /// Nodes of a version that knows no users.
-    pub(super) old: BTreeSet<NodeId>,
+    /// Nodes that run a version without user support.
+    pub(super) old_nodes: BTreeSet<NodeId>,
     pub(super) random: Random,
-    replies: BTreeMap<AdminId, AdminReply>,
-    asked: u64,
+    responses: BTreeMap<AdminId, AdminResult>,
+    last_request_id: u64,
     /// Every ring that was ever in use, by version, to check rule 15 (majorities).
     pub(super) rings: BTreeMap<(ClusterId, RingVersion), Arc<Ring>>,
-    /// All messages that were sent, to show that messages of some kind were sent at all.
+    /// A trace of all sent messages: sender, receiver and kind.
     pub(super) sent: Vec<(NodeId, NodeId, &'static str)>,
 }
 
@@ -130,15 +130,15 @@ impl World {
             nodes: BTreeMap::new(),
             events: BTreeMap::new(),
             event_number: 0,
-            turns_at_once: 0,
-            cut: BTreeSet::new(),
-            idle: BTreeSet::new(),
-            old: BTreeSet::new(),
+            steps_at_same_time: 0,
+            cut_links: BTreeSet::new(),
+            stalled_nodes: BTreeSet::new(),
+            old_nodes: BTreeSet::new(),
             levels: BTreeMap::new(),
-            weather: Weather { delay_max_millis: 10, ..Weather::default() },
+            faults: NetworkFaults { delay_max_millis: 10, ..NetworkFaults::default() },
             random: Random::from_seed(bytes),
-            replies: BTreeMap::new(),
-            asked: 0,
+            responses: BTreeMap::new(),
+            last_request_id: 0,
             rings: BTreeMap::new(),
             sent: Vec::new(),
         }
@@ -147,12 +147,12 @@ impl World {
     /// Node 1 has founded the cluster, and nodes 2 to `count` have staged their joins.
     pub(super) fn with_joiners(seed: u64, count: u64) -> Self {
         let mut world = Self::new(seed);
-        world.found(count);
+        world.bootstrap(count);
         world
     }
 
-    fn found(&mut self, count: u64) {
-        self.start(id(1), &Flags { found: Some(CLUSTER), ..Flags::default() });
+    fn bootstrap(&mut self, count: u64) {
+        self.start(id(1), &Flags { bootstrap: Some(CLUSTER), ..Flags::default() });
         for number in 2..=count {
             self.start(id(number), &Flags { seeds: vec!["n1".into()], ..Flags::default() });
         }
@@ -166,9 +166,9 @@ impl World {
         world
     }
 
-    /// Makes a new world a cluster of `count` members.
+    /// Forms a cluster of `count` members in an empty world.
     pub(super) fn grow_to(&mut self, count: u64) {
-        self.found(count);
+        self.bootstrap(count);
         if count > 1 {
             assert_committed(&self.commit(id(1), 2));
         }
@@ -176,8 +176,8 @@ impl World {
         assert!(self.nodes.values().all(|node| node.view.as_ref().is_some_and(|view| {
             view.ring_as_member().is_some_and(|ring| ring.members.len() as u64 == count)
         })));
-        let settled = |world: &Self| world.nodes.keys().all(|&node| world.is_settled(node));
-        self.run_until("the ring is settled", settled);
+        let is_settled = |world: &Self| world.nodes.keys().all(|&node| world.is_settled(node));
+        self.run_until("the ring is settled", is_settled);
     }
 
     pub(super) fn start(&mut self, node: NodeId, flags: &Flags) {
@@ -203,7 +203,7 @@ impl World {
             weight: Weight::DEFAULT,
             addresses: Addresses { peer: entry.address.clone(), ..Addresses::default() },
             seeds: flags.seeds.clone(),
-            found: flags.found.map(|cluster| FoundCluster {
+            bootstrap: flags.bootstrap.map(|cluster| BootstrapConfig {
                 cluster,
                 partitions,
                 replicas: 3,
@@ -213,7 +213,7 @@ impl World {
             phi_threshold: 8.0,
             shards: SHARDS,
         };
-        let restored = Restored {
+        let restored = RestoredState {
             cluster: entry.directory.cluster,
             facts: entry.directory.facts.clone(),
             votes: entry.directory.votes.clone(),
@@ -222,26 +222,26 @@ impl World {
         let mut out = Vec::new();
         machine.start(self.clock(), &mut out);
         self.node(node).machine = Some(machine);
-        self.perform(node, out);
+        self.apply_effects(node, out);
     }
 
     pub(super) fn restart(&mut self, node: NodeId) {
         self.start(node, &Flags::default());
     }
 
-    /// Kills a node. Of its unsynced data, a random first part reaches the disk.
+    /// Kills a node. A random prefix of its unsynced saves reaches the disk.
     pub(super) fn kill(&mut self, node: NodeId) {
         let unsynced = std::mem::take(&mut self.node(node).unsynced);
-        let kept = self.random.below(unsynced.len() as u32 + 1) as usize;
-        for (_, save) in unsynced.into_iter().take(kept) {
+        let durable_count = self.random.below(unsynced.len() as u32 + 1) as usize;
+        for (_, save) in unsynced.into_iter().take(durable_count) {
             self.node(node).write(save);
         }
-        let dead = self.node(node);
-        (dead.machine, dead.timer, dead.view) = (None, None, None);
-        dead.met.clear();
+        let victim = self.node(node);
+        (victim.machine, victim.timer, victim.view) = (None, None, None);
+        victim.links.clear();
         for peer in self.nodes.keys().copied().collect::<Vec<_>>() {
-            if self.node(peer).met.remove(&node) {
-                self.later(peer, Event::LinkDown { peer: node }, 1);
+            if self.node(peer).links.remove(&node) {
+                self.schedule(peer, Event::LinkDown { peer: node }, 1);
             }
         }
     }
@@ -259,41 +259,41 @@ impl World {
         Now { instant: self.now, wall }
     }
 
-    fn later(&mut self, node: NodeId, event: Event, delay_max_millis: u32) {
+    fn schedule(&mut self, node: NodeId, event: Event, delay_max_millis: u32) {
         let micros = 100 + u64::from(self.random.below(delay_max_millis * 1000));
         self.event_number += 1;
         let at = self.now.after(Duration::from_micros(micros));
         self.events.insert((at, self.event_number), (node, event));
     }
 
-    pub(super) fn run(&mut self, time: Duration) {
-        let end = self.now.after(time);
-        while self.turn(end) {}
+    pub(super) fn run(&mut self, duration: Duration) {
+        let end = self.now.after(duration);
+        while self.run_next(end) {}
         self.now = end;
     }
 
     /// Lets time pass until a condition holds. Panics if that takes longer than a minute.
-    pub(super) fn run_until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
+    pub(super) fn run_until(&mut self, description: &str, condition: impl Fn(&Self) -> bool) {
         let end = self.now.after(Duration::from_mins(1));
-        while !holds(self) {
-            assert!(self.turn(end), "in vain: {what}");
+        while !condition(self) {
+            assert!(self.run_next(end), "in vain: {description}");
         }
     }
 
     /// Processes the next event or timer, if it comes before `end`.
-    fn turn(&mut self, end: Instant) -> bool {
+    fn run_next(&mut self, end: Instant) -> bool {
         let timers = self.nodes.iter().filter_map(|(&id, node)| Some((node.timer?, id)));
         let timer = timers.min();
         let event = self.events.first_key_value().map(|(&key, _)| key);
         let next = timer.map(|(at, _)| at).into_iter().chain(event.map(|(at, _)| at)).min();
         let Some(next) = next.filter(|next| *next <= end) else { return false };
-        self.turns_at_once = if self.now < next { 0 } else { self.turns_at_once + 1 };
-        assert!(self.turns_at_once < 10_000, "time stands still: a timer comes due for ever");
+        self.steps_at_same_time = if self.now < next { 0 } else { self.steps_at_same_time + 1 };
+        assert!(self.steps_at_same_time < 10_000, "time stands still: a timer comes due for ever");
         self.now = self.now.max(next);
         match event {
             Some(key) if key.0 == next => {
                 let (node, event) = self.events.remove(&key).expect("it was there just now");
-                self.happen(node, event);
+                self.handle_event(node, event);
             }
             _ => {
                 let (_, node) = timer.expect("nothing else is next");
@@ -304,19 +304,19 @@ impl World {
         true
     }
 
-    fn happen(&mut self, node: NodeId, event: Event) {
+    fn handle_event(&mut self, node: NodeId, event: Event) {
         let boot = self.nodes[&node].directory.boot;
         match event {
             Event::Message { from, message } => {
                 self.step(node, MembershipInput::Peer { from, message });
             }
             Event::Link { peer, seed } if self.is_up(peer) => {
-                let there = &self.nodes[&peer];
+                let remote = &self.nodes[&peer];
                 let introduction = Introduction {
                     node: peer,
-                    cluster: there.directory.cluster,
-                    boot: BootNumber(there.directory.boot),
-                    nonce: BootNonce(there.nonce),
+                    cluster: remote.directory.cluster,
+                    boot: BootNumber(remote.directory.boot),
+                    nonce: BootNonce(remote.nonce),
                 };
                 let input = match seed {
                     Some(seed) => MembershipInput::SeedReached { seed, introduction },
@@ -326,7 +326,7 @@ impl World {
             }
             Event::LinkDown { peer } => self.step(node, MembershipInput::LinkDown(peer)),
             Event::Expelled => self.step(node, MembershipInput::Expelled),
-            Event::Synced { boot: of, id } if of == boot => {
+            Event::Synced { boot: event_boot, id } if event_boot == boot => {
                 let node_state = self.node(node);
                 let synced: Vec<_> =
                     node_state.unsynced.extract_if(.., |(save, _)| *save <= id).collect();
@@ -335,7 +335,7 @@ impl World {
                 }
                 self.step(node, MembershipInput::Saved(id));
             }
-            Event::ShardMoved { boot: of, shard } if of == boot => {
+            Event::ShardMoved { boot: event_boot, shard } if event_boot == boot => {
                 let progress = self.progress_of(node, shard);
                 self.step(node, MembershipInput::ShardMoved { shard, progress });
             }
@@ -348,40 +348,45 @@ impl World {
         let mut out = Vec::new();
         let Some(machine) = &mut self.node(node).machine else { return };
         machine.step(now, input, &mut out);
-        self.perform(node, out);
+        self.apply_effects(node, out);
     }
 
-    fn perform(&mut self, node: NodeId, effects: Vec<MembershipEffect>) {
+    fn apply_effects(&mut self, node: NodeId, effects: Vec<MembershipEffect>) {
         let mut published = Vec::new();
         for effect in effects {
             match effect {
                 MembershipEffect::Send { to, message } => self.send(node, to, message),
                 MembershipEffect::Introduce(address) => self.introduce(node, address),
-                MembershipEffect::Reply { id, reply } => {
-                    assert!(self.replies.insert(id, reply).is_none(), "{id:?} answered twice");
+                MembershipEffect::Reply { id, result } => {
+                    assert!(self.responses.insert(id, result).is_none(), "{id:?} answered twice");
                 }
                 MembershipEffect::Save { id, save } => {
                     self.node(node).unsynced.push((id, save));
                     let boot = self.nodes[&node].directory.boot;
-                    self.later(node, Event::Synced { boot, id }, 5);
+                    self.schedule(node, Event::Synced { boot, id }, 5);
                 }
                 MembershipEffect::Publish { view, addresses } => {
-                    let shown = self.node(node);
-                    let is_news = shown.addresses != addresses
-                        || !shown.view.as_ref().is_some_and(|old| only_clocks_differ(old, &view));
-                    shown.addresses = addresses;
-                    shown.view = Some(Arc::clone(&view));
-                    published.push((view, is_news));
+                    let node_state = self.node(node);
+                    let has_changed = node_state.addresses != addresses
+                        || !node_state
+                            .view
+                            .as_ref()
+                            .is_some_and(|old| only_clocks_differ(old, &view));
+                    node_state.addresses = addresses;
+                    node_state.view = Some(Arc::clone(&view));
+                    published.push((view, has_changed));
                 }
                 MembershipEffect::SetTimer(at) => self.node(node).timer = Some(at),
-                MembershipEffect::Stop(why) => self.node(node).stop = Some(why),
-                MembershipEffect::Observe(seen) => self.node(node).observed.push(seen),
+                MembershipEffect::Stop(reason) => self.node(node).stop_reason = Some(reason),
+                MembershipEffect::Observe(observation) => {
+                    self.node(node).observations.push(observation)
+                }
             }
         }
-        for (view, is_news) in published {
+        for (view, has_changed) in published {
             self.check_view(node, &view);
-            if is_news {
-                self.shards_see(node);
+            if has_changed {
+                self.notify_shards(node);
             }
         }
     }
@@ -395,15 +400,15 @@ impl World {
     }
 
     /// Whether the node knows that it was removed from the ring.
-    pub(super) fn is_apart(&self, node: NodeId) -> bool {
+    pub(super) fn is_removed(&self, node: NodeId) -> bool {
         let view = self.nodes[&node].view.as_ref();
         view.is_some_and(|view| view.ring.is_some() && view.ring_as_coordinator().is_none())
     }
 
     /// Whether the node knows that all moves of the newest ring are settled.
     pub(super) fn is_settled(&self, node: NodeId) -> bool {
-        let moves = self.nodes[&node].view.as_ref().and_then(|view| view.transition.as_ref());
-        moves.is_none_or(|moves| moves.is_over())
+        let transition = self.nodes[&node].view.as_ref().and_then(|view| view.transition.as_ref());
+        transition.is_none_or(|transition| transition.is_marked_settled())
     }
 }
 
@@ -419,9 +424,11 @@ impl Node {
     }
 }
 
-/// Whether a view brings only new measurements of clocks, on which shards report no progress.
+/// Whether two views differ only in their clock measurements, which don't trigger a progress report.
 fn only_clocks_differ(old: &View, new: &View) -> bool {
-    let rest =
-        |view: &View| format!("{:?}", View { system_clocks: None, dissent: None, ..view.clone() });
-    (&old.system_clocks, old.dissent) != (&new.system_clocks, new.dissent) && rest(old) == rest(new)
+    let without_clocks = |view: &View| {
+        format!("{:?}", View { system_clocks: None, dissenting_clock: None, ..view.clone() })
+    };
+    (&old.system_clocks, old.dissenting_clock) != (&new.system_clocks, new.dissenting_clock)
+        && without_clocks(old) == without_clocks(new)
 }

@@ -1,10 +1,10 @@
 use super::*;
-use crate::membership::register::tests::{base_of, successor};
+use crate::membership::register::tests::{base_ring, successor};
 
 const ME: NodeId = NodeId::new(1);
 
 fn proposer(members: u64) -> Proposer {
-    let base = base_of(members);
+    let base = base_ring(members);
     let proposal = successor(&base, 1);
     let mut proposer = Proposer::new(ME, base, proposal, 4);
     let ballot = Ballot { round: 5, node: 1 };
@@ -29,11 +29,11 @@ fn refused(proposer: &mut Proposer, from: u64, round: u64) -> ProposerStep {
     proposer.on_message(NodeId::new(from), message)
 }
 
-fn is_accept(step: &ProposerStep, mark: u64, members: u64) -> bool {
+fn is_accept(step: &ProposerStep, tag: u64, members: u64) -> bool {
     matches!(
         step,
         ProposerStep::Broadcast(RegisterMessage::Accept { ring, .. })
-            if *ring == successor(&base_of(members), mark)
+            if *ring == successor(&base_ring(members), tag)
     )
 }
 
@@ -48,14 +48,14 @@ fn majorities_of_odd_and_even_sizes() {
         for from in 1..needed {
             assert_eq!(accepted(&mut proposer, from), ProposerStep::Wait, "{members}");
         }
-        let chosen = ProposerStep::Chosen(successor(&base_of(members), 1));
+        let chosen = ProposerStep::Chosen(successor(&base_ring(members), 1));
         assert_eq!(accepted(&mut proposer, needed), chosen);
         assert_eq!(accepted(&mut proposer, members), ProposerStep::Wait, "told once");
     }
 }
 
 #[test]
-fn nobody_counts_twice_and_strangers_do_not_count() {
+fn ignores_duplicate_and_non_member_votes() {
     let mut proposer = proposer(3);
     for from in [1, 1, 9, 9] {
         assert_eq!(promise(&mut proposer, from), ProposerStep::Wait);
@@ -68,7 +68,7 @@ fn nobody_counts_twice_and_strangers_do_not_count() {
 }
 
 #[test]
-fn its_own_promise_is_waited_for() {
+fn waits_for_own_promise() {
     let mut proposer = proposer(5);
     for from in 2..=5 {
         assert_eq!(promise(&mut proposer, from), ProposerStep::Wait);
@@ -77,12 +77,12 @@ fn its_own_promise_is_waited_for() {
 }
 
 #[test]
-fn what_was_accepted_under_the_highest_ballot_is_proposed_again() {
-    let base = base_of(5);
+fn proposes_ring_with_highest_accepted_ballot() {
+    let base = base_ring(5);
     let mut proposer = proposer(5);
-    for (from, round, mark) in [(2, 2, 12), (3, 3, 13)] {
-        let told = Some((Ballot { round, node: 9 }, successor(&base, mark)));
-        let message = RegisterMessage::Promise { ballot: proposer.ballot, accepted: told };
+    for (from, round, tag) in [(2, 2, 12), (3, 3, 13)] {
+        let last_accepted = Some((Ballot { round, node: 9 }, successor(&base, tag)));
+        let message = RegisterMessage::Promise { ballot: proposer.ballot, accepted: last_accepted };
         assert_eq!(proposer.on_message(NodeId::new(from), message), ProposerStep::Wait);
     }
     assert!(is_accept(&promise(&mut proposer, 1), 13, 5));
@@ -92,7 +92,7 @@ fn what_was_accepted_under_the_highest_ballot_is_proposed_again() {
 }
 
 #[test]
-fn a_refusal_is_told_once_and_the_next_ballot_is_above_all() {
+fn refusal_is_reported_once_and_raises_ballot() {
     let mut proposer = proposer(3);
     assert_eq!(refused(&mut proposer, 2, 40), ProposerStep::Retry);
     assert_eq!(refused(&mut proposer, 3, 70), ProposerStep::Wait);
@@ -103,7 +103,7 @@ fn a_refusal_is_told_once_and_the_next_ballot_is_above_all() {
 }
 
 #[test]
-fn a_refusal_by_few_does_not_undo_the_votes_of_many() {
+fn minority_refusal_does_not_block_majority() {
     let mut proposer = proposer(3);
     assert_eq!(promise(&mut proposer, 1), ProposerStep::Wait);
     assert!(is_accept(&promise(&mut proposer, 2), 1, 3));
@@ -113,7 +113,7 @@ fn a_refusal_by_few_does_not_undo_the_votes_of_many() {
 }
 
 #[test]
-fn messages_of_an_earlier_ballot_change_nothing() {
+fn ignores_messages_for_earlier_ballot() {
     let mut proposer = proposer(3);
     let old = proposer.ballot;
     let _ = proposer.start();
@@ -130,8 +130,8 @@ fn messages_of_an_earlier_ballot_change_nothing() {
 }
 
 #[test]
-fn nothing_counts_before_the_start() {
-    let base = base_of(1);
+fn ignores_messages_before_start() {
+    let base = base_ring(1);
     let mut proposer = Proposer::new(ME, Arc::clone(&base), successor(&base, 1), 4);
     assert_eq!(promise(&mut proposer, 1), ProposerStep::Wait);
     assert_eq!(refused(&mut proposer, 1, 9), ProposerStep::Wait);

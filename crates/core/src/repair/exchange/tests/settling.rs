@@ -1,226 +1,239 @@
-//! A node that lost its store (rule 19, lost data) is refilled at once. It becomes readable only after it has
-//! been compared with enough others, at least the longest deadline after its start.
+//! A node that lost its store (rule 19, lost data) is refilled immediately. It becomes readable only after
+//! exchanges with enough other owners, which must start at least the maximum deadline after its restart.
 
-use super::world::{Weather, World, node, object, size};
+use super::world::{NetworkFaults, World, node, object, size};
 use super::*;
 use crate::identity::BootNumber;
 use crate::protocol::collect::CollectRound;
-use crate::protocol::message::{AckStage, ReadAnswer};
+use crate::protocol::message::{AckStage, ReadResponse};
 use crate::protocol::observe::Observation;
 use crate::protocol::store::Keyspace;
 use crate::ring::RingVersion;
 use crate::ring::transfer::Epoch;
 
-const LOST: NodeId = NodeId::new(1);
+const LOST_NODE: NodeId = NodeId::new(1);
 
 fn three_with_data(seed: u64) -> World {
     let mut world = World::new(3, seed);
     fill(&mut world, 3, 500);
     world.start();
-    world.pass(seconds(10));
+    world.run_for(seconds(10));
     world
 }
 
-/// A node's answer to a read of an object that all nodes have.
-fn answer(world: &mut World, at: NodeId) -> ReadAnswer {
-    world.read(at, Epoch::settled(RingVersion(2)))
+/// A node's response to a read of an object that all nodes have.
+fn read(world: &mut World, id: NodeId) -> ReadResponse {
+    world.read(id, Epoch::settled(RingVersion(2)))
 }
 
-/// How many partitions the lost node has written down as unsettled.
-fn unsettled(world: &World) -> usize {
-    world.records(LOST).keys().filter(|key| key.starts_with(b"unsettled/")).count()
+/// How many partitions the lost node has marked as unsettled on disk.
+fn unsettled_count(world: &World) -> usize {
+    world.records(LOST_NODE).keys().filter(|key| key.starts_with(b"unsettled/")).count()
 }
 
-/// Above what a node adopts that has lost its store.
-const LATER: CollectRound = CollectRound(1 << 42);
+/// Higher than the round that a node adopts after losing its store.
+const HIGH_ROUND: CollectRound = CollectRound(1 << 42);
 
 fn is_settled(world: &World) -> bool {
-    world.observed.iter().any(|(at, seen)| *at == LOST && matches!(seen, Observation::Refilled(_)))
+    world.observations.iter().any(|(id, observation)| {
+        *id == LOST_NODE && matches!(observation, Observation::Refilled(_))
+    })
 }
 
 #[test]
-fn only_complete_late_exchanges_with_those_who_count_settle() {
+fn settling_requires_recent_complete_authoritative_exchange() {
     let since = Instant::default().after(seconds(10));
     let (peer, partition) = (node(2), Partition::new(3));
-    let whole = ExchangeEnded {
+    let outcome = ExchangeOutcome {
         peer,
         partition,
-        began: since,
-        counts: true,
-        completeness: crate::protocol::message::Completeness::Whole,
-        pulled: true,
+        started_at: since,
+        is_authoritative: true,
+        completeness: crate::protocol::message::Completeness::Complete,
+        pulled_all: true,
         transferred: Some(1),
     };
-    assert!(whole.covers_all_before(since));
+    assert!(outcome.covers_all_before(since));
     assert!(
-        ExchangeEnded { transferred: None, ..whole }.covers_all_before(since),
+        ExchangeOutcome { transferred: None, ..outcome }.covers_all_before(since),
         "what was pushed is no matter"
     );
-    assert!(!ExchangeEnded { counts: false, ..whole }.covers_all_before(since));
-    assert!(!ExchangeEnded { pulled: false, ..whole }.covers_all_before(since));
-    assert!(!whole.covers_all_before(since.after(Duration::from_micros(1))));
+    assert!(!ExchangeOutcome { is_authoritative: false, ..outcome }.covers_all_before(since));
+    assert!(!ExchangeOutcome { pulled_all: false, ..outcome }.covers_all_before(since));
+    assert!(!outcome.covers_all_before(since.after(Duration::from_micros(1))));
 }
 
 #[test]
-fn data_comes_back_at_once_and_counts_only_after_the_longest_deadline() {
+fn refilled_replica_is_readable_only_after_max_deadline() {
     let mut world = three_with_data(1);
-    world.restart(LOST, StoreStanding::Lost);
-    world.pass(seconds(8));
-    assert_eq!(world.objects(LOST).len(), 500, "refilled early");
-    assert_eq!(answer(&mut world, LOST), ReadAnswer::Unknown);
+    world.restart(LOST_NODE, StoreCondition::Lost);
+    world.run_for(seconds(8));
+    assert_eq!(world.objects(LOST_NODE).len(), 500, "refilled early");
+    assert_eq!(read(&mut world, LOST_NODE), ReadResponse::Unknown);
     assert!(!is_settled(&world));
-    world.pass(seconds(10));
+    world.run_for(seconds(10));
     assert!(is_settled(&world));
-    assert!(matches!(answer(&mut world, LOST), ReadAnswer::State(Some(_))));
-    world.objects(LOST);
-    assert_eq!(unsettled(&world), 0, "nothing is unsettled any more");
+    assert!(matches!(read(&mut world, LOST_NODE), ReadResponse::State(Some(_))));
+    world.objects(LOST_NODE);
+    assert_eq!(unsettled_count(&world), 0, "nothing is unsettled any more");
 }
 
 /// Each object is pulled from only one peer.
 #[test]
-fn a_refill_moves_each_object_about_once() {
+fn refill_transfers_each_object_about_once() {
     let mut world = three_with_data(2);
-    let needed: usize = world.objects(LOST).values().map(Bytes::len).sum();
+    let data_bytes: usize = world.objects(LOST_NODE).values().map(Bytes::len).sum();
     world.sent.clear();
-    world.restart(LOST, StoreStanding::Lost);
-    world.pass(seconds(8));
-    let moved = world.sent.iter().filter(|(_, to, _)| *to == LOST).map(|(_, _, said)| match said {
-        ShardMessage::Replicate { state, .. } => state.as_bytes().len(),
-        ShardMessage::ExchangeAnswered { answer, .. } => {
-            answer.states().iter().map(|(_, state)| state.as_bytes().len()).sum()
-        }
-        _ => 0,
-    });
-    let moved: usize = moved.sum();
-    assert!(moved >= needed && moved * 10 <= needed * 11, "{moved} bytes for {needed}");
+    world.restart(LOST_NODE, StoreCondition::Lost);
+    world.run_for(seconds(8));
+    let sent_bytes = world.sent.iter().filter(|(_, to, _)| *to == LOST_NODE).map(
+        |(_, _, message)| match message {
+            ShardMessage::Replicate { state, .. } => state.as_bytes().len(),
+            ShardMessage::ExchangeResponse { response, .. } => {
+                response.states().iter().map(|(_, state)| state.as_bytes().len()).sum()
+            }
+            _ => 0,
+        },
+    );
+    let sent_bytes: usize = sent_bytes.sum();
+    assert!(
+        sent_bytes >= data_bytes && sent_bytes * 10 <= data_bytes * 11,
+        "{sent_bytes} bytes for {data_bytes}"
+    );
     assert!(world.sent.iter().map(|(_, _, message)| size(message)).max() < Some(1 << 20));
 }
 
-/// Whether an owner continues an exchange that it has begun, after an answer with this completeness.
-fn goes_on_with(has: Completeness) -> bool {
+/// Whether the initiator continues an exchange after a response with this completeness.
+fn continues_after(completeness: Completeness) -> bool {
     let mut world = three_with_data(9);
     world.sent.clear();
-    let roots = |world: &World| {
-        world.sent.iter().find_map(|(from, to, said)| match said {
-            ShardMessage::Exchange { request, ask: ExchangeAsk::Root(_), .. } => {
+    let root_request = |world: &World| {
+        world.sent.iter().find_map(|(from, to, message)| match message {
+            ShardMessage::Exchange { request, body: ExchangeRequest::Root(_), .. } => {
                 Some((*from, *to, *request))
             }
             _ => None,
         })
     };
-    assert!(world.until(seconds(90), |world| roots(world).is_some()));
-    let (asker, peer, request) = roots(&world).expect("one was begun");
-    let answer = ExchangeAnswer::Branches(vec![TreeSum::default(); crate::merkle::FAN_OUT]);
-    let message = ShardMessage::ExchangeAnswered { request, round: CollectRound(0), has, answer };
-    let asks_for_leaves =
-        |said: &_| matches!(said, ShardMessage::Exchange { ask: ExchangeAsk::Leaves(_), .. });
-    world.tell(peer, asker, message).iter().any(asks_for_leaves)
+    assert!(world.run_until(seconds(90), |world| root_request(world).is_some()));
+    let (initiator, peer, request) = root_request(&world).expect("one was begun");
+    let response = ExchangeResponse::Branches(vec![TreeSum::default(); crate::merkle::FAN_OUT]);
+    let message =
+        ShardMessage::ExchangeResponse { request, round: CollectRound(0), completeness, response };
+    let is_leaves_request = |message: &_| {
+        matches!(message, ShardMessage::Exchange { body: ExchangeRequest::Leaves(_), .. })
+    };
+    world.inject(peer, initiator, message).iter().any(is_leaves_request)
 }
 
 /// The replica pulls data by exchanges of its own. If others pushed as well, everything would be sent twice.
 #[test]
-fn a_replica_that_is_being_refilled_is_left_to_pull() {
-    assert!(goes_on_with(Completeness::Whole));
-    assert!(goes_on_with(Completeness::Damaged), "of the rest it may have more");
-    assert!(!goes_on_with(Completeness::Lost(BootNumber(2))));
+fn nothing_is_pushed_to_refilling_replica() {
+    assert!(continues_after(Completeness::Complete));
+    assert!(continues_after(Completeness::Damaged), "of the rest it may have more");
+    assert!(!continues_after(Completeness::Lost(BootNumber(2))));
 }
 
 #[test]
-fn one_other_owner_is_not_enough() {
+fn settling_needs_more_than_one_other_owner() {
     let mut world = three_with_data(3);
-    world.restart(LOST, StoreStanding::Lost);
-    world.cut(node(3));
-    world.pass(seconds(60));
-    assert_eq!(world.objects(LOST).len(), 500);
-    assert_eq!(answer(&mut world, LOST), ReadAnswer::Unknown);
-    world.restart(node(3), StoreStanding::Kept);
-    assert!(world.until(seconds(30), is_settled));
+    world.restart(LOST_NODE, StoreCondition::Lost);
+    world.disconnect(node(3));
+    world.run_for(seconds(60));
+    assert_eq!(world.objects(LOST_NODE).len(), 500);
+    assert_eq!(read(&mut world, LOST_NODE), ReadResponse::Unknown);
+    world.restart(node(3), StoreCondition::Intact);
+    assert!(world.run_until(seconds(30), is_settled));
 }
 
 #[test]
-fn owners_that_do_not_count_themselves_settle_nobody() {
+fn unreadable_owners_cannot_settle_others() {
     let mut world = three_with_data(4);
-    world.restart(LOST, StoreStanding::Lost);
-    world.restart(node(2), StoreStanding::Lost);
-    world.pass(seconds(120));
-    assert_eq!(world.objects(LOST).len(), 500);
+    world.restart(LOST_NODE, StoreCondition::Lost);
+    world.restart(node(2), StoreCondition::Lost);
+    world.run_for(seconds(120));
+    assert_eq!(world.objects(LOST_NODE).len(), 500);
     assert_eq!(world.objects(node(2)).len(), 500);
-    assert_eq!(answer(&mut world, LOST), ReadAnswer::Unknown);
-    assert_eq!(answer(&mut world, node(2)), ReadAnswer::Unknown);
-    assert!(matches!(answer(&mut world, node(3)), ReadAnswer::State(Some(_))));
+    assert_eq!(read(&mut world, LOST_NODE), ReadResponse::Unknown);
+    assert_eq!(read(&mut world, node(2)), ReadResponse::Unknown);
+    assert!(matches!(read(&mut world, node(3)), ReadResponse::State(Some(_))));
 }
 
-/// Nobody can bring back what is gone everywhere, and what is written from now on must be readable.
+/// Data that is lost everywhere can't be recovered, and new writes must be readable.
 #[test]
-fn owners_that_have_all_lost_their_stores_settle_each_other() {
+fn owners_settle_after_all_stores_are_lost() {
     let mut world = three_with_data(8);
-    (1..=3).for_each(|id| world.restart(node(id), StoreStanding::Lost));
-    world.pass(seconds(5));
-    let state = EncodedState::of(&written(7, "new".into()));
-    world.offer(node(2), ("new", &state), LATER);
-    world.pass(seconds(120));
+    (1..=3).for_each(|id| world.restart(node(id), StoreCondition::Lost));
+    world.run_for(seconds(5));
+    let state = EncodedState::from_state(&state_with_write(7, "new".into()));
+    world.replicate(node(2), ("new", &state), HIGH_ROUND);
+    world.run_for(seconds(120));
     for id in (1..=3).map(node) {
         assert_eq!(world.objects(id).len(), 1);
-        assert_eq!(answer(&mut world, id), ReadAnswer::State(None));
+        assert_eq!(read(&mut world, id), ReadResponse::State(None));
     }
 }
 
-/// The node is killed before it is in sync. At the next start its store is there, but still not readable
-/// until the longest deadline has passed again.
+/// The node is killed before it is in sync. After the restart it has its store, but is not readable until the
+/// maximum deadline has passed again.
 #[test]
-fn a_restart_in_the_middle_goes_on() {
+fn settling_resumes_after_restart() {
     let mut world = three_with_data(5);
-    world.restart(LOST, StoreStanding::Lost);
-    world.pass(seconds(8));
-    assert_eq!(unsettled(&world), 1, "it is written down that the partition is unsettled");
-    world.restart(LOST, StoreStanding::Kept);
-    assert_eq!(answer(&mut world, LOST), ReadAnswer::Unknown);
-    world.pass(seconds(9));
-    assert_eq!(answer(&mut world, LOST), ReadAnswer::Unknown);
-    assert!(world.until(seconds(20), is_settled));
+    world.restart(LOST_NODE, StoreCondition::Lost);
+    world.run_for(seconds(8));
+    assert_eq!(unsettled_count(&world), 1, "it is written down that the partition is unsettled");
+    world.restart(LOST_NODE, StoreCondition::Intact);
+    assert_eq!(read(&mut world, LOST_NODE), ReadResponse::Unknown);
+    world.run_for(seconds(9));
+    assert_eq!(read(&mut world, LOST_NODE), ReadResponse::Unknown);
+    assert!(world.run_until(seconds(20), is_settled));
 }
 
 /// The node accepts writes before it is in sync, and none of them is lost.
 #[test]
-fn an_unsettled_replica_takes_writes() {
+fn unsettled_replica_accepts_writes() {
     let mut world = three_with_data(6);
-    world.weather = Weather { lost: 20, twice: 20 };
-    world.restart(LOST, StoreStanding::Lost);
+    world.faults = NetworkFaults { loss_percent: 20, duplicate_percent: 20 };
+    world.restart(LOST_NODE, StoreCondition::Lost);
     // The node first has to learn the collection round of the others.
-    world.pass(seconds(5));
+    world.run_for(seconds(5));
     assert!(!is_settled(&world));
-    let (key, state) = (object("new"), EncodedState::of(&written(7, "new".into())));
-    assert_eq!(world.offer(LOST, ("new", &state), LATER), Some(Ok(AckStage::Received)));
-    world.pass(seconds(60));
-    world.weather = Weather::default();
-    world.pass(seconds(90));
+    let (key, state) =
+        (object("new"), EncodedState::from_state(&state_with_write(7, "new".into())));
+    assert_eq!(
+        world.replicate(LOST_NODE, ("new", &state), HIGH_ROUND),
+        Some(Ok(AckStage::Received))
+    );
+    world.run_for(seconds(60));
+    world.faults = NetworkFaults::default();
+    world.run_for(seconds(90));
     for id in (1..=3).map(node) {
         let objects = world.objects(id);
         assert_eq!(objects.len(), 501);
-        assert_eq!(objects.get(StoreKey::of(&key).as_bytes()), Some(state.as_bytes()));
+        assert_eq!(objects.get(StoreKey::for_object(&key).as_bytes()), Some(state.as_bytes()));
     }
 }
 
-/// A founder without other members has nobody to ask.
+/// A founder without other members has no peer to refill from.
 #[test]
-fn an_only_owner_counts_at_once() {
+fn sole_owner_settles_immediately() {
     let mut world = World::new(1, 7);
-    world.restart(LOST, StoreStanding::Lost);
+    world.restart(LOST_NODE, StoreCondition::Lost);
     assert!(is_settled(&world));
-    assert_eq!(answer(&mut world, LOST), ReadAnswer::State(None));
+    assert_eq!(read(&mut world, LOST_NODE), ReadResponse::State(None));
 }
 
-/// Without its marks, a store can't be told from one that went back in time.
+/// Without its marks, a store is indistinguishable from one that was rolled back.
 #[test]
-fn a_shard_answers_only_once_it_has_read_its_marks() {
+fn shard_serves_reads_only_after_loading_marks() {
     let mut world = three_with_data(9);
     let row = Bytes::from([&b"mark/"[..], &[0; 8]].concat());
     world.disk(node(1)).synced.insert((Keyspace::Meta, row.clone()), Bytes::from_static(&[0; 8]));
     world.disk(node(1)).damaged.push(row);
-    world.restart(node(1), StoreStanding::Kept);
-    world.pass(seconds(10));
-    assert_eq!(answer(&mut world, node(1)), ReadAnswer::Unknown);
+    world.restart(node(1), StoreCondition::Intact);
+    world.run_for(seconds(10));
+    assert_eq!(read(&mut world, node(1)), ReadResponse::Unknown);
     world.disk(node(1)).damaged.clear();
-    world.pass(seconds(1));
-    assert!(matches!(answer(&mut world, node(1)), ReadAnswer::State(_)));
+    world.run_for(seconds(1));
+    assert!(matches!(read(&mut world, node(1)), ReadResponse::State(_)));
 }

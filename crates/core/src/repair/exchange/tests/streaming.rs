@@ -1,50 +1,51 @@
-//! A replica that has nothing in a range streams it, with several requests in flight.
+//! Tests that a replica streams its empty ranges, with several requests in flight.
 
 use super::*;
 
-/// Refills the second of two nodes. Returns its requests, and the most that were in flight.
-fn refill(objects: usize, weather: Weather) -> (Vec<ExchangeAsk>, usize) {
+/// Refills the second of two nodes. Returns its requests, and the maximum number in flight.
+fn refill(objects: usize, faults: NetworkFaults) -> (Vec<ExchangeRequest>, usize) {
     let mut world = World::new(2, 5);
     fill(&mut world, 2, objects);
     world.start();
-    world.pass(seconds(20));
+    world.run_for(seconds(20));
     world.sent.clear();
-    world.weather = weather;
-    world.restart(node(2), StoreStanding::Lost);
-    let is_readable = |world: &World| {
-        world.condition(node(2)).partitions.values().any(|status| status.is_readable)
-    };
-    assert!(world.until(LONG, is_readable));
+    world.faults = faults;
+    world.restart(node(2), StoreCondition::Lost);
+    let is_readable =
+        |world: &World| world.status(node(2)).partitions.values().any(|status| status.is_readable);
+    assert!(world.run_until(LONG_TIMEOUT, is_readable));
     assert_eq!(world.objects(node(1)), world.objects(node(2)));
-    let (mut asks, mut in_flight, mut most) = (Vec::new(), 0_usize, 0);
+    let (mut requests, mut in_flight, mut max_in_flight) = (Vec::new(), 0_usize, 0);
     for (from, _, message) in world.sent {
         match message {
-            ShardMessage::Exchange { ask, .. } if from == node(2) => {
-                asks.push(ask);
+            ShardMessage::Exchange { body, .. } if from == node(2) => {
+                requests.push(body);
                 in_flight += 1;
             }
-            ShardMessage::ExchangeAnswered { .. } if from == node(1) => {
+            ShardMessage::ExchangeResponse { .. } if from == node(1) => {
                 in_flight = in_flight.saturating_sub(1);
             }
             _ => {}
         }
-        most = most.max(in_flight);
+        max_in_flight = max_in_flight.max(in_flight);
     }
-    (asks, most)
+    (requests, max_in_flight)
 }
 
 #[test]
-fn an_empty_replica_is_refilled_without_comparing_objects() {
-    let (asks, in_flight) = refill(5_000, Weather::default());
-    let pages = asks.iter().filter(|ask| matches!(ask, ExchangeAsk::Ranges { .. })).count();
-    assert!((5_000 / PAGE_OBJECTS..5_000 / 100).contains(&pages), "{pages} pages");
-    assert!(
-        asks.iter().all(|ask| matches!(ask, ExchangeAsk::Root(_) | ExchangeAsk::Ranges { .. }))
-    );
+fn empty_replica_refills_without_comparing_objects() {
+    let (requests, in_flight) = refill(5_000, NetworkFaults::default());
+    let pages =
+        requests.iter().filter(|request| matches!(request, ExchangeRequest::Ranges { .. })).count();
+    assert!((5_000 / MAX_STREAM_OBJECTS..5_000 / 100).contains(&pages), "{pages} pages");
+    assert!(requests.iter().all(|request| matches!(
+        request,
+        ExchangeRequest::Root(_) | ExchangeRequest::Ranges { .. }
+    )));
     assert!((2..=MAX_IN_FLIGHT).contains(&in_flight), "{in_flight} in flight");
 }
 
 #[test]
 fn lost_and_repeated_pages_leave_no_gap() {
-    refill(3_000, Weather { lost: 10, twice: 20 });
+    refill(3_000, NetworkFaults { loss_percent: 10, duplicate_percent: 20 });
 }

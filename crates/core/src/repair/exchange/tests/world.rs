@@ -1,5 +1,5 @@
-//! Whole shards that own one partition together, with disks, links that lose and repeat messages, and a clock
-//! that jumps from timer to timer.
+//! A test cluster of complete shards that share one partition, with disks, links that lose and duplicate
+//! messages, and a clock that jumps from timer to timer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::protocol::collect::CollectRound;
 use crate::protocol::effect::{Effect, Effects, Input, Timer};
 use crate::protocol::mark::Mark;
 use crate::protocol::message::{
-    AckMode, AckStage, ExchangeAnswer, ExchangeAsk, Purpose, ReadAnswer, ReadKind,
+    AckMode, AckStage, ExchangeRequest, ExchangeResponse, Purpose, ReadKind, ReadResponse,
     ReplicateRefusal, RequestId, ShardMessage,
 };
 use crate::protocol::observe::Observation;
@@ -25,11 +25,11 @@ use crate::protocol::store::{Batch, Keyspace};
 use crate::random::Random;
 use crate::replica::readable::mark_lost;
 use crate::replica::{StoreKey, encode_record};
-use crate::ring::tests::of_one_partition;
+use crate::ring::tests::single_partition_ring;
 use crate::ring::transfer::{Epoch, MoveLevel, MoveReport, Transition};
 use crate::ring::view::View;
 use crate::ring::{Ring, RingVersion};
-use crate::shard::{Shard, ShardConfig, StoreStanding};
+use crate::shard::{Shard, ShardConfig, StoreCondition};
 use crate::time::{BytesPerSecond, Instant, Now, Stamp, WallTime};
 use crate::token::Partition;
 use crate::version::Dot;
@@ -37,17 +37,17 @@ use crate::version::Dot;
 struct Node {
     shard: Shard,
     disk: Disk,
-    starts: u8,
+    boots: u8,
     timers: Vec<(Instant, Timer)>,
-    /// The node's last report on its part in a change of the ring.
+    /// The node's last progress report for a ring change.
     progress: MoveReport,
 }
 
-/// How many of a hundred messages are lost, and how many arrive twice.
+/// The percentages of messages that are lost and duplicated.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Weather {
-    pub(crate) lost: u32,
-    pub(crate) twice: u32,
+pub(crate) struct NetworkFaults {
+    pub(crate) loss_percent: u32,
+    pub(crate) duplicate_percent: u32,
 }
 
 /// The nodes, numbered from 1.
@@ -55,16 +55,16 @@ pub(crate) struct World {
     nodes: BTreeMap<NodeId, Node>,
     ring: Arc<Ring>,
     /// The views of nodes that know of a change of the ring.
-    moving: BTreeMap<NodeId, View>,
+    moving_views: BTreeMap<NodeId, View>,
     pub(crate) now: Instant,
-    flying: Vec<(NodeId, NodeId, ShardMessage)>,
+    in_flight: Vec<(NodeId, NodeId, ShardMessage)>,
     random: Random,
-    pub(crate) weather: Weather,
+    pub(crate) faults: NetworkFaults,
     /// The limit on background work, for nodes that start from now on.
     background: BytesPerSecond,
     /// All messages that were sent.
     pub(crate) sent: Vec<(NodeId, NodeId, ShardMessage)>,
-    pub(crate) observed: Vec<(NodeId, Observation)>,
+    pub(crate) observations: Vec<(NodeId, Observation)>,
 }
 
 pub(crate) fn node(number: u64) -> NodeId {
@@ -72,21 +72,21 @@ pub(crate) fn node(number: u64) -> NodeId {
 }
 
 pub(crate) fn object(name: &str) -> ObjectKey {
-    ObjectKey::named("b", name.to_owned()).expect("short names")
+    ObjectKey::from_names("b", name.to_owned()).expect("short names")
 }
 
 /// A state with one write, minted under `actor`.
-pub(crate) fn written(actor: u64, bytes: Bytes) -> ObjectState {
+pub(crate) fn state_with_write(actor: u64, bytes: Bytes) -> ObjectState {
     let mut state = ObjectState::default();
     let content = Content::Value(Value { bytes, metadata: Metadata::default() });
     let dot = Dot { actor: ActorId::new(actor), counter: 1 };
-    let new = Sibling { dot, stamp: Stamp::default(), content };
-    state.write(ConflictRule::Siblings, &crate::object::context::Context::default(), new);
+    let sibling = Sibling { dot, stamp: Stamp::default(), content };
+    state.write(ConflictRule::Siblings, &crate::object::context::Context::default(), sibling);
     state
 }
 
 impl World {
-    /// This many nodes, none of them started. The first three own the only partition.
+    /// Creates `nodes` nodes without starting them. The first three own the only partition.
     pub(crate) fn new(nodes: u64, seed: u64) -> Self {
         Self::with_ceiling(nodes, seed, BytesPerSecond::DEFAULT_CEILING)
     }
@@ -96,42 +96,42 @@ impl World {
         let ids: Vec<NodeId> = (1..=nodes).map(node).collect();
         let mut world = Self {
             nodes: BTreeMap::new(),
-            ring: Arc::new(of_one_partition(nodes, 3)),
-            moving: BTreeMap::new(),
+            ring: Arc::new(single_partition_ring(nodes, 3)),
+            moving_views: BTreeMap::new(),
             now: Instant::from_micros(1),
-            flying: Vec::new(),
+            in_flight: Vec::new(),
             random: Random::from_seed(*blake3::hash(&seed.to_be_bytes()).as_bytes()),
-            weather: Weather::default(),
+            faults: NetworkFaults::default(),
             background,
             sent: Vec::new(),
-            observed: Vec::new(),
+            observations: Vec::new(),
         };
         for id in ids {
-            let shard = world.shard(id, 0, StoreStanding::Kept);
-            let fresh = Node {
+            let shard = world.shard(id, 0, StoreCondition::Intact);
+            let new_node = Node {
                 shard,
                 disk: Disk::default(),
-                starts: 0,
+                boots: 0,
                 timers: Vec::new(),
                 progress: MoveReport::default(),
             };
-            world.nodes.insert(id, fresh);
+            world.nodes.insert(id, new_node);
         }
         world
     }
 
-    /// Tells a node that the partition moves to these owners, or has reached a higher level.
-    pub(crate) fn learn(&mut self, id: NodeId, owners: &[u64], level: MoveLevel) {
+    /// Notifies a node that the partition is moving to `owners`, and has reached `level`.
+    pub(crate) fn announce_move(&mut self, id: NodeId, owners: &[u64], level: MoveLevel) {
         let mut ring = Ring::clone(&self.ring);
         ring.version = ring.version.next();
         ring.table = vec![owners.iter().copied().map(node).collect()];
         let ring = Arc::new(ring);
-        let begun = Transition::begin(Arc::clone(&self.ring), Arc::clone(&ring));
-        let mut transition = begun.expect("it moves");
-        transition.lift(Partition::new(0), level);
+        let transition = Transition::new(Arc::clone(&self.ring), Arc::clone(&ring));
+        let mut transition = transition.expect("it moves");
+        transition.raise_level(Partition::new(0), level);
         let transition = Some(Arc::new(transition));
         let view = View { ring: Some(ring), transition, ..View::alone(id) };
-        self.moving.insert(id, view.clone());
+        self.moving_views.insert(id, view.clone());
         self.step(id, Input::View(Arc::new(view)));
     }
 
@@ -140,31 +140,31 @@ impl World {
         self.nodes[&id].progress.confirmed.contains(&Partition::new(0))
     }
 
-    fn shard(&self, me: NodeId, starts: u8, store: StoreStanding) -> Shard {
+    fn shard(&self, me: NodeId, boots: u8, store: StoreCondition) -> Shard {
         let key = ContextKey::derive(b"secret", ClusterId::new(1));
         let config = ShardConfig {
-            boot: BootNumber(u64::from(starts)),
+            boot: BootNumber(u64::from(boots)),
             store,
-            background: self.background,
-            ..ShardConfig::usual(me, Sealer::new(key, Vec::new()))
+            max_background_rate: self.background,
+            ..ShardConfig::new(me, Sealer::new(key, Vec::new()))
         };
-        let old = || View { ring: Some(Arc::clone(&self.ring)), ..View::alone(me) };
-        let view = self.moving.get(&me).cloned().unwrap_or_else(old);
-        let mut seed = [starts; 32];
+        let old_view = || View { ring: Some(Arc::clone(&self.ring)), ..View::alone(me) };
+        let view = self.moving_views.get(&me).cloned().unwrap_or_else(old_view);
+        let mut seed = [boots; 32];
         seed[0] = me.get() as u8;
         Shard::new(config, Random::from_seed(seed), Arc::new(view))
     }
 
     /// Puts a state on the disk of a node that has not started.
-    pub(crate) fn store(&mut self, at: NodeId, key: &ObjectKey, state: &EncodedState) {
-        let place = StoreKey::of(key);
-        let record = encode_record(&place, key, state);
-        let disk = &mut self.nodes.get_mut(&at).expect("a node").disk;
-        disk.synced.insert((Keyspace::Objects, place.as_bytes().clone()), record);
+    pub(crate) fn store(&mut self, id: NodeId, key: &ObjectKey, state: &EncodedState) {
+        let store_key = StoreKey::for_object(key);
+        let record = encode_record(&store_key, key, state);
+        let disk = &mut self.nodes.get_mut(&id).expect("a node").disk;
+        disk.synced.insert((Keyspace::Objects, store_key.as_bytes().clone()), record);
     }
 
-    pub(crate) fn disk(&mut self, at: NodeId) -> &mut Disk {
-        &mut self.nodes.get_mut(&at).expect("a node").disk
+    pub(crate) fn disk(&mut self, id: NodeId) -> &mut Disk {
+        &mut self.nodes.get_mut(&id).expect("a node").disk
     }
 
     /// Starts every node and connects all of them.
@@ -175,7 +175,7 @@ impl World {
         }
         // Long enough to build every tree.
         for _ in 0..100 * ids.len() {
-            self.turn();
+            self.run_next();
         }
         for &id in &ids {
             self.connect(id);
@@ -191,8 +191,8 @@ impl World {
     }
 
     /// Breaks all connections of a node.
-    pub(crate) fn cut(&mut self, id: NodeId) {
-        self.flying.retain(|(from, to, _)| *from != id && *to != id);
+    pub(crate) fn disconnect(&mut self, id: NodeId) {
+        self.in_flight.retain(|(from, to, _)| *from != id && *to != id);
         let others: Vec<NodeId> = self.nodes.keys().copied().filter(|other| *other != id).collect();
         for other in others {
             self.step(id, Input::LinkDown(other));
@@ -201,15 +201,15 @@ impl World {
     }
 
     /// Kills a node and starts it again. It loses its unsynced data, or everything.
-    pub(crate) fn restart(&mut self, id: NodeId, readable: StoreStanding) {
-        self.cut(id);
-        let starts = self.nodes[&id].starts + 1;
-        let shard = self.shard(id, starts, readable);
+    pub(crate) fn restart(&mut self, id: NodeId, standing: StoreCondition) {
+        self.disconnect(id);
+        let boots = self.nodes[&id].boots + 1;
+        let shard = self.shard(id, boots, standing);
         let node = self.nodes.get_mut(&id).expect("a node");
-        (node.shard, node.starts) = (shard, starts);
+        (node.shard, node.boots) = (shard, boots);
         node.timers.clear();
         node.disk.unsynced.clear();
-        if readable == StoreStanding::Lost {
+        if standing == StoreCondition::Lost {
             node.disk.synced.clear();
             let mut batch = Batch::new();
             mark_lost(&mut batch, &self.ring, None, id);
@@ -231,20 +231,20 @@ impl World {
                         self.sent.push((id, to, message.clone()));
                     }
                     if self.ring.members.contains_key(&to) {
-                        self.flying.push((id, to, message));
+                        self.in_flight.push((id, to, message));
                     }
                 }
                 Effect::Write { batch, ticket } => node.disk.unsynced.push_back((ticket, batch)),
                 Effect::SetTimer { at, timer } => node.timers.push((at, timer)),
                 Effect::Moved(progress) => node.progress = progress,
-                Effect::Observe(observation) => self.observed.push((id, observation)),
+                Effect::Observe(observation) => self.observations.push((id, observation)),
                 _ => {}
             }
         }
     }
 
-    /// Passes a peer's message to a node. Returns what the node says at once.
-    pub(crate) fn tell(
+    /// Delivers a peer's message to a node. Returns the messages that the node sends immediately.
+    pub(crate) fn inject(
         &mut self,
         from: NodeId,
         to: NodeId,
@@ -252,26 +252,27 @@ impl World {
     ) -> Vec<ShardMessage> {
         let before = self.sent.len();
         self.step(to, Input::Peer { from, message });
-        self.sent[before..].iter().map(|(_, _, said)| said.clone()).collect()
+        self.sent[before..].iter().map(|(_, _, message)| message.clone()).collect()
     }
 
-    /// A node's answer to a read of "key 1" at this epoch.
-    pub(crate) fn read(&mut self, at: NodeId, epoch: Epoch) -> ReadAnswer {
+    /// A node's response to a read of "key 1" at this epoch.
+    pub(crate) fn read(&mut self, id: NodeId, epoch: Epoch) -> ReadResponse {
         let (request, key, round) =
             (RequestId::new(0, 1), object("key 1"), CollectRound::default());
         let message = ShardMessage::Read { request, epoch, round, key, kind: ReadKind::State };
-        let answers = self.tell(node(9), at, message).into_iter().find_map(|said| match said {
-            ShardMessage::ReadAnswered { answer, .. } => Some(answer),
-            _ => None,
-        });
-        answers.expect("a read is answered at once")
+        let response =
+            self.inject(node(9), id, message).into_iter().find_map(|message| match message {
+                ShardMessage::ReadResponse { response, .. } => Some(response),
+                _ => None,
+            });
+        response.expect("a read is answered at once")
     }
 
-    /// Sends a node a state that was read at this round, as a write in the first ring. Returns its immediate
-    /// answer.
-    pub(crate) fn offer(
+    /// Sends a node a state that was read at `round`, as a write in the first ring. Returns its immediate
+    /// response.
+    pub(crate) fn replicate(
         &mut self,
-        at: NodeId,
+        to: NodeId,
         (name, state): (&str, &EncodedState),
         round: CollectRound,
     ) -> Option<Result<AckStage, ReplicateRefusal>> {
@@ -284,26 +285,26 @@ impl World {
             state: state.clone(),
             acks: AckMode::ReceivedAndDurable,
         };
-        self.tell(node(9), at, message).into_iter().find_map(|said| match said {
+        self.inject(node(9), to, message).into_iter().find_map(|message| match message {
             ShardMessage::Replicated { stage, .. } => Some(stage),
             _ => None,
         })
     }
 
     /// Delivers a message, syncs a disk, or moves on to the next timer.
-    pub(crate) fn turn(&mut self) {
+    pub(crate) fn run_next(&mut self) {
         let dirty: Vec<NodeId> = self
             .nodes
             .iter()
             .filter(|(_, node)| !node.disk.unsynced.is_empty())
             .map(|(id, _)| *id)
             .collect();
-        let choices = (self.flying.len() + dirty.len()) as u32;
+        let choices = (self.in_flight.len() + dirty.len()) as u32;
         if choices == 0 {
             return self.next_timer();
         }
         let choice = self.random.below(choices) as usize;
-        match choice.checked_sub(self.flying.len()) {
+        match choice.checked_sub(self.in_flight.len()) {
             Some(disk) => self.sync(dirty[disk]),
             None => self.deliver(choice),
         }
@@ -317,14 +318,14 @@ impl World {
     }
 
     fn deliver(&mut self, index: usize) {
-        let (from, to, message) = self.flying.swap_remove(index);
-        // Lost probes would keep exchanges from beginning.
-        let fate = if message.is_probe() { 100 } else { self.random.below(100) };
-        if fate < self.weather.lost {
+        let (from, to, message) = self.in_flight.swap_remove(index);
+        // Never drop probes, which would keep exchanges from starting.
+        let roll = if message.is_probe() { 100 } else { self.random.below(100) };
+        if roll < self.faults.loss_percent {
             return;
         }
-        if fate < self.weather.lost + self.weather.twice {
-            self.flying.push((from, to, message.clone()));
+        if roll < self.faults.loss_percent + self.faults.duplicate_percent {
+            self.in_flight.push((from, to, message.clone()));
         }
         self.step(to, Input::Peer { from, message });
     }
@@ -342,38 +343,42 @@ impl World {
         self.step(id, Input::Timer(timer));
     }
 
-    /// Runs until a condition holds. Returns whether that happened within `patience`.
-    pub(crate) fn until(&mut self, patience: Duration, done: impl Fn(&Self) -> bool) -> bool {
-        let end = self.now.after(patience);
-        while !done(self) {
+    /// Runs until a condition holds. Returns whether that happened within `timeout`.
+    pub(crate) fn run_until(
+        &mut self,
+        timeout: Duration,
+        condition: impl Fn(&Self) -> bool,
+    ) -> bool {
+        let end = self.now.after(timeout);
+        while !condition(self) {
             if self.now >= end {
                 return false;
             }
-            self.turn();
+            self.run_next();
         }
         true
     }
 
-    pub(crate) fn pass(&mut self, time: Duration) {
-        self.until(time, |_| false);
+    pub(crate) fn run_for(&mut self, duration: Duration) {
+        self.run_until(duration, |_| false);
     }
 
     /// Runs until exactly this moment.
     pub(crate) fn run_to(&mut self, at: Instant) {
-        let due = |world: &Self| {
+        let has_due_timer = |world: &Self| {
             let timers = world.nodes.values().flat_map(|node| &node.timers);
             timers.map(|(at, _)| *at).min().is_some_and(|first| first <= at)
         };
-        while !self.flying.is_empty()
+        while !self.in_flight.is_empty()
             || self.nodes.values().any(|node| !node.disk.unsynced.is_empty())
-            || due(self)
+            || has_due_timer(self)
         {
-            self.turn();
+            self.run_next();
         }
         self.now = self.now.max(at);
     }
 
-    pub(crate) fn condition(&self, id: NodeId) -> ShardStatus {
+    pub(crate) fn status(&self, id: NodeId) -> ShardStatus {
         self.nodes[&id].shard.status()
     }
 
@@ -383,43 +388,44 @@ impl World {
         self.nodes[&id].disk.rows(Keyspace::Objects)
     }
 
-    /// The node's own records on its disk.
+    /// The metadata rows on a node's disk.
     pub(crate) fn records(&self, id: NodeId) -> BTreeMap<Bytes, Bytes> {
         self.nodes[&id].disk.rows(Keyspace::Meta)
     }
 
     /// The exchanges that have ended, and how many objects each has transferred.
     pub(crate) fn exchanges(&self) -> Vec<(NodeId, Option<u64>)> {
-        let ended = self.observed.iter().filter_map(|(at, observation)| match observation {
-            Observation::Exchanged { transferred, .. } => Some((*at, *transferred)),
-            _ => None,
-        });
-        ended.collect()
+        let exchanges =
+            self.observations.iter().filter_map(|(id, observation)| match observation {
+                Observation::Exchanged { transferred, .. } => Some((*id, *transferred)),
+                _ => None,
+            });
+        exchanges.collect()
     }
 }
 
 /// The approximate size of a message on the wire, in bytes.
 pub(crate) fn size(message: &ShardMessage) -> usize {
-    let state = |key: &ObjectKey, state: &EncodedState| {
-        key.bucket().as_bytes().len() + key.key().as_bytes().len() + state.as_bytes().len() + 8
+    let state_size = |key: &ObjectKey, state_size: &EncodedState| {
+        key.bucket().as_bytes().len() + key.key().as_bytes().len() + state_size.as_bytes().len() + 8
     };
     32 + match message {
-        ShardMessage::Exchange { ask, .. } => match ask {
-            ExchangeAsk::Root(_) => 16,
-            ExchangeAsk::Leaves(_) => 8,
-            ExchangeAsk::Items(leaves) => 2 * leaves.len(),
-            ExchangeAsk::States(tokens) => 16 * tokens.len(),
-            ExchangeAsk::Ranges { ranges, .. } => 4 + 32 * ranges.len(),
+        ShardMessage::Exchange { body, .. } => match body {
+            ExchangeRequest::Root(_) => 16,
+            ExchangeRequest::Leaves(_) => 8,
+            ExchangeRequest::Items(leaves) => 2 * leaves.len(),
+            ExchangeRequest::States(tokens) => 16 * tokens.len(),
+            ExchangeRequest::Ranges { ranges, .. } => 4 + 32 * ranges.len(),
         },
-        ShardMessage::ExchangeAnswered { answer, .. } => match answer {
-            ExchangeAnswer::NotReady | ExchangeAnswer::Same => 0,
-            ExchangeAnswer::Branches(sums) | ExchangeAnswer::Leaves(sums) => 16 * sums.len(),
-            ExchangeAnswer::Items(items) => 24 * items.len(),
-            ExchangeAnswer::States { states, .. } | ExchangeAnswer::Page { states, .. } => {
-                states.iter().map(|(key, bytes)| state(key, bytes)).sum()
+        ShardMessage::ExchangeResponse { response, .. } => match response {
+            ExchangeResponse::NotReady | ExchangeResponse::Same => 0,
+            ExchangeResponse::Branches(sums) | ExchangeResponse::Leaves(sums) => 16 * sums.len(),
+            ExchangeResponse::Items(items) => 24 * items.len(),
+            ExchangeResponse::States { states, .. } | ExchangeResponse::Page { states, .. } => {
+                states.iter().map(|(key, bytes)| state_size(key, bytes)).sum()
             }
         },
-        ShardMessage::Replicate { key, state: bytes, .. } => state(key, bytes),
+        ShardMessage::Replicate { key, state: bytes, .. } => state_size(key, bytes),
         _ => 8,
     }
 }

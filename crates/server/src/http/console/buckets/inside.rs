@@ -10,7 +10,7 @@ use maud::{Markup, html};
 use stator_client::StoredDocument;
 use stator_core::object::BucketName;
 use stator_core::protocol::request::ListPosition;
-use stator_core::protocol::stored::Stored;
+use stator_core::protocol::stored::StorageUsage;
 use tokio::time::Instant;
 
 use super::keys::{Found, Keys, Wanted};
@@ -146,7 +146,7 @@ fn search(bucket: &BucketName, prefix: &[u8], text: &str) -> Markup {
 /// Everything below the prefix, and the next level.
 fn levels(read: &Read<'_>) -> Markup {
     let (level, is_exact) = (&read.level, read.level.is_exact(&read.reading));
-    let whole = |stored: Stored| -> StoredDocument {
+    let whole = |stored: StorageUsage| -> StoredDocument {
         stored::document(level.estimate(stored, &read.reading))
     };
     let (rows, listed) = budget::rows(level.prefixes.iter().map(|(prefix, stored)| {
@@ -161,13 +161,14 @@ fn levels(read: &Read<'_>) -> Markup {
             }
         }
     }));
-    let unlisted = level.prefixes.values().skip(listed).copied().fold(level.others, Stored::plus);
+    let unlisted =
+        level.prefixes.values().skip(listed).copied().fold(level.others, StorageUsage::plus);
     let others = [("other prefixes", unlisted), ("keys without a further slash", level.keys)];
     let others = others
         .into_iter()
-        .filter(|(_, stored)| !level.prefixes.is_empty() && *stored != Stored::default());
+        .filter(|(_, stored)| !level.prefixes.is_empty() && *stored != StorageUsage::default());
     html! {
-        @if level.all != Stored::default() {
+        @if level.all != StorageUsage::default() {
             div class="scroll" {
                 table {
                     thead { tr { th scope="col" { "prefix" } (heads()) } }

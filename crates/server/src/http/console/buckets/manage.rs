@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use maud::{Markup, html};
-use stator_core::access::Right;
+use stator_core::access::Permission;
 use stator_core::membership::admin::AdminRequest;
 use stator_core::object::BucketName;
 use tokio::time::Instant;
@@ -30,13 +30,14 @@ pub(super) fn forms(front: &Front, bucket: &BucketName, asked: &Form) -> Result<
     let prefix = form::bytes(asked, "prefix", "prefix_form")?.unwrap_or_default();
     let ((bucket_form, name), (prefix_form, shown)) =
         (form::written(bucket.as_bytes()), form::written(&prefix));
-    let may_delete = !prefix.is_empty() && front.client.allows(&[Right::Delete], On::Some(bucket));
-    let may_drop =
-        prefix.is_empty() && front.client.allows(&[Right::Admin, Right::Delete], On::All(bucket));
+    let may_delete =
+        !prefix.is_empty() && front.client.allows(&[Permission::Delete], On::Some(bucket));
+    let may_drop = prefix.is_empty()
+        && front.client.allows(&[Permission::Admin, Permission::Delete], On::All(bucket));
     let is_weak = |database| !front.backend.view().is_strong_database(database);
     let may_convert = prefix.is_empty()
         && bucket.redis_database().is_some_and(is_weak)
-        && front.client.allows(&[Right::Cluster], On::Cluster);
+        && front.client.allows(&[Permission::Cluster], On::Cluster);
     let form = |action: &str, summary: &str, confirm: Option<&str>| {
         html! {
             details {

@@ -3,8 +3,8 @@
 
 use axum::extract::Request;
 use serde_json::{Map, Value, json};
-use stator_core::access::Right;
-use stator_core::membership::admin::{AdminDone, AdminRequest};
+use stator_core::access::Permission;
+use stator_core::membership::admin::{AdminRequest, AdminResponse};
 use stator_core::ring::RingVersion;
 
 use super::super::form::Form;
@@ -33,7 +33,7 @@ async fn carried_out(front: &Front, form: &Form) -> Result<&'static str, Problem
         Some("stage") => stage(front, form).await,
         Some("commit") => commit(front, form).await,
         Some("discard") => match front.administer(AdminRequest::Discard, ADMIN_TIMEOUT).await? {
-            AdminDone::Discarded => Ok("discarded"),
+            AdminResponse::Discarded => Ok("discarded"),
             _ => Err(Problem::mismatched(Intent::Write)),
         },
         _ => {
@@ -45,7 +45,7 @@ async fn carried_out(front: &Front, form: &Form) -> Result<&'static str, Problem
 
 fn may_administer(front: &Front, form: &Form) -> Result<(), Problem> {
     // With users, their rights decide.
-    let needs = Needs::Cluster(Right::Cluster);
+    let needs = Needs::Cluster(Permission::Cluster);
     front.client.may(needs).map_err(|denied| Problem::from(&denied))?;
     check_token(front, form)
 }
@@ -55,8 +55,8 @@ async fn stage(front: &Front, form: &Form) -> Result<&'static str, Problem> {
     let mut answer = "staged";
     for request in change::read(&document(form)?, &known)? {
         match front.administer(request, ADMIN_TIMEOUT).await? {
-            AdminDone::Staged => {}
-            AdminDone::DeclaredDead { .. } => answer = "dead",
+            AdminResponse::Staged => {}
+            AdminResponse::DeclaredDead { .. } => answer = "dead",
             _ => return Err(Problem::mismatched(Intent::Write)),
         }
     }
@@ -98,8 +98,8 @@ async fn commit(front: &Front, form: &Form) -> Result<&'static str, Problem> {
         None => AdminRequest::Commit { version, give_up },
     };
     match front.administer(request, ADMIN_TIMEOUT).await? {
-        AdminDone::Committed(_) => Ok("committed"),
-        AdminDone::DeclaredDead { .. } => Ok("dead"),
+        AdminResponse::Committed(_) => Ok("committed"),
+        AdminResponse::DeclaredDead { .. } => Ok("dead"),
         _ => Err(Problem::mismatched(Intent::Write)),
     }
 }

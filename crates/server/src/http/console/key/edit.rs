@@ -26,7 +26,7 @@ pub(super) async fn forms(front: &Front, key: &ObjectKey) -> Result<Markup, Prob
     let Found { reply: found, sample } =
         read::object(&front.db(DbOptions::default()), key).await.map_err(Problem::of_read)?;
     let at = clock::now();
-    let shown = found.state.shown(at);
+    let shown = found.state.visible(at);
     let mut live = shown.siblings().to_vec();
     live.retain(|sibling| sibling.live(at).is_some());
     let names = Names {
@@ -34,7 +34,7 @@ pub(super) async fn forms(front: &Front, key: &ObjectKey) -> Result<Markup, Prob
         key: form::written(key.key().as_bytes()),
         context: found.context.as_ref().map(context::text),
     };
-    let answered = found.answered;
+    let answered = found.replicas;
     let has_siblings = live.len() > 1;
     let (versions, listed) = budget::rows(
         live.iter().map(|sibling| version(&names, (sibling, sample.as_ref()), at, has_siblings)),

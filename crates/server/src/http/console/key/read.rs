@@ -1,7 +1,7 @@
 //! Reads an object for its page. Of a large set or map, only some members are read.
 
 use stator_core::object::{Content, ObjectKey};
-use stator_core::protocol::request::GetReply;
+use stator_core::protocol::request::GetResponse;
 use stator_core::types::{Document, Head, Kind, ScoreRange};
 use stator_db::{Db, Error, json};
 
@@ -12,20 +12,20 @@ const PAGE: u32 = 256;
 const MAX_PAGES: usize = 64;
 
 pub(super) struct Found {
-    pub(super) reply: GetReply,
+    pub(super) reply: GetResponse,
     /// Some members, if there are too many. The value of the set or map in `reply` is then empty.
     pub(super) sample: Option<Document>,
 }
 
 pub(super) async fn object(db: &Db<'_>, key: &ObjectKey) -> Result<Found, Error> {
     let reply = db.get_row(key.clone()).await?;
-    let head = Head::of(&reply.state);
+    let head = Head::from_state(&reply.state);
     if let Some(empty) = head.live(db.now()).filter(|value| value.kind().container().is_some())
         && let Some(sample) = sample(db, key, empty.kind()).await?
     {
         let value = Content::Value(json::to_value(empty, head.expires_at));
-        let state = head.shown_as(&reply.state, value);
-        return Ok(Found { reply: GetReply { state, ..reply }, sample: Some(sample) });
+        let state = head.to_plain_state(&reply.state, value);
+        return Ok(Found { reply: GetResponse { state, ..reply }, sample: Some(sample) });
     }
     Ok(Found { reply: db.complete(key, reply).await?, sample: None })
 }

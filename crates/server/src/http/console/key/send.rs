@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use stator_core::object::ObjectKey;
-use stator_core::protocol::request::Answered;
+use stator_core::protocol::request::ReplicaCounts;
 use stator_core::quorum::QuorumOptions;
 use stator_core::time::WallTime;
 use stator_db::{Expiry, Put};
@@ -30,7 +30,7 @@ pub(in super::super) async fn posted(front: &Front, request: Request) -> Answer 
     }
 }
 
-async fn carried_out(front: &Front, form: &Form) -> Result<(ObjectKey, Answered), Problem> {
+async fn carried_out(front: &Front, form: &Form) -> Result<(ObjectKey, ReplicaCounts), Problem> {
     let key = form::object(form, front.config.max_key_bytes)?
         .ok_or_else(|| Problem::new(kind::KEY_EMPTY, "no key is given: start at /console/key"))?;
     let db = front.db(DbOptions { quorum: quorum(form)?, timeout: None });
@@ -43,7 +43,7 @@ async fn carried_out(front: &Front, form: &Form) -> Result<(ObjectKey, Answered)
             return Err(Problem::new(kind::BODY_MALFORMED, detail));
         }
     };
-    Ok((key, reply.map_err(Problem::of_write)?.answered))
+    Ok((key, reply.map_err(Problem::of_write)?.replicas))
 }
 
 fn quorum(form: &Form) -> Result<QuorumOptions, Problem> {
@@ -121,9 +121,9 @@ async fn kept(front: &Front, key: &ObjectKey, form: &Form) -> Result<Put, Proble
 }
 
 /// The address of the object's page, with the number of acknowledgements.
-fn after(key: &ObjectKey, answered: Answered) -> String {
+fn after(key: &ObjectKey, answered: ReplicaCounts) -> String {
     let address = form::key_address(key.bucket().as_bytes(), key.key().as_bytes());
-    let Answered { primaries, fallbacks, durable, .. } = answered;
+    let ReplicaCounts { primaries, fallbacks, durable, .. } = answered;
     let acked = answered.total();
     format!("{address}&acked={acked}&primaries={primaries}&fallbacks={fallbacks}&durable={durable}")
 }

@@ -3,7 +3,7 @@
 use http::HeaderMap;
 use http::header::{ACCEPT, ACCEPT_ENCODING, USER_AGENT};
 use serde::Serialize;
-use stator_core::object::Versions;
+use stator_core::object::VersionCounts;
 use stator_core::protocol::request::ListEntry;
 use stator_core::time::WallTime;
 
@@ -23,7 +23,7 @@ enum KeyState {
 }
 
 impl KeyState {
-    const fn of(versions: Versions) -> Self {
+    const fn of(versions: VersionCounts) -> Self {
         match versions.values {
             0 => Self::Tombstone,
             1 => Self::Live,

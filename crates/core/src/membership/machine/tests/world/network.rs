@@ -12,7 +12,7 @@ fn kind(message: &MembershipMessage) -> &'static str {
         MembershipMessage::Digest(_) => "digest",
         MembershipMessage::Delta { .. } => "delta",
         MembershipMessage::Push { .. } => "push",
-        MembershipMessage::Pushed { .. } => "pushed",
+        MembershipMessage::PushAck { .. } => "pushed",
         MembershipMessage::Register { message, .. } => match message {
             Register::Prepare { .. } => "prepare",
             Register::Promise { .. } => "promise",
@@ -24,80 +24,82 @@ fn kind(message: &MembershipMessage) -> &'static str {
 }
 
 impl World {
-    fn connected(&self, from: NodeId, to: NodeId) -> bool {
-        let up = self.nodes.get(&to).is_some_and(|node| node.machine.is_some());
-        up && !self.cut.contains(&(from, to))
+    fn can_reach(&self, from: NodeId, to: NodeId) -> bool {
+        let is_up = self.nodes.get(&to).is_some_and(|node| node.machine.is_some());
+        is_up && !self.cut_links.contains(&(from, to))
     }
 
     pub(super) fn send(&mut self, from: NodeId, to: NodeId, mut message: MembershipMessage) {
-        if let MembershipMessage::Heartbeat { supports, .. } = &mut message
-            && self.old.contains(&from)
+        if let MembershipMessage::Heartbeat { feature_level, .. } = &mut message
+            && self.old_nodes.contains(&from)
         {
-            *supports = 0;
+            *feature_level = 0;
         }
         self.sent.push((from, to, kind(&message)));
-        let both = self.connected(from, to) && self.connected(to, from);
-        if !self.nodes[&from].met.contains(&to) {
-            let known = self.nodes[&from].addresses.get(&to);
-            if !both || known != Some(&self.nodes[&to].address) {
-                return self.later(from, Event::LinkDown { peer: to }, 1);
+        let is_two_way = self.can_reach(from, to) && self.can_reach(to, from);
+        if !self.nodes[&from].links.contains(&to) {
+            let address = self.nodes[&from].addresses.get(&to);
+            if !is_two_way || address != Some(&self.nodes[&to].address) {
+                return self.schedule(from, Event::LinkDown { peer: to }, 1);
             }
             if !self.connect(from, to, None) {
                 return;
             }
         }
-        if !self.connected(from, to) || self.random.below(100) < self.weather.lost_percent {
+        if !self.can_reach(from, to) || self.random.below(100) < self.faults.loss_percent {
             return;
         }
-        if self.random.below(100) < self.weather.doubled_percent {
-            let twin = Event::Message { from, message: message.clone() };
-            self.later(to, twin, self.weather.delay_max_millis);
+        if self.random.below(100) < self.faults.duplicate_percent {
+            let duplicate = Event::Message { from, message: message.clone() };
+            self.schedule(to, duplicate, self.faults.delay_max_millis);
         }
-        self.later(to, Event::Message { from, message }, self.weather.delay_max_millis);
+        self.schedule(to, Event::Message { from, message }, self.faults.delay_max_millis);
     }
 
-    /// Whether `at` refuses a node that was removed from the ring and has no part in a change any more.
-    fn refuses(&self, at: NodeId, node: NodeId) -> bool {
-        let Some(view) = &self.nodes[&at].view else { return false };
+    /// Whether `receiver` refuses `node` because it was removed from the ring and no longer takes part in a
+    /// change.
+    fn refuses(&self, receiver: NodeId, node: NodeId) -> bool {
+        let Some(view) = &self.nodes[&receiver].view else { return false };
         let was_removed = view.ring.as_ref().is_some_and(|ring| ring.removed.contains(&node));
-        let left = view.transition.as_ref();
-        let has_just_left = left.is_some_and(|change| change.from().members.contains_key(&node));
+        let transition = view.transition.as_ref();
+        let has_just_left =
+            transition.is_some_and(|change| change.from().members.contains_key(&node));
         was_removed && (!has_just_left || view.dead.contains(&node))
     }
 
     fn connect(&mut self, from: NodeId, to: NodeId, seed: Option<String>) -> bool {
         if self.refuses(to, from) {
-            self.later(from, Event::Expelled, 1);
+            self.schedule(from, Event::Expelled, 1);
             return false;
         }
-        self.node(from).met.insert(to);
-        self.later(from, Event::Link { peer: to, seed }, 1);
-        self.later(to, Event::Link { peer: from, seed: None }, 1);
+        self.node(from).links.insert(to);
+        self.schedule(from, Event::Link { peer: to, seed }, 1);
+        self.schedule(to, Event::Link { peer: from, seed: None }, 1);
         true
     }
 
     pub(super) fn introduce(&mut self, from: NodeId, address: String) {
-        let named = self.nodes.iter().find(|(_, node)| node.address == address);
-        let named = named.map(|(&node, _)| node);
-        if let Some(to) = named
-            && self.connected(from, to)
-            && self.connected(to, from)
+        let target = self.nodes.iter().find(|(_, node)| node.address == address);
+        let target = target.map(|(&node, _)| node);
+        if let Some(to) = target
+            && self.can_reach(from, to)
+            && self.can_reach(to, from)
         {
             self.connect(from, to, Some(address));
         }
     }
 
     /// Cuts the nodes of one side off from those of the other, in both directions.
-    pub(in super::super) fn split(&mut self, one: &[u64], other: &[u64]) {
-        for &a in one {
-            for &b in other {
-                self.cut.insert((id(a), id(b)));
-                self.cut.insert((id(b), id(a)));
+    pub(in super::super) fn split(&mut self, left: &[u64], right: &[u64]) {
+        for &a in left {
+            for &b in right {
+                self.cut_links.insert((id(a), id(b)));
+                self.cut_links.insert((id(b), id(a)));
             }
         }
     }
 
     pub(in super::super) fn heal(&mut self) {
-        self.cut.clear();
+        self.cut_links.clear();
     }
 }

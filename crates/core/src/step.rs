@@ -1,4 +1,4 @@
-//! The parts of a shard that a state machine borrows for one step ([`Turn`]), and the events and results of
+//! The parts of a shard that a state machine borrows for one step ([`StepContext`]), and the events and results of
 //! background tasks.
 
 use std::time::Duration;
@@ -8,26 +8,26 @@ use crate::hints::Hints;
 use crate::identity::NodeId;
 use crate::object::context::Sealer;
 use crate::object::{ObjectDigest, ObjectKey};
-use crate::peers::budget::{Budget, Foreground};
-use crate::peers::delivery::{self, Deliveries, Delivery, Reason};
+use crate::peers::budget::{BackgroundBudget, Foreground};
+use crate::peers::delivery::{self, Deliveries, Delivery, DeliveryReason};
 use crate::peers::{DelaySampler, Peers, RequestKind};
 use crate::protocol::collect::CollectRound;
-use crate::protocol::effect::{DiskRoom, Effect, Effects, Timer};
+use crate::protocol::effect::{DiskLevel, Effect, Effects, Timer};
 use crate::protocol::message::{AckMode, Purpose, RequestId, RequestIds, ShardMessage};
 use crate::protocol::observe::Observation;
 use crate::protocol::request::RequestError;
 use crate::protocol::status::BackgroundCounts;
 use crate::protocol::store::ReadStore;
 use crate::replica::Replica;
-use crate::replica::readable::Readable;
+use crate::replica::readable::ReadablePartitions;
 use crate::ring::view::View;
 use crate::time::{Deadline, Instant, Now};
 use crate::token::Partition;
 
-/// A node that notices a deadline this much late was suspended or starved of CPU time.
-pub(crate) const STOOD_STILL: Duration = Duration::from_millis(250);
+/// A node that handles a deadline this late is assumed to have been suspended or starved of CPU.
+pub(crate) const STALL_THRESHOLD: Duration = Duration::from_millis(250);
 
-/// What the caller of a shard lends it for one step.
+/// The environment that the caller provides to a shard for one step.
 pub(crate) struct Env<'a> {
     pub(crate) now: Now,
     /// The store, read-only.
@@ -36,33 +36,33 @@ pub(crate) struct Env<'a> {
     pub(crate) out: &'a mut Effects,
 }
 
-/// Everything that a state machine may use during one step, borrowed from its shard. A *turn* of the node's
-/// shard thread is more: it takes many steps and then sends and writes what they have produced.
-pub struct Turn<'a> {
+/// Everything that a state machine may use during one step, borrowed from its shard. One iteration of the
+/// shard's event loop runs many steps, and then flushes their messages and writes.
+pub struct StepContext<'a> {
     pub now: Now,
-    /// This node's current picture of the cluster.
+    /// This node's current view of the cluster.
     pub view: &'a View,
     /// The replicas of this shard's partitions.
     pub replica: &'a mut Replica,
-    /// Which peers can be reached, and how fast they usually answer.
+    /// Peer reachability and typical latency.
     pub peers: &'a mut Peers,
-    /// Measures a sample of the puts, for the estimate of staleness.
+    /// Samples put latencies for the staleness estimate.
     pub sampler: &'a mut DelaySampler,
     /// Hints that this shard stores for primaries that can't be reached.
     pub hints: &'a mut Hints,
-    /// States on their way to replicas that lack them.
+    /// In-flight repairs and hint deliveries.
     pub deliveries: &'a mut Deliveries,
     /// Limits background work.
-    pub budget: &'a mut Budget,
+    pub budget: &'a mut BackgroundBudget,
     /// Which partitions are readable here.
-    pub readable: &'a Readable,
+    pub readable: &'a ReadablePartitions,
     /// Counters of background work.
     pub counts: &'a mut BackgroundCounts,
-    /// Strong keys on which owners differ, and the tasks that wait until a majority has decided them.
+    /// Divergent strong keys, and the tasks waiting for a Paxos round on each.
     pub undecided: &'a mut Vec<(ObjectKey, RequestId)>,
     /// Generates ids for new requests of this shard.
     pub ids: &'a mut RequestIds,
-    pub disk: DiskRoom,
+    pub disk: DiskLevel,
     pub sealer: &'a Sealer,
     /// The store, read-only.
     pub store: &'a dyn ReadStore,
@@ -70,7 +70,7 @@ pub struct Turn<'a> {
     pub out: &'a mut Effects,
 }
 
-impl Turn<'_> {
+impl StepContext<'_> {
     pub(crate) fn send(&mut self, to: NodeId, message: ShardMessage) {
         self.out.push(Effect::Send { to, message });
     }
@@ -80,27 +80,27 @@ impl Turn<'_> {
     pub fn readable_state(
         &mut self,
         key: &ObjectKey,
-    ) -> Result<(Option<EncodedState>, CollectRound), CantTell> {
-        let Some(ring) = &self.view.ring else { return Err(CantTell) };
+    ) -> Result<(Option<EncodedState>, CollectRound), UnknownState> {
+        let Some(ring) = &self.view.ring else { return Err(UnknownState) };
         let partition = ring.partition_of(key.token());
         if self.view.is_replica(partition) && !self.readable.contains(partition) {
-            // The answer might be among the data that was lost here (rule 19, lost data).
-            return Err(CantTell);
+            // The object may be among the data lost here (rule 19, lost data).
+            return Err(UnknownState);
         }
         self.stored_state(key)
     }
 
-    /// [`Self::readable_state`] with its digest, which the cache usually knows.
+    /// Like [`Self::readable_state`], but also returns the digest, which is usually cached.
     pub fn readable_with_digest(
         &mut self,
         key: &ObjectKey,
-    ) -> Result<(Option<(ObjectDigest, EncodedState)>, CollectRound), CantTell> {
+    ) -> Result<(Option<(ObjectDigest, EncodedState)>, CollectRound), UnknownState> {
         let Some(partition) = self.readable_partition(key) else {
             let (state, round) = self.readable_state(key)?;
             return Ok((state.map(|state| (state.digest(), state)), round));
         };
-        let found = self.replica.read_with_digest(key, self.store, self.out);
-        Ok((found.map_err(|_| CantTell)?, self.replica.rounds.of(partition)))
+        let result = self.replica.read_with_digest(key, self.store, self.out);
+        Ok((result.map_err(|_| UnknownState)?, self.replica.rounds.get(partition)))
     }
 
     /// The key's partition, if this node has a readable replica of it.
@@ -113,13 +113,14 @@ impl Turn<'_> {
     pub fn readable_digest(
         &mut self,
         key: &ObjectKey,
-    ) -> Result<(Option<ObjectDigest>, CollectRound), CantTell> {
+    ) -> Result<(Option<ObjectDigest>, CollectRound), UnknownState> {
         let Some(partition) = self.readable_partition(key) else {
             let (state, round) = self.readable_state(key)?;
             return Ok((state.as_ref().map(EncodedState::digest), round));
         };
-        let digest = self.replica.read_digest(key, self.store, self.out).map_err(|_| CantTell)?;
-        Ok((digest, self.replica.rounds.of(partition)))
+        let digest =
+            self.replica.read_digest(key, self.store, self.out).map_err(|_| UnknownState)?;
+        Ok((digest, self.replica.rounds.get(partition)))
     }
 
     /// Advances to a collection round of the key's partition, if it is later than the current one.
@@ -134,40 +135,40 @@ impl Turn<'_> {
     pub fn stored_state(
         &mut self,
         key: &ObjectKey,
-    ) -> Result<(Option<EncodedState>, CollectRound), CantTell> {
-        let Some(ring) = &self.view.ring else { return Err(CantTell) };
+    ) -> Result<(Option<EncodedState>, CollectRound), UnknownState> {
+        let Some(ring) = &self.view.ring else { return Err(UnknownState) };
         let partition = ring.partition_of(key.token());
-        let round = self.replica.rounds.of(partition);
-        let found = if self.view.is_replica(partition) {
+        let round = self.replica.rounds.get(partition);
+        let result = if self.view.is_replica(partition) {
             self.replica.read(key, self.store, self.out).map(|state| (state, round))
         } else {
-            let held = self.hints.read(key, self.store);
-            if let Err(unreadable) = &held {
-                let what = format!("the hints for {key}: {unreadable}");
-                self.out.push(Effect::Observe(Observation::Damaged { what }));
+            let hinted = self.hints.read(key, self.store);
+            if let Err(error) = &hinted {
+                let description = format!("the hints for {key}: {error}");
+                self.out.push(Effect::Observe(Observation::Damaged { description }));
             }
-            held.map(|held| (held, round))
+            hinted.map(|state| (state, round))
         };
-        // Damage was reported when it was found, and a damaged object of a replica was set aside.
-        found.map_err(|_| CantTell)
+        // The damage has already been reported, and a replica's damaged object quarantined.
+        result.map_err(|_| UnknownState)
     }
 
-    /// Whether a peer is connected, has room for another state, and the budget of background work allows it. The budget never
-    /// stops a read repair, which is small and part of a request.
-    pub fn may_deliver(&mut self, to: NodeId, reason: Reason) -> bool {
-        self.peers.connected(to)
-            && self.deliveries.has_room(to, self.peers.scale(to))
-            && (reason == Reason::ReadRepair || self.budget.allows(self.now.instant))
+    /// Whether the peer is connected and has capacity for another delivery, and the background budget allows
+    /// one. Read repairs bypass the budget, because they are small and part of a request.
+    pub fn may_deliver(&mut self, to: NodeId, reason: DeliveryReason) -> bool {
+        self.peers.is_connected(to)
+            && self.deliveries.has_capacity(to, self.peers.scale(to))
+            && (reason == DeliveryReason::ReadRepair || self.budget.allows(self.now.instant))
     }
 
-    /// Sends a replica a state that it lacks, if [`Self::may_deliver`] allows it, and returns whether it did. The state was
-    /// read at `round`, perhaps by other nodes.
+    /// Sends a state to a replica that is missing it, if [`Self::may_deliver`] allows. Returns whether it was
+    /// sent. The state was read at `round`, possibly by other nodes.
     pub fn deliver(
         &mut self,
         round: CollectRound,
         to: NodeId,
         (key, state): (&ObjectKey, &EncodedState),
-        reason: Reason,
+        reason: DeliveryReason,
     ) -> bool {
         let Some(ring) = &self.view.ring else { return false };
         if !self.may_deliver(to, reason) {
@@ -182,11 +183,11 @@ impl Turn<'_> {
             digest: state.digest(),
             bytes: state.as_bytes().len(),
             reason,
-            until: now.after(delivery::PATIENCE),
+            deadline: now.after(delivery::DELIVERY_TIMEOUT),
         };
-        self.deliveries.begin(request, delivery);
+        self.deliveries.start(request, delivery);
         let purpose = match reason {
-            Reason::Hint { owner } if owner != to => Purpose::Hint { owner },
+            DeliveryReason::Hint { owner } if owner != to => Purpose::Hint { owner },
             _ => Purpose::Repair,
         };
         let message = ShardMessage::Replicate {
@@ -206,24 +207,25 @@ impl Turn<'_> {
         self.out.push(Effect::SetTimer { at, timer });
     }
 
-    /// Asks a peer for its ring, after it refused a message because it knows a newer one (rule 16, ring versions).
-    pub(crate) fn ask_for_newer_ring(&mut self, at: NodeId) {
-        let ours = self.view.ring_version();
-        self.out.push(Effect::NewerRing { at, version: ours.next() });
+    /// Requests the ring from a peer that refused a message because it has a newer one (rule 16, ring
+    /// versions).
+    pub(crate) fn request_newer_ring(&mut self, peer: NodeId) {
+        let current = self.view.ring_version();
+        self.out.push(Effect::NewerRing { peer, version: current.next() });
     }
 
-    /// Avoids a peer that has not answered by a request's deadline, until it is heard from again. There is no
-    /// reason to if the peer had less time than it usually needs, or if this node itself was suspended, which
-    /// shows in how late it notices the deadline.
+    /// Suspects a peer that missed a request's deadline, so that it is avoided until it responds again. Does
+    /// nothing if the peer had less time than it typically needs, or if this node itself stalled and noticed
+    /// the deadline late.
     pub(crate) fn suspect(
         &mut self,
         (peer, kind): (NodeId, RequestKind),
-        waited: Duration,
+        elapsed: Duration,
         deadline: Deadline,
     ) {
         let now = self.now.instant;
-        let stood_still = now.since(deadline.at()) > STOOD_STILL;
-        if stood_still || waited < self.peers.patience(now, (peer, kind)) {
+        let stalled = now.since(deadline.at()) > STALL_THRESHOLD;
+        if stalled || elapsed < self.peers.hedge_delay(now, (peer, kind)) {
             return;
         }
         if self.peers.suspect(now, peer) {
@@ -232,34 +234,34 @@ impl Turn<'_> {
         }
     }
 
-    /// Reports how long a request took, since background work adapts to that. Requests that were refused
-    /// early are left out: they say nothing about how fast requests are.
-    pub(crate) fn tell_budget(
+    /// Reports a request's latency to the background budget. Early refusals are skipped, because they would
+    /// skew the measurement.
+    pub(crate) fn record_latency(
         &mut self,
-        what: Foreground,
-        took: Duration,
+        kind: Foreground,
+        elapsed: Duration,
         error: Option<&RequestError>,
     ) {
-        let waited = match error {
+        let should_record = match error {
             None => true,
-            Some(error) => error.came_too_late(),
+            Some(error) => error.is_timeout(),
         };
-        if waited {
-            self.budget.finished(self.now.instant, what, took);
+        if should_record {
+            self.budget.record_latency(self.now.instant, kind, elapsed);
         }
     }
 }
 
-/// This node lost the object or can't read it, so it doesn't know the object's state. Such an answer never
-/// counts towards a quorum (rule 19).
+/// The object is lost or unreadable on this node, so its state is unknown. Never counts towards a quorum
+/// (rule 19).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CantTell;
+pub struct UnknownState;
 
-/// Something that happened to a request or to a background task. Each handles the events that concern it.
+/// An event for a request or background task. Each state machine ignores irrelevant events.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// A peer has answered.
-    Answered(NodeId, ShardMessage),
+    /// A peer has responded.
+    Response(NodeId, ShardMessage),
     /// A message could not be sent to this peer.
     NotSent(NodeId),
     /// The connection to this peer is lost.
@@ -270,10 +272,10 @@ pub enum Event {
     LinkUp(NodeId),
     /// This node's own batch is on disk.
     Synced,
-    /// The replicas that were asked are slower than usual.
+    /// The contacted replicas are slow to respond.
     Hedge,
-    /// It is time to retry after a temporary obstacle.
-    Again,
+    /// The retry delay after a transient failure has elapsed.
+    Retry,
     /// The deadline has passed.
     Deadline,
     /// The view has changed, so a newer ring may be known.
@@ -282,26 +284,26 @@ pub enum Event {
     Delivered,
     /// A state that a task sent will not arrive.
     Undelivered,
-    /// Whether a majority has decided a strong key that a task has found to differ.
+    /// The Paxos round for a task's divergent strong key has ended; true if it succeeded.
     Decided(bool),
-    /// There may be room again for more of a task's deliveries.
-    Room,
+    /// Capacity for more deliveries may have become available.
+    CapacityAvailable,
 }
 
-/// Whether a task goes on.
+/// The status of a task after a step.
 #[derive(Debug)]
 pub enum TaskStep<End> {
     /// The task waits for further events.
     Waiting,
-    Ended(End),
+    Finished(End),
 }
 
 impl<End> TaskStep<End> {
-    /// Converts the result of an ended task.
-    pub fn map<Other>(self, wrap: impl FnOnce(End) -> Other) -> TaskStep<Other> {
+    /// Maps the result of a finished task.
+    pub fn map<Other>(self, f: impl FnOnce(End) -> Other) -> TaskStep<Other> {
         match self {
             Self::Waiting => TaskStep::Waiting,
-            Self::Ended(end) => TaskStep::Ended(wrap(end)),
+            Self::Finished(outcome) => TaskStep::Finished(f(outcome)),
         }
     }
 }

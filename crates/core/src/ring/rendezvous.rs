@@ -1,9 +1,8 @@
 //! A fixed hash of a partition and a node. It gives each partition its own order of all nodes (rendezvous
 //! hashing), in which a node that joins or leaves never changes the order of the others.
 //!
-//! Every node computes it independently and must get the same result, so it must never change between
-//! releases. It is not cryptographic: node ids are random, and nobody gains anything by an id that comes
-//! early.
+//! Every node computes the hash independently and must get the same result, so it must never change between
+//! releases. It needn't be cryptographic: node ids are random, and ranking early has no benefit.
 
 use crate::identity::NodeId;
 use crate::token::Partition;

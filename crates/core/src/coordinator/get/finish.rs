@@ -1,0 +1,162 @@
+//! Completion of a get: checks whether the responses suffice, merges them, and identifies stale replicas.
+//!
+//! "Not found" needs more than a quorum. Fallbacks only have the writes that they accepted as hints, so they
+//! can't prove that an object doesn't exist. Reachable primaries are consulted first.
+
+use super::responses::ReadPayload;
+use super::{Get, GetProgress};
+use crate::coordinator::read_repair::{ReadRepair, ReadSummary};
+use crate::coordinator::tally::Role;
+use crate::encoded::EncodedState;
+use crate::identity::NodeId;
+use crate::object::context::Context;
+use crate::object::{ObjectDigest, ObjectState};
+use crate::peers::budget::Foreground;
+use crate::protocol::effect::Effect;
+use crate::protocol::observe::Observation;
+use crate::protocol::request::{GetResponse, ReplicaCounts, RequestError};
+use crate::step::StepContext;
+
+/// The next action once a quorum has responded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NextAction {
+    /// Reply with the merged responses.
+    Reply,
+    /// Nothing was found so far. Also read from this replica.
+    ReadFrom(NodeId),
+    /// Wait for outstanding responses.
+    Wait,
+    /// Nothing was found, and no primary can be reached.
+    Unknown,
+}
+
+impl Get {
+    pub(super) fn next_action(&self, cx: &StepContext<'_>) -> NextAction {
+        let is_primary = |node: &&NodeId| self.role_of(**node) == Role::Primary;
+        let primaries = self.replica_counts().primaries;
+        if primaries >= self.tally.thresholds().total {
+            return NextAction::Reply;
+        }
+        let is_pending_primary = |node: NodeId| self.tally.awaits(node) && is_primary(&&node);
+        if primaries == 0 && self.responses.iter().any(|(node, ..)| is_pending_primary(node)) {
+            // A primary's digest is unresolved, so its state differs from the fallbacks'.
+            return NextAction::Wait;
+        }
+        if self.responses.resolved().any(|(_, payload)| payload.digest().is_some()) {
+            return NextAction::Reply;
+        }
+        if let Some(&primary) = self.spare.iter().find(is_primary) {
+            return NextAction::ReadFrom(primary);
+        }
+        let is_reachable = |node: &NodeId| cx.peers.is_reachable(cx.view, *node);
+        let mut pending = self.tally.outstanding().filter(is_reachable);
+        if pending.any(|node| is_primary(&&node)) {
+            return NextAction::Wait;
+        }
+        match self.spare.first() {
+            _ if primaries > 0 => NextAction::Reply,
+            // The fallback may have a hint.
+            Some(&fallback) => NextAction::ReadFrom(fallback),
+            None if self.tally.outstanding().any(|node| is_reachable(&node)) => NextAction::Wait,
+            None => NextAction::Unknown,
+        }
+    }
+
+    /// Whether a connection to a primary is being made.
+    pub(super) fn any_primary_connecting(&self, cx: &StepContext<'_>) -> bool {
+        let me = cx.view.me;
+        self.primaries().iter().any(|&node| node != me && cx.peers.is_connecting(cx.view, node))
+    }
+
+    /// Adds the context that a later write needs to supersede the returned versions.
+    pub(in crate::coordinator) fn add_context(
+        &self,
+        response: &mut GetResponse,
+        cx: &StepContext<'_>,
+    ) {
+        if !response.state.is_unwritten() {
+            response.context =
+                Some(cx.sealer.seal(&self.key, Context::from_state(&response.state)));
+        }
+    }
+
+    /// Merges all received states into a response without a context.
+    pub(super) fn merge_states(&self) -> Result<Box<GetResponse>, RequestError> {
+        let mut merged: Option<(ObjectDigest, ObjectState)> = None;
+        for (_, _, payload) in self.responses.iter() {
+            let ReadPayload::State(Some((digest, encoded))) = payload else { continue };
+            if merged.as_ref().is_some_and(|(merged_digest, _)| merged_digest == digest) {
+                continue;
+            }
+            let state =
+                encoded.decode().map_err(|error| RequestError::Damaged(error.to_string()))?;
+            merged = Some(match merged {
+                None => (*digest, state),
+                Some((_, merged_state)) => {
+                    let state = merged_state.merge(state);
+                    (EncodedState::from_state(&state).digest(), state)
+                }
+            });
+        }
+        let (digest, state) = merged.unwrap_or_else(|| {
+            let unwritten = ObjectState::default();
+            (EncodedState::from_state(&unwritten).digest(), unwritten)
+        });
+        Ok(Box::new(GetResponse {
+            state,
+            context: None,
+            digest,
+            replicas: self.replica_counts(),
+            round: self.round.unwrap_or_default(),
+            generation: Some(self.key.generation()),
+        }))
+    }
+
+    /// Returns the read repair to run after replying, or `None` if no replica is stale or has yet to respond.
+    pub(in crate::coordinator) fn read_repair(
+        &self,
+        response: &GetResponse,
+        cx: &StepContext<'_>,
+    ) -> Option<ReadRepair> {
+        let pending = || self.tally.outstanding().filter(|&node| node != cx.view.me);
+        let responses = || self.responses.iter().filter(|(node, ..)| !self.tally.awaits(*node));
+        let merged = (!response.state.is_unwritten()).then_some(response.digest);
+        if pending().next().is_none()
+            && responses().all(|(_, _, payload)| payload.digest() == merged)
+        {
+            return None;
+        }
+        let read = ReadSummary {
+            key: self.key.clone(),
+            round: self.round.unwrap_or_default(),
+            merged: merged.map(|digest| (digest, EncodedState::from_state(&response.state))),
+            digests: responses().map(|(node, _, payload)| (node, payload.digest())).collect(),
+            pending: pending().collect(),
+        };
+        ReadRepair::new(self.info.id, self.n, read, cx)
+    }
+
+    pub(super) fn replica_counts(&self) -> ReplicaCounts {
+        self.tally.replica_counts(self.n, self.primary_count)
+    }
+
+    pub(super) fn timeout_error(&self) -> RequestError {
+        let needed = self.tally.thresholds().total;
+        RequestError::ReadTimeout { needed, received: self.replica_counts().total() }
+    }
+
+    pub(super) fn finish(
+        &self,
+        result: Result<Box<GetResponse>, RequestError>,
+        cx: &mut StepContext<'_>,
+    ) -> GetProgress {
+        let observed = match &result {
+            Ok(response) => Ok(response.state.siblings().len() as u32),
+            Err(error) => Err(error.clone()),
+        };
+        let (key, elapsed) = (self.key.clone(), self.info.elapsed(cx.now));
+        cx.record_latency(Foreground::Get, elapsed, result.as_ref().err());
+        cx.out.push(Effect::Observe(Observation::GetFinished { key, elapsed, result: observed }));
+        GetProgress::Finished(result)
+    }
+}

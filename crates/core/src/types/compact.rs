@@ -1,0 +1,119 @@
+//! Compacts a row on which all owners agree during a collection round (rule 13), so that it doesn't grow with
+//! every actor and client that has ever written it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::row::Row;
+use super::{DEDUP_RETENTION, runs};
+use crate::identity::ActorId;
+use crate::object::{Cell, CounterStep, Entry, ObjectState, Slot, Writer};
+use crate::time::{Stamp, WallTime};
+use crate::version::Dot;
+
+fn is_old(stamp: Stamp, wall: WallTime) -> bool {
+    stamp.wall().after(DEDUP_RETENTION) <= wall
+}
+
+/// The time from which [`is_past_retention`] holds for a row.
+pub fn retention_end(state: &ObjectState) -> WallTime {
+    let newest = state.entries().iter().map(|entry| entry.stamp).max();
+    newest.map_or_else(WallTime::default, |stamp| stamp.wall().after(DEDUP_RETENTION))
+}
+
+/// A member's row without the values that were deleted with its object, or `None` if there are none. Rows
+/// with increments are left alone, since their writers may retry.
+pub fn without_deleted(state: &ObjectState, floor: Stamp) -> Option<ObjectState> {
+    let is_deleted = |entry: &Entry| entry.cell.is_value() && entry.since <= floor;
+    let entries = state.entries();
+    if !entries.iter().any(is_deleted)
+        || entries.iter().any(|entry| matches!(entry.cell, Cell::Count(_)))
+    {
+        return None;
+    }
+    let mut state = state.clone();
+    state.take_entries(is_deleted);
+    Some(state)
+}
+
+/// Whether all entries are so old that no related update can still arrive.
+pub fn is_past_retention(state: &ObjectState, wall: WallTime) -> bool {
+    state.entries().iter().all(|entry| is_old(entry.stamp, wall))
+}
+
+/// Folds a row's ended runs into one sum. Returns `None` if nothing changes. `floor` comes from a member's
+/// head, and `live_actors` are those that still mint.
+///
+/// Only one node may do this in a round, since two sums would both count. It must not prune the vector in the same
+/// round, or a replica that still has the runs would bring them back.
+pub fn compact_row(
+    state: &ObjectState,
+    (floor, wall): (Option<Stamp>, WallTime),
+    live_actors: &BTreeSet<ActorId>,
+    mut mint: impl FnMut() -> Dot,
+) -> Option<ObjectState> {
+    let row = Row::new(state, floor);
+    let mut ended_by_slot: BTreeMap<&Slot, Vec<&Entry>> = BTreeMap::new();
+    let mut active_runs = BTreeSet::new();
+    let steps = || {
+        state.entries().iter().filter_map(|entry| match entry.cell {
+            Cell::Count(step) => Some((entry, step)),
+            _ => None,
+        })
+    };
+    for (entry, step) in steps() {
+        let is_active = match step.writer {
+            Writer::Node => live_actors.contains(&entry.dot.actor),
+            Writer::Client => !is_old(entry.stamp, wall),
+            Writer::Folded => false,
+        };
+        active_runs.extend(is_active.then_some(step.run));
+    }
+    for (entry, _) in steps().filter(|(_, step)| !active_runs.contains(&step.run)) {
+        ended_by_slot.entry(&entry.slot).or_default().push(entry);
+    }
+    let mut compacted = prune_markers(state, wall, &mut mint);
+    for (slot, entries) in ended_by_slot.into_iter().filter(|(_, entries)| entries.len() > 1) {
+        let compacted = compacted.get_or_insert_with(|| state.clone());
+        compacted.take_entries(|entry| entries.iter().any(|ended| ended.dot == entry.dot));
+        let live_entries = || entries.iter().copied().filter(|entry| row.is_live(entry));
+        let Some(total) = row.sum(live_entries()) else { continue };
+        // No delete so far has seen these increments, and any that sees them from now on has seen this stamp.
+        let stamp = live_entries()
+            .map(|entry| entry.stamp)
+            .fold(row.cleared_upto(slot.as_ref()).next(), Stamp::max);
+        let since = live_entries().map(|entry| entry.since).max().unwrap_or_default();
+        let dot = mint();
+        let cell = Cell::Count(CounterStep {
+            writer: Writer::Folded,
+            run: runs::id(dot, slot.as_ref()),
+            sequence: 1,
+            total,
+        });
+        compacted.add_entry(Entry { dot, stamp, since, slot: slot.clone(), cell });
+    }
+    compacted
+}
+
+/// Removes ended runs from a row's delete markers. Returns `None` if there are none. All replicas know of the
+/// deletes, so no node continues a run that has no entry. A client may do so until its id expires.
+fn prune_markers(
+    state: &ObjectState,
+    wall: WallTime,
+    mut mint: impl FnMut() -> Dot,
+) -> Option<ObjectState> {
+    let present = runs::present_ids(state);
+    let is_needed = |(step, deleted_at): &(CounterStep, Stamp)| {
+        present.contains(&step.run) || step.writer == Writer::Client && !is_old(*deleted_at, wall)
+    };
+    if runs::deleted(state).all(is_needed) {
+        return None;
+    }
+    let mut compacted = state.clone();
+    for mut marker in compacted.take_entries(|entry| entry.cell.is_marker()) {
+        if let Cell::Cleared { steps, .. } = &mut marker.cell {
+            steps.retain(is_needed);
+        }
+        compacted.add_entry(Entry { dot: mint(), ..marker });
+    }
+    Some(compacted)
+}
