@@ -39,7 +39,7 @@ fn message() -> ShardMessage {
 
 fn hello(node: u64, cipher: Cipher) -> Hello {
     Hello {
-        protocols: ProtocolRange::SPOKEN,
+        protocols: ProtocolRange::SUPPORTED,
         node: NodeId::new(node),
         cluster: Some(ClusterId::new(1)),
         boot: BootNumber(1),

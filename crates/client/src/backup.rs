@@ -79,7 +79,7 @@ impl Client {
         let call = Call::get(path);
         let effect = call.effect;
         let answer = self.accepted(call).await?;
-        proto::decode_copied(answer.into_body())
+        proto::decode_copy_response(answer.into_body())
             .map_err(|error| self.not_understood(&error.to_string(), effect))
     }
 }

@@ -15,11 +15,11 @@ use stator_core::token::PartitionCount;
 use stator_core::version::Dot;
 use stator_wire::cipher::Cipher;
 use stator_wire::client::{
-    Answer, Ask, CLIENT_PROTOCOLS, CallError, ClientCall, Got, GotSibling, NodeAddresses,
-    NodeAnswer, RingPicture, Welcome,
+    CLIENT_PROTOCOLS, CallError, CallRequest, CallResponse, ClientCall, NodeAddresses,
+    NodeResponse, ObjectResponse, ResponseSibling, RingSnapshot, Welcome,
 };
 use stator_wire::frame::{FrameReader, append_frame};
-use stator_wire::handshake::{Met, meet, take_message};
+use stator_wire::handshake::{Incoming, accept_any, take_message};
 use stator_wire::proto;
 use stator_wire::secret::{ClientKey, Keyring, Secret};
 use stator_wire::transport::Transport;
@@ -34,7 +34,7 @@ const SECRET: [u8; 3] = *b"abc";
 /// What a fake node does with a call.
 #[derive(Clone, Debug)]
 pub(crate) enum Does {
-    Answers(Result<Answer, CallError>),
+    Answers(Result<CallResponse, CallError>),
     /// Closes the connection.
     HangsUp,
     /// Says that it has not read the call, and closes the connection.
@@ -43,7 +43,7 @@ pub(crate) enum Does {
     Sleeps,
 }
 
-type Play = Arc<dyn Fn(&Ask) -> Does + Send + Sync>;
+type Play = Arc<dyn Fn(&CallRequest) -> Does + Send + Sync>;
 
 /// A test's node.
 pub(crate) struct FakeNode {
@@ -54,8 +54,8 @@ pub(crate) struct FakeNode {
 
 struct Script {
     /// The requests that were received, except those for the ring.
-    asked: Mutex<Vec<Ask>>,
-    picture: Mutex<RingPicture>,
+    asked: Mutex<Vec<CallRequest>>,
+    picture: Mutex<RingSnapshot>,
     play: Mutex<Play>,
 }
 
@@ -75,7 +75,7 @@ impl FakeNode {
     pub(crate) async fn new(number: u64) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has free ports");
         let address = listener.local_addr().expect("it is bound").to_string();
-        let picture = RingPicture {
+        let picture = RingSnapshot {
             ring: None,
             nodes: BTreeMap::new(),
             suspected: std::collections::BTreeSet::new(),
@@ -98,12 +98,12 @@ impl FakeNode {
     }
 
     /// Sets how it answers from now on.
-    pub(crate) fn plays(&self, play: impl Fn(&Ask) -> Does + Send + Sync + 'static) {
+    pub(crate) fn plays(&self, play: impl Fn(&CallRequest) -> Does + Send + Sync + 'static) {
         *lock(&self.script.play) = Arc::new(play);
     }
 
     /// The requests that it has received so far.
-    pub(crate) fn asked(&self) -> Vec<Ask> {
+    pub(crate) fn asked(&self) -> Vec<CallRequest> {
         lock(&self.script.asked).clone()
     }
 }
@@ -151,26 +151,26 @@ pub(crate) fn show(fakes: &[FakeNode], version: u64) {
     }
 }
 
-pub(crate) fn found() -> Got {
+pub(crate) fn found() -> ObjectResponse {
     let value = Value { bytes: Bytes::from_static(b"found"), metadata: Metadata::default() };
-    let sibling = GotSibling {
+    let sibling = ResponseSibling {
         dot: Dot { actor: stator_core::identity::ActorId::new(1), counter: 1 },
         written_at: stator_core::time::WallTime::from_millis(0),
         content: Content::Value(value),
     };
-    Got {
+    ObjectResponse {
         siblings: vec![sibling],
         context: Some(SealedContext::new(Bytes::from_static(b"read"))),
         digest: ObjectDigest::new([0; 16]),
-        answered: ReplicaCounts::default(),
+        replicas: ReplicaCounts::default(),
         deletions: 0,
     }
 }
 
-pub(crate) fn obliging(ask: &Ask) -> Answer {
+pub(crate) fn obliging(ask: &CallRequest) -> CallResponse {
     match ask {
-        Ask::Get { .. } => Answer::Got(found()),
-        _ => Answer::Written(PutResponse {
+        CallRequest::Get { .. } => CallResponse::Get(found()),
+        _ => CallResponse::Written(PutResponse {
             context: SealedContext::new(Bytes::from_static(b"written")),
             replicas: ReplicaCounts {
                 primaries: 2,
@@ -193,9 +193,9 @@ async fn serve(mut stream: TcpStream, node: NodeId, script: Arc<Script>) -> Opti
     loop {
         transport.opener.feed(&mut raw, frames.input()).ok()?;
         while let Some(frame) = frames.next_frame().ok()? {
-            let ClientCall { id, ask, .. } = proto::decode_call(frame).ok()?;
-            let does = if ask == Ask::Ring {
-                Does::Answers(Ok(Answer::Ring(Box::new(lock(picture).clone()))))
+            let ClientCall { id, request: ask, .. } = proto::decode_call(frame).ok()?;
+            let does = if ask == CallRequest::Ring {
+                Does::Answers(Ok(CallResponse::Ring(Box::new(lock(picture).clone()))))
             } else {
                 lock(asked).push(ask.clone());
                 let play = Arc::clone(&lock(play));
@@ -206,15 +206,15 @@ async fn serve(mut stream: TcpStream, node: NodeId, script: Arc<Script>) -> Opti
                 Does::HangsUp => return None,
                 Does::Closes => {
                     let text = "it stops".to_owned();
-                    let outcome = Err(CallError::Closing { text, taken: id - 1 });
-                    let answer = NodeAnswer { id: 0, ring: RingVersion(0), outcome };
+                    let outcome = Err(CallError::Closing { text, last_read_id: id - 1 });
+                    let answer = NodeResponse { id: 0, ring: RingVersion(0), outcome };
                     say(&mut stream, &mut transport, &answer).await;
                     return None;
                 }
                 Does::Sleeps => continue,
             };
             let ring = lock(picture).ring.as_ref().map_or(RingVersion(0), |ring| ring.version);
-            say(&mut stream, &mut transport, &NodeAnswer { id, ring, outcome }).await;
+            say(&mut stream, &mut transport, &NodeResponse { id, ring, outcome }).await;
         }
         let read = tokio::time::timeout(Duration::from_secs(30), stream.read_buf(&mut raw)).await;
         if read.ok()?.ok()? == 0 {
@@ -223,9 +223,9 @@ async fn serve(mut stream: TcpStream, node: NodeId, script: Arc<Script>) -> Opti
     }
 }
 
-async fn say(stream: &mut TcpStream, transport: &mut Transport, answer: &NodeAnswer) {
+async fn say(stream: &mut TcpStream, transport: &mut Transport, answer: &NodeResponse) {
     let (mut plain, mut sealed) = (BytesMut::new(), BytesMut::new());
-    append_frame(&mut plain, |out| proto::encode_answer(answer, out)).expect("it is short");
+    append_frame(&mut plain, |out| proto::encode_response(answer, out)).expect("it is short");
     transport.sealer.seal(&plain, &mut sealed).expect("a young connection");
     // The client may have closed the connection.
     let _ = stream.write_all(&sealed).await;
@@ -240,7 +240,8 @@ async fn greet(stream: &mut TcpStream, raw: &mut BytesMut, node: NodeId) -> Opti
             return None;
         }
     };
-    let Met::Client(responder) = meet(&Keyring::new(&Secret::new(SECRET), &[]), &first).ok()?
+    let Incoming::Client(responder) =
+        accept_any(&Keyring::new(&Secret::new(SECRET), &[]), &first).ok()?
     else {
         return None;
     };

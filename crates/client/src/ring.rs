@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use stator_core::object::Content;
 use stator_core::protocol::request::{Precedence, PutRequest};
-use stator_wire::client::{Answer, Ask};
+use stator_wire::client::{CallRequest, CallResponse};
 use stator_wire::secret::ClientKey;
 
 use crate::endpoint::Endpoint;
@@ -126,9 +126,9 @@ impl RingClient {
         let Some(inner) = &self.native else { return self.over_http(get).await };
         let key = told::key(name)?;
         let seen = seen.map(told::sealed).transpose()?;
-        let ask = Ask::Get { key: key.clone(), quorum: options.quorum, seen };
+        let ask = CallRequest::Get { key: key.clone(), quorum: options.quorum, seen };
         match inner.carry_out(&key, ask, Effect::Read, options).await {
-            Ok(Done { answer: Answer::Got(got), by }) => {
+            Ok(Done { answer: CallResponse::Get(got), by }) => {
                 inner.readers.answered(key.token(), by);
                 Ok(told::fetched(got))
             }
@@ -184,11 +184,17 @@ impl RingClient {
             Change::Delete => (Content::Tombstone, None),
         };
         let ask = if sealed.is_none() && value == Content::Tombstone {
-            Ask::Delete { key: key.clone(), quorum }
+            CallRequest::Delete { key: key.clone(), quorum }
         } else {
             let (key, precedence) = (key.clone(), Precedence::Newest);
-            Ask::Put {
-                asked: PutRequest { key, context: sealed, value: value.into(), quorum, precedence },
+            CallRequest::Put {
+                request: PutRequest {
+                    key,
+                    context: sealed,
+                    value: value.into(),
+                    quorum,
+                    precedence,
+                },
                 ttl,
             }
         };

@@ -1,7 +1,7 @@
 //! Native clients, on their way from the listener to the API that serves them.
 //!
 //! They connect to the port for peers and are told apart by their key
-//! ([`stator_wire::handshake::meet`]). Invariant: a client is passed on only after it has proved that it
+//! ([`stator_wire::handshake::accept_any`]). Invariant: a client is passed on only after it has proved that it
 //! has the client key, and never reaches the code that reads peers' messages.
 
 use std::net::{SocketAddr, TcpStream};

@@ -21,7 +21,7 @@ use stator_core::collections::NodeMap;
 use stator_core::identity::NodeId;
 use stator_core::protocol::message::ShardMessage;
 use stator_wire::frame::queue::FrameQueue;
-use stator_wire::frame::{FrameError, HEADER};
+use stator_wire::frame::{FrameError, HEADER_LEN};
 use stator_wire::hello::Lane;
 use stator_wire::proto::ShardEncoder;
 use tokio::sync::Notify;
@@ -182,7 +182,7 @@ impl Links {
     ) -> Result<usize, NotQueued> {
         let added =
             self.push((to, !message.is_probe()), |queue, encoder| encoder.push(message, queue))?;
-        Ok(added.saturating_sub(HEADER))
+        Ok(added.saturating_sub(HEADER_LEN))
     }
 
     fn push(

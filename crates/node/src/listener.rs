@@ -142,7 +142,7 @@ impl Complaints {
             MeetError::Io(_)
             | MeetError::Read(_)
             | MeetError::Timeout
-            | MeetError::Handshake(HandshakeError::NoAnswer) => {
+            | MeetError::Handshake(HandshakeError::NoResponse) => {
                 tracing::debug!(%address, %error, "closing a connection to the peer port");
             }
             _ => self.complain(address, error),

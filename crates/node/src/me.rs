@@ -99,7 +99,7 @@ impl Me {
     pub(crate) fn hello(&self, lane: Lane) -> Hello {
         let view = self.view.load();
         Hello {
-            protocols: ProtocolRange::SPOKEN,
+            protocols: ProtocolRange::SUPPORTED,
             node: self.node,
             cluster: self.cluster.get().copied(),
             boot: self.boot,

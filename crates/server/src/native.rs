@@ -9,7 +9,7 @@
 //!
 //! A client is the user `native` until it signs in as another.
 //!
-//! The rule: a client can do nothing but what [`stator_wire::client::Ask`] names. Anything else ends
+//! The rule: a client can do nothing but what [`stator_wire::client::CallRequest`] names. Anything else ends
 //! its connection, and the client is told why. The calls of one connection, those of all connections,
 //! and their memory are limited. Beyond that nothing more is read.
 //!

@@ -1,14 +1,14 @@
-//! Which cipher encrypts the records of a connection: one that is fast on both sides.
+//! Negotiates a record cipher that is fast on both sides of a connection.
 //!
 //! ChaCha20-Poly1305, which the handshake uses, is fast on any processor. AES-256-GCM is several times
 //! faster on processors with instructions for it, and several times slower on others. So each side names
 //! its fastest cipher in its hello.
 //!
-//! Invariant: both sides derive the same cipher from the two hellos. Nobody without the secret can
-//! change those, so nobody can force another cipher on a connection.
+//! Invariant: both sides derive the same cipher from the two hellos. Those can't be altered without the
+//! secret, so an attacker can't force a different cipher.
 
-/// The ciphers for records, in the order of their numbers in hellos. A node that offers one also
-/// supports those before it, so that an older node can connect to a newer one that knows more.
+/// The record ciphers, ordered by their wire numbers. A node that offers one also supports all earlier ones,
+/// so that older nodes can connect to newer ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cipher {
     /// ChaCha20-Poly1305, which all nodes support.
@@ -20,12 +20,12 @@ pub enum Cipher {
 impl Cipher {
     /// The fastest cipher on this machine.
     pub fn fastest() -> Self {
-        if has_instructions() { Self::AesGcm } else { Self::ChaChaPoly }
+        if has_aes_instructions() { Self::AesGcm } else { Self::ChaChaPoly }
     }
 
     /// The cipher that the two sides use.
-    pub fn agree(self, theirs: Self) -> Self {
-        self.min(theirs)
+    pub fn negotiate(self, peer: Self) -> Self {
+        self.min(peer)
     }
 
     pub(crate) const fn number(self) -> u32 {
@@ -35,9 +35,9 @@ impl Cipher {
         }
     }
 
-    /// Versions from before there was a choice send 0. Later versions may send higher numbers, and
-    /// support all lower ones.
-    pub(crate) const fn of_number(number: u32) -> Self {
+    /// Releases without cipher negotiation send 0. Future releases may send higher numbers, and support all
+    /// lower ones.
+    pub(crate) const fn from_number(number: u32) -> Self {
         match number {
             0 => Self::ChaChaPoly,
             _ => Self::AesGcm,
@@ -47,7 +47,7 @@ impl Cipher {
 
 /// Whether the processor has instructions for AES and for GCM's multiplication, which is also what the
 /// cryptography library checks.
-fn has_instructions() -> bool {
+fn has_aes_instructions() -> bool {
     #[cfg(any(target_arch = "x86", target_arch = "x86_64"))]
     return std::is_x86_feature_detected!("aes") && std::is_x86_feature_detected!("pclmulqdq");
     #[cfg(target_arch = "aarch64")]
@@ -61,18 +61,18 @@ mod tests {
     use super::Cipher::{self, AesGcm, ChaChaPoly};
 
     #[test]
-    fn both_sides_come_to_the_same_and_only_two_that_are_fast_at_it_use_aes() {
-        for (mine, theirs) in [(ChaChaPoly, ChaChaPoly), (ChaChaPoly, AesGcm), (AesGcm, AesGcm)] {
-            assert_eq!(mine.agree(theirs), theirs.agree(mine));
-            assert_eq!(mine.agree(theirs), mine);
+    fn negotiation_is_symmetric_and_aes_needs_both_sides() {
+        for (local, peer) in [(ChaChaPoly, ChaChaPoly), (ChaChaPoly, AesGcm), (AesGcm, AesGcm)] {
+            assert_eq!(local.negotiate(peer), peer.negotiate(local));
+            assert_eq!(local.negotiate(peer), local);
         }
     }
 
     #[test]
-    fn a_number_comes_back_and_a_later_one_means_the_best_that_is_known() {
+    fn number_round_trips_and_unknown_maps_to_newest() {
         for cipher in [ChaChaPoly, AesGcm] {
-            assert_eq!(Cipher::of_number(cipher.number()), cipher);
+            assert_eq!(Cipher::from_number(cipher.number()), cipher);
         }
-        assert_eq!(Cipher::of_number(7), AesGcm);
+        assert_eq!(Cipher::from_number(7), AesGcm);
     }
 }

@@ -1,16 +1,16 @@
-//! The messages between native clients and nodes: numbered calls and answers.
+//! The messages between native clients and nodes: numbered calls and responses.
 //!
 //! ```text
 //! client                                    node
-//! ClientInitiator::new    -- hello -->      meet, ClientResponder
+//! ClientInitiator::new    -- hello -->      accept_any, ClientResponder
 //! finish                 <-- welcome or refusal
 //! frames of ClientCall    ------->          at most MAX_CALLS in progress
-//! frames of NodeAnswer   <-------           in the order in which they are ready
+//! frames of NodeResponse <-------           in the order in which they are ready
 //! ```
 //!
-//! Invariant: a client can't ask for anything beyond this list. Calls are decoded by their own functions
-//! ([`crate::proto::decode_call`]), and their field numbers occur in no message between nodes, so that a
-//! message between nodes is never taken for a call.
+//! Invariant: a client can only make the requests defined here. Calls have their own decoder
+//! ([`crate::proto::decode_call`]) and share no field numbers with messages between nodes, so the two can
+//! never be confused.
 //!
 //! The paper, 5: a partition-aware client library that sends requests directly to a coordinator.
 
@@ -31,8 +31,8 @@ use stator_core::version::Dot;
 use crate::cipher::Cipher;
 use crate::hello::ProtocolRange;
 
-/// How many calls a connection may have in progress. A node reads no further call until one of them is
-/// answered, so a client that sends more waits on its own socket.
+/// The maximum number of in-flight calls per connection. At the limit the node stops reading until one
+/// completes, which applies backpressure to the client.
 pub const MAX_CALLS: usize = 256;
 
 /// The versions of the client protocol that this build supports. It is numbered separately from the
@@ -41,11 +41,11 @@ pub const MAX_CALLS: usize = 256;
 /// | version | change |
 /// | --- | --- |
 /// | 1 | the first version |
-/// | 2 | users: [`Ask::SignIn`] and [`CallError::Denied`] |
+/// | 2 | users: [`CallRequest::SignIn`] and [`CallError::Denied`] |
 pub const CLIENT_PROTOCOLS: ProtocolRange =
     ProtocolRange { min: 1, max: CLIENT_PROTOCOL_WITH_USERS };
 
-/// The first version in which clients understand that they were denied something.
+/// The first version in which clients understand [`CallError::Denied`].
 pub const CLIENT_PROTOCOL_WITH_USERS: u32 = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,29 +74,29 @@ pub struct Welcome {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClientCall {
-    /// The call's number, which its answer repeats. It must be above 0 and above all earlier numbers.
+    /// The call's id, echoed in its response. Must be positive and strictly increasing.
     pub id: u64,
     /// How long the client waits, at most 10 s.
     pub timeout: Duration,
-    pub ask: Ask,
+    pub request: CallRequest,
 }
 
-/// Everything that a client may ask for.
+/// The requests that a client can make.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Ask {
+pub enum CallRequest {
     /// Reads an object.
     Get {
         key: ObjectKey,
         /// `r`, `pr` and the mode.
         quorum: QuorumOptions,
-        /// What the reader has already seen of the object and must see again.
+        /// The versions that the client has already seen, which the response must include or supersede.
         seen: Option<SealedContext>,
     },
     /// Stores a value, or a tombstone if there is a context.
     Put {
         /// The object, its new content and the context.
-        asked: PutRequest,
-        /// How long the value lives; by default as its bucket says.
+        request: PutRequest,
+        /// The value's time to live. Defaults to the bucket's.
         ttl: Option<Duration>,
     },
     /// Deletes the versions that the coordinator finds.
@@ -108,7 +108,7 @@ pub enum Ask {
     Bucket(BucketName),
     /// Returns the ring and its members' addresses.
     Ring,
-    /// Makes the connection that of a user.
+    /// Authenticates the connection as a user.
     SignIn {
         /// The user's name; empty with a token.
         name: String,
@@ -118,53 +118,53 @@ pub enum Ask {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct NodeAnswer {
+pub struct NodeResponse {
     pub id: u64,
-    /// The newest ring that the node knows. A client with an older one asks for it.
+    /// The newest ring that the node knows. A client with an older one fetches it.
     pub ring: RingVersion,
-    pub outcome: Result<Answer, CallError>,
+    pub outcome: Result<CallResponse, CallError>,
 }
 
-/// The result of a call that was carried out.
+/// The result of a successful call.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answer {
-    Got(Got),
-    /// Of a put or a delete.
+pub enum CallResponse {
+    Get(ObjectResponse),
+    /// The response to a put or delete.
     Written(PutResponse),
     Bucket(BucketProperties),
-    Ring(Box<RingPicture>),
+    Ring(Box<RingSnapshot>),
     SignedIn,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Got {
-    /// The object's versions; expired ones appear as tombstones. A single value comes without the
-    /// deletions beside it.
-    pub siblings: Vec<GotSibling>,
+pub struct ObjectResponse {
+    /// The object's versions; expired ones appear as tombstones. If there is exactly one value, its sibling
+    /// tombstones are omitted.
+    pub siblings: Vec<ResponseSibling>,
     /// The context to send back with a put; absent only if the object was never written.
     pub context: Option<SealedContext>,
     /// The digest of the whole state.
     pub digest: ObjectDigest,
-    pub answered: ReplicaCounts,
-    /// How many deletions were left out beside a single value.
+    pub replicas: ReplicaCounts,
+    /// The number of tombstones omitted from `siblings`.
     pub deletions: u32,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct GotSibling {
-    /// The write that created the version, which identifies it for ever.
+pub struct ResponseSibling {
+    /// The version's permanent id.
     pub dot: Dot,
     /// The time of the write, by the minting node's clock.
     pub written_at: WallTime,
     pub content: Content,
 }
 
-/// The cluster as one node sees it, as far as clients need to know.
+/// The part of a node's cluster view that clients need.
 #[derive(Clone, Debug, PartialEq)]
-pub struct RingPicture {
+pub struct RingSnapshot {
     /// The newest ring; none before the node has joined or founded a cluster.
     pub ring: Option<Ring>,
-    /// Addresses of members, and of nodes that have left and still answer.
+    /// The addresses of members, and of former members that still serve requests.
     pub nodes: BTreeMap<NodeId, NodeAddresses>,
     pub suspected: BTreeSet<NodeId>,
     /// Buckets whose number of replicas differs from the ring's.
@@ -177,36 +177,36 @@ pub struct NodeAddresses {
     pub http: String,
 }
 
-/// Why a call was not carried out.
+/// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
     #[error(transparent)]
     Request(#[from] RequestError),
-    /// Something exceeds the node's limits. Nothing was written.
+    /// Part of the request exceeds the node's limits. Nothing was written.
     #[error("{text}")]
-    TooLarge { what: Large, text: String },
-    /// The user has no right to this, or not now. Nothing was written.
+    TooLarge { part: OversizedPart, text: String },
+    /// The user is not authenticated, lacks permission, or has reached a limit. Nothing was written.
     #[error("{text}")]
-    Denied { why: Denial, text: String },
-    /// The replicas that could be read lack versions that the reader has already seen.
+    Denied { reason: Denial, text: String },
+    /// The reachable replicas are missing versions that the client has already seen.
     #[error(
         "the replicas that could be read do not yet have the versions that this session has seen: try again shortly"
     )]
     Behind,
     /// The node is older than the client and does not know this call.
     #[error("the node does not support this call: {text}")]
-    NotUnderstood {
-        /// What the node did not understand.
+    Unsupported {
+        /// Describes the unsupported part.
         text: String,
     },
-    /// The node closes the connection, for this reason. This answers no call: its number is 0. All calls
-    /// that will ever be answered have been.
+    /// The node is closing the connection. Sent with id 0, since it belongs to no call. No further responses
+    /// follow.
     #[error("the node closes the connection: {text}")]
     Closing {
         text: String,
-        /// The highest number of a call that was read. Later calls were not read and had no effect.
-        taken: u64,
+        /// The id of the last call that the node read. Later calls had no effect.
+        last_read_id: u64,
     },
 }
 
@@ -214,14 +214,14 @@ pub enum CallError {
 pub enum Denial {
     /// The client must sign in, or its password or token is wrong.
     SignIn,
-    NoRight,
-    /// A limit is reached for now.
+    NoPermission,
+    /// A limit has been reached temporarily.
     Limit,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Large {
+pub enum OversizedPart {
     Key,
     Object,
     Metadata,

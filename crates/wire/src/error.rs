@@ -1,17 +1,17 @@
-//! Why bytes could not be decoded as a message.
+//! Decoding errors.
 
 use stator_core::object::{DecodeError, NameError};
 use stator_core::token::InvalidPartitionCount;
 
 /// Why a payload could not be decoded as a message.
 ///
-/// [`Self::UnknownKind`] and [`Self::UnknownValue`] come from a peer with a newer version during a
-/// rolling upgrade: the receiver ignores the message and goes on. All others mean that the sender is
-/// broken, and its connection is best closed. `field` says where it is, as `message.field`.
+/// [`Self::UnknownKind`] and [`Self::UnknownValue`] come from a newer peer during a rolling upgrade, and the
+/// receiver skips the message. All others mean that the sender is broken and its connection should be closed.
+/// `field` locates the error, as `message.field`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WireError {
-    /// The bytes are not a protobuf message, or a field has another type.
+    /// The bytes are not valid protobuf, or a field has the wrong type.
     #[error("the message is damaged ({0}): does the peer run a compatible version of Stator?")]
     Malformed(#[from] prost::DecodeError),
     #[error(
@@ -28,12 +28,12 @@ pub enum WireError {
     #[error("{field} is {value}, and must be from {min} to {max}")]
     OutOfRange { field: &'static str, value: u64, min: u64, max: u64 },
     /// A field of fixed length, or a list that must match another, has the wrong length.
-    #[error("{field} has length {found}, and must have {expected}")]
-    Length { field: &'static str, found: usize, expected: usize },
-    /// An entry occurs twice, or entries are not sorted as they must be.
+    #[error("{field} has length {actual}, and must have {expected}")]
+    Length { field: &'static str, actual: usize, expected: usize },
+    /// A list has duplicate or unsorted entries.
     #[error("{field} has an entry twice, or out of order")]
-    Disordered { field: &'static str },
-    /// An invalid name of a bucket or a key.
+    Unsorted { field: &'static str },
+    /// An invalid bucket name or key.
     #[error("{field} is not a name: {source}")]
     Name { field: &'static str, source: NameError },
     #[error("{field} is not an object: {source}")]
@@ -46,7 +46,7 @@ pub enum WireError {
 }
 
 impl WireError {
-    /// Whether a newer peer may have sent this legitimately; the receiver ignores it and goes on.
+    /// Whether a newer peer may have sent this legitimately, in which case the receiver skips the message.
     pub const fn is_from_newer_version(&self) -> bool {
         matches!(self, Self::UnknownKind { .. } | Self::UnknownValue { .. })
     }

@@ -1,28 +1,28 @@
 //! Frames, which separate messages in a connection's plaintext.
 //!
-//! A frame is a length (u32, little-endian, at most [`MAX_FRAME`]) followed by that many bytes of
-//! payload. A large message may come in pieces, so that others need not wait for all of it ([`queue`]):
-//! the two highest bits of a length mark a piece and the last piece. Whole messages may come between
-//! pieces, but not pieces of another message.
+//! A frame is a length (u32, little-endian, at most [`MAX_FRAME`]) followed by that many payload bytes. A
+//! large message may be split into chunks, so that it doesn't block others ([`queue`]). The top two bits of
+//! the length mark a chunk and the last chunk. Unchunked messages may be interleaved with the chunks, but
+//! chunks of another message may not.
 //!
-//! Invariant: a declared length reserves nothing. The reader's memory grows only with bytes that have
-//! arrived, and a length above the limit is an error as soon as it is read.
+//! Invariant: a declared length allocates nothing. The reader's memory grows only with the bytes received,
+//! and a length above the limit is an error as soon as it is read.
 
 pub mod queue;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-/// The longest payload of a frame, in bytes: 64 MiB. It must hold a whole object state (rule 3): eight
-/// values of the largest size.
+/// The maximum frame payload: 64 MiB. It must fit a whole object state (rule 3), which is eight values of the
+/// maximum size.
 pub const MAX_FRAME: usize = 64 * 1024 * 1024;
 
 /// The length of a frame's header in bytes.
-pub const HEADER: usize = size_of::<u32>();
+pub const HEADER_LEN: usize = size_of::<u32>();
 
-/// Set in a length if the payload is a piece of a large message and more follow.
-const PIECE: u32 = 1 << 31;
-/// Set in a length if the payload is the last piece of a large message.
-const LAST_PIECE: u32 = 1 << 30;
+/// Set in the header of every chunk except the last.
+const CHUNK: u32 = 1 << 31;
+/// Set in the header of a message's last chunk.
+const LAST_CHUNK: u32 = 1 << 30;
 
 /// A frame that is, or claims to be, too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,71 +35,72 @@ pub enum FrameError {
         len: usize,
     },
     #[error(
-        "the peer announced a frame of {len} bytes, but at most {most} are allowed: the stream is damaged or the message too large, the connection must be closed"
+        "the peer announced a frame of {len} bytes, but at most {max_len} are allowed: the stream is damaged or the message too large, the connection must be closed"
     )]
-    Oversized { len: u32, most: usize },
+    Oversized { len: u32, max_len: usize },
 }
 
-/// Appends one frame to `out`; `encode` appends its payload. The payload is written in place, and the
-/// length before it afterwards. If the payload is too long, `out` is left unchanged.
+/// Appends a frame to `out`. `encode` writes the payload in place, and the length is filled in afterwards. If
+/// the payload is too long, `out` is left unchanged.
 pub fn append_frame(
     out: &mut BytesMut,
     encode: impl FnOnce(&mut BytesMut),
 ) -> Result<(), FrameError> {
     let start = out.len();
-    out.extend_from_slice(&[0; HEADER]);
+    out.extend_from_slice(&[0; HEADER_LEN]);
     encode(out);
-    let len = out.len() - start - HEADER;
+    let len = out.len() - start - HEADER_LEN;
     if len > MAX_FRAME {
         out.truncate(start);
         return Err(FrameError::TooLong { len });
     }
-    out[start..start + HEADER].copy_from_slice(&(len as u32).to_le_bytes());
+    out[start..start + HEADER_LEN].copy_from_slice(&(len as u32).to_le_bytes());
     Ok(())
 }
 
-/// Cuts a stream of plaintext back into frames.
+/// Splits a plaintext stream into frames.
 ///
-/// Payloads share the reader's buffer without a copy, except those that come in pieces. So keeping a
-/// small part of a payload keeps the whole buffer in memory.
+/// Unchunked payloads share the reader's buffer, so holding a small slice of one keeps the whole buffer
+/// alive.
 #[derive(Debug)]
 pub struct FrameReader {
     buffer: BytesMut,
-    /// Whether messages may come in pieces.
-    takes_pieces: bool,
-    /// The pieces received of a large message.
-    pieces: BytesMut,
-    most: usize,
+    /// Whether chunked messages are accepted.
+    allow_chunks: bool,
+    /// The chunks of the current large message received so far.
+    chunks: BytesMut,
+    max_len: usize,
 }
 
 impl Default for FrameReader {
     fn default() -> Self {
-        Self::within(MAX_FRAME)
+        Self::with_max_len(MAX_FRAME)
     }
 }
 
 impl FrameReader {
-    /// A reader for a stream of whole messages.
+    /// A reader that accepts only unchunked messages.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The same reader, but with or without support for pieces.
+    /// Sets whether chunked messages are accepted.
     #[must_use]
-    pub fn with_pieces(self, pieces: bool) -> Self {
-        Self { takes_pieces: pieces, ..self }
+    pub fn with_chunking(self, allow_chunks: bool) -> Self {
+        Self { allow_chunks, ..self }
     }
 
-    /// A reader for frames of at most `most` bytes.
-    pub fn within(most: usize) -> Self {
-        let (buffer, pieces) = (BytesMut::new(), BytesMut::new());
-        Self { buffer, takes_pieces: false, pieces, most: most.min(MAX_FRAME) }
+    /// A reader for frames of at most `max_len` bytes.
+    pub fn with_max_len(max_len: usize) -> Self {
+        let (buffer, chunks) = (BytesMut::new(), BytesMut::new());
+        Self { buffer, allow_chunks: false, chunks, max_len: max_len.min(MAX_FRAME) }
     }
 
-    /// The announced length of the current frame, including its header; none if no frame has begun.
-    pub fn announced(&self) -> Option<usize> {
-        let header = self.buffer.first_chunk::<HEADER>()?;
-        Some(HEADER + Length::of(*header, self.takes_pieces).bytes as usize)
+    /// The declared length of the current frame, including its header, or `None` until the header has
+    /// arrived.
+    pub fn declared_len(&self) -> Option<usize> {
+        let header = self.buffer.first_chunk::<HEADER_LEN>()?;
+        Some(HEADER_LEN + FrameHeader::parse(*header, self.allow_chunks).bytes as usize)
     }
 
     /// The buffer for arriving plaintext; [`Opener::feed`](crate::transport::Opener::feed) writes to it
@@ -113,60 +114,60 @@ impl FrameReader {
     /// After an error the rest of the stream is meaningless, and every later call returns the error
     /// again.
     pub fn next_frame(&mut self) -> Result<Option<Bytes>, FrameError> {
-        while let Some(header) = self.buffer.first_chunk::<HEADER>() {
-            let Length { bytes: len, part } = Length::of(*header, self.takes_pieces);
-            let before = if part == Part::Whole { 0 } else { self.pieces.len() };
-            if before + len as usize > self.most {
-                let len = (before + len as usize) as u32;
-                return Err(FrameError::Oversized { len, most: self.most });
+        while let Some(header) = self.buffer.first_chunk::<HEADER_LEN>() {
+            let FrameHeader { bytes: len, kind } = FrameHeader::parse(*header, self.allow_chunks);
+            let buffered = if kind == FrameKind::Complete { 0 } else { self.chunks.len() };
+            if buffered + len as usize > self.max_len {
+                let len = (buffered + len as usize) as u32;
+                return Err(FrameError::Oversized { len, max_len: self.max_len });
             }
-            if self.buffer.len() - HEADER < len as usize {
+            if self.buffer.len() - HEADER_LEN < len as usize {
                 return Ok(None);
             }
-            self.buffer.advance(HEADER);
+            self.buffer.advance(HEADER_LEN);
             let payload = self.buffer.split_to(len as usize);
-            if part == Part::Whole {
+            if kind == FrameKind::Complete {
                 return Ok(Some(payload.freeze()));
             }
-            self.pieces.extend_from_slice(&payload);
-            if part == Part::LastPiece {
-                return Ok(Some(std::mem::take(&mut self.pieces).freeze()));
+            self.chunks.extend_from_slice(&payload);
+            if kind == FrameKind::LastChunk {
+                return Ok(Some(std::mem::take(&mut self.chunks).freeze()));
             }
         }
         Ok(None)
     }
 
-    /// Bytes of an incomplete message. If any are left at the end of a stream, the peer stopped in the
-    /// middle.
+    /// The number of buffered bytes of incomplete messages. Non-zero at the end of a stream means that it was
+    /// truncated.
     pub fn pending(&self) -> usize {
-        self.buffer.len() + self.pieces.len()
+        self.buffer.len() + self.chunks.len()
     }
 }
 
 #[derive(Clone, Copy)]
-struct Length {
+struct FrameHeader {
     bytes: u32,
-    part: Part,
+    kind: FrameKind,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Part {
-    Whole,
-    Piece,
-    LastPiece,
+enum FrameKind {
+    Complete,
+    Chunk,
+    LastChunk,
 }
 
-impl Length {
-    /// Without support for pieces, or with both bits set, the bits are read as part of the length, which
-    /// then exceeds every limit.
-    const fn of(header: [u8; HEADER], takes_pieces: bool) -> Self {
-        let number = u32::from_le_bytes(header);
-        match number & (PIECE | LAST_PIECE) {
-            PIECE if takes_pieces => Self { bytes: number ^ PIECE, part: Part::Piece },
-            LAST_PIECE if takes_pieces => {
-                Self { bytes: number ^ LAST_PIECE, part: Part::LastPiece }
+impl FrameHeader {
+    /// If chunks aren't allowed, or both flag bits are set, the bits count as part of the length, which then
+    /// exceeds every limit.
+    const fn parse(header: [u8; HEADER_LEN], allow_chunks: bool) -> Self {
+        let raw = u32::from_le_bytes(header);
+        match raw & (CHUNK | LAST_CHUNK) {
+            CHUNK if allow_chunks => Self { bytes: raw ^ CHUNK, kind: FrameKind::Chunk },
+            LAST_CHUNK if allow_chunks => {
+                Self { bytes: raw ^ LAST_CHUNK, kind: FrameKind::LastChunk }
             }
-            _ => Self { bytes: number, part: Part::Whole },
+            _ => Self { bytes: raw, kind: FrameKind::Complete },
         }
     }
 }

@@ -10,13 +10,13 @@
 //! Initiator::finish   <-- hello or refusal  Responder::reply, or Responder::refuse
 //! ```
 //!
-//! Clients use the same handshake with a key of their own ([`client`]). What the dialler may ask for
-//! depends only on the key that opens its first message ([`meet`]), not on anything that it claims.
+//! Clients use the same handshake with their own key ([`client`]). The dialler's privileges depend only on
+//! the key that decrypts its first message ([`accept_any`]), not on anything that it claims.
 //!
-//! Invariant: a peer is trusted only once it has proved that it knows the secret. For the dialler, that
-//! is when the answer can be decrypted. The accepter can't be sure after the first message, which may be
-//! a recording: it may answer, but must not act on the hello until the first record on the connection
-//! has been decrypted ([`Opener::has_opened`](crate::transport::Opener::has_opened)).
+//! Invariant: a peer is trusted only once it has proved that it knows the secret. The dialler has that proof
+//! when the response decrypts. The accepter doesn't after the first message, which may be a replay: it may
+//! respond, but must not act on the hello until the connection's first record has been decrypted
+//! ([`Opener::has_opened`](crate::transport::Opener::has_opened)).
 
 pub mod client;
 
@@ -31,17 +31,17 @@ use crate::proto::hello::{Greeting, decode_greeting, encode_greeting};
 use crate::secret::Keyring;
 use crate::transport::Transport;
 
-/// The longest handshake message in bytes. It is far above what a hello needs, and below the number that
-/// the first two bytes of HTTP, TLS or SSH would give, so that strangers are recognized at once.
+/// The maximum size of a handshake message. It is far above what a hello needs, but below the value of the
+/// first two bytes of HTTP, TLS or SSH, so those protocols are rejected immediately.
 pub const MAX_MESSAGE: usize = 4096;
 
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
 /// The length of a message's header in bytes.
-const HEADER: usize = size_of::<u16>();
+const HEADER_LEN: usize = size_of::<u16>();
 /// A public key and a tag, which Noise adds to the payload of either message.
 const OVERHEAD: usize = 32 + 16;
 
-/// Why two nodes did not connect.
+/// Why a handshake failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandshakeError {
@@ -50,19 +50,19 @@ pub enum HandshakeError {
         "the peer does not have this cluster's secret: give both nodes the same one (STATOR_SECRET, STATOR_SECRET_FILE or secret_file)"
     )]
     WrongSecret,
-    /// The connection ended without an answer. Reported by the code that owns the socket.
+    /// The connection closed without a response. Reported by the code that owns the socket.
     #[error(
         "the peer closed the connection without an answer: most likely its cluster secret differs (STATOR_SECRET, STATOR_SECRET_FILE or secret_file); its log says more"
     )]
-    NoAnswer,
+    NoResponse,
     #[error(
         "the other side does not speak Stator's peer protocol: does the address belong to another port or program?"
     )]
-    Garbage,
+    ForeignProtocol,
     #[error("the peer refuses this node: {text}")]
     Refused {
         code: RefusalCode,
-        /// The reason, in the peer's words.
+        /// The reason given by the peer.
         text: String,
     },
     /// The nodes share no version of the protocol.
@@ -70,7 +70,7 @@ pub enum HandshakeError {
     Protocol(#[from] ProtocolMismatch),
     /// The peer has the secret but sent a hello that can't be decoded.
     #[error("the peer's hello can't be read: {0}")]
-    Unreadable(#[from] WireError),
+    InvalidHello(#[from] WireError),
     #[error(
         "this node's hello has {len} bytes, but at most {MAX_MESSAGE} are allowed: give the node a shorter name"
     )]
@@ -91,99 +91,98 @@ pub struct Established {
     pub protocol: u32,
 }
 
-/// Takes the first complete handshake message, without its header, off the front of the received bytes;
-/// none until more has arrived. What follows stays in `raw`, for the
-/// [`Opener`](crate::transport::Opener).
+/// Removes the first handshake message from `raw` and returns it without its header, or `None` if it is
+/// incomplete. Any following bytes stay in `raw` for the [`Opener`](crate::transport::Opener).
 pub fn take_message(raw: &mut BytesMut) -> Result<Option<Bytes>, HandshakeError> {
-    let Some(header) = raw.first_chunk::<HEADER>() else { return Ok(None) };
+    let Some(header) = raw.first_chunk::<HEADER_LEN>() else { return Ok(None) };
     let len = usize::from(u16::from_be_bytes(*header));
     if !(OVERHEAD..=MAX_MESSAGE).contains(&len) {
-        return Err(HandshakeError::Garbage);
+        return Err(HandshakeError::ForeignProtocol);
     }
-    if raw.len() < HEADER + len {
+    if raw.len() < HEADER_LEN + len {
         return Ok(None);
     }
-    Ok(Some(raw.split_to(HEADER + len).freeze().slice(HEADER..)))
+    Ok(Some(raw.split_to(HEADER_LEN + len).freeze().slice(HEADER_LEN..)))
 }
 
-/// The dialler, waiting for the answer.
+/// The dialling side of a handshake, waiting for the response.
 #[derive(Debug)]
 pub struct Initiator {
     noise: Box<HandshakeState>,
-    mine: Hello,
+    local_hello: Hello,
 }
 
 impl Initiator {
     /// Begins a handshake with the keyring's current secret. Returns the first message, including its
     /// header.
-    pub fn new(keyring: &Keyring, mine: Hello) -> Result<(Self, Bytes), HandshakeError> {
+    pub fn new(keyring: &Keyring, local_hello: Hello) -> Result<(Self, Bytes), HandshakeError> {
         let mut noise = build(keyring.current().as_bytes(), Builder::build_initiator)?;
-        let message = write(&mut noise, &encode_greeting(Greeting::Hello(&mine)))?;
-        Ok((Self { noise: Box::new(noise), mine }, message))
+        let message = write(&mut noise, &encode_greeting(Greeting::Hello(&local_hello)))?;
+        Ok((Self { noise: Box::new(noise), local_hello }, message))
     }
 
-    /// Completes the handshake with the answer from [`take_message`].
-    pub fn finish(mut self, answer: &[u8]) -> Result<Established, HandshakeError> {
-        let hello = match read(&mut self.noise, answer)? {
+    /// Completes the handshake with the response from [`take_message`].
+    pub fn finish(mut self, response: &[u8]) -> Result<Established, HandshakeError> {
+        let hello = match read(&mut self.noise, response)? {
             Ok(hello) => hello,
             Err(Refusal { code, text }) => return Err(HandshakeError::Refused { code, text }),
         };
-        let protocol = self.mine.protocols.agree(hello.protocols)?;
-        let cipher = self.mine.cipher.agree(hello.cipher);
+        let protocol = self.local_hello.protocols.negotiate(hello.protocols)?;
+        let cipher = self.local_hello.cipher.negotiate(hello.cipher);
         Ok(Established { transport: transport(*self.noise, cipher)?, hello, protocol })
     }
 }
 
-/// The accepter, about to answer.
+/// The accepting side of a handshake, before it responds.
 #[derive(Debug)]
 pub struct Responder {
     noise: Box<HandshakeState>,
-    theirs: Hello,
+    peer_hello: Hello,
 }
 
 #[derive(Debug)]
-pub struct Reply {
-    /// The message, including its header. Must be sent in any case.
+pub struct HandshakeResponse {
+    /// The message, including its header. Must be sent regardless of the outcome.
     pub message: Bytes,
-    /// The connection, or why there is none; then close the socket after the message.
+    /// The established connection. On error, close the socket after sending the message.
     pub outcome: Result<Established, HandshakeError>,
 }
 
 impl Responder {
     /// Decrypts the first message, from [`take_message`], with any secret of the keyring.
     pub fn accept(keyring: &Keyring, message: &[u8]) -> Result<Self, HandshakeError> {
-        for key in keyring.accepted() {
+        for key in keyring.link_keys() {
             let mut noise = build(key.as_bytes(), Builder::build_responder)?;
             match read(&mut noise, message) {
                 Err(HandshakeError::WrongSecret) => {}
                 Err(error) => return Err(error),
-                Ok(Err(_)) => return Err(HandshakeError::Garbage),
-                Ok(Ok(theirs)) => return Ok(Self { noise: Box::new(noise), theirs }),
+                Ok(Err(_)) => return Err(HandshakeError::ForeignProtocol),
+                Ok(Ok(peer_hello)) => return Ok(Self { noise: Box::new(noise), peer_hello }),
             }
         }
         Err(HandshakeError::WrongSecret)
     }
 
-    /// The dialler's greeting. It may be a recording (see the module's documentation).
+    /// The dialler's greeting. It may be a replay (see the module documentation).
     pub const fn hello(&self) -> &Hello {
-        &self.theirs
+        &self.peer_hello
     }
 
-    /// Answers with this node's hello, or with a refusal if the nodes share no version of the protocol.
-    pub fn reply(mut self, mine: &Hello) -> Result<Reply, HandshakeError> {
+    /// Responds with this node's hello, or with a refusal if the nodes share no protocol version.
+    pub fn reply(mut self, local_hello: &Hello) -> Result<HandshakeResponse, HandshakeError> {
         // The text is for the peer, so its own range comes first.
-        if let Err(for_them) = self.theirs.protocols.agree(mine.protocols) {
-            let refusal = Refusal { code: RefusalCode::Protocol, text: for_them.to_string() };
+        if let Err(peer_error) = self.peer_hello.protocols.negotiate(local_hello.protocols) {
+            let refusal = Refusal { code: RefusalCode::Protocol, text: peer_error.to_string() };
             let message = self.refuse(&refusal)?;
-            let ours = ProtocolMismatch { ours: for_them.theirs, theirs: for_them.ours };
-            return Ok(Reply { message, outcome: Err(ours.into()) });
+            let local_error = ProtocolMismatch { ours: peer_error.theirs, theirs: peer_error.ours };
+            return Ok(HandshakeResponse { message, outcome: Err(local_error.into()) });
         }
-        let protocol = mine.protocols.agree(self.theirs.protocols)?;
-        let message = write(&mut self.noise, &encode_greeting(Greeting::Hello(mine)))?;
-        let cipher = mine.cipher.agree(self.theirs.cipher);
+        let protocol = local_hello.protocols.negotiate(self.peer_hello.protocols)?;
+        let message = write(&mut self.noise, &encode_greeting(Greeting::Hello(local_hello)))?;
+        let cipher = local_hello.cipher.negotiate(self.peer_hello.cipher);
         let transport = transport(*self.noise, cipher)?;
-        let outcome = Ok(Established { transport, hello: self.theirs, protocol });
-        Ok(Reply { message, outcome })
+        let outcome = Ok(Established { transport, hello: self.peer_hello, protocol });
+        Ok(HandshakeResponse { message, outcome })
     }
 
     /// Refuses the dialler. Returns the message, including its header; close the connection after it.
@@ -194,35 +193,35 @@ impl Responder {
 
 /// The kind of dialler, by the key that decrypts its first message.
 #[derive(Debug)]
-pub enum Met {
+pub enum Incoming {
     Peer(Responder),
     /// A client, which may do nothing that is reserved for nodes.
     Client(ClientResponder),
 }
 
 /// Decrypts the first message, from [`take_message`], with any key of the keyring.
-pub fn meet(keyring: &Keyring, message: &[u8]) -> Result<Met, HandshakeError> {
+pub fn accept_any(keyring: &Keyring, message: &[u8]) -> Result<Incoming, HandshakeError> {
     match Responder::accept(keyring, message) {
         Err(HandshakeError::WrongSecret) => {
-            ClientResponder::accept(keyring, message).map(Met::Client)
+            ClientResponder::accept(keyring, message).map(Incoming::Client)
         }
-        accepted => accepted.map(Met::Peer),
+        result => result.map(Incoming::Peer),
     }
 }
 
 fn build<'key>(
     key: &'key [u8; 32],
-    side: fn(Builder<'key>) -> Result<HandshakeState, snow::Error>,
+    build_role: fn(Builder<'key>) -> Result<HandshakeState, snow::Error>,
 ) -> Result<HandshakeState, HandshakeError> {
     let params = PATTERN.parse().expect("the pattern's name is a constant that a test parses");
-    Builder::new(params).psk(0, key).and_then(side).map_err(cryptography)
+    Builder::new(params).psk(0, key).and_then(build_role).map_err(crypto_error)
 }
 
 fn transport(noise: HandshakeState, cipher: Cipher) -> Result<Transport, HandshakeError> {
-    Transport::new(noise, cipher).map_err(cryptography)
+    Transport::new(noise, cipher).map_err(crypto_error)
 }
 
-fn cryptography(error: snow::Error) -> HandshakeError {
+fn crypto_error(error: snow::Error) -> HandshakeError {
     HandshakeError::Cryptography(error.to_string())
 }
 
@@ -231,10 +230,10 @@ fn write(noise: &mut HandshakeState, payload: &[u8]) -> Result<Bytes, HandshakeE
     if len > MAX_MESSAGE {
         return Err(HandshakeError::TooLong { len });
     }
-    let mut out = BytesMut::with_capacity(HEADER + len);
+    let mut out = BytesMut::with_capacity(HEADER_LEN + len);
     out.put_u16(len as u16);
-    out.resize(HEADER + len, 0);
-    noise.write_message(payload, &mut out[HEADER..]).map_err(cryptography)?;
+    out.resize(HEADER_LEN + len, 0);
+    noise.write_message(payload, &mut out[HEADER_LEN..]).map_err(crypto_error)?;
     Ok(out.freeze())
 }
 
@@ -247,7 +246,7 @@ fn read(
 
 fn open(noise: &mut HandshakeState, message: &[u8]) -> Result<Bytes, HandshakeError> {
     if message.len() < OVERHEAD {
-        return Err(HandshakeError::Garbage);
+        return Err(HandshakeError::ForeignProtocol);
     }
     let mut payload = BytesMut::zeroed(message.len());
     let len = noise.read_message(message, &mut payload).map_err(|_| HandshakeError::WrongSecret)?;

@@ -11,21 +11,21 @@ use stator_core::ring::RingVersion;
 
 use crate::cipher::Cipher;
 
-/// The versions of a protocol that one side supports, both ends included.
+/// The inclusive range of protocol versions that one side supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProtocolRange {
     pub min: u32,
     pub max: u32,
 }
 
-/// The version of the protocol between nodes that this build was made with.
+/// The newest peer protocol version of this build.
 ///
 /// | version | change |
 /// | --- | --- |
 /// | 1 | the first version |
-/// | 2 | large messages come in pieces ([`crate::frame`]) |
+/// | 2 | large messages are chunked ([`crate::frame`]) |
 /// | 3 | pub/sub on [`Lane::Bulk`] |
-/// | 4 | batches of reads, writes and their answers, in a compact encoding |
+/// | 4 | batches of reads, writes and their responses, in a compact encoding |
 pub const PROTOCOL: u32 = PROTOCOL_WITH_COMPACT;
 
 pub(crate) const PROTOCOL_WITH_COMPACT: u32 = 4;
@@ -33,25 +33,25 @@ pub(crate) const PROTOCOL_WITH_COMPACT: u32 = 4;
 /// The first version that reads [`Lane::Bulk`].
 pub const PROTOCOL_WITH_PUBSUB: u32 = 3;
 
-/// The first version with support for pieces of large messages.
-const PROTOCOL_WITH_PIECES: u32 = 2;
+/// The first version that supports chunked messages.
+const PROTOCOL_WITH_CHUNKING: u32 = 2;
 
-/// Whether large messages come in pieces in this version of the protocol.
-pub const fn has_pieces(protocol: u32) -> bool {
-    protocol >= PROTOCOL_WITH_PIECES
+/// Whether this protocol version chunks large messages.
+pub const fn supports_chunking(protocol: u32) -> bool {
+    protocol >= PROTOCOL_WITH_CHUNKING
 }
 
 impl ProtocolRange {
     /// The versions that this build supports.
-    pub const SPOKEN: Self = Self { min: 1, max: PROTOCOL };
+    pub const SUPPORTED: Self = Self { min: 1, max: PROTOCOL };
 
     /// The newest version that both sides support.
-    pub fn agree(self, theirs: Self) -> Result<u32, ProtocolMismatch> {
-        let agreed = self.max.min(theirs.max);
-        if agreed < self.min || agreed < theirs.min {
+    pub fn negotiate(self, theirs: Self) -> Result<u32, ProtocolMismatch> {
+        let version = self.max.min(theirs.max);
+        if version < self.min || version < theirs.min {
             return Err(ProtocolMismatch { ours: self, theirs });
         }
-        Ok(agreed)
+        Ok(version)
     }
 }
 
@@ -76,7 +76,7 @@ pub struct ProtocolMismatch {
 /// The purpose of a connection, chosen by the dialler. It determines the kind of message in its frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
-    /// Requests and answers for a shard of the accepter, counted from 0.
+    /// Requests and responses for the accepter's shard with this index.
     Shard(u8),
     Membership,
     /// Pub/sub, separated so that it never delays a request. Older versions close such a connection unread.
@@ -89,12 +89,12 @@ pub struct Hello {
     pub protocols: ProtocolRange,
     pub node: NodeId,
     pub cluster: Option<ClusterId>,
-    /// The number of the node's current start.
+    /// The node's boot count.
     pub boot: BootNumber,
-    /// The random mark of this start.
+    /// A random value that identifies this boot.
     pub nonce: BootNonce,
     pub name: String,
-    /// The purpose of the connection, as the dialler chose it; the answer repeats it.
+    /// The purpose of the connection, chosen by the dialler and echoed in the response.
     pub lane: Lane,
     /// The node's number of shards, at least 1. Partition p belongs to shard `p mod shards`.
     pub shards: u8,
@@ -115,21 +115,21 @@ impl Hello {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     pub code: RefusalCode,
-    /// The cause and what to do about it, for people. At most [`Self::MAX_TEXT`] bytes are sent.
+    /// A human-readable cause and remedy. At most [`Self::MAX_TEXT`] bytes are sent.
     pub text: String,
 }
 
 impl Refusal {
-    /// The longest text that is sent, in bytes; the rest is cut off.
+    /// The maximum text length in bytes. Longer texts are truncated.
     pub const MAX_TEXT: usize = 1024;
 
-    /// The text, cut to that length.
-    pub(crate) fn sent_text(&self) -> &str {
+    /// The text, truncated to [`Self::MAX_TEXT`].
+    pub(crate) fn truncated_text(&self) -> &str {
         &self.text[..self.text.floor_char_boundary(Self::MAX_TEXT)]
     }
 }
 
-/// Why a node refuses another, for programs.
+/// The machine-readable reason for a refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RefusalCode {
@@ -147,7 +147,7 @@ pub enum RefusalCode {
     NotAClient,
     /// The node does not serve native clients.
     NoClients,
-    /// An earlier start of the same node is still up.
+    /// An earlier instance of the same node is still running.
     StillUp,
     /// A reason that this version does not know; the text explains it.
     Other(u32),

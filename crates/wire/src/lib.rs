@@ -15,9 +15,9 @@
 //! Invariant: bytes from a peer are untrusted input. The result is always a value or a typed error,
 //! never a panic, and memory grows only with the bytes received.
 //!
-//! The Dynamo paper (2007) leaves the wire format open ("all communications are implemented using Java
-//! NIO channels", section 5) and assumes that no node is hostile (section 2.1). Stator encrypts and
-//! authenticates every link between nodes, so that a stranger can neither join, read nor inject.
+//! The Dynamo paper (2007) leaves the wire format open ("all communications are implemented using Java NIO
+//! channels", section 5) and assumes that no node is hostile (section 2.1). Stator encrypts and authenticates
+//! every link between nodes, so that an outsider can't join, eavesdrop or inject messages.
 
 pub mod cipher;
 pub mod client;

@@ -9,15 +9,15 @@
 //! it gets [`WireError::UnknownKind`] and ignores the message. Keys, states and values are not copied:
 //! they share the bytes of their frame.
 //!
-//! Lists grow as their entries arrive, never by a declared length. An entry that was sent as two bytes
-//! may take some two hundred in memory, which bounds what a payload can cost.
+//! Lists grow as their entries are decoded, never by a declared length. In the worst case a two-byte entry
+//! takes about 200 bytes in memory, which bounds the cost of a payload.
 //!
 //! A node's `identity/` files use the same encodings of ring, facts and votes.
 
 mod access;
 mod bucket;
 mod call;
-mod call_answer;
+mod call_response;
 mod changes;
 pub(crate) mod client_hello;
 mod code;
@@ -40,7 +40,7 @@ mod register;
 mod request;
 mod request_error;
 mod ring;
-mod ring_picture;
+mod ring_snapshot;
 mod shard;
 mod span;
 mod staged;
@@ -55,7 +55,7 @@ use stator_core::protocol::copy::Copied;
 use stator_core::protocol::message::ShardMessage;
 use stator_core::ring::Ring;
 
-pub use self::call::UnreadableCall;
+pub use self::call::CallDecodeError;
 use self::generated::client::{AnswerMessage, CallMessage};
 use self::generated::common::RingMessage;
 use self::generated::peer::{
@@ -64,7 +64,7 @@ use self::generated::peer::{
 pub use self::pubsub::{PubSubMessage, decode_pubsub, encode_pubsub};
 use self::shard::compact;
 pub use self::shard::encoder::ShardEncoder;
-use crate::client::{ClientCall, NodeAnswer};
+use crate::client::{ClientCall, NodeResponse};
 use crate::error::WireError;
 use crate::hello::PROTOCOL_WITH_COMPACT;
 
@@ -72,18 +72,18 @@ pub fn encode_call(call: &ClientCall, out: &mut BytesMut) {
     append(&CallMessage::from(call), out);
 }
 
-/// Decodes a client's call. The error names the call if it has a number.
-pub fn decode_call(bytes: Bytes) -> Result<ClientCall, UnreadableCall> {
+/// Decodes a client's call. The error includes the call's id, if it has one.
+pub fn decode_call(bytes: Bytes) -> Result<ClientCall, CallDecodeError> {
     let message = CallMessage::decode(bytes)
-        .map_err(|error| UnreadableCall { id: None, error: error.into() })?;
+        .map_err(|error| CallDecodeError { id: None, error: error.into() })?;
     message.try_into()
 }
 
-pub fn encode_answer(answer: &NodeAnswer, out: &mut BytesMut) {
-    append(&AnswerMessage::from(answer), out);
+pub fn encode_response(response: &NodeResponse, out: &mut BytesMut) {
+    append(&AnswerMessage::from(response), out);
 }
 
-pub fn decode_answer(bytes: Bytes) -> Result<NodeAnswer, WireError> {
+pub fn decode_response(bytes: Bytes) -> Result<NodeResponse, WireError> {
     AnswerMessage::decode(bytes)?.try_into()
 }
 
@@ -91,7 +91,7 @@ pub fn encode_shard(message: &ShardMessage, out: &mut BytesMut) {
     append(&ShardFrame::from(message), out);
 }
 
-/// The same in the cheapest form that a peer with this version of the protocol can read.
+/// Like [`encode_shard`], but uses the cheapest encoding that `protocol` supports.
 pub fn encode_shard_for(protocol: u32, message: &ShardMessage, out: &mut BytesMut) {
     if protocol < PROTOCOL_WITH_COMPACT || compact::state_bytes(message).is_none() {
         return encode_shard(message, out);
@@ -100,7 +100,7 @@ pub fn encode_shard_for(protocol: u32, message: &ShardMessage, out: &mut BytesMu
     compact::encode(message, &mut compact::Header::default(), out);
 }
 
-/// Decodes a message of [`encode_shard`].
+/// Decodes the output of [`encode_shard`].
 pub fn decode_shard(bytes: Bytes) -> Result<ShardMessage, WireError> {
     ShardFrame::decode(bytes)?.try_into()
 }
@@ -109,12 +109,12 @@ pub fn decode_shard(bytes: Bytes) -> Result<ShardMessage, WireError> {
 #[inline]
 pub fn decode_shard_frame(
     frame: Bytes,
-    mut each: impl FnMut(ShardMessage),
+    mut on_message: impl FnMut(ShardMessage),
 ) -> Result<(), WireError> {
     if frame.first() == Some(&compact::BATCH) {
-        return compact::decode(&frame, each);
+        return compact::decode(&frame, on_message);
     }
-    decode_shard(frame).map(&mut each)
+    decode_shard(frame).map(&mut on_message)
 }
 
 pub fn encode_membership(message: &MembershipMessage, out: &mut BytesMut) {
@@ -152,12 +152,12 @@ pub fn decode_access(bytes: Bytes) -> Result<Access, WireError> {
     AccessMessage::decode(bytes)?.try_into()
 }
 
-/// Appends a node's answer to a backup.
-pub fn encode_copied(copied: &Copied, out: &mut BytesMut) {
-    append(&CopiedMessage::from(copied), out);
+/// Appends a node's response to a backup request.
+pub fn encode_copy_response(response: &Copied, out: &mut BytesMut) {
+    append(&CopiedMessage::from(response), out);
 }
 
-pub fn decode_copied(bytes: Bytes) -> Result<Copied, WireError> {
+pub fn decode_copy_response(bytes: Bytes) -> Result<Copied, WireError> {
     CopiedMessage::decode(bytes)?.try_into()
 }
 

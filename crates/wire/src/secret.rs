@@ -1,7 +1,7 @@
 //! The cluster secret, and the keys derived from it: one for links between nodes and one for clients.
 //!
-//! Invariant: every key is derived with a one-way function, under its own name. From the client key,
-//! nobody can compute the secret or the key for links between nodes.
+//! Invariant: every key is derived by a one-way function with its own context string, so the client key
+//! reveals neither the secret nor the link key.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,14 +9,14 @@ use std::str::FromStr;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-/// Separates the key for links between nodes from every other use of the cluster secret.
-const LINK_KEY: &str = "stator 2026-11-24 peer link";
-/// Separates the client key from every other use of the cluster secret.
-const CLIENT_KEY: &str = "stator 2026-11-27 client link";
-/// Separates the admin token from every other use of the cluster secret.
-const ADMIN_TOKEN: &str = "stator 2026-11-24 admin token";
-/// Separates what clients send over HTTP from every other use of the client key.
-const CLIENT_TOKEN: &str = "stator 2026-12-23 client key over http";
+/// The key derivation context for links between nodes.
+const LINK_KEY_CONTEXT: &str = "stator 2026-11-24 peer link";
+/// The key derivation context for the client key.
+const CLIENT_KEY_CONTEXT: &str = "stator 2026-11-27 client link";
+/// The key derivation context for the admin token.
+const ADMIN_TOKEN_CONTEXT: &str = "stator 2026-11-24 admin token";
+/// The context for deriving a client's HTTP token from the client key.
+const CLIENT_TOKEN_CONTEXT: &str = "stator 2026-12-23 client key over http";
 
 /// The secret that all nodes of a cluster share. It may be empty, for clusters on loopback without one.
 /// `Debug` never shows it.
@@ -37,9 +37,9 @@ impl Secret {
         self.0.is_empty()
     }
 
-    /// The token with which operators may do everything over HTTP. The secret itself is never sent.
+    /// The token that gives operators full access over HTTP. The secret itself is never sent.
     pub fn admin_token(&self) -> String {
-        URL_SAFE_NO_PAD.encode(blake3::derive_key(ADMIN_TOKEN, self.expose()))
+        URL_SAFE_NO_PAD.encode(blake3::derive_key(ADMIN_TOKEN_CONTEXT, self.expose()))
     }
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct LinkKey([u8; 32]);
 
 impl LinkKey {
     fn derive(secret: &Secret) -> Self {
-        Self(blake3::derive_key(LINK_KEY, secret.expose()))
+        Self(blake3::derive_key(LINK_KEY_CONTEXT, secret.expose()))
     }
 
     pub(crate) const fn as_bytes(&self) -> &[u8; 32] {
@@ -63,8 +63,7 @@ impl LinkKey {
     }
 }
 
-/// The key with which a client connects to nodes natively. It opens no link between nodes. `Debug` never
-/// shows it.
+/// The key for native client connections. It can't be used for links between nodes. `Debug` never shows it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClientKey([u8; 32]);
 
@@ -78,7 +77,7 @@ pub struct InvalidClientKey;
 impl ClientKey {
     /// The client key of a cluster with this secret.
     pub fn derive(secret: &Secret) -> Self {
-        Self(blake3::derive_key(CLIENT_KEY, secret.expose()))
+        Self(blake3::derive_key(CLIENT_KEY_CONTEXT, secret.expose()))
     }
 
     /// The key as base64url text, which `stator secret --client` prints.
@@ -88,7 +87,7 @@ impl ClientKey {
 
     /// The token that proves over HTTP that a client has the key. The key itself is never sent.
     pub fn token(&self) -> String {
-        URL_SAFE_NO_PAD.encode(blake3::derive_key(CLIENT_TOKEN, &self.0))
+        URL_SAFE_NO_PAD.encode(blake3::derive_key(CLIENT_TOKEN_CONTEXT, &self.0))
     }
 
     pub(crate) const fn as_bytes(&self) -> &[u8; 32] {
@@ -113,25 +112,24 @@ impl fmt::Debug for ClientKey {
 
 /// A node's secrets. It dials with the current one and accepts all of them.
 ///
-/// A secret is changed without downtime in three rounds over all nodes: first each node accepts the new
-/// secret besides the current one, then each makes the new one current and still accepts the old one,
-/// then each drops the old one.
+/// To rotate a secret without downtime, make three passes over all nodes: add the new secret as accepted,
+/// make it current while still accepting the old one, and then drop the old one.
 #[derive(Clone)]
 pub struct Keyring {
     current: LinkKey,
     older: Vec<LinkKey>,
-    clients: Vec<ClientKey>,
+    client_keys: Vec<ClientKey>,
     secrets: Vec<Secret>,
 }
 
 impl Keyring {
-    /// A keyring with one current secret, and others that are accepted besides.
+    /// A keyring with one current secret, and others that are also accepted.
     pub fn new(current: &Secret, older: &[Secret]) -> Self {
         let secrets: Vec<Secret> = std::iter::once(current).chain(older).cloned().collect();
         Self {
             current: LinkKey::derive(current),
             older: older.iter().map(LinkKey::derive).collect(),
-            clients: secrets.iter().map(ClientKey::derive).collect(),
+            client_keys: secrets.iter().map(ClientKey::derive).collect(),
             secrets,
         }
     }
@@ -145,12 +143,12 @@ impl Keyring {
         &self.current
     }
 
-    pub(crate) fn accepted(&self) -> impl Iterator<Item = &LinkKey> {
+    pub(crate) fn link_keys(&self) -> impl Iterator<Item = &LinkKey> {
         std::iter::once(&self.current).chain(&self.older)
     }
 
-    pub(crate) fn clients(&self) -> impl Iterator<Item = &ClientKey> {
-        self.clients.iter()
+    pub(crate) fn client_keys(&self) -> impl Iterator<Item = &ClientKey> {
+        self.client_keys.iter()
     }
 }
 

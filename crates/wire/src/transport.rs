@@ -1,12 +1,11 @@
-//! Records: a connection's plaintext, cut into pieces, encrypted and authenticated.
+//! Splits a connection's plaintext into encrypted, authenticated records.
 //!
-//! A record is a length (u16, big-endian) and one Noise transport message: up to 65519 bytes of
-//! plaintext (possibly none) and 16 bytes of authentication, with the cipher that both sides agreed on
-//! ([`crate::cipher`]). The records of each direction are numbered, and the authentication covers the
-//! number.
+//! A record is a length (u16, big-endian) and one Noise transport message: 0 to 65519 bytes of plaintext and
+//! a 16-byte tag, using the negotiated cipher ([`crate::cipher`]). Records are numbered in each direction,
+//! and the tag covers the number.
 //!
-//! Invariant: a record that was changed, repeated, left out or reordered is an error. After that, the
-//! receiving half returns nothing more, and the connection must be closed.
+//! Invariant: a modified, replayed, dropped or reordered record is an error. After that, the receiving half
+//! returns no more data, and the connection must be closed.
 
 mod key;
 
@@ -19,16 +18,16 @@ use self::key::Key;
 use crate::cipher::Cipher;
 
 /// The length of a record's header in bytes.
-const HEADER: usize = size_of::<u16>();
-/// The length of a record's authentication in bytes.
-const TAG: usize = 16;
+const HEADER_LEN: usize = size_of::<u16>();
+/// The length of a record's authentication tag in bytes.
+const TAG_LEN: usize = 16;
 /// How much longer a record is than its plaintext, in bytes.
-pub const RECORD_OVERHEAD: usize = HEADER + TAG;
+pub const RECORD_OVERHEAD: usize = HEADER_LEN + TAG_LEN;
 /// The longest Noise message in bytes.
 const MAX_MESSAGE: usize = u16::MAX as usize;
 
-/// The most plaintext in one record, in bytes.
-pub const MAX_PLAINTEXT: usize = MAX_MESSAGE - TAG;
+/// The maximum plaintext size of a record, in bytes.
+pub const MAX_PLAINTEXT: usize = MAX_MESSAGE - TAG_LEN;
 
 /// Why a connection can't continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,26 +45,26 @@ pub enum TransportError {
 /// The two halves of an encrypted connection, which work independently.
 #[derive(Debug)]
 pub struct Transport {
-    /// Encrypts what this node sends.
+    /// Encrypts outgoing data.
     pub sealer: Sealer,
-    /// Decrypts what this node receives.
+    /// Decrypts incoming data.
     pub opener: Opener,
 }
 
 impl Transport {
     /// The connection after a completed handshake.
     pub(crate) fn new(noise: HandshakeState, cipher: Cipher) -> Result<Self, snow::Error> {
-        let (says, hears) = Key::pair(noise, cipher)?;
+        let (send_key, recv_key) = Key::pair(noise, cipher)?;
         Ok(Self {
-            sealer: Sealer { key: says, next: 0 },
-            opener: Opener { key: hears, next: 0, broken: None },
+            sealer: Sealer { key: send_key, next: 0 },
+            opener: Opener { key: recv_key, next: 0, broken: None },
         })
     }
 }
 
 pub struct Sealer {
     key: Key,
-    /// The next record's number. All of the encryption relies on never using a number twice.
+    /// The next record's number. It is the nonce, so it must never be reused.
     next: u64,
 }
 
@@ -76,7 +75,7 @@ impl Sealer {
     /// After an error this half is unusable, and what it appended must not be sent.
     pub fn seal(&mut self, plaintext: &[u8], out: &mut BytesMut) -> Result<(), TransportError> {
         let records = plaintext.len().div_ceil(MAX_PLAINTEXT).max(1);
-        out.reserve(plaintext.len() + records * (HEADER + TAG));
+        out.reserve(plaintext.len() + records * (HEADER_LEN + TAG_LEN));
         if plaintext.is_empty() {
             return self.seal_record(&[], out);
         }
@@ -84,7 +83,7 @@ impl Sealer {
     }
 
     fn seal_record(&mut self, chunk: &[u8], out: &mut BytesMut) -> Result<(), TransportError> {
-        out.put_u16((chunk.len() + TAG) as u16);
+        out.put_u16((chunk.len() + TAG_LEN) as u16);
         self.key.seal(self.next, chunk, out)?;
         self.next += 1;
         Ok(())
@@ -104,8 +103,8 @@ pub struct Opener {
 }
 
 impl Opener {
-    /// Takes every complete record off the front of `raw` and appends its plaintext to `out`. What is
-    /// left in `raw` is the beginning of a record (at most 64 KiB).
+    /// Consumes all complete records in `raw` and appends their plaintext to `out`. At most a partial record
+    /// (64 KiB) remains in `raw`.
     ///
     /// After an error this half stays broken and returns the error again. Plaintext appended before the
     /// damaged record is genuine.
@@ -113,23 +112,23 @@ impl Opener {
         if let Some(error) = self.broken {
             return Err(error);
         }
-        // Reserves room for everything at once, even for many records.
+        // Reserve once for all records.
         out.reserve(raw.len());
-        while let Some(header) = raw.first_chunk::<HEADER>() {
+        while let Some(header) = raw.first_chunk::<HEADER_LEN>() {
             let len = usize::from(u16::from_be_bytes(*header));
-            if raw.len() < HEADER + len {
+            if raw.len() < HEADER_LEN + len {
                 break;
             }
-            let opened = self.open_record(&raw[HEADER..HEADER + len], out);
-            self.broken = opened.err();
-            opened?;
-            raw.advance(HEADER + len);
+            let result = self.open_record(&raw[HEADER_LEN..HEADER_LEN + len], out);
+            self.broken = result.err();
+            result?;
+            raw.advance(HEADER_LEN + len);
         }
         Ok(())
     }
 
-    /// Whether the peer has proved that it is live and knows the secret, which any decrypted record
-    /// does. Until then, its hello may be a replayed recording.
+    /// Whether any record has been decrypted, which proves that the peer is live and knows the secret. Until
+    /// then, its hello may be a replay.
     pub const fn has_opened(&self) -> bool {
         self.next > 0
     }
@@ -139,10 +138,10 @@ impl Opener {
             return Err(TransportError::Exhausted);
         }
         let start = out.len();
-        let opened = self.key.open(self.next, record, out);
-        if opened.is_err() {
+        let result = self.key.open(self.next, record, out);
+        if result.is_err() {
             out.truncate(start);
-            return opened;
+            return result;
         }
         self.next += 1;
         Ok(())

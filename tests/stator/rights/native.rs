@@ -10,7 +10,7 @@ use stator_core::protocol::request::{Precedence, PutRequest};
 use stator_core::quorum::QuorumOptions;
 use stator_wire::cipher::Cipher;
 use stator_wire::client::{
-    Ask, CLIENT_PROTOCOLS, CallError, ClientCall, ClientHello, Denial, NodeAnswer,
+    CLIENT_PROTOCOLS, CallError, CallRequest, ClientCall, ClientHello, Denial, NodeResponse,
 };
 use stator_wire::frame::{FrameReader, append_frame};
 use stator_wire::handshake::client::ClientInitiator;
@@ -54,16 +54,16 @@ impl Native {
         Self { stream, transport, raw, frames: FrameReader::new(), calls: 0 }
     }
 
-    fn call(&mut self, ask: Ask) -> NodeAnswer {
+    fn call(&mut self, ask: CallRequest) -> NodeResponse {
         self.calls += 1;
-        let call = ClientCall { id: self.calls, timeout: Duration::from_secs(5), ask };
+        let call = ClientCall { id: self.calls, timeout: Duration::from_secs(5), request: ask };
         let (mut plain, mut sealed) = (BytesMut::new(), BytesMut::new());
         append_frame(&mut plain, |out| proto::encode_call(&call, out)).expect("it is short");
         self.transport.sealer.seal(&plain, &mut sealed).expect("a young connection");
         self.stream.write_all(&sealed).expect("the node reads");
         loop {
             if let Some(frame) = self.frames.next_frame().expect("frames") {
-                return proto::decode_answer(frame).expect("an answer");
+                return proto::decode_response(frame).expect("an answer");
             }
             receive(&mut self.stream, &mut self.raw);
             self.transport.opener.feed(&mut self.raw, self.frames.input()).expect("records");
@@ -79,14 +79,14 @@ fn receive(stream: &mut TcpStream, raw: &mut BytesMut) {
 }
 
 /// The name of a call in the manual. Each kind of call has one, and so a row.
-const fn name(ask: &Ask) -> &'static str {
+const fn name(ask: &CallRequest) -> &'static str {
     match ask {
-        Ask::Get { .. } => "get",
-        Ask::Put { .. } => "put",
-        Ask::Delete { .. } => "delete",
-        Ask::Bucket(_) => "bucket",
-        Ask::Ring => "ring",
-        Ask::SignIn { .. } => "sign in",
+        CallRequest::Get { .. } => "get",
+        CallRequest::Put { .. } => "put",
+        CallRequest::Delete { .. } => "delete",
+        CallRequest::Bucket(_) => "bucket",
+        CallRequest::Ring => "ring",
+        CallRequest::SignIn { .. } => "sign in",
     }
 }
 
@@ -94,7 +94,7 @@ fn object(key: &str) -> ObjectKey {
     ObjectKey::from_names("carts", key.to_owned()).expect("a name")
 }
 
-fn calls(key: &str) -> Vec<Ask> {
+fn calls(key: &str) -> Vec<CallRequest> {
     let (key, quorum) = (object(key), QuorumOptions::default());
     let value = Value { bytes: Bytes::from_static(b"2"), metadata: Metadata::default() };
     let request = PutRequest {
@@ -105,11 +105,11 @@ fn calls(key: &str) -> Vec<Ask> {
         precedence: Precedence::Newest,
     };
     vec![
-        Ask::Get { key: key.clone(), quorum, seen: None },
-        Ask::Put { asked: request, ttl: None },
-        Ask::Delete { key: key.clone(), quorum },
-        Ask::Bucket(key.bucket().clone()),
-        Ask::Ring,
+        CallRequest::Get { key: key.clone(), quorum, seen: None },
+        CallRequest::Put { request, ttl: None },
+        CallRequest::Delete { key: key.clone(), quorum },
+        CallRequest::Bucket(key.bucket().clone()),
+        CallRequest::Ring,
     ]
 }
 
@@ -121,10 +121,10 @@ pub(super) fn native() -> Vec<Asked> {
             let Some(token) = token else { return Reply::Denied("sign in".to_owned()) };
             let mut client = Native::connect(&world.node.peer);
             let secret = Bytes::copy_from_slice(token.as_bytes());
-            let signed_in = client.call(Ask::SignIn { name: String::new(), secret });
+            let signed_in = client.call(CallRequest::SignIn { name: String::new(), secret });
             assert!(signed_in.outcome.is_ok(), "{signed_in:?}");
             match client.call(calls(key).swap_remove(place)).outcome {
-                Err(CallError::Denied { why: Denial::SignIn | Denial::NoRight, text }) => {
+                Err(CallError::Denied { reason: Denial::SignIn | Denial::NoPermission, text }) => {
                     Reply::Denied(text)
                 }
                 _ => Reply::Allowed,

@@ -3,7 +3,7 @@
 
 use stator_core::protocol::request::Outcome as CoreOutcome;
 use stator_core::protocol::request::RequestError;
-use stator_wire::client::{CallError, Denial, Large};
+use stator_wire::client::{CallError, Denial, OversizedPart};
 
 use crate::error::ClientError;
 use crate::outcome::{Effect, Outcome};
@@ -24,7 +24,7 @@ impl Again {
     /// Where to retry a call that ended with this error.
     pub(super) const fn of(error: &CallError, effect: Effect) -> Self {
         match error {
-            CallError::Behind | CallError::NotUnderstood { .. } => Self::Anywhere,
+            CallError::Behind | CallError::Unsupported { .. } => Self::Anywhere,
             CallError::Request(error) => match error {
                 RequestError::Overloaded
                 | RequestError::NotMember
@@ -79,22 +79,22 @@ fn problem(
 const fn kind(error: &CallError, effect: Effect) -> (u16, &'static str, &'static str) {
     match error {
         CallError::Request(error) => request_kind(error, effect),
-        CallError::TooLarge { what: Large::Key, .. } => {
+        CallError::TooLarge { part: OversizedPart::Key, .. } => {
             (413, "key-too-large", "The key is too long")
         }
-        CallError::TooLarge { what: Large::Metadata, .. } => {
+        CallError::TooLarge { part: OversizedPart::Metadata, .. } => {
             (431, "metadata-too-large", "The metadata is too large")
         }
         CallError::TooLarge { .. } => (413, "object-too-large", "The object is too large"),
-        CallError::Denied { why: Denial::SignIn, .. } => (401, "not-signed-in", "Sign in first"),
-        CallError::Denied { why: Denial::NoRight, .. } => {
+        CallError::Denied { reason: Denial::SignIn, .. } => (401, "not-signed-in", "Sign in first"),
+        CallError::Denied { reason: Denial::NoPermission, .. } => {
             (403, "no-right", "The user has no right to do this")
         }
-        CallError::Denied { why: Denial::Limit, .. } => {
+        CallError::Denied { reason: Denial::Limit, .. } => {
             (429, "too-fast", "Too many requests a second")
         }
         CallError::Behind => (503, "behind", "The replicas are behind what this session has seen"),
-        CallError::NotUnderstood { .. } => (501, "not-built", "Not supported"),
+        CallError::Unsupported { .. } => (501, "not-built", "Not supported"),
         _ => (503, "refused", "Refused"),
     }
 }

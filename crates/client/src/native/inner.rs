@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use stator_core::object::ObjectKey;
 use stator_core::ring::RingVersion;
-use stator_wire::client::{Answer, Ask};
+use stator_wire::client::{CallRequest, CallResponse};
 use stator_wire::secret::ClientKey;
 
 use super::latency::Latencies;
@@ -67,12 +67,12 @@ impl Inner {
     pub(crate) async fn write(
         &self,
         key: &ObjectKey,
-        ask: Ask,
+        ask: CallRequest,
         options: &RequestOptions,
     ) -> Result<(Written, Option<Versions>), Failed> {
         let done = self.carry_out(key, ask, Effect::Write, options).await?;
         match done.answer {
-            Answer::Written(reply) => Ok(told::written(&reply)),
+            CallResponse::Written(reply) => Ok(told::written(&reply)),
             _ => Err(Failed { error: mismatched(&done, Effect::Write), nobody: false }),
         }
     }
@@ -82,7 +82,7 @@ impl Inner {
     pub(crate) fn carry_out<'a>(
         &'a self,
         key: &'a ObjectKey,
-        ask: Ask,
+        ask: CallRequest,
         effect: Effect,
         options: &'a RequestOptions,
     ) -> BoxFuture<'a, Result<Done, Failed>> {

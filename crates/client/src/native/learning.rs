@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use stator_core::ring::RingVersion;
-use stator_wire::client::{Answer, Ask};
+use stator_wire::client::{CallRequest, CallResponse};
 use tokio::sync::Mutex as AsyncMutex;
 
 use super::link::{DialError, Link, dial, shown};
@@ -210,9 +210,9 @@ async fn members(endpoint: &Client) -> Result<Vec<String>, ClientError> {
 }
 
 async fn ask(link: &Link) -> Option<Topology> {
-    let answer = link.call(Ask::Ring, Instant::now() + ASK, Duration::ZERO).await.ok()?;
+    let answer = link.call(CallRequest::Ring, Instant::now() + ASK, Duration::ZERO).await.ok()?;
     match answer.outcome {
-        Ok(Answer::Ring(picture)) => Some(Topology::from(*picture)),
+        Ok(CallResponse::Ring(picture)) => Some(Topology::from(*picture)),
         _ => None,
     }
 }

@@ -15,9 +15,9 @@ use stator_core::protocol::request::NewValue;
 use stator_core::protocol::request::PutRequest;
 use stator_wire::cipher::Cipher;
 use stator_wire::client::{
-    Ask, CLIENT_PROTOCOLS, CallError, ClientHello, MAX_CALLS, NodeAnswer, Welcome,
+    CLIENT_PROTOCOLS, CallError, CallRequest, ClientHello, MAX_CALLS, NodeResponse, Welcome,
 };
-use stator_wire::handshake::client::{Admitted, ClientInitiator};
+use stator_wire::handshake::client::{ClientEstablished, ClientInitiator};
 use stator_wire::handshake::{HandshakeError, take_message};
 use stator_wire::secret::ClientKey;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -89,7 +89,7 @@ pub(crate) async fn dial(
         Err(DialError::Unreachable(format!("no answer within {} ms", within.as_millis())))
     });
     let (stream, admitted, raw) = greeted?;
-    let Admitted { transport, welcome } = admitted;
+    let ClientEstablished { transport, welcome } = admitted;
     if let Some(meant) = meant.filter(|meant| *meant != welcome.node) {
         return Err(DialError::Another { meant, found: welcome.node });
     }
@@ -107,7 +107,7 @@ pub(crate) async fn dial(
 async fn greet(
     address: &str,
     key: &ClientKey,
-) -> Result<(TcpStream, Admitted, BytesMut), DialError> {
+) -> Result<(TcpStream, ClientEstablished, BytesMut), DialError> {
     let unreachable = |error: std::io::Error| DialError::Unreachable(error.to_string());
     let mut stream = TcpStream::connect(address).await.map_err(unreachable)?;
     stream.set_nodelay(true).map_err(unreachable)?;
@@ -121,11 +121,11 @@ async fn greet(
             break answer;
         }
         match stream.read_buf(&mut raw).await {
-            Ok(0) => return Err(refused(HandshakeError::NoAnswer)),
+            Ok(0) => return Err(refused(HandshakeError::NoResponse)),
             Ok(_) => {}
             // A node that does not know the key closes the connection, maybe with unread data.
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => {
-                return Err(refused(HandshakeError::NoAnswer));
+                return Err(refused(HandshakeError::NoResponse));
             }
             Err(error) => return Err(unreachable(error)),
         }
@@ -141,7 +141,7 @@ async fn greet(
 
 fn refused(error: HandshakeError) -> DialError {
     DialError::Refused(match error {
-        HandshakeError::NoAnswer | HandshakeError::WrongSecret => {
+        HandshakeError::NoResponse | HandshakeError::WrongSecret => {
             "the node does not accept this client key: it belongs to another cluster or to a \
              secret that is no longer accepted, or the node's version does not support native \
              clients"
@@ -159,14 +159,14 @@ impl Link {
             Credentials::Password { user, password } => (user.clone(), password.clone()),
             Credentials::Token(token) => (String::new(), token.clone()),
         };
-        let ask = Ask::SignIn { name, secret: secret.into() };
+        let ask = CallRequest::SignIn { name, secret: secret.into() };
         match self
             .call(ask, Instant::now() + SIGN_IN, Duration::ZERO)
             .await
             .map(|answer| answer.outcome)
         {
             // Nodes that don't know this call know no users.
-            Ok(Ok(_) | Err(CallError::NotUnderstood { .. })) => Ok(()),
+            Ok(Ok(_) | Err(CallError::Unsupported { .. })) => Ok(()),
             Ok(Err(error)) => Err(DialError::Refused(error.to_string())),
             Err(_) => Err(DialError::Unreachable("no answer while signing in".to_owned())),
         }
@@ -192,10 +192,10 @@ impl Link {
     /// may take longer to arrive.
     pub(crate) async fn call(
         &self,
-        ask: Ask,
+        ask: CallRequest,
         until: Instant,
         grace: Duration,
-    ) -> Result<NodeAnswer, NoAnswer> {
+    ) -> Result<NodeResponse, NoAnswer> {
         let sent = Arc::new(AtomicBool::new(false));
         let upload = upload_time(value_size(&ask));
         let mut asked = std::pin::pin!(async {
@@ -226,9 +226,9 @@ impl Link {
 }
 
 /// The size of the value that a call sends.
-fn value_size(ask: &Ask) -> usize {
+fn value_size(ask: &CallRequest) -> usize {
     match ask {
-        Ask::Put { asked: PutRequest { value: NewValue::Value(value), .. }, .. } => {
+        CallRequest::Put { request: PutRequest { value: NewValue::Value(value), .. }, .. } => {
             value.bytes.len()
         }
         _ => 0,

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use stator_core::identity::NodeId;
-use stator_wire::client::{Answer, Ask, CallError, Denial, NodeAnswer};
+use stator_wire::client::{CallError, CallRequest, CallResponse, Denial, NodeResponse};
 
 use super::failure::{Again, told};
 use super::latency::Latencies;
@@ -32,7 +32,7 @@ const ROUNDS: u32 = 4;
 
 /// A request, ready to be sent to any node.
 pub(crate) struct Request<'a> {
-    pub(crate) ask: Ask,
+    pub(crate) ask: CallRequest,
     pub(crate) effect: Effect,
     pub(crate) nodes: Vec<NodeId>,
     pub(crate) until: Instant,
@@ -41,7 +41,7 @@ pub(crate) struct Request<'a> {
 
 /// The answer to a request, and the node that gave it.
 pub(crate) struct Done {
-    pub(crate) answer: Answer,
+    pub(crate) answer: CallResponse,
     pub(crate) by: NodeId,
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct Failed {
 }
 
 enum Attempt {
-    Answered(NodeId, NodeAnswer),
+    Answered(NodeId, NodeResponse),
     /// It was never sent.
     NotSent(ClientError),
     /// It was sent, and its outcome is unknown.
@@ -105,7 +105,7 @@ impl Request<'_> {
                 else => break,
             };
             let (error, again) = match attempt {
-                Attempt::Answered(by, NodeAnswer { ring, outcome, .. }) => {
+                Attempt::Answered(by, NodeResponse { ring, outcome, .. }) => {
                     nobody = false;
                     self.inner.saw(ring);
                     match outcome {
@@ -178,7 +178,7 @@ impl Request<'_> {
         match link.call(self.ask.clone(), self.until, GRACE).await {
             Ok(answer) => {
                 under_way.was_answered();
-                if let Err(CallError::Denied { why: Denial::SignIn, .. }) = answer.outcome {
+                if let Err(CallError::Denied { reason: Denial::SignIn, .. }) = answer.outcome {
                     // The next connection signs in again.
                     self.inner.pool().give_up(node, &link);
                 }

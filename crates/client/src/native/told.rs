@@ -15,7 +15,7 @@ use stator_core::object::{
 };
 use stator_core::protocol::request::PutResponse;
 use stator_core::time::{Deadline, Stamp, WallTime};
-use stator_wire::client::{Got, GotSibling};
+use stator_wire::client::{ObjectResponse, ResponseSibling};
 
 use super::failure::refused;
 use crate::error::ClientError;
@@ -116,9 +116,9 @@ pub(crate) fn ttl(object: &NewObject) -> Result<Option<Duration>, ClientError> {
 }
 
 /// The result of a get. Nodes of the first release send all versions, even equal ones and deletions.
-pub(crate) fn fetched(got: Got) -> Fetched {
+pub(crate) fn fetched(got: ObjectResponse) -> Fetched {
     let context = got.context.as_ref().map(text);
-    let stored = |GotSibling { dot, written_at, content }| stator_core::object::Sibling {
+    let stored = |ResponseSibling { dot, written_at, content }| stator_core::object::Sibling {
         dot,
         stamp: Stamp::at(written_at),
         content,

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use stator_core::identity::NodeId;
 use stator_core::object::{BucketName, ObjectKey};
 use stator_core::ring::{Ring, RingVersion};
-use stator_wire::client::{NodeAddresses, RingPicture};
+use stator_wire::client::{NodeAddresses, RingSnapshot};
 
 /// The cluster as one node described it.
 #[derive(Clone, Debug, Default)]
@@ -26,9 +26,9 @@ pub(crate) struct Preference {
     pub(crate) others: Vec<NodeId>,
 }
 
-impl From<RingPicture> for Topology {
-    fn from(picture: RingPicture) -> Self {
-        let RingPicture { ring, nodes, suspected, replicas } = picture;
+impl From<RingSnapshot> for Topology {
+    fn from(picture: RingSnapshot) -> Self {
+        let RingSnapshot { ring, nodes, suspected, replicas } = picture;
         Self { ring, nodes, suspected, replicas }
     }
 }

@@ -27,7 +27,7 @@ fn asked(fakes: &[FakeNode]) -> usize {
     fakes.iter().map(|fake| fake.asked().len()).sum()
 }
 
-fn refuses(error: RequestError) -> impl Fn(&Ask) -> Does + Send + Sync {
+fn refuses(error: RequestError) -> impl Fn(&CallRequest) -> Does + Send + Sync {
     move |_| Does::Answers(Err(CallError::Request(error.clone())))
 }
 
@@ -153,7 +153,7 @@ async fn a_write_goes_to_whoever_answered_the_read() {
     let fakes = cluster(3).await;
     // The first node in the ring's order, to which a write would go otherwise, answers no read.
     fakes[0].plays(|ask| match ask {
-        Ask::Get { .. } => Does::Sleeps,
+        CallRequest::Get { .. } => Does::Sleeps,
         _ => Does::Answers(Ok(obliging(ask))),
     });
     let client = client(&fakes);
@@ -202,10 +202,10 @@ async fn a_session_sends_what_it_has_seen() {
     session.put(NAME, NewObject::default(), &soon()).await.expect("it is written");
     session.get(NAME, &soon()).await.expect("it is read");
     let asked = fakes[0].asked();
-    let Ask::Get { seen: None, .. } = &asked[0] else { panic!("{asked:?}") };
-    let Ask::Put { asked: put, .. } = &asked[1] else { panic!("{asked:?}") };
+    let CallRequest::Get { seen: None, .. } = &asked[0] else { panic!("{asked:?}") };
+    let CallRequest::Put { request: put, .. } = &asked[1] else { panic!("{asked:?}") };
     assert_eq!(put.context, found().context, "the put covers what was read");
-    let Ask::Get { seen: Some(seen), .. } = &asked[2] else { panic!("{asked:?}") };
+    let CallRequest::Get { seen: Some(seen), .. } = &asked[2] else { panic!("{asked:?}") };
     assert_eq!(&seen.to_bytes()[..], b"written", "the get has all that was written");
 }
 

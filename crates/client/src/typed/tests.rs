@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 use stator_core::object::{Content, Metadata, Value};
 use stator_core::protocol::request::RequestError;
-use stator_wire::client::{Answer, Ask, CallError, Got};
+use stator_wire::client::{CallError, CallRequest, CallResponse, ObjectResponse};
 
 use super::*;
 use crate::fake::{self, Does, FakeNode, cluster, found, key, obliging};
@@ -30,7 +30,7 @@ fn cart(items: &[&str]) -> Cart {
     Cart(items.iter().map(|&item| item.to_owned()).collect())
 }
 
-fn holding(contents: &[Option<&str>]) -> Got {
+fn holding(contents: &[Option<&str>]) -> ObjectResponse {
     let content = |text: Option<&str>| match text {
         Some(text) => Content::Value(Value {
             bytes: Bytes::copy_from_slice(text.as_bytes()),
@@ -39,31 +39,32 @@ fn holding(contents: &[Option<&str>]) -> Got {
         None => Content::Tombstone,
     };
     let sibling = found().siblings.remove(0);
-    let siblings = contents
-        .iter()
-        .map(|text| stator_wire::client::GotSibling { content: content(*text), ..sibling.clone() });
-    Got { siblings: siblings.collect(), ..found() }
+    let siblings = contents.iter().map(|text| stator_wire::client::ResponseSibling {
+        content: content(*text),
+        ..sibling.clone()
+    });
+    ObjectResponse { siblings: siblings.collect(), ..found() }
 }
 
 /// Makes a node answer gets with `got` and puts as given.
 fn finds(
     fake: &FakeNode,
-    got: Got,
-    puts: impl Fn() -> Result<Answer, CallError> + Send + Sync + 'static,
+    got: ObjectResponse,
+    puts: impl Fn() -> Result<CallResponse, CallError> + Send + Sync + 'static,
 ) {
     fake.plays(move |ask| match ask {
-        Ask::Get { .. } => Does::Answers(Ok(Answer::Got(got.clone()))),
+        CallRequest::Get { .. } => Does::Answers(Ok(CallResponse::Get(got.clone()))),
         _ => Does::Answers(puts()),
     });
 }
 
-fn acknowledged() -> Answer {
-    obliging(&Ask::Ring)
+fn acknowledged() -> CallResponse {
+    obliging(&CallRequest::Ring)
 }
 
 fn written(fake: &FakeNode) -> Vec<(Cart, Option<Bytes>)> {
     let orders = fake.asked().into_iter().filter_map(|ask| match ask {
-        Ask::Put { asked, .. } => Some(asked),
+        CallRequest::Put { request: asked, .. } => Some(asked),
         _ => None,
     });
     let of = |asked: stator_core::protocol::request::PutRequest| {
@@ -99,7 +100,7 @@ async fn an_update_takes_the_place_of_all_that_it_read() {
 #[tokio::test]
 async fn an_update_of_nothing_begins_with_the_default() {
     let fakes = cluster(1).await;
-    finds(&fakes[0], Got { context: None, ..holding(&[]) }, || Ok(acknowledged()));
+    finds(&fakes[0], ObjectResponse { context: None, ..holding(&[]) }, || Ok(acknowledged()));
     carts(&fakes).update("alice", add_c).await.expect("new");
     assert_eq!(written(&fakes[0]), [(cart(&["c"]), None)]);
 }
@@ -117,7 +118,7 @@ async fn an_update_that_was_refused_begins_again_with_a_fresh_read() {
     });
     carts(&fakes).update("alice", |_| {}).await.expect("the second time");
     let asked = fakes[0].asked();
-    let gets = asked.iter().filter(|ask| matches!(ask, Ask::Get { .. })).count();
+    let gets = asked.iter().filter(|ask| matches!(ask, CallRequest::Get { .. })).count();
     assert_eq!((gets, asked.len()), (2, 4));
 }
 

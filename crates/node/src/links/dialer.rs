@@ -83,7 +83,7 @@ impl Dialer {
                 None => self.dial().await,
             };
             let has_hung_up =
-                matches!(connected, Err(MeetError::Handshake(HandshakeError::NoAnswer)));
+                matches!(connected, Err(MeetError::Handshake(HandshakeError::NoResponse)));
             self.me.strangers.dialled(self.peer, has_hung_up);
             match connected {
                 Ok(connected) => {

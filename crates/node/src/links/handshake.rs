@@ -8,7 +8,7 @@ use socket2::{SockRef, TcpKeepalive};
 use stator_wire::client::CLIENT_PROTOCOLS;
 use stator_wire::handshake::client::ClientResponder;
 use stator_wire::handshake::{
-    Established, HandshakeError, Initiator, Met, Responder, meet, take_message,
+    Established, HandshakeError, Incoming, Initiator, Responder, accept_any, take_message,
 };
 use stator_wire::hello::{Hello, Lane, RefusalCode};
 use stator_wire::transport::{Sealer, Transport};
@@ -116,9 +116,9 @@ async fn answer(mut stream: TcpStream, me: &Me) -> Result<Option<Accepted>, Meet
     stream.set_nodelay(true)?;
     let mut raw = BytesMut::new();
     let message = read_message(&mut stream, &mut raw).await?;
-    match meet(&me.keyring, &message)? {
-        Met::Peer(responder) => answer_peer(stream, raw, responder, me).await.map(Some),
-        Met::Client(responder) => {
+    match accept_any(&me.keyring, &message)? {
+        Incoming::Peer(responder) => answer_peer(stream, raw, responder, me).await.map(Some),
+        Incoming::Client(responder) => {
             answer_client(stream, raw, responder, me).await?;
             Ok(None)
         }
@@ -144,7 +144,7 @@ async fn answer_peer(
     let Established { transport: Transport { opener, .. }, hello, protocol } = reply.outcome?;
     let mut decoder = Decoder::new(opener, raw, protocol);
     if !decoder.prove_peer(&mut stream).await? {
-        return Err(HandshakeError::NoAnswer.into());
+        return Err(HandshakeError::NoResponse.into());
     }
     me.remember(&hello);
     Ok(Accepted { stream, decoder, hello })
@@ -173,12 +173,12 @@ async fn answer_client(
             break;
         }
         if stream.read_buf(&mut raw).await? == 0 {
-            return Err(HandshakeError::NoAnswer.into());
+            return Err(HandshakeError::NoResponse.into());
         }
     }
     let (from, stream) = (stream.peer_addr()?, stream.into_std()?);
     // Without a common version, the handshake has failed above.
-    let protocol = CLIENT_PROTOCOLS.agree(hello.protocols).unwrap_or(CLIENT_PROTOCOLS.min);
+    let protocol = CLIENT_PROTOCOLS.negotiate(hello.protocols).unwrap_or(CLIENT_PROTOCOLS.min);
     let name = hello.name;
     let client =
         ClientConnection { stream, transport, raw, heard, name, protocol, from, welcomed_at };
@@ -221,7 +221,7 @@ async fn read_message(stream: &mut TcpStream, raw: &mut BytesMut) -> Result<Byte
             return Ok(message);
         }
         if stream.read_buf(raw).await? == 0 {
-            return Err(HandshakeError::NoAnswer.into());
+            return Err(HandshakeError::NoResponse.into());
         }
     }
 }

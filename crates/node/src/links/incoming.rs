@@ -6,7 +6,7 @@ use std::io;
 
 use bytes::{Bytes, BytesMut};
 use stator_wire::frame::{FrameError, FrameReader};
-use stator_wire::hello::has_pieces;
+use stator_wire::hello::supports_chunking;
 use stator_wire::transport::{Opener, TransportError};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -55,7 +55,7 @@ pub(crate) struct Decoder {
 impl Decoder {
     /// Starts after the handshake; `raw` has the bytes received beyond it.
     pub(super) fn new(opener: Opener, raw: BytesMut, protocol: u32) -> Self {
-        Self { opener, raw, frames: FrameReader::new().with_pieces(has_pieces(protocol)) }
+        Self { opener, raw, frames: FrameReader::new().with_chunking(supports_chunking(protocol)) }
     }
 
     /// Reads until a first record has been decrypted, which proves that the peer is live and has the

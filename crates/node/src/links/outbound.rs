@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 
 use bytes::{Buf, BytesMut};
 use stator_wire::frame::FrameError;
-use stator_wire::frame::queue::{FrameQueue, LARGE, clear};
-use stator_wire::hello::{Lane, has_pieces};
+use stator_wire::frame::queue::{FrameQueue, MAX_UNCHUNKED_LEN, clear};
+use stator_wire::hello::{Lane, supports_chunking};
 use stator_wire::proto::ShardEncoder;
 use stator_wire::transport::Sealer;
 use tokio::net::TcpStream;
@@ -30,7 +30,7 @@ const PUBSUB_QUEUE_LIMIT: usize = 16 * 1024 * 1024;
 
 /// After this many bytes the thread does other work first. A fast socket takes all that is queued, which
 /// would hold up a shard, and the clients that it serves, for as long as that takes to encrypt.
-const AT_ONCE: usize = LARGE;
+const AT_ONCE: usize = MAX_UNCHUNKED_LEN;
 
 /// Why a message was not queued. Nothing of it has left the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,7 +112,7 @@ impl Outbound {
         let mut sealed = BytesMut::new();
         let proof = sealer.seal(&[], &mut sealed);
         let broken = proof.err().map(io::Error::other);
-        let queue = FrameQueue::new(has_pieces(protocol) && !self.keeps_order);
+        let queue = FrameQueue::new(supports_chunking(protocol) && !self.keeps_order);
         let encoder = ShardEncoder::new(protocol);
         let mut connection = Connection { stream, encoder, sealer, queue, sealed, broken };
         connection.write();

@@ -7,7 +7,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use stator_core::identity::NodeId;
 use stator_core::ring::view::Suspicion;
-use stator_wire::frame::queue::LARGE;
+use stator_wire::frame::queue::MAX_UNCHUNKED_LEN;
 use stator_wire::hello::Lane;
 use stator_wire::proto::{PubSubMessage, decode_pubsub, encode_pubsub};
 use tokio::net::TcpStream;
@@ -78,7 +78,7 @@ impl Relay {
                 request = requests.recv() => {
                     let Some(request) = request else { return };
                     let mut bytes = relay.execute(request);
-                    while bytes < LARGE && let Ok(request) = requests.try_recv() {
+                    while bytes < MAX_UNCHUNKED_LEN && let Ok(request) = requests.try_recv() {
                         bytes += relay.execute(request);
                     }
                 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use stator_wire::cipher::Cipher;
 use stator_wire::client::{CLIENT_PROTOCOLS, ClientHello};
-use stator_wire::handshake::client::{Admitted, ClientInitiator};
+use stator_wire::handshake::client::{ClientEstablished, ClientInitiator};
 use stator_wire::handshake::{HandshakeError, take_message};
 use stator_wire::hello::RefusalCode;
 use stator_wire::secret::{ClientKey, Secret};
@@ -49,7 +49,7 @@ async fn answered(stream: &mut TcpStream, bytes: &[u8]) -> Option<Bytes> {
 async fn dial(
     address: SocketAddr,
     secret: &[u8],
-) -> Option<(TcpStream, Result<Admitted, HandshakeError>)> {
+) -> Option<(TcpStream, Result<ClientEstablished, HandshakeError>)> {
     let (initiator, first) = begin(secret);
     let mut stream = TcpStream::connect(address).await.expect("the node listens");
     let answer = answered(&mut stream, &first).await?;

@@ -14,7 +14,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
 use stator_wire::frame::{FrameReader, append_frame};
 use stator_wire::handshake::{HandshakeError, Initiator, Responder, take_message};
-use stator_wire::hello::{Hello, Lane, ProtocolRange, Refusal, has_pieces};
+use stator_wire::hello::{Hello, Lane, ProtocolRange, Refusal, supports_chunking};
 use stator_wire::proto::{decode_shard_frame, encode_shard};
 use stator_wire::secret::Keyring;
 use stator_wire::transport::{Opener, Sealer};
@@ -233,7 +233,7 @@ impl Carrier {
             Lane::Shard(_) => (SHARD, &self.seen.shard),
             Lane::Bulk => panic!("nobody dials this lane yet"),
         };
-        let mut frames = FrameReader::new().with_pieces(has_pieces(self.protocols.max));
+        let mut frames = FrameReader::new().with_chunking(supports_chunking(self.protocols.max));
         loop {
             let mut back = [0];
             tokio::select! {

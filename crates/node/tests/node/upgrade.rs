@@ -158,9 +158,9 @@ async fn a_peer_without_a_common_version_is_refused_and_both_are_told_which_they
     let refused = initiator.finish(&answer).expect_err("refused");
     let HandshakeError::Refused { code, text } = refused else { panic!("{refused}") };
     assert_eq!(code, RefusalCode::Protocol);
-    assert!(names_both(&text, (LATER, ProtocolRange::SPOKEN)), "{text}");
+    assert!(names_both(&text, (LATER, ProtocolRange::SUPPORTED)), "{text}");
     let logged =
-        format!("speaks peer protocol {} and the peer speaks {LATER}:", ProtocolRange::SPOKEN);
+        format!("speaks peer protocol {} and the peer speaks {LATER}:", ProtocolRange::SUPPORTED);
     until("the node logs it", async || {
         (log::lines_with(&["WARN", "the peer port", &logged]) > 0).then_some(())
     })
@@ -192,7 +192,7 @@ async fn a_node_that_joins_a_later_cluster_logs_which_versions_are_spoken() {
     };
     let node = start(joins).await;
     let logged =
-        format!("speaks peer protocol {} and the peer speaks {LATER}:", ProtocolRange::SPOKEN);
+        format!("speaks peer protocol {} and the peer speaks {LATER}:", ProtocolRange::SUPPORTED);
     until("the node logs it", async || {
         (log::lines_with(&["WARN", "--join", &address, &logged]) > 0).then_some(())
     })

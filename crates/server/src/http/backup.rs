@@ -142,7 +142,7 @@ pub(super) async fn replica(front: Shared, request: Request) -> Answer {
         return Err(Problem::new(kind::OVERLOADED, detail));
     };
     let mut bytes = BytesMut::new();
-    proto::encode_copied(&copied, &mut bytes);
+    proto::encode_copy_response(&copied, &mut bytes);
     let mut response = Response::new(Body::from(bytes.freeze()));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));

@@ -14,7 +14,10 @@ use stator_core::ring::RingVersion;
 use stator_core::time::WallTime;
 use stator_core::types::TypeError;
 use stator_db::{Budget, Db, Error, Expiry, Put};
-use stator_wire::client::{Answer, Ask, CallError, ClientCall, Denial, Got, GotSibling, Large};
+use stator_wire::client::{
+    CallError, CallRequest, CallResponse, ClientCall, Denial, ObjectResponse, OversizedPart,
+    ResponseSibling,
+};
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout;
 
@@ -31,14 +34,14 @@ use crate::workers::Placement;
 const METADATA_BYTES: usize = 16 * 1024;
 
 /// The result of a call, and the memory that it holds until it is sent.
-pub(super) type Outcome = (Result<Answer, CallError>, Option<Arc<Workspace>>);
+pub(super) type Outcome = (Result<CallResponse, CallError>, Option<Arc<Workspace>>);
 
 pub(super) struct Call {
     front: Shared,
     node: Arc<Guarded>,
     id: u64,
     until: Instant,
-    ask: Ask,
+    ask: CallRequest,
     arrival: Arrival,
 }
 
@@ -49,7 +52,7 @@ impl Call {
         call: ClientCall,
         arrival: Arrival,
     ) -> Self {
-        let ClientCall { id, timeout, ask } = call;
+        let ClientCall { id, timeout, request: ask } = call;
         let until = Instant::now() + timeout.min(stator_core::time::Deadline::MAX_TIMEOUT);
         Self { front, node, id, until, ask, arrival }
     }
@@ -68,7 +71,9 @@ impl Call {
             answer => answer,
         };
         let bytes = match &answer {
-            Ok(Answer::Got(got)) => got.siblings.iter().map(|sibling| size(&sibling.content)).sum(),
+            Ok(CallResponse::Get(got)) => {
+                got.siblings.iter().map(|sibling| size(&sibling.content)).sum()
+            }
             _ => 0,
         };
         workspace.finish(bytes);
@@ -87,28 +92,34 @@ pub(super) struct Asking {
 }
 
 impl Asking {
-    async fn answer(&self, ask: Ask) -> Result<Answer, CallError> {
+    async fn answer(&self, ask: CallRequest) -> Result<CallResponse, CallError> {
         match ask {
-            Ask::Get { key, quorum, seen } => {
+            CallRequest::Get { key, quorum, seen } => {
                 self.check_key(&key)?;
                 let reply = self.get(&key, quorum, seen).await?;
-                Ok(Answer::Got(got(reply, clock::now())))
+                Ok(CallResponse::Get(got(reply, clock::now())))
             }
-            Ask::Put { asked, ttl } => self.put(asked, ttl).await.map(Answer::Written),
-            Ask::Delete { key, quorum } => {
+            CallRequest::Put { request: asked, ttl } => {
+                self.put(asked, ttl).await.map(CallResponse::Written)
+            }
+            CallRequest::Delete { key, quorum } => {
                 self.check_key(&key)?;
                 let _room = self.room().await?;
-                self.db(quorum).delete(key, None).await.map(Answer::Written).map_err(call_error)
+                self.db(quorum)
+                    .delete(key, None)
+                    .await
+                    .map(CallResponse::Written)
+                    .map_err(call_error)
             }
-            Ask::Bucket(bucket) => {
+            CallRequest::Bucket(bucket) => {
                 self.node.may_see(&bucket).map_err(|denied| told(&denied))?;
-                Ok(Answer::Bucket(self.front.backend.view().bucket(&bucket)))
+                Ok(CallResponse::Bucket(self.front.backend.view().bucket(&bucket)))
             }
-            Ask::Ring => {
+            CallRequest::Ring => {
                 self.is_somebody()?;
                 picture::of(self, self.remaining()).await
             }
-            Ask::SignIn { name, secret } => self.sign_in(&name, &secret).await,
+            CallRequest::SignIn { name, secret } => self.sign_in(&name, &secret).await,
         }
     }
 
@@ -116,7 +127,7 @@ impl Asking {
         self.node.may(Needs::User).map_err(|denied| told(&denied))
     }
 
-    async fn sign_in(&self, name: &str, secret: &[u8]) -> Result<Answer, CallError> {
+    async fn sign_in(&self, name: &str, secret: &[u8]) -> Result<CallResponse, CallError> {
         let given = if name.is_empty() {
             Credentials::Token(secret)
         } else {
@@ -124,9 +135,9 @@ impl Asking {
         };
         if self.node.is_enforced() && self.node.sign_in(given).await.is_err() {
             let text = "the user, the password or the token is wrong".to_owned();
-            return Err(CallError::Denied { why: Denial::SignIn, text });
+            return Err(CallError::Denied { reason: Denial::SignIn, text });
         }
-        Ok(Answer::SignedIn)
+        Ok(CallResponse::SignedIn)
     }
 
     /// How much time the call has left.
@@ -185,7 +196,7 @@ impl Asking {
                 "content type and metadata have {size} bytes together: at most {METADATA_BYTES} \
                  are allowed"
             );
-            return Err(CallError::TooLarge { what: Large::Metadata, text });
+            return Err(CallError::TooLarge { part: OversizedPart::Metadata, text });
         }
         let expiry = ttl.map_or(Expiry::Default, |ttl| Expiry::At(db.now().after(ttl)));
         db.put(Put { key, context, value, expiry, precedence }).await.map_err(call_error)
@@ -198,7 +209,7 @@ impl Asking {
             return Ok(());
         }
         let text = NameError::TooLong { kind: "key", len, max }.to_string();
-        Err(CallError::TooLarge { what: Large::Key, text })
+        Err(CallError::TooLarge { part: OversizedPart::Key, text })
     }
 }
 
@@ -206,7 +217,7 @@ fn call_error(error: Error) -> CallError {
     match error {
         Error::Request(error) => error.into(),
         Error::TooLarge { .. } => {
-            CallError::TooLarge { what: Large::Object, text: error.to_string() }
+            CallError::TooLarge { part: OversizedPart::Object, text: error.to_string() }
         }
         Error::Mismatched => RequestError::Indeterminate { needed: 1, acked: 0 }.into(),
         // Plain gets, puts and deletes meet none of the others.
@@ -220,13 +231,15 @@ fn told(denied: &Denied) -> CallError {
     let why = match denied {
         Denied::NotSignedIn(_) | Denied::NoUser | Denied::SignedOut(_) => Denial::SignIn,
         // Clients repeat a request that has met a limit, but only an operator can create this bucket.
-        Denied::NoPermission { .. } | Denied::TooManyBuckets { .. } => Denial::NoRight,
+        Denied::NoPermission { .. } | Denied::TooManyBuckets { .. } => Denial::NoPermission,
         Denied::RateLimited { .. } | Denied::Full { .. } | Denied::TooManyFeeds { .. } => {
             Denial::Limit
         }
-        Denied::TooLarge { .. } => return CallError::TooLarge { what: Large::Object, text },
+        Denied::TooLarge { .. } => {
+            return CallError::TooLarge { part: OversizedPart::Object, text };
+        }
     };
-    CallError::Denied { why, text }
+    CallError::Denied { reason: why, text }
 }
 
 fn size(content: &Content) -> usize {
@@ -243,9 +256,9 @@ fn size_of_metadata(metadata: &Metadata) -> usize {
 
 /// The result of a get as clients see it: expired values are tombstones, and a single value comes
 /// without concurrent deletions.
-fn got(reply: GetResponse, now: WallTime) -> Got {
+fn got(reply: GetResponse, now: WallTime) -> ObjectResponse {
     let shown = reply.state.visible(now);
-    let told = |sibling: &Sibling| GotSibling {
+    let told = |sibling: &Sibling| ResponseSibling {
         dot: sibling.dot,
         written_at: sibling.stamp.wall(),
         content: sibling.live(now).cloned().map_or(Content::Tombstone, Content::Value),
@@ -254,11 +267,11 @@ fn got(reply: GetResponse, now: WallTime) -> Got {
         Some((only, _)) => (vec![told(only)], shown.versions().deletions),
         None => (shown.siblings().iter().copied().map(told).collect(), 0),
     };
-    Got {
+    ObjectResponse {
         siblings,
         digest: shown.digest(&reply.digest, "native"),
         context: reply.context,
-        answered: reply.replicas,
+        replicas: reply.replicas,
         deletions,
     }
 }

@@ -11,8 +11,8 @@ use futures_util::future::BoxFuture;
 use stator_core::protocol::request::RequestError;
 use stator_core::ring::RingVersion;
 use stator_node::ClientConnection;
-use stator_wire::client::{CLIENT_PROTOCOL_WITH_USERS, CallError, MAX_CALLS, NodeAnswer};
-use stator_wire::proto::{self, UnreadableCall};
+use stator_wire::client::{CLIENT_PROTOCOL_WITH_USERS, CallError, MAX_CALLS, NodeResponse};
+use stator_wire::proto::{self, CallDecodeError};
 use stator_wire::transport::Sealer;
 use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedWriteHalf;
@@ -177,13 +177,13 @@ impl Conversation {
             };
             let call = match proto::decode_call(frame) {
                 Ok(call) => call,
-                Err(UnreadableCall { id: Some(id), error }) => {
+                Err(CallDecodeError { id: Some(id), error }) => {
                     taken = id.max(taken);
-                    let error = CallError::NotUnderstood { text: error.to_string() };
+                    let error = CallError::Unsupported { text: error.to_string() };
                     self.say(Outgoing::of(self.answer(id, Err(error)))).await;
                     continue;
                 }
-                Err(UnreadableCall { id: None, error }) => {
+                Err(CallDecodeError { id: None, error }) => {
                     break Err(io::Error::new(io::ErrorKind::InvalidData, no_call(&error)));
                 }
             };
@@ -196,7 +196,7 @@ impl Conversation {
                 drop(part);
                 let (outcome, part) = outcome;
                 let outcome = if knows_users { outcome } else { outcome.map_err(for_old_clients) };
-                let answer = NodeAnswer { id, ring, outcome };
+                let answer = NodeResponse { id, ring, outcome };
                 let _ = answers.send(Outgoing { answer, _part: part, _place: Some(place) }).await;
             });
         };
@@ -209,10 +209,10 @@ impl Conversation {
     fn answer(
         &self,
         id: u64,
-        outcome: Result<stator_wire::client::Answer, CallError>,
-    ) -> NodeAnswer {
+        outcome: Result<stator_wire::client::CallResponse, CallError>,
+    ) -> NodeResponse {
         let ring: RingVersion = self.front.ring();
-        NodeAnswer { id, ring, outcome }
+        NodeResponse { id, ring, outcome }
     }
 
     async fn say(&self, outgoing: Outgoing) {

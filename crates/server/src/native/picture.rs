@@ -8,7 +8,7 @@ use stator_core::membership::admin::{
 };
 use stator_core::protocol::request::RequestError;
 use stator_core::ring::view::View;
-use stator_wire::client::{Answer, CallError, NodeAddresses, RingPicture};
+use stator_wire::client::{CallError, CallResponse, NodeAddresses, RingSnapshot};
 
 use super::call::Asking;
 
@@ -18,18 +18,18 @@ use super::call::Asking;
 const BUCKETS: usize = 10_000;
 
 /// The cluster as the node sees it.
-pub(super) async fn of(asking: &Asking, within: Duration) -> Result<Answer, CallError> {
+pub(super) async fn of(asking: &Asking, within: Duration) -> Result<CallResponse, CallError> {
     let reply = asking.front.backend.admin(AdminRequest::Status, within).await;
     match reply {
         Ok(AdminResponse::Status(status)) => {
             let picture = draw(&status, &asking.front.backend.view());
-            Ok(Answer::Ring(Box::new(picture)))
+            Ok(CallResponse::Ring(Box::new(picture)))
         }
         Ok(_) | Err(_) => Err(RequestError::Overloaded.into()),
     }
 }
 
-fn draw(status: &ClusterStatus, view: &View) -> RingPicture {
+fn draw(status: &ClusterStatus, view: &View) -> RingSnapshot {
     let answers = |member: &&MemberStatus| {
         matches!(member.state, MemberState::Up | MemberState::Down | MemberState::Leaving)
     };
@@ -48,7 +48,7 @@ fn draw(status: &ClusterStatus, view: &View) -> RingPicture {
         .keys()
         .map(|name| (name, view.bucket(name).fixed.n))
         .filter(|(_, n)| *n != usual);
-    RingPicture {
+    RingSnapshot {
         ring: status.ring.as_deref().cloned(),
         nodes,
         suspected: view.suspected.keys().copied().collect(),

@@ -71,7 +71,7 @@ impl Traffic {
         encode_membership(message, &mut self.buffer);
         let count = self.counts.entry(Kind::of(message)).or_default();
         count.messages += 1;
-        count.bytes += (self.buffer.len() + frame::HEADER + RECORD_OVERHEAD) as u64;
+        count.bytes += (self.buffer.len() + frame::HEADER_LEN + RECORD_OVERHEAD) as u64;
     }
 
     /// What was sent of this kind.

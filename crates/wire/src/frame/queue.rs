@@ -1,54 +1,60 @@
-//! Messages that wait for encryption. Small ones overtake what is left of large ones.
+//! The queue of messages awaiting encryption. Small messages overtake the unsent chunks of large ones.
 //!
-//! Invariant: no message waits for more than one piece of a large message, and between two pieces a
-//! large message waits only for small ones queued in the meantime. Small messages keep their order, and
-//! so do large ones, which leave one after the other in pieces of one record each.
+//! Invariant: no message waits for more than one chunk of a large message, and between two chunks a large
+//! message waits only for the small ones queued meanwhile. Small messages keep their order. So do large ones,
+//! which are sent one at a time, one chunk per record.
 
 use std::collections::VecDeque;
 
 use bytes::{Buf, BytesMut};
 
-use super::{FrameError, HEADER, LAST_PIECE, PIECE, append_frame};
+use super::{CHUNK, FrameError, HEADER_LEN, LAST_CHUNK, append_frame};
 use crate::transport::{MAX_PLAINTEXT, Sealer, TransportError};
 
-/// The longest message that is sent whole, in bytes: 2 ms at a gigabit a second. Each piece costs a
-/// write, and a copy where the message is put together.
-pub const LARGE: usize = 256 * 1024;
-/// The longest piece in bytes: with its header it fills one record.
-const MOST_OF_PIECE: usize = MAX_PLAINTEXT - HEADER;
-/// A batch of this many bytes takes no more messages, since none of them is read before all have arrived.
+/// Messages above this size are chunked. It equals 2 ms at 1 Gbit/s. Each chunk costs a write, and a copy on
+/// reassembly.
+pub const MAX_UNCHUNKED_LEN: usize = 256 * 1024;
+/// The maximum chunk size. A chunk and its header fill one record.
+const MAX_CHUNK_LEN: usize = MAX_PLAINTEXT - HEADER_LEN;
+/// A batch is closed at this size, since the receiver can't read any of its messages until all have arrived.
 pub const MAX_BATCH: usize = 32 * 1024;
 /// An empty buffer keeps at most this much memory for its next use.
-const KEPT_CAPACITY: usize = 1024 * 1024;
+const MAX_IDLE_CAPACITY: usize = 1024 * 1024;
 
 /// The messages that wait to be encrypted for one peer.
 #[derive(Debug)]
 pub struct FrameQueue {
-    /// Whether the peer supports pieces.
-    pieces: bool,
-    /// Frames of messages that are sent whole.
-    whole: BytesMut,
-    /// What is left of each large message, with room for a header before it.
+    /// Whether the peer supports chunked messages.
+    chunking: bool,
+    /// The frames of unchunked messages.
+    frames: BytesMut,
+    /// The unsent remainder of each large message, preceded by space for a header.
     large: VecDeque<BytesMut>,
     large_bytes: usize,
-    /// Where the last frame in `whole` begins, if it is a batch.
-    batch: Option<usize>,
+    /// The offset of the last frame in `frames`, if it is a batch.
+    batch_start: Option<usize>,
 }
 
 impl FrameQueue {
-    /// An empty queue. Large messages are cut if the peer supports `pieces`.
-    pub fn new(pieces: bool) -> Self {
-        Self { pieces, whole: BytesMut::new(), large: VecDeque::new(), large_bytes: 0, batch: None }
+    /// An empty queue. Large messages are split only if the peer supports `chunking`.
+    pub fn new(chunking: bool) -> Self {
+        Self {
+            chunking,
+            frames: BytesMut::new(),
+            large: VecDeque::new(),
+            large_bytes: 0,
+            batch_start: None,
+        }
     }
 
     /// Queues one message; `encode` appends its payload. A message that is too long is dropped
     /// completely.
     pub fn push(&mut self, encode: impl FnOnce(&mut BytesMut)) -> Result<(), FrameError> {
-        let start = self.whole.len();
-        self.batch = None;
-        append_frame(&mut self.whole, encode)?;
-        if self.pieces && self.whole.len() - start - HEADER > LARGE {
-            let large = self.whole.split_off(start);
+        let start = self.frames.len();
+        self.batch_start = None;
+        append_frame(&mut self.frames, encode)?;
+        if self.chunking && self.frames.len() - start - HEADER_LEN > MAX_UNCHUNKED_LEN {
+            let large = self.frames.split_off(start);
             self.large_bytes += large.len();
             self.large.push_back(large);
         }
@@ -58,59 +64,59 @@ impl FrameQueue {
     /// Appends a message to the current batch. The first argument of `encode` is true for a batch's first message.
     #[inline]
     pub fn push_batched(&mut self, encode: impl FnOnce(bool, &mut BytesMut)) {
-        let open = self.batch.filter(|start| self.whole.len() - start < MAX_BATCH);
-        let start = open.unwrap_or(self.whole.len());
-        if open.is_none() {
-            self.whole.extend_from_slice(&[0; HEADER]);
+        let open_batch = self.batch_start.filter(|start| self.frames.len() - start < MAX_BATCH);
+        let start = open_batch.unwrap_or(self.frames.len());
+        if open_batch.is_none() {
+            self.frames.extend_from_slice(&[0; HEADER_LEN]);
         }
-        encode(open.is_none(), &mut self.whole);
-        let len = (self.whole.len() - start - HEADER) as u32;
-        self.whole[start..][..HEADER].copy_from_slice(&len.to_le_bytes());
-        self.batch = Some(start);
+        encode(open_batch.is_none(), &mut self.frames);
+        let len = (self.frames.len() - start - HEADER_LEN) as u32;
+        self.frames[start..][..HEADER_LEN].copy_from_slice(&len.to_le_bytes());
+        self.batch_start = Some(start);
     }
 
     #[cfg(test)]
-    pub(crate) fn whole(&self) -> &[u8] {
-        &self.whole
+    pub(crate) fn frames(&self) -> &[u8] {
+        &self.frames
     }
 
     /// The number of waiting bytes, including headers.
     pub fn len(&self) -> usize {
-        self.whole.len() + self.large_bytes
+        self.frames.len() + self.large_bytes
     }
 
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Encrypts all whole messages and the next piece of a large one. Call this again only when `out`
-    /// has been sent, so that messages queued until then overtake the remaining pieces.
+    /// Encrypts all unchunked messages and the next chunk of a large one. Call this again only after `out`
+    /// has been sent, so that messages queued meanwhile overtake the remaining chunks.
     pub fn seal_next(
         &mut self,
         sealer: &mut Sealer,
         out: &mut BytesMut,
     ) -> Result<(), TransportError> {
-        if !self.whole.is_empty() {
-            sealer.seal(&self.whole, out)?;
-            clear(&mut self.whole);
-            self.batch = None;
+        if !self.frames.is_empty() {
+            sealer.seal(&self.frames, out)?;
+            clear(&mut self.frames);
+            self.batch_start = None;
         }
-        self.seal_piece(sealer, out)
+        self.seal_chunk(sealer, out)
     }
 
-    fn seal_piece(
+    fn seal_chunk(
         &mut self,
         sealer: &mut Sealer,
         out: &mut BytesMut,
     ) -> Result<(), TransportError> {
         let Some(mut large) = self.large.pop_front() else { return Ok(()) };
         self.large_bytes -= large.len();
-        let left = large.len() - HEADER;
-        let len = left.min(MOST_OF_PIECE);
-        let part = if len < left { PIECE } else { LAST_PIECE };
-        large[..HEADER].copy_from_slice(&(len as u32 | part).to_le_bytes());
-        sealer.seal(&large[..HEADER + len], out)?;
-        if len < left {
+        let remaining = large.len() - HEADER_LEN;
+        let len = remaining.min(MAX_CHUNK_LEN);
+        let flag = if len < remaining { CHUNK } else { LAST_CHUNK };
+        large[..HEADER_LEN].copy_from_slice(&(len as u32 | flag).to_le_bytes());
+        sealer.seal(&large[..HEADER_LEN + len], out)?;
+        if len < remaining {
             // The next header overwrites bytes that have just been encrypted.
             large.advance(len);
             self.large_bytes += large.len();
@@ -120,9 +126,9 @@ impl FrameQueue {
     }
 }
 
-/// Empties a buffer, and frees memory that only a burst needed.
+/// Clears a buffer, and frees its memory if a burst has made it large.
 pub fn clear(buffer: &mut BytesMut) {
-    if buffer.capacity() > KEPT_CAPACITY {
+    if buffer.capacity() > MAX_IDLE_CAPACITY {
         *buffer = BytesMut::new();
     } else {
         buffer.clear();

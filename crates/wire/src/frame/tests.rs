@@ -18,7 +18,7 @@ fn drain(reader: &mut FrameReader) -> Vec<Vec<u8>> {
 
 proptest! {
     #[test]
-    fn frames_come_back_however_the_stream_is_cut(
+    fn frames_round_trip_across_arbitrary_splits(
         payloads in vec(vec(any::<u8>(), 0..50), 0..8),
         cuts in vec(any::<Index>(), 0..8),
     ) {
@@ -27,47 +27,47 @@ proptest! {
         cuts.extend([0, stream.len()]);
         cuts.sort_unstable();
         let mut reader = FrameReader::new();
-        let mut read = Vec::new();
-        for piece in cuts.windows(2) {
-            reader.input().extend_from_slice(&stream[piece[0]..piece[1]]);
-            read.extend(drain(&mut reader));
+        let mut frames = Vec::new();
+        for bounds in cuts.windows(2) {
+            reader.input().extend_from_slice(&stream[bounds[0]..bounds[1]]);
+            frames.extend(drain(&mut reader));
         }
-        prop_assert_eq!(read, payloads);
+        prop_assert_eq!(frames, payloads);
         prop_assert_eq!(reader.pending(), 0);
     }
 }
 
 #[test]
-fn a_frame_is_given_once_its_last_byte_is_there_and_no_sooner() {
+fn frame_is_returned_only_when_complete() {
     let stream = stream(&[b"hello".to_vec()]);
     let mut reader = FrameReader::new();
-    for (at, byte) in stream.iter().enumerate() {
-        assert_eq!(reader.next_frame(), Ok(None), "after {at} bytes");
-        assert_eq!(reader.pending(), at);
+    for (offset, byte) in stream.iter().enumerate() {
+        assert_eq!(reader.next_frame(), Ok(None), "after {offset} bytes");
+        assert_eq!(reader.pending(), offset);
         reader.input().extend_from_slice(&[*byte]);
     }
     assert_eq!(reader.next_frame(), Ok(Some(Bytes::from_static(b"hello"))));
 }
 
 #[test]
-fn an_oversized_length_is_an_error_at_once_and_stays_one() {
+fn oversized_length_fails_immediately_and_permanently() {
     let mut reader = FrameReader::new();
     let len = MAX_FRAME as u32 + 1;
     reader.input().extend_from_slice(&len.to_le_bytes());
-    assert_eq!(reader.next_frame(), Err(FrameError::Oversized { len, most: MAX_FRAME }));
+    assert_eq!(reader.next_frame(), Err(FrameError::Oversized { len, max_len: MAX_FRAME }));
     reader.input().extend_from_slice(&stream(&[b"more".to_vec()]));
-    assert_eq!(reader.next_frame(), Err(FrameError::Oversized { len, most: MAX_FRAME }));
+    assert_eq!(reader.next_frame(), Err(FrameError::Oversized { len, max_len: MAX_FRAME }));
 }
 
 #[test]
-fn a_reader_may_take_less_than_the_longest_frame() {
-    let mut reader = FrameReader::within(5);
-    assert_eq!(reader.announced(), None);
+fn reader_enforces_custom_limit() {
+    let mut reader = FrameReader::with_max_len(5);
+    assert_eq!(reader.declared_len(), None);
     reader.input().extend_from_slice(&stream(&[b"hello".to_vec(), b"hello!".to_vec()]));
-    assert_eq!(reader.announced(), Some(HEADER + 5));
+    assert_eq!(reader.declared_len(), Some(HEADER_LEN + 5));
     assert_eq!(drain_one(&mut reader), b"hello");
-    assert_eq!(reader.announced(), Some(HEADER + 6));
-    assert_eq!(reader.next_frame(), Err(FrameError::Oversized { len: 6, most: 5 }));
+    assert_eq!(reader.declared_len(), Some(HEADER_LEN + 6));
+    assert_eq!(reader.next_frame(), Err(FrameError::Oversized { len: 6, max_len: 5 }));
 }
 
 fn drain_one(reader: &mut FrameReader) -> Vec<u8> {
@@ -75,7 +75,7 @@ fn drain_one(reader: &mut FrameReader) -> Vec<u8> {
 }
 
 #[test]
-fn a_declared_length_reserves_nothing() {
+fn declared_length_does_not_allocate() {
     let mut reader = FrameReader::new();
     reader.input().extend_from_slice(&(MAX_FRAME as u32).to_le_bytes());
     reader.input().extend_from_slice(b"a little");
@@ -84,7 +84,7 @@ fn a_declared_length_reserves_nothing() {
 }
 
 #[test]
-fn a_payload_is_not_copied() {
+fn payload_is_not_copied() {
     let mut reader = FrameReader::new();
     reader.input().extend_from_slice(&stream(&[vec![1; 1000], vec![2; 1000]]));
     let buffer = reader.input().as_ptr_range();
@@ -95,7 +95,7 @@ fn a_payload_is_not_copied() {
 }
 
 #[test]
-fn the_longest_frame_fits_and_one_byte_more_leaves_nothing_behind() {
+fn append_frame_enforces_exact_limit() {
     let mut out = BytesMut::from(&b"before"[..]);
     let too_long = append_frame(&mut out, |out| out.resize(out.len() + MAX_FRAME + 1, 0));
     assert_eq!(too_long, Err(FrameError::TooLong { len: MAX_FRAME + 1 }));
@@ -107,47 +107,47 @@ fn the_longest_frame_fits_and_one_byte_more_leaves_nothing_behind() {
     assert_eq!(reader.next_frame().unwrap().map(|frame| frame.len()), Some(MAX_FRAME));
 }
 
-fn piece(payload: &[u8], part: u32) -> Vec<u8> {
-    [&(payload.len() as u32 | part).to_le_bytes(), payload].concat()
+fn chunk(payload: &[u8], flag: u32) -> Vec<u8> {
+    [&(payload.len() as u32 | flag).to_le_bytes(), payload].concat()
 }
 
 #[test]
-fn pieces_become_one_message_and_whole_ones_come_in_between() {
-    let mut reader = FrameReader::new().with_pieces(true);
-    reader.input().extend_from_slice(&piece(b"large ", PIECE));
+fn reassembles_chunks_interleaved_with_messages() {
+    let mut reader = FrameReader::new().with_chunking(true);
+    reader.input().extend_from_slice(&chunk(b"large ", CHUNK));
     assert_eq!(reader.next_frame(), Ok(None));
     assert_eq!(reader.pending(), 6, "a stream that ends here was cut off");
     reader.input().extend_from_slice(&stream(&[b"small".to_vec()]));
-    reader.input().extend_from_slice(&piece(b"messages ", PIECE));
-    reader.input().extend_from_slice(&piece(b"arrive", LAST_PIECE));
+    reader.input().extend_from_slice(&chunk(b"messages ", CHUNK));
+    reader.input().extend_from_slice(&chunk(b"arrive", LAST_CHUNK));
     assert_eq!(drain(&mut reader), [b"small".to_vec(), b"large messages arrive".to_vec()]);
     assert_eq!(reader.pending(), 0);
 }
 
 #[test]
-fn pieces_are_bounded_together() {
-    let mut reader = FrameReader::within(10).with_pieces(true);
-    reader.input().extend_from_slice(&piece(b"123456", PIECE));
+fn limit_applies_to_sum_of_chunks() {
+    let mut reader = FrameReader::with_max_len(10).with_chunking(true);
+    reader.input().extend_from_slice(&chunk(b"123456", CHUNK));
     reader.input().extend_from_slice(&stream(&[b"0123456789".to_vec()]));
     assert_eq!(drain_one(&mut reader), b"0123456789", "one between them is bounded by itself");
-    reader.input().extend_from_slice(&piece(b"78901", LAST_PIECE));
-    assert_eq!(reader.next_frame(), Err(FrameError::Oversized { len: 11, most: 10 }));
-    assert_eq!(reader.next_frame(), Err(FrameError::Oversized { len: 11, most: 10 }));
+    reader.input().extend_from_slice(&chunk(b"78901", LAST_CHUNK));
+    assert_eq!(reader.next_frame(), Err(FrameError::Oversized { len: 11, max_len: 10 }));
+    assert_eq!(reader.next_frame(), Err(FrameError::Oversized { len: 11, max_len: 10 }));
 }
 
 #[test]
-fn a_length_with_both_marks_is_no_length() {
-    let mut reader = FrameReader::new().with_pieces(true);
-    reader.input().extend_from_slice(&piece(b"", PIECE | LAST_PIECE));
+fn rejects_header_with_both_chunk_flags() {
+    let mut reader = FrameReader::new().with_chunking(true);
+    reader.input().extend_from_slice(&chunk(b"", CHUNK | LAST_CHUNK));
     assert!(matches!(reader.next_frame(), Err(FrameError::Oversized { .. })));
 }
 
-/// A node reserves memory for a client's message by the length before it, which pieces would hide.
+/// A node reserves memory for a client's message by its declared length, which chunking would hide.
 #[test]
-fn whoever_was_not_told_of_pieces_takes_none() {
-    for part in [PIECE, LAST_PIECE] {
+fn rejects_chunks_unless_enabled() {
+    for flag in [CHUNK, LAST_CHUNK] {
         let mut reader = FrameReader::new();
-        reader.input().extend_from_slice(&piece(b"hello", part));
+        reader.input().extend_from_slice(&chunk(b"hello", flag));
         assert!(matches!(reader.next_frame(), Err(FrameError::Oversized { .. })));
     }
 }

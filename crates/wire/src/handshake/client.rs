@@ -16,106 +16,108 @@ use crate::transport::Transport;
 
 /// The result of a successful handshake, for the client.
 #[derive(Debug)]
-pub struct Admitted {
+pub struct ClientEstablished {
     pub transport: Transport,
     pub welcome: Welcome,
 }
 
-/// The client, waiting for the answer.
+/// The client side of a handshake, waiting for the response.
 #[derive(Debug)]
 pub struct ClientInitiator {
     noise: Box<HandshakeState>,
-    mine: ClientHello,
+    local_hello: ClientHello,
 }
 
 impl ClientInitiator {
     /// Begins a handshake. Returns the first message, including its header.
-    pub fn new(key: &ClientKey, mine: &ClientHello) -> Result<(Self, Bytes), HandshakeError> {
+    pub fn new(
+        key: &ClientKey,
+        local_hello: &ClientHello,
+    ) -> Result<(Self, Bytes), HandshakeError> {
         let mut noise = build(key.as_bytes(), Builder::build_initiator)?;
-        let payload = encode_client_greeting(&ClientGreeting::Hello(mine.clone()));
+        let payload = encode_client_greeting(&ClientGreeting::Hello(local_hello.clone()));
         let message = write(&mut noise, &payload)?;
-        Ok((Self { noise: Box::new(noise), mine: mine.clone() }, message))
+        Ok((Self { noise: Box::new(noise), local_hello: local_hello.clone() }, message))
     }
 
-    /// Completes the handshake with the answer from [`super::take_message`].
-    pub fn finish(mut self, answer: &[u8]) -> Result<Admitted, HandshakeError> {
-        match decode_client_greeting(open(&mut self.noise, answer)?)? {
+    /// Completes the handshake with the response from [`super::take_message`].
+    pub fn finish(mut self, response: &[u8]) -> Result<ClientEstablished, HandshakeError> {
+        match decode_client_greeting(open(&mut self.noise, response)?)? {
             ClientGreeting::Welcome(welcome) => {
-                let ClientHello { protocols, cipher, .. } = self.mine;
-                if protocols.agree(welcome.protocols).is_err() {
+                let ClientHello { protocols, cipher, .. } = self.local_hello;
+                if protocols.negotiate(welcome.protocols).is_err() {
                     let text = no_common_protocol(protocols, welcome.protocols);
                     return Err(HandshakeError::Refused { code: RefusalCode::Protocol, text });
                 }
-                let transport = transport(*self.noise, cipher.agree(welcome.cipher))?;
-                Ok(Admitted { transport, welcome })
+                let transport = transport(*self.noise, cipher.negotiate(welcome.cipher))?;
+                Ok(ClientEstablished { transport, welcome })
             }
             ClientGreeting::Refusal(Refusal { code, text }) => {
                 Err(HandshakeError::Refused { code, text })
             }
-            ClientGreeting::Hello(_) => Err(HandshakeError::Garbage),
+            ClientGreeting::Hello(_) => Err(HandshakeError::ForeignProtocol),
         }
     }
 }
 
-/// The node that a client has dialled, about to answer.
+/// The node side of a client handshake, before it responds.
 #[derive(Debug)]
 pub struct ClientResponder {
     noise: Box<HandshakeState>,
-    theirs: Result<ClientHello, WireError>,
+    client_hello: Result<ClientHello, WireError>,
 }
 
-/// A node's answer to a client.
+/// A node's response to a client's hello.
 #[derive(Debug)]
-pub struct ClientReply {
-    /// The message, including its header. Must be sent in any case.
+pub struct ClientHandshakeResponse {
+    /// The message, including its header. Must be sent regardless of the outcome.
     pub message: Bytes,
-    /// The connection and the client's greeting, or why there is none; then close the socket after the
-    /// message.
+    /// The connection and the client's greeting. On error, close the socket after sending the message.
     pub outcome: Result<(Transport, ClientHello), HandshakeError>,
 }
 
 impl ClientResponder {
     /// Decrypts the first message with the client key of any secret of the keyring.
     pub(super) fn accept(keyring: &Keyring, message: &[u8]) -> Result<Self, HandshakeError> {
-        for key in keyring.clients() {
+        for key in keyring.client_keys() {
             let mut noise = build(key.as_bytes(), Builder::build_responder)?;
             let payload = match open(&mut noise, message) {
                 Err(HandshakeError::WrongSecret) => continue,
-                opened => opened?,
+                result => result?,
             };
-            let theirs = decode_client_greeting(payload).and_then(|greeting| match greeting {
-                ClientGreeting::Hello(hello) => Ok(hello),
-                _ => Err(WireError::UnknownKind { field: "client_greeting.kind" }),
-            });
-            return Ok(Self { noise: Box::new(noise), theirs });
+            let client_hello =
+                decode_client_greeting(payload).and_then(|greeting| match greeting {
+                    ClientGreeting::Hello(hello) => Ok(hello),
+                    _ => Err(WireError::UnknownKind { field: "client_greeting.kind" }),
+                });
+            return Ok(Self { noise: Box::new(noise), client_hello });
         }
         Err(HandshakeError::WrongSecret)
     }
 
-    /// Accepts the client, or refuses it if it sent no client's hello or shares no version of the
-    /// protocol.
-    pub fn reply(mut self, mine: &Welcome) -> Result<ClientReply, HandshakeError> {
-        let theirs = match &self.theirs {
-            Ok(theirs) => theirs.clone(),
+    /// Accepts the client, or refuses it if its hello is not a client hello or no protocol version is shared.
+    pub fn reply(mut self, welcome: &Welcome) -> Result<ClientHandshakeResponse, HandshakeError> {
+        let client_hello = match &self.client_hello {
+            Ok(client_hello) => client_hello.clone(),
             Err(error) => {
                 let text = "a client key allows only client connections: nodes must connect with \
                             the cluster's secret itself";
                 let outcome = Err(error.clone().into());
                 let refusal = Refusal { code: RefusalCode::NotAClient, text: text.to_owned() };
-                return Ok(ClientReply { message: self.refuse(&refusal)?, outcome });
+                return Ok(ClientHandshakeResponse { message: self.refuse(&refusal)?, outcome });
             }
         };
-        if CLIENT_PROTOCOLS.agree(theirs.protocols).is_err() {
-            let text = no_common_protocol(theirs.protocols, mine.protocols);
+        if CLIENT_PROTOCOLS.negotiate(client_hello.protocols).is_err() {
+            let text = no_common_protocol(client_hello.protocols, welcome.protocols);
             let refusal = Refusal { code: RefusalCode::Protocol, text: text.clone() };
             let outcome = Err(HandshakeError::Refused { code: RefusalCode::Protocol, text });
-            return Ok(ClientReply { message: self.refuse(&refusal)?, outcome });
+            return Ok(ClientHandshakeResponse { message: self.refuse(&refusal)?, outcome });
         }
-        let payload = encode_client_greeting(&ClientGreeting::Welcome(mine.clone()));
+        let payload = encode_client_greeting(&ClientGreeting::Welcome(welcome.clone()));
         let message = write(&mut self.noise, &payload)?;
-        let cipher = mine.cipher.agree(theirs.cipher);
-        let outcome = Ok((transport(*self.noise, cipher)?, theirs));
-        Ok(ClientReply { message, outcome })
+        let cipher = welcome.cipher.negotiate(client_hello.cipher);
+        let outcome = Ok((transport(*self.noise, cipher)?, client_hello));
+        Ok(ClientHandshakeResponse { message, outcome })
     }
 
     /// Refuses the client. Returns the message, including its header; close the connection after it.

@@ -8,25 +8,26 @@ use stator_core::access::{
 use stator_core::bucket::Moment;
 
 use super::bucket::moment;
-use super::facts::distinct;
-use super::field::{Field, bucket, known, required};
+use super::facts::collect_unique;
+use super::field::{Field, bucket, known_kind, required};
 use super::generated::peer::{
     AccessMessage, BucketLimits, GrantEntry, LimitsMessage, MomentMessage, NameEntry,
     PasswordMessage, SecretEntry, UserMessage, secret_entry::Secret as SecretKind,
 };
 use crate::error::WireError;
 
-const MONITOR: u32 = 6;
-/// Older versions refuse a whole message with an unknown right. So `backup` is sent as `monitor` on this bucket, which
-/// no operator can grant. They keep it, pass it on, and allow only what `monitor` does.
+const MONITOR_CODE: u32 = 6;
+/// Older versions reject any message with an unknown permission. So `backup` is sent as `monitor` on this
+/// bucket, a combination that no operator can grant. Older versions store and gossip it, but allow only what
+/// `monitor` does.
 const BACKUP_BUCKET: &[u8] = b"backup";
 
 impl From<&Access> for AccessMessage {
     fn from(access: &Access) -> Self {
-        let names = access.names.iter().map(|(name, known)| NameEntry {
+        let names = access.names.iter().map(|(name, record)| NameEntry {
             name: name.to_string(),
-            removed: known.removed_at.map(MomentMessage::from),
-            user: known.user.as_ref().map(UserMessage::from),
+            removed: record.removed_at.map(MomentMessage::from),
+            user: record.user.as_ref().map(UserMessage::from),
         });
         let limits = access.limits.iter().map(|(bucket, limits)| BucketLimits {
             bucket: bucket.as_bytes().clone(),
@@ -42,27 +43,33 @@ impl TryFrom<AccessMessage> for Access {
     type Error = WireError;
 
     fn try_from(message: AccessMessage) -> Result<Self, WireError> {
-        let name = |entry: NameEntry| {
+        let decode_name = |entry: NameEntry| {
             let name: UserName =
                 entry.name.parse().map_err(|_| WireError::UnknownKind { field: "access.name" })?;
             let user = entry.user.map(User::try_from).transpose()?;
-            Ok((name, UserEntry { removed_at: optional("access.removed", entry.removed)?, user }))
+            Ok((
+                name,
+                UserEntry { removed_at: optional_moment("access.removed", entry.removed)?, user },
+            ))
         };
-        let limits = |entry: BucketLimits| {
+        let decode_limits = |entry: BucketLimits| {
             let limits = required("access.limits", entry.limits)?.try_into()?;
             Ok((bucket("access.bucket", entry.bucket)?, limits))
         };
         Ok(Self {
-            names: distinct("access.names", message.names.into_iter().map(name))?,
-            limits: distinct("access.limits", message.limits.into_iter().map(limits))?,
-            reset_at: optional("access.reset", message.reset)?,
+            names: collect_unique("access.names", message.names.into_iter().map(decode_name))?,
+            limits: collect_unique("access.limits", message.limits.into_iter().map(decode_limits))?,
+            reset_at: optional_moment("access.reset", message.reset)?,
             operator_sign_outs: message.operator_sign_outs.into_iter().map(SessionId).collect(),
         })
     }
 }
 
-fn optional(field: Field, at: Option<MomentMessage>) -> Result<Option<Moment>, WireError> {
-    at.map(|at| moment(field, Some(at))).transpose()
+fn optional_moment(
+    field: Field,
+    message: Option<MomentMessage>,
+) -> Result<Option<Moment>, WireError> {
+    message.map(|message| moment(field, Some(message))).transpose()
 }
 
 impl From<&User> for UserMessage {
@@ -84,13 +91,19 @@ impl TryFrom<UserMessage> for User {
     type Error = WireError;
 
     fn try_from(message: UserMessage) -> Result<Self, WireError> {
-        let secret = |entry: SecretEntry| {
-            Ok((SecretId(entry.id), known("access.secret", entry.secret)?.try_into()?))
+        let decode_secret = |entry: SecretEntry| {
+            Ok((SecretId(entry.id), known_kind("access.secret", entry.secret)?.try_into()?))
         };
         Ok(Self {
             created_at: moment("access.made", message.made)?,
-            secrets: distinct("access.secrets", message.secrets.into_iter().map(secret))?,
-            grants: distinct("access.grants", message.grants.into_iter().map(TryInto::try_into))?,
+            secrets: collect_unique(
+                "access.secrets",
+                message.secrets.into_iter().map(decode_secret),
+            )?,
+            grants: collect_unique(
+                "access.grants",
+                message.grants.into_iter().map(TryInto::try_into),
+            )?,
             limits: required("access.user_limits", message.limits)?.try_into()?,
             sign_outs: message.sign_outs.into_iter().map(SessionId).collect(),
         })
@@ -118,22 +131,25 @@ impl TryFrom<SecretKind> for Option<Secret> {
     fn try_from(kind: SecretKind) -> Result<Self, WireError> {
         Ok(match kind {
             SecretKind::Revoked(()) => None,
-            SecretKind::Token(digest) => Some(Secret::Token(exactly("access.token", &digest)?)),
+            SecretKind::Token(digest) => Some(Secret::Token(fixed_bytes("access.token", &digest)?)),
             SecretKind::Password(PasswordMessage { salt, memory_kib, passes, hash }) => {
                 Some(Secret::Password(PasswordHash {
-                    salt: exactly("access.salt", &salt)?,
+                    salt: fixed_bytes("access.salt", &salt)?,
                     memory_kib,
                     passes,
-                    hash: exactly("access.hash", &hash)?,
+                    hash: fixed_bytes("access.hash", &hash)?,
                 }))
             }
         })
     }
 }
 
-fn exactly<const LENGTH: usize>(field: Field, bytes: &Bytes) -> Result<[u8; LENGTH], WireError> {
-    let wrong = |_| WireError::Length { field, found: bytes.len(), expected: LENGTH };
-    bytes[..].try_into().map_err(wrong)
+fn fixed_bytes<const LENGTH: usize>(
+    field: Field,
+    bytes: &Bytes,
+) -> Result<[u8; LENGTH], WireError> {
+    let length_error = |_| WireError::Length { field, actual: bytes.len(), expected: LENGTH };
+    bytes[..].try_into().map_err(length_error)
 }
 
 impl From<(&Grant, &(bool, Moment))> for GrantEntry {
@@ -145,8 +161,8 @@ impl From<(&Grant, &(bool, Moment))> for GrantEntry {
             Scope::Everything => (None, Bytes::new()),
             Scope::Keys { bucket, prefix } => (Some(bucket.as_bytes().clone()), prefix.clone()),
         };
-        let (right, at) = (right_code(grant.permission), Some((*at).into()));
-        Self { right, bucket, prefix, is_granted: *is_granted, at }
+        let (permission, at) = (permission_code(grant.permission), Some((*at).into()));
+        Self { right: permission, bucket, prefix, is_granted: *is_granted, at }
     }
 }
 
@@ -154,35 +170,36 @@ impl TryFrom<GrantEntry> for (Grant, (bool, Moment)) {
     type Error = WireError;
 
     fn try_from(entry: GrantEntry) -> Result<Self, WireError> {
-        let is_backup = entry.right == MONITOR && entry.bucket.as_deref() == Some(BACKUP_BUCKET);
+        let is_backup =
+            entry.right == MONITOR_CODE && entry.bucket.as_deref() == Some(BACKUP_BUCKET);
         let scope = match entry.bucket.filter(|_| !is_backup) {
             None => Scope::Everything,
             Some(name) => {
                 Scope::Keys { bucket: bucket("access.grant_bucket", name)?, prefix: entry.prefix }
             }
         };
-        let right = if is_backup { Permission::Backup } else { right_of_code(entry.right)? };
-        Ok((
-            Grant { permission: right, scope },
-            (entry.is_granted, moment("access.granted", entry.at)?),
-        ))
+        let permission =
+            if is_backup { Permission::Backup } else { permission_from_code(entry.right)? };
+        Ok((Grant { permission, scope }, (entry.is_granted, moment("access.granted", entry.at)?)))
     }
 }
 
-const fn right_code(right: Permission) -> u32 {
-    match right {
+const fn permission_code(permission: Permission) -> u32 {
+    match permission {
         Permission::Read => 1,
         Permission::Write => 2,
         Permission::Delete => 3,
         Permission::List => 4,
         Permission::Admin => 5,
-        Permission::Monitor | Permission::Backup => MONITOR,
+        Permission::Monitor | Permission::Backup => MONITOR_CODE,
         Permission::Cluster => 7,
     }
 }
 
-fn right_of_code(code: u32) -> Result<Permission, WireError> {
-    let has_code = |right: &Permission| *right != Permission::Backup && right_code(*right) == code;
+fn permission_from_code(code: u32) -> Result<Permission, WireError> {
+    let has_code = |permission: &Permission| {
+        *permission != Permission::Backup && permission_code(*permission) == code
+    };
     let unknown = WireError::UnknownValue { field: "access.right", value: code.into() };
     Permission::ALL.into_iter().find(has_code).ok_or(unknown)
 }
@@ -212,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backup_is_sent_as_a_right_that_older_versions_know() {
+    fn backup_permission_encoding_is_backward_compatible() {
         let grant = Grant { permission: Permission::Backup, scope: Scope::Everything };
         let state = (true, (Stamp::default(), NodeId::new(1)));
         let entry = GrantEntry::from((&grant, &state));

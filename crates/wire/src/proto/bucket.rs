@@ -1,4 +1,4 @@
-//! A bucket's properties, and when and on which node it was made and last changed.
+//! A bucket's properties, with the time and node of its creation and last changes.
 
 use stator_core::bucket::{BucketFact, FixedProperties, LastChanges, MutableProperties};
 use stator_core::identity::NodeId;
@@ -60,7 +60,7 @@ impl TryFrom<BucketFactMessage> for BucketFact {
     fn try_from(fact: BucketFactMessage) -> Result<Self, WireError> {
         Ok(Self {
             fixed: FixedProperties {
-                conflicts: Code::of_code("bucket_fact.conflicts", fact.conflicts)?,
+                conflicts: Code::from_code("bucket_fact.conflicts", fact.conflicts)?,
                 n: positive_byte("bucket_fact.n", fact.n)?,
             },
             cluster_replicas: (fact.cluster_replicas > 0)

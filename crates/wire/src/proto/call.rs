@@ -1,26 +1,26 @@
-//! Clients' calls.
+//! Encodes and decodes client calls.
 //!
-//! The field numbers of a call begin at 101, above those of every message between nodes. So a message
-//! between nodes has no field of a call, and is never taken for one.
+//! A call's field numbers start at 101, above those of every message between nodes, so that the two can never
+//! be confused.
 
 use std::time::Duration;
 
 use stator_core::object::context::SealedContext;
 use stator_core::protocol::request::{NewValue, PutRequest};
 
-use super::field::{bucket, from_object_key, known, object_key, required};
+use super::field::{bucket, encode_object_key, known_kind, object_key, required};
 use super::generated::client::{
     CallMessage, DeleteMessage, GetMessage, PutMessage, SignInMessage, call_message::Ask as AskKind,
 };
 use super::generated::common::Span;
-use crate::client::{Ask, ClientCall};
+use crate::client::{CallRequest, ClientCall};
 use crate::error::WireError;
 
 /// Bytes that this version can't decode as a call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{error}")]
-pub struct UnreadableCall {
-    /// The call's number. Without one the bytes are no call at all, and the connection is best closed.
+pub struct CallDecodeError {
+    /// The call's id. If it is missing, the bytes are not a call and the connection should be closed.
     pub id: Option<u64>,
     pub error: WireError,
 }
@@ -28,29 +28,29 @@ pub struct UnreadableCall {
 impl From<&ClientCall> for CallMessage {
     fn from(call: &ClientCall) -> Self {
         let timeout_ms = u32::try_from(call.timeout.as_millis()).unwrap_or(u32::MAX);
-        Self { id: call.id, timeout_ms, ask: Some((&call.ask).into()) }
+        Self { id: call.id, timeout_ms, ask: Some((&call.request).into()) }
     }
 }
 
-impl From<&Ask> for AskKind {
-    fn from(ask: &Ask) -> Self {
-        match ask {
-            Ask::Get { key, quorum, seen } => {
-                let (bucket, key) = from_object_key(key);
+impl From<&CallRequest> for AskKind {
+    fn from(request: &CallRequest) -> Self {
+        match request {
+            CallRequest::Get { key, quorum, seen } => {
+                let (bucket, key) = encode_object_key(key);
                 let (quorum, seen) =
                     (Some(quorum.into()), seen.as_ref().map(SealedContext::to_bytes));
                 Self::Get(GetMessage { bucket, key, quorum, seen })
             }
-            Ask::Put { asked, ttl } => {
-                Self::Put(PutMessage { asked: Some(asked.into()), ttl: ttl.map(Span::from) })
+            CallRequest::Put { request, ttl } => {
+                Self::Put(PutMessage { asked: Some(request.into()), ttl: ttl.map(Span::from) })
             }
-            Ask::Delete { key, quorum } => {
-                let (bucket, key) = from_object_key(key);
+            CallRequest::Delete { key, quorum } => {
+                let (bucket, key) = encode_object_key(key);
                 Self::Delete(DeleteMessage { bucket, key, quorum: Some(quorum.into()) })
             }
-            Ask::Bucket(bucket) => Self::Bucket(bucket.as_bytes().clone()),
-            Ask::Ring => Self::Ring(()),
-            Ask::SignIn { name, secret } => {
+            CallRequest::Bucket(bucket) => Self::Bucket(bucket.as_bytes().clone()),
+            CallRequest::Ring => Self::Ring(()),
+            CallRequest::SignIn { name, secret } => {
                 Self::SignIn(SignInMessage { name: name.clone(), secret: secret.clone() })
             }
         }
@@ -58,34 +58,34 @@ impl From<&Ask> for AskKind {
 }
 
 impl TryFrom<CallMessage> for ClientCall {
-    type Error = UnreadableCall;
+    type Error = CallDecodeError;
 
-    fn try_from(message: CallMessage) -> Result<Self, UnreadableCall> {
-        let CallMessage { id, timeout_ms, ask } = message;
+    fn try_from(message: CallMessage) -> Result<Self, CallDecodeError> {
+        let CallMessage { id, timeout_ms, ask: request } = message;
         if id == 0 {
-            return Err(UnreadableCall {
+            return Err(CallDecodeError {
                 id: None,
                 error: WireError::Missing { field: "call.id" },
             });
         }
-        let ask = known("call.ask", ask).and_then(Ask::try_from);
-        let ask = ask.map_err(|error| UnreadableCall { id: Some(id), error })?;
-        Ok(Self { id, timeout: Duration::from_millis(timeout_ms.into()), ask })
+        let request = known_kind("call.ask", request).and_then(CallRequest::try_from);
+        let request = request.map_err(|error| CallDecodeError { id: Some(id), error })?;
+        Ok(Self { id, timeout: Duration::from_millis(timeout_ms.into()), request })
     }
 }
 
-impl TryFrom<AskKind> for Ask {
+impl TryFrom<AskKind> for CallRequest {
     type Error = WireError;
 
     fn try_from(kind: AskKind) -> Result<Self, WireError> {
-        let ask = match kind {
+        let request = match kind {
             AskKind::Get(GetMessage { bucket, key, quorum, seen }) => Self::Get {
                 key: object_key("call.get.key", (bucket, key))?,
                 quorum: required("call.get.quorum", quorum)?.try_into()?,
                 seen: seen.map(SealedContext::new),
             },
-            AskKind::Put(PutMessage { asked, ttl }) => Self::Put {
-                asked: required("call.put.asked", asked)?.try_into()?,
+            AskKind::Put(PutMessage { asked: request, ttl }) => Self::Put {
+                request: required("call.put.asked", request)?.try_into()?,
                 ttl: ttl.map(|ttl| ttl.duration("call.put.ttl")).transpose()?,
             },
             AskKind::Delete(DeleteMessage { bucket, key, quorum }) => Self::Delete {
@@ -96,19 +96,19 @@ impl TryFrom<AskKind> for Ask {
             AskKind::Ring(()) => Self::Ring,
             AskKind::SignIn(SignInMessage { name, secret }) => Self::SignIn { name, secret },
         };
-        // Only nodes name the rows of typed objects.
-        match &ask {
+        // Only nodes may address the rows of typed objects.
+        match &request {
             Self::Get { key, .. }
             | Self::Delete { key, .. }
-            | Self::Put { asked: PutRequest { key, .. }, .. }
+            | Self::Put { request: PutRequest { key, .. }, .. }
                 if key.is_member() =>
             {
                 Err(WireError::Missing { field: "call.bucket" })
             }
-            Self::Put { asked: PutRequest { value: NewValue::Typed(_), .. }, .. } => {
+            Self::Put { request: PutRequest { value: NewValue::Typed(_), .. }, .. } => {
                 Err(WireError::Missing { field: "call.put.value" })
             }
-            _ => Ok(ask),
+            _ => Ok(request),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Requests for pages of change logs, and the pages.
+//! Change log requests and their pages.
 
 use bytes::Bytes;
 use stator_core::identity::NodeId;
@@ -16,14 +16,14 @@ use super::generated::peer::{
 use crate::error::WireError;
 
 impl From<Checkpoint> for CheckpointMessage {
-    fn from(Checkpoint { offset, written_at: written }: Checkpoint) -> Self {
-        Self { boot: offset.boot, micros: offset.micros, written: written.as_millis() }
+    fn from(Checkpoint { offset, written_at }: Checkpoint) -> Self {
+        Self { boot: offset.boot, micros: offset.micros, written: written_at.as_millis() }
     }
 }
 
 impl From<CheckpointMessage> for Checkpoint {
-    fn from(CheckpointMessage { boot, micros, written }: CheckpointMessage) -> Self {
-        Self { offset: Offset { boot, micros }, written_at: WallTime::from_millis(written) }
+    fn from(CheckpointMessage { boot, micros, written: written_at }: CheckpointMessage) -> Self {
+        Self { offset: Offset { boot, micros }, written_at: WallTime::from_millis(written_at) }
     }
 }
 
@@ -40,16 +40,16 @@ impl From<OffsetMessage> for Offset {
 }
 
 impl Changes {
-    pub(super) fn of(request: RequestId, asked: &ChangesRequest) -> Self {
+    pub(super) fn new(request: RequestId, body: &ChangesRequest) -> Self {
         Self {
             request: request.to_bits(),
-            node: asked.node.get(),
-            shard: asked.shard.into(),
-            bucket: asked.bucket.as_bytes().clone(),
-            prefix: asked.prefix.clone(),
-            after: asked.after.map(Into::into),
-            may_resume: asked.may_resume,
-            checkpoint: asked.checkpoint.map(Into::into),
+            node: body.node.get(),
+            shard: body.shard.into(),
+            bucket: body.bucket.as_bytes().clone(),
+            prefix: body.prefix.clone(),
+            after: body.after.map(Into::into),
+            may_resume: body.may_resume,
+            checkpoint: body.checkpoint.map(Into::into),
         }
     }
 }
@@ -58,33 +58,33 @@ impl TryFrom<Changes> for ShardMessage {
     type Error = WireError;
 
     fn try_from(message: Changes) -> Result<Self, WireError> {
-        let asked = ChangesRequest {
+        let body = ChangesRequest {
             node: NodeId::new(message.node),
             shard: byte("changes.shard", message.shard)?,
-            // A log keeps the name, which must not keep the whole frame.
+            // Copy the name, since the log retains it and would otherwise pin the whole frame.
             bucket: bucket("changes.bucket", Bytes::copy_from_slice(&message.bucket))?,
             prefix: message.prefix,
             after: message.after.map(Into::into),
             checkpoint: message.checkpoint.map(Into::into),
             may_resume: message.may_resume,
         };
-        Ok(Self::Changes { request: RequestId::from_bits(message.request), body: Box::new(asked) })
+        Ok(Self::Changes { request: RequestId::from_bits(message.request), body: Box::new(body) })
     }
 }
 
 impl ChangesAnswered {
-    pub(super) fn of(request: RequestId, page: Option<&ChangesPage>) -> Self {
-        let entry = |entry: &ChangeEntry| Entry {
-            offset: Some(entry.offset.into()),
-            key: entry.key.as_bytes().clone(),
-            fingerprint: entry.fingerprint.0,
-            is_current: entry.is_current,
-            members: entry.members.clone().unwrap_or_default(),
-            only_members: entry.members.is_some(),
+    pub(super) fn new(request: RequestId, page: Option<&ChangesPage>) -> Self {
+        let encode_entry = |encode_entry: &ChangeEntry| Entry {
+            offset: Some(encode_entry.offset.into()),
+            key: encode_entry.key.as_bytes().clone(),
+            fingerprint: encode_entry.fingerprint.0,
+            is_current: encode_entry.is_current,
+            members: encode_entry.members.clone().unwrap_or_default(),
+            only_members: encode_entry.members.is_some(),
         };
         let page = page.map(|page| Page {
             shards: page.shards.into(),
-            entries: page.entries.iter().map(entry).collect(),
+            entries: page.entries.iter().map(encode_entry).collect(),
             partitions: page.partitions.iter().map(|partition| partition.get()).collect(),
             reached: Some(page.end_offset.into()),
             has_more: page.has_more,
@@ -109,7 +109,8 @@ impl TryFrom<ChangesAnswered> for ShardMessage {
 }
 
 fn page(page: Page) -> Result<ChangesPage, WireError> {
-    let partitions = page.partitions.into_iter().map(|it| partition("changes_page.partitions", it));
+    let partitions =
+        page.partitions.into_iter().map(|index| partition("changes_page.partitions", index));
     Ok(ChangesPage {
         shards: positive_byte("changes_page.shards", page.shards)?,
         entries: page.entries.into_iter().map(entry).collect::<Result<_, _>>()?,

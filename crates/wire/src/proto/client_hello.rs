@@ -5,7 +5,7 @@ use prost::Message;
 use stator_core::identity::NodeId;
 use stator_core::ring::RingVersion;
 
-use super::field::{cluster, from_cluster, known};
+use super::field::{cluster, encode_cluster, known_kind};
 use super::generated::client::{
     GreetingMessage, HelloMessage, WelcomeMessage, greeting_message::Kind as GreetingKind,
 };
@@ -35,7 +35,7 @@ pub(crate) fn encode_client_greeting(greeting: &ClientGreeting) -> Vec<u8> {
             protocol_max: welcome.protocols.max,
             node: welcome.node.get(),
             name: welcome.name.clone(),
-            cluster: welcome.cluster.map(from_cluster),
+            cluster: welcome.cluster.map(encode_cluster),
             ring: welcome.ring.0,
             cipher: welcome.cipher.number(),
         }),
@@ -46,11 +46,11 @@ pub(crate) fn encode_client_greeting(greeting: &ClientGreeting) -> Vec<u8> {
 
 pub(crate) fn decode_client_greeting(payload: Bytes) -> Result<ClientGreeting, WireError> {
     let range = |min, max| ProtocolRange { min, max };
-    Ok(match known("client_greeting.kind", GreetingMessage::decode(payload)?.kind)? {
+    Ok(match known_kind("client_greeting.kind", GreetingMessage::decode(payload)?.kind)? {
         GreetingKind::Hello(hello) => ClientGreeting::Hello(ClientHello {
             protocols: range(hello.protocol_min, hello.protocol_max),
             name: hello.name,
-            cipher: Cipher::of_number(hello.cipher),
+            cipher: Cipher::from_number(hello.cipher),
         }),
         GreetingKind::Welcome(welcome) => ClientGreeting::Welcome(Welcome {
             protocols: range(welcome.protocol_min, welcome.protocol_max),
@@ -58,7 +58,7 @@ pub(crate) fn decode_client_greeting(payload: Bytes) -> Result<ClientGreeting, W
             name: welcome.name,
             cluster: welcome.cluster.map(|id| cluster("welcome.cluster", &id)).transpose()?,
             ring: RingVersion(welcome.ring),
-            cipher: Cipher::of_number(welcome.cipher),
+            cipher: Cipher::from_number(welcome.cipher),
         }),
         GreetingKind::Refusal(refusal) => ClientGreeting::Refusal(refusal.into()),
     })

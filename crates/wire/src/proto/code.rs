@@ -1,5 +1,4 @@
-//! Numbers for enums in messages. Mostly 0 is not used, so that a missing value can't be taken for the
-//! first.
+//! Wire codes for enums. Most start at 1, so that a missing field isn't mistaken for the first variant.
 
 use stator_core::object::ConflictRule;
 use stator_core::object::context::ContextError;
@@ -9,13 +8,13 @@ use stator_core::ring::StageSlot;
 use stator_core::ring::transfer::MoveLevel;
 
 use super::field::Field;
-use crate::client::{Denial, Large};
+use crate::client::{Denial, OversizedPart};
 use crate::error::WireError;
 
 /// An enum whose values are sent as numbers.
 pub(super) trait Code: Sized {
     fn code(self) -> u32;
-    fn of_code(field: Field, code: u32) -> Result<Self, WireError>;
+    fn from_code(field: Field, code: u32) -> Result<Self, WireError>;
 }
 
 macro_rules! codes {
@@ -27,7 +26,7 @@ macro_rules! codes {
                 }
             }
 
-            fn of_code(field: Field, code: u32) -> Result<Self, WireError> {
+            fn from_code(field: Field, code: u32) -> Result<Self, WireError> {
                 match code {
                     $($code => Ok(Self::$value),)+
                     _ => Err(WireError::UnknownValue { field, value: code.into() }),
@@ -42,19 +41,19 @@ codes! {
     AckStage { Received = 1, Durable = 2 }
     ConflictRule { Siblings = 1, LastWriteWins = 2 }
     ContextError { Malformed = 1, UnknownFormat = 2, UnknownKey = 3, Forged = 4 }
-    Denial { SignIn = 1, NoRight = 2, Limit = 3 }
-    Large { Key = 1, Object = 2, Metadata = 3 }
-    // 0 is also what a peer sends that knows no levels.
+    Denial { SignIn = 1, NoPermission = 2, Limit = 3 }
+    OversizedPart { Key = 1, Object = 2, Metadata = 3 }
+    // Peers that predate move levels also send 0.
     MoveLevel { New = 0, Old = 1, Both = 2, ReadNew = 3 }
     QuorumMode { Sloppy = 1, Strict = 2 }
     ReadKind { State = 1, Digest = 2 }
     StageSlot { Membership = 1, Weight = 2, Zone = 3, Replicas = 4, Rebalance = 5 }
 }
 
-/// A refusal that comes with the replica's epoch (its `Epoch`).
-pub(super) const BEHIND: u32 = 8;
+/// The code of the refusal that carries the replica's `Epoch`.
+pub(super) const BEHIND_CODE: u32 = 8;
 
-pub(super) const fn from_refusal(refusal: ReplicateRefusal) -> u32 {
+pub(super) const fn encode_refusal(refusal: ReplicateRefusal) -> u32 {
     match refusal {
         ReplicateRefusal::StaleRing => 1,
         ReplicateRefusal::Undecodable => 2,
@@ -63,11 +62,11 @@ pub(super) const fn from_refusal(refusal: ReplicateRefusal) -> u32 {
         ReplicateRefusal::DiskReserve => 5,
         ReplicateRefusal::HintsFull => 6,
         ReplicateRefusal::EarlierRound => 7,
-        ReplicateRefusal::Behind(_) => BEHIND,
+        ReplicateRefusal::Behind(_) => BEHIND_CODE,
     }
 }
 
-pub(super) fn refusal(code: u32) -> Result<ReplicateRefusal, WireError> {
+pub(super) fn decode_refusal(code: u32) -> Result<ReplicateRefusal, WireError> {
     match code {
         1 => Ok(ReplicateRefusal::StaleRing),
         2 => Ok(ReplicateRefusal::Undecodable),

@@ -1,6 +1,6 @@
 //! Messages of a collection round.
 //!
-//! The length of lists is checked while they are read, as in exchanges.
+//! List lengths are checked during decoding, as in exchanges.
 
 use bytes::Bytes;
 use stator_core::identity::ActorId;
@@ -12,31 +12,31 @@ use stator_core::protocol::message::{RequestId, ShardMessage};
 use stator_core::ring::RingVersion;
 use stator_core::token::{Partition, Token};
 
-use super::field::{bounded, known};
+use super::field::{check_len, known_kind};
 use super::generated::peer::{
     Agreed, Collect, Collected, Drop, PinnedCandidate, collect::Ask, collected::Answer,
 };
 use crate::error::WireError;
 
 /// The length of a sum or a token in bytes.
-const WIDE: usize = 16;
+const U128_LEN: usize = 16;
 /// The length of a candidate in bytes: a token and a sum.
-const CANDIDATE: usize = 2 * WIDE;
-/// The most ids in one message: one for each owner.
-const MAX_LIVE: usize = 256;
+const CANDIDATE_LEN: usize = 2 * U128_LEN;
+/// The maximum number of live actor ids in a message: one per owner.
+const MAX_LIVE_ACTORS: usize = 256;
 
 impl Collect {
-    pub(super) fn of(
+    pub(super) fn new(
         request: RequestId,
         (ring, partition, round): (RingVersion, Partition, CollectRound),
-        ask: &CollectRequest,
+        body: &CollectRequest,
     ) -> Self {
-        let ask = match ask {
+        let body = match body {
             CollectRequest::Round => Ask::GetRound(()),
-            CollectRequest::Agree(candidates) => Ask::Agree(from_candidates(candidates)),
+            CollectRequest::Agree(candidates) => Ask::Agree(encode_candidates(candidates)),
             CollectRequest::Confirm => Ask::Confirm(()),
             CollectRequest::Drop { candidates, live } => Ask::Drop(Drop {
-                candidates: from_candidates(candidates),
+                candidates: encode_candidates(candidates),
                 live: live.iter().map(|actor| actor.get()).collect(),
             }),
         };
@@ -45,7 +45,7 @@ impl Collect {
             ring: ring.0,
             partition: partition.get(),
             round: round.0,
-            ask: Some(ask),
+            ask: Some(body),
         }
     }
 }
@@ -54,14 +54,14 @@ impl TryFrom<Collect> for ShardMessage {
     type Error = WireError;
 
     fn try_from(message: Collect) -> Result<Self, WireError> {
-        let ask = match known("collect.ask", message.ask)? {
+        let body = match known_kind("collect.ask", message.ask)? {
             Ask::GetRound(()) => CollectRequest::Round,
-            Ask::Agree(candidates) => CollectRequest::Agree(candidates_of(&candidates)?),
+            Ask::Agree(candidates) => CollectRequest::Agree(decode_candidates(&candidates)?),
             Ask::Confirm(()) => CollectRequest::Confirm,
             Ask::Drop(Drop { candidates, live }) => {
-                bounded("collect.live", live.len(), MAX_LIVE)?;
+                check_len("collect.live", live.len(), MAX_LIVE_ACTORS)?;
                 CollectRequest::Drop {
-                    candidates: candidates_of(&candidates)?,
+                    candidates: decode_candidates(&candidates)?,
                     live: live.into_iter().map(ActorId::new).collect(),
                 }
             }
@@ -71,24 +71,24 @@ impl TryFrom<Collect> for ShardMessage {
             ring: RingVersion(message.ring),
             partition: Partition::new(message.partition),
             round: CollectRound(message.round),
-            body: ask,
+            body,
         })
     }
 }
 
 impl Collected {
-    pub(super) fn of(
+    pub(super) fn new(
         request: RequestId,
         (partition, round): (Partition, CollectRound),
-        answer: &CollectResponse,
+        response: &CollectResponse,
     ) -> Self {
-        let answer = match answer {
+        let response = match response {
             CollectResponse::Declined => Answer::Declined(()),
             CollectResponse::Round => Answer::AtRound(()),
-            CollectResponse::Agreed { matches: same, live, pinned } => Answer::Agreed(Agreed {
+            CollectResponse::Agreed { matches, live, pinned } => Answer::Agreed(Agreed {
                 same: (0..)
-                    .zip(same)
-                    .map(|(index, &same)| same && !pinned.contains_key(&index))
+                    .zip(matches)
+                    .map(|(index, &is_same)| is_same && !pinned.contains_key(&index))
                     .collect(),
                 live: live.map(ActorId::get),
                 pinned: pinned
@@ -100,7 +100,7 @@ impl Collected {
             CollectResponse::Dropped => Answer::Dropped(()),
         };
         let (request, partition, round) = (request.to_bits(), partition.get(), round.0);
-        Self { request, partition, round, answer: Some(answer) }
+        Self { request, partition, round, answer: Some(response) }
     }
 }
 
@@ -108,16 +108,20 @@ impl TryFrom<Collected> for ShardMessage {
     type Error = WireError;
 
     fn try_from(message: Collected) -> Result<Self, WireError> {
-        let answer = match known("collected.answer", message.answer)? {
+        let response = match known_kind("collected.answer", message.answer)? {
             Answer::Declined(()) => CollectResponse::Declined,
             Answer::AtRound(()) => CollectResponse::Round,
-            Answer::Agreed(Agreed { mut same, live, pinned }) => {
-                bounded("collected.same", same.len(), MAX_CANDIDATES)?;
+            Answer::Agreed(Agreed { same: mut matches, live, pinned }) => {
+                check_len("collected.same", matches.len(), MAX_CANDIDATES)?;
                 for candidate in &pinned {
-                    *known("collected.pinned", same.get_mut(candidate.index as usize))? = true;
+                    *known_kind("collected.pinned", matches.get_mut(candidate.index as usize))? =
+                        true;
                 }
-                let pinned = pinned.iter().map(|it| (it.index, ActorId::new(it.actor))).collect();
-                CollectResponse::Agreed { matches: same, live: live.map(ActorId::new), pinned }
+                let pinned = pinned
+                    .iter()
+                    .map(|candidate| (candidate.index, ActorId::new(candidate.actor)))
+                    .collect();
+                CollectResponse::Agreed { matches, live: live.map(ActorId::new), pinned }
             }
             Answer::Confirmed(()) => CollectResponse::Confirmed,
             Answer::Dropped(()) => CollectResponse::Dropped,
@@ -126,13 +130,13 @@ impl TryFrom<Collected> for ShardMessage {
             request: RequestId::from_bits(message.request),
             partition: Partition::new(message.partition),
             round: CollectRound(message.round),
-            response: answer,
+            response,
         })
     }
 }
 
-fn from_candidates(candidates: &[Candidate]) -> Bytes {
-    let mut bytes = Vec::with_capacity(candidates.len() * CANDIDATE);
+fn encode_candidates(candidates: &[Candidate]) -> Bytes {
+    let mut bytes = Vec::with_capacity(candidates.len() * CANDIDATE_LEN);
     for candidate in candidates {
         bytes.extend(candidate.token.to_be_bytes());
         bytes.extend(candidate.sum.to_bits().to_be_bytes());
@@ -140,22 +144,22 @@ fn from_candidates(candidates: &[Candidate]) -> Bytes {
     bytes.into()
 }
 
-fn candidates_of(bytes: &Bytes) -> Result<Vec<Candidate>, WireError> {
-    let (numbers, rest) = bytes.as_chunks::<WIDE>();
-    let (pairs, odd) = numbers.as_chunks::<2>();
-    if !rest.is_empty() || !odd.is_empty() || pairs.len() > MAX_CANDIDATES {
+fn decode_candidates(bytes: &Bytes) -> Result<Vec<Candidate>, WireError> {
+    let (numbers, rest) = bytes.as_chunks::<U128_LEN>();
+    let (pairs, unpaired) = numbers.as_chunks::<2>();
+    if !rest.is_empty() || !unpaired.is_empty() || pairs.len() > MAX_CANDIDATES {
         return Err(WireError::Length {
             field: "collect.candidates",
-            found: bytes.len(),
-            expected: MAX_CANDIDATES * CANDIDATE,
+            actual: bytes.len(),
+            expected: MAX_CANDIDATES * CANDIDATE_LEN,
         });
     }
-    let number = |bytes: &[u8; WIDE]| u128::from_be_bytes(*bytes);
-    let candidate = |[token, sum]: &[[u8; WIDE]; 2]| Candidate {
-        token: Token::new(number(token)),
-        sum: TreeSum::from_bits(number(sum)),
+    let to_u128 = |bytes: &[u8; U128_LEN]| u128::from_be_bytes(*bytes);
+    let decode_candidate = |[token, sum]: &[[u8; U128_LEN]; 2]| Candidate {
+        token: Token::new(to_u128(token)),
+        sum: TreeSum::from_bits(to_u128(sum)),
     };
-    Ok(pairs.iter().map(candidate).collect())
+    Ok(pairs.iter().map(decode_candidate).collect())
 }
 
 #[cfg(test)]
@@ -164,11 +168,14 @@ mod tests {
 
     /// An older leader would fold the run of the pinned id, which would then count twice.
     #[test]
-    fn a_pinned_candidate_differs_for_a_node_that_knows_no_pins() {
+    fn pinned_candidate_appears_different_to_older_nodes() {
         let pinned = [(1, ActorId::new(7))].into();
-        let answer = CollectResponse::Agreed { matches: vec![true, true], live: None, pinned };
-        let message =
-            Collected::of(RequestId::from_bits(1), (Partition::new(0), CollectRound(1)), &answer);
+        let response = CollectResponse::Agreed { matches: vec![true, true], live: None, pinned };
+        let message = Collected::new(
+            RequestId::from_bits(1),
+            (Partition::new(0), CollectRound(1)),
+            &response,
+        );
         assert!(
             matches!(message.answer, Some(Answer::Agreed(agreed)) if agreed.same == [true, false])
         );

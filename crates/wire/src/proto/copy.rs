@@ -1,4 +1,4 @@
-//! What nodes answer to a backup.
+//! Responses to backup requests.
 
 use stator_core::identity::NodeId;
 use stator_core::merkle::LEAVES;
@@ -8,31 +8,32 @@ use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
 
 use super::code::Code;
-use super::exchange::{from_sums, named, sums_of, unnamed};
-use super::field::known;
+use super::exchange::{decode_named_state, decode_sums, encode_named_state, encode_sums};
+use super::field::known_kind;
 use super::generated::peer::{CopiedMessage, Leaves, Objects, copied_message::Answer};
 use crate::error::WireError;
 
 impl From<&Copied> for CopiedMessage {
-    fn from(copied: &Copied) -> Self {
-        let answer = match &copied.answer {
+    fn from(result: &Copied) -> Self {
+        let response = match &result.answer {
             CopyAnswer::Unready => Answer::Unready(()),
             CopyAnswer::Busy => Answer::Busy(()),
             CopyAnswer::Leaves(CopiedLeaves { owners, fallbacks, sums }) => {
                 Answer::Leaves(Leaves {
                     owners: owners.iter().map(|node| node.get()).collect(),
                     fallbacks: fallbacks.iter().map(|node| node.get()).collect(),
-                    sums: from_sums(sums),
+                    sums: encode_sums(sums),
                 })
             }
             CopyAnswer::Objects { objects, next } => {
-                let objects = objects.iter().map(|(key, state)| named(key, state)).collect();
+                let objects =
+                    objects.iter().map(|(key, state)| encode_named_state(key, state)).collect();
                 Answer::Objects(Objects { objects, next: next.clone() })
             }
         };
-        let Epoch { ring, level } = copied.epoch;
-        let (ring, level, round) = (ring.0, level.code(), copied.round.0);
-        Self { ring, level, round, answer: Some(answer) }
+        let Epoch { ring, level } = result.epoch;
+        let (ring, level, round) = (ring.0, level.code(), result.round.0);
+        Self { ring, level, round, answer: Some(response) }
     }
 }
 
@@ -41,23 +42,24 @@ impl TryFrom<CopiedMessage> for Copied {
 
     fn try_from(message: CopiedMessage) -> Result<Self, WireError> {
         let nodes = |ids: Vec<u64>| ids.into_iter().map(NodeId::new);
-        let answer = match known("copied.answer", message.answer)? {
+        let response = match known_kind("copied.answer", message.answer)? {
             Answer::Unready(()) => CopyAnswer::Unready,
             Answer::Busy(()) => CopyAnswer::Busy,
             Answer::Leaves(Leaves { owners, fallbacks, sums }) => {
                 CopyAnswer::Leaves(CopiedLeaves {
                     owners: nodes(owners).collect(),
                     fallbacks: nodes(fallbacks).collect(),
-                    sums: sums_of("copied.sums", &sums, LEAVES)?,
+                    sums: decode_sums("copied.sums", &sums, LEAVES)?,
                 })
             }
             Answer::Objects(Objects { objects, next }) => {
-                let objects = objects.into_iter().map(unnamed).collect::<Result<_, _>>()?;
+                let objects =
+                    objects.into_iter().map(decode_named_state).collect::<Result<_, _>>()?;
                 CopyAnswer::Objects { objects, next }
             }
         };
-        let level = Code::of_code("copied.level", message.level)?;
+        let level = Code::from_code("copied.level", message.level)?;
         let epoch = Epoch { ring: RingVersion(message.ring), level };
-        Ok(Self { epoch, round: CollectRound(message.round), answer })
+        Ok(Self { epoch, round: CollectRound(message.round), answer: response })
     }
 }

@@ -1,7 +1,7 @@
 //! Messages of an exchange, in which two replicas of a partition compare their data.
 //!
-//! The length of lists is checked while they are read, so that no peer can demand more work than one
-//! step of an exchange allows.
+//! List lengths are checked during decoding, so that a peer can't demand more work than one step of an
+//! exchange allows.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use stator_core::encoded::EncodedState;
@@ -16,7 +16,7 @@ use stator_core::protocol::message::{
 use stator_core::ring::RingVersion;
 use stator_core::token::{Partition, Token};
 
-use super::field::{bounded, from_object_key, known, object_key};
+use super::field::{check_len, encode_object_key, known_kind, object_key};
 use super::generated::peer::{
     Exchange, ExchangeAnswered, NamedState, Numbers, RangePage, Ranges, States, exchange::Ask,
     exchange_answered::Answer,
@@ -24,26 +24,26 @@ use super::generated::peer::{
 use crate::error::WireError;
 
 /// The length of a sum or a token in bytes.
-const WIDE: usize = 16;
+const U128_LEN: usize = 16;
 /// The length of an item in bytes: a token and half a sum.
-const ITEM: usize = WIDE + 8;
+const ITEM_LEN: usize = U128_LEN + 8;
 
 impl Exchange {
-    pub(super) fn of(
+    pub(super) fn new(
         request: RequestId,
         (ring, partition, round): (RingVersion, Partition, CollectRound),
-        ask: &ExchangeRequest,
+        body: &ExchangeRequest,
     ) -> Self {
-        let ask = match ask {
-            ExchangeRequest::Root(sum) => Ask::Root(from_sum(*sum)),
+        let body = match body {
+            ExchangeRequest::Root(sum) => Ask::Root(encode_sum(*sum)),
             ExchangeRequest::Leaves(branches) => Ask::Leaves(branches.0),
             ExchangeRequest::Items(leaves) => {
                 let numbers = leaves.iter().map(|leaf| leaf.get().into()).collect();
                 Ask::Items(Numbers { numbers })
             }
-            ExchangeRequest::States(tokens) => Ask::States(from_tokens(tokens.iter().copied())),
+            ExchangeRequest::States(tokens) => Ask::States(encode_tokens(tokens.iter().copied())),
             ExchangeRequest::Ranges { ranges, page_bytes } => {
-                let tokens = from_tokens(ranges.iter().flat_map(|&(first, last)| [first, last]));
+                let tokens = encode_tokens(ranges.iter().flat_map(|&(first, last)| [first, last]));
                 Ask::Ranges(Ranges { tokens, page_bytes: *page_bytes })
             }
         };
@@ -52,7 +52,7 @@ impl Exchange {
             ring: ring.0,
             partition: partition.get(),
             round: round.0,
-            ask: Some(ask),
+            ask: Some(body),
         }
     }
 }
@@ -61,19 +61,20 @@ impl TryFrom<Exchange> for ShardMessage {
     type Error = WireError;
 
     fn try_from(message: Exchange) -> Result<Self, WireError> {
-        let ask = match known("exchange.ask", message.ask)? {
-            Ask::Root(sum) => ExchangeRequest::Root(one_sum("exchange.root", &sum)?),
+        let body = match known_kind("exchange.ask", message.ask)? {
+            Ask::Root(sum) => ExchangeRequest::Root(decode_sum("exchange.root", &sum)?),
             Ask::Leaves(branches) => ExchangeRequest::Leaves(BranchSet(branches)),
-            Ask::Items(leaves) => ExchangeRequest::Items(leaf_indices(&leaves.numbers)?),
-            Ask::States(tokens) => ExchangeRequest::States(take_tokens(
+            Ask::Items(leaves) => ExchangeRequest::Items(decode_leaf_indices(&leaves.numbers)?),
+            Ask::States(tokens) => ExchangeRequest::States(decode_tokens(
                 "exchange.states",
                 &tokens,
                 (1, MAX_STATES_PER_REQUEST),
             )?),
             Ask::Ranges(Ranges { tokens, page_bytes }) => {
-                let ends = take_tokens("exchange.ranges", &tokens, (2, MAX_RANGES_PER_REQUEST))?;
+                let bounds =
+                    decode_tokens("exchange.ranges", &tokens, (2, MAX_RANGES_PER_REQUEST))?;
                 let ranges =
-                    ends.as_chunks().0.iter().map(|&[first, last]| (first, last)).collect();
+                    bounds.as_chunks().0.iter().map(|&[first, last]| (first, last)).collect();
                 ExchangeRequest::Ranges { ranges, page_bytes }
             }
         };
@@ -82,42 +83,44 @@ impl TryFrom<Exchange> for ShardMessage {
             ring: RingVersion(message.ring),
             partition: Partition::new(message.partition),
             round: CollectRound(message.round),
-            body: ask,
+            body,
         })
     }
 }
 
 impl ExchangeAnswered {
-    pub(super) fn of(
+    pub(super) fn new(
         request: RequestId,
         round: CollectRound,
-        has: Completeness,
-        answer: &ExchangeResponse,
+        completeness: Completeness,
+        response: &ExchangeResponse,
     ) -> Self {
-        let answer = match answer {
+        let response = match response {
             ExchangeResponse::NotReady => Answer::NotReady(()),
             ExchangeResponse::Same => Answer::Same(()),
-            ExchangeResponse::Branches(sums) => Answer::Branches(from_sums(sums)),
-            ExchangeResponse::Leaves(sums) => Answer::Leaves(from_sums(sums)),
-            ExchangeResponse::Items(items) => Answer::Items(from_items(items)),
-            ExchangeResponse::States { token_count: answered, states } => {
-                let states = states.iter().map(|(key, state)| named(key, state)).collect();
-                Answer::States(States { answered: *answered, states })
+            ExchangeResponse::Branches(sums) => Answer::Branches(encode_sums(sums)),
+            ExchangeResponse::Leaves(sums) => Answer::Leaves(encode_sums(sums)),
+            ExchangeResponse::Items(items) => Answer::Items(encode_items(items)),
+            ExchangeResponse::States { token_count, states } => {
+                let states =
+                    states.iter().map(|(key, state)| encode_named_state(key, state)).collect();
+                Answer::States(States { answered: *token_count, states })
             }
             ExchangeResponse::Page { states, next } => {
-                let states = states.iter().map(|(key, state)| named(key, state)).collect();
-                Answer::Page(RangePage { states, next: from_tokens(next.iter().copied()) })
+                let states =
+                    states.iter().map(|(key, state)| encode_named_state(key, state)).collect();
+                Answer::Page(RangePage { states, next: encode_tokens(next.iter().copied()) })
             }
         };
         let request = request.to_bits();
         Self {
             request,
             round: round.0,
-            counts: !matches!(has, Completeness::Lost(_)),
-            answer: Some(answer),
-            leaves_out_damaged: has == Completeness::Damaged,
-            was_reset: matches!(has, Completeness::Reset(_)),
-            lost_at_boot: match has {
+            counts: !matches!(completeness, Completeness::Lost(_)),
+            answer: Some(response),
+            leaves_out_damaged: completeness == Completeness::Damaged,
+            was_reset: matches!(completeness, Completeness::Reset(_)),
+            lost_at_boot: match completeness {
                 Completeness::Lost(boot) | Completeness::Reset(boot) => boot.0,
                 Completeness::Complete | Completeness::Damaged => 0,
             },
@@ -129,23 +132,26 @@ impl TryFrom<ExchangeAnswered> for ShardMessage {
     type Error = WireError;
 
     fn try_from(message: ExchangeAnswered) -> Result<Self, WireError> {
-        let answer = match known("exchange_answered.answer", message.answer)? {
+        let response = match known_kind("exchange_answered.answer", message.answer)? {
             Answer::NotReady(()) => ExchangeResponse::NotReady,
             Answer::Same(()) => ExchangeResponse::Same,
-            Answer::Branches(sums) => {
-                ExchangeResponse::Branches(sums_of("exchange_answered.branches", &sums, FAN_OUT)?)
-            }
+            Answer::Branches(sums) => ExchangeResponse::Branches(decode_sums(
+                "exchange_answered.branches",
+                &sums,
+                FAN_OUT,
+            )?),
             Answer::Leaves(sums) => {
-                ExchangeResponse::Leaves(sums_of("exchange_answered.leaves", &sums, LEAVES)?)
+                ExchangeResponse::Leaves(decode_sums("exchange_answered.leaves", &sums, LEAVES)?)
             }
-            Answer::Items(items) => ExchangeResponse::Items(items_of(&items)?),
-            Answer::States(States { answered, states }) => {
-                let states = states.into_iter().map(unnamed).collect::<Result<_, _>>()?;
-                ExchangeResponse::States { token_count: answered, states }
+            Answer::Items(items) => ExchangeResponse::Items(decode_items(&items)?),
+            Answer::States(States { answered: token_count, states }) => {
+                let states =
+                    states.into_iter().map(decode_named_state).collect::<Result<_, _>>()?;
+                ExchangeResponse::States { token_count, states }
             }
             Answer::Page(RangePage { states, next }) => ExchangeResponse::Page {
-                states: states.into_iter().map(unnamed).collect::<Result<_, _>>()?,
-                next: take_tokens("exchange_answered.next", &next, (1, 1))?.pop(),
+                states: states.into_iter().map(decode_named_state).collect::<Result<_, _>>()?,
+                next: decode_tokens("exchange_answered.next", &next, (1, 1))?.pop(),
             },
         };
         Ok(Self::ExchangeResponse {
@@ -159,93 +165,98 @@ impl TryFrom<ExchangeAnswered> for ShardMessage {
                 }
                 (true, false) => Completeness::Complete,
             },
-            response: answer,
+            response,
         })
     }
 }
 
-/// Encodes the number of sums (2 bytes), a bit for each that says whether it is not empty, and then
-/// those sums. Most leaves of a partition with few objects are empty.
-pub(super) fn from_sums(sums: &[TreeSum]) -> Bytes {
-    let is_there = |sum: &TreeSum| *sum != TreeSum::default();
+/// Encodes the number of sums (2 bytes), a bitmap of the non-empty ones, and then only those. This saves
+/// space in sparse partitions, where most leaves are empty.
+pub(super) fn encode_sums(sums: &[TreeSum]) -> Bytes {
+    let is_nonempty = |sum: &TreeSum| *sum != TreeSum::default();
     let mut bytes = BytesMut::new();
     bytes.put_u16(sums.len() as u16);
-    for eight in sums.chunks(8) {
-        let bits = eight.iter().enumerate();
-        bytes.put_u8(bits.fold(0, |bits, (at, sum)| bits | u8::from(is_there(sum)) << at));
+    for chunk in sums.chunks(8) {
+        let bits = chunk.iter().enumerate();
+        bytes.put_u8(bits.fold(0, |bits, (index, sum)| bits | u8::from(is_nonempty(sum)) << index));
     }
-    sums.iter().filter(|sum| is_there(sum)).for_each(|sum| bytes.put_u128(sum.to_bits()));
+    sums.iter().filter(|sum| is_nonempty(sum)).for_each(|sum| bytes.put_u128(sum.to_bits()));
     bytes.freeze()
 }
 
-pub(super) fn sums_of(
+pub(super) fn decode_sums(
     field: &'static str,
     bytes: &Bytes,
-    most: usize,
+    max_count: usize,
 ) -> Result<Vec<TreeSum>, WireError> {
-    let wrong = || WireError::Length { field, found: bytes.len(), expected: most * WIDE };
-    let (count, rest) = bytes.split_first_chunk::<2>().ok_or_else(wrong)?;
+    let length_error =
+        || WireError::Length { field, actual: bytes.len(), expected: max_count * U128_LEN };
+    let (count, rest) = bytes.split_first_chunk::<2>().ok_or_else(length_error)?;
     let count = usize::from(u16::from_be_bytes(*count));
-    let (bits, rest) = rest.split_at_checked(count.div_ceil(8)).ok_or_else(wrong)?;
-    let (there, rest) = rest.as_chunks::<WIDE>();
-    let mut there = there.iter();
-    if count > most || !rest.is_empty() {
-        return Err(wrong());
+    let (bitmap, rest) = rest.split_at_checked(count.div_ceil(8)).ok_or_else(length_error)?;
+    let (nonempty_sums, rest) = rest.as_chunks::<U128_LEN>();
+    let mut nonempty_sums = nonempty_sums.iter();
+    if count > max_count || !rest.is_empty() {
+        return Err(length_error());
     }
     let mut sums = Vec::with_capacity(count);
-    for at in 0..count {
-        let sum = match bits[at / 8] >> (at % 8) & 1 {
+    for index in 0..count {
+        let sum = match bitmap[index / 8] >> (index % 8) & 1 {
             0 => TreeSum::default(),
-            _ => TreeSum::from_bits(u128::from_be_bytes(*there.next().ok_or_else(wrong)?)),
+            _ => TreeSum::from_bits(u128::from_be_bytes(
+                *nonempty_sums.next().ok_or_else(length_error)?,
+            )),
         };
         sums.push(sum);
     }
-    if there.next().is_some() { Err(wrong()) } else { Ok(sums) }
+    if nonempty_sums.next().is_some() { Err(length_error()) } else { Ok(sums) }
 }
 
-fn from_sum(sum: TreeSum) -> Bytes {
+fn encode_sum(sum: TreeSum) -> Bytes {
     Bytes::copy_from_slice(&sum.to_bits().to_be_bytes())
 }
 
-fn one_sum(field: &'static str, bytes: &Bytes) -> Result<TreeSum, WireError> {
+fn decode_sum(field: &'static str, bytes: &Bytes) -> Result<TreeSum, WireError> {
     match bytes[..].try_into() {
         Ok(sum) => Ok(TreeSum::from_bits(u128::from_be_bytes(sum))),
-        Err(_) => Err(WireError::Length { field, found: bytes.len(), expected: WIDE }),
+        Err(_) => Err(WireError::Length { field, actual: bytes.len(), expected: U128_LEN }),
     }
 }
 
-fn leaf_indices(numbers: &[u32]) -> Result<Vec<LeafIndex>, WireError> {
-    bounded("exchange.items", numbers.len(), MAX_LEAVES_PER_REQUEST)?;
+fn decode_leaf_indices(numbers: &[u32]) -> Result<Vec<LeafIndex>, WireError> {
+    check_len("exchange.items", numbers.len(), MAX_LEAVES_PER_REQUEST)?;
     let leaf = |&number: &u32| u16::try_from(number).ok().and_then(LeafIndex::new);
     let unknown =
         |number: u32| WireError::UnknownValue { field: "exchange.items", value: number.into() };
     numbers.iter().map(|number| leaf(number).ok_or_else(|| unknown(*number))).collect()
 }
 
-fn from_tokens(tokens: impl Iterator<Item = Token>) -> Bytes {
+fn encode_tokens(tokens: impl Iterator<Item = Token>) -> Bytes {
     tokens.flat_map(Token::to_be_bytes).collect()
 }
 
 /// Decodes at most `max_groups` groups of tokens.
-fn take_tokens(
+fn decode_tokens(
     field: &'static str,
     bytes: &Bytes,
-    (group, max_groups): (usize, usize),
+    (group_size, max_groups): (usize, usize),
 ) -> Result<Vec<Token>, WireError> {
-    let (tokens, rest) = bytes.as_chunks::<WIDE>();
-    if !rest.is_empty() || !tokens.len().is_multiple_of(group) || tokens.len() > group * max_groups
+    let (tokens, rest) = bytes.as_chunks::<U128_LEN>();
+    if !rest.is_empty()
+        || !tokens.len().is_multiple_of(group_size)
+        || tokens.len() > group_size * max_groups
     {
         return Err(WireError::Length {
             field,
-            found: bytes.len(),
-            expected: group * max_groups * WIDE,
+            actual: bytes.len(),
+            expected: group_size * max_groups * U128_LEN,
         });
     }
     Ok(tokens.iter().map(|token| Token::new(u128::from_be_bytes(*token))).collect())
 }
 
-fn from_items(items: &[LeafItem]) -> Bytes {
-    let mut bytes = Vec::with_capacity(items.len() * ITEM);
+fn encode_items(items: &[LeafItem]) -> Bytes {
+    let mut bytes = Vec::with_capacity(items.len() * ITEM_LEN);
     for item in items {
         bytes.extend(item.token.to_be_bytes());
         bytes.extend(item.sum.to_be_bytes());
@@ -253,29 +264,31 @@ fn from_items(items: &[LeafItem]) -> Bytes {
     bytes.into()
 }
 
-fn items_of(bytes: &Bytes) -> Result<Vec<LeafItem>, WireError> {
-    let (items, rest) = bytes.as_chunks::<ITEM>();
+fn decode_items(bytes: &Bytes) -> Result<Vec<LeafItem>, WireError> {
+    let (items, rest) = bytes.as_chunks::<ITEM_LEN>();
     if !rest.is_empty() {
         return Err(WireError::Length {
             field: "exchange_answered.items",
-            found: bytes.len(),
-            expected: items.len() * ITEM,
+            actual: bytes.len(),
+            expected: items.len() * ITEM_LEN,
         });
     }
-    let item = |item: &[u8; ITEM]| {
-        let (token, sum) = item.split_first_chunk::<WIDE>()?;
+    let item = |item: &[u8; ITEM_LEN]| {
+        let (token, sum) = item.split_first_chunk::<U128_LEN>()?;
         let token = Token::new(u128::from_be_bytes(*token));
         Some(LeafItem { token, sum: u64::from_be_bytes(sum.try_into().ok()?) })
     };
     Ok(items.iter().filter_map(item).collect())
 }
 
-pub(super) fn named(key: &ObjectKey, state: &EncodedState) -> NamedState {
-    let (bucket, key) = from_object_key(key);
+pub(super) fn encode_named_state(key: &ObjectKey, state: &EncodedState) -> NamedState {
+    let (bucket, key) = encode_object_key(key);
     NamedState { bucket, key, state: state.as_bytes().clone() }
 }
 
-pub(super) fn unnamed(named: NamedState) -> Result<(ObjectKey, EncodedState), WireError> {
-    let key = object_key("exchange_answered.states", (named.bucket, named.key))?;
-    Ok((key, EncodedState::from_bytes(named.state)))
+pub(super) fn decode_named_state(
+    message: NamedState,
+) -> Result<(ObjectKey, EncodedState), WireError> {
+    let key = object_key("exchange_answered.states", (message.bucket, message.key))?;
+    Ok((key, EncodedState::from_bytes(message.state)))
 }

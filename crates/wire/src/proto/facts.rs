@@ -24,7 +24,7 @@ use crate::error::WireError;
 
 impl From<&Facts> for FactsMessage {
     fn from(facts: &Facts) -> Self {
-        let bucket = |(name, fact): (&BucketName, &BucketFact)| BucketEntry {
+        let encode_bucket = |(name, fact): (&BucketName, &BucketFact)| BucketEntry {
             name: name.as_bytes().clone(),
             fact: Some(fact.into()),
         };
@@ -32,7 +32,7 @@ impl From<&Facts> for FactsMessage {
             ring: facts.ring.as_deref().map(RingMessage::from),
             nodes: facts.nodes.iter().map(NodeEntry::from).collect(),
             staged: facts.staged.iter().map(StagedEntry::from).collect(),
-            buckets: facts.buckets.iter().map(bucket).collect(),
+            buckets: facts.buckets.iter().map(encode_bucket).collect(),
             generations: facts
                 .generations
                 .iter()
@@ -55,10 +55,10 @@ impl TryFrom<FactsMessage> for Facts {
     type Error = WireError;
 
     fn try_from(facts: FactsMessage) -> Result<Self, WireError> {
-        let generation = |entry: GenerationEntry| {
+        let decode_generation = |entry: GenerationEntry| {
             Ok((bucket("facts.generation", entry.name)?, Generation(entry.generation)))
         };
-        let bucket = |entry: BucketEntry| {
+        let decode_bucket = |entry: BucketEntry| {
             let name = bucket("facts.bucket", entry.name)?;
             Ok((name, required("facts.bucket_fact", entry.fact)?.try_into()?))
         };
@@ -69,12 +69,15 @@ impl TryFrom<FactsMessage> for Facts {
                 settled: RingVersion(facts.settled),
                 dead: facts.dead.into_iter().map(NodeId::new).collect(),
             },
-            nodes: distinct("facts.nodes", facts.nodes.into_iter().map(TryInto::try_into))?,
-            staged: distinct("facts.staged", facts.staged.into_iter().map(TryInto::try_into))?,
-            buckets: distinct("facts.buckets", facts.buckets.into_iter().map(bucket))?,
-            generations: distinct(
+            nodes: collect_unique("facts.nodes", facts.nodes.into_iter().map(TryInto::try_into))?,
+            staged: collect_unique(
+                "facts.staged",
+                facts.staged.into_iter().map(TryInto::try_into),
+            )?,
+            buckets: collect_unique("facts.buckets", facts.buckets.into_iter().map(decode_bucket))?,
+            generations: collect_unique(
                 "facts.generations",
-                facts.generations.into_iter().map(generation),
+                facts.generations.into_iter().map(decode_generation),
             )?,
             strong_databases: Databases(facts.strong_databases as u16),
             access: facts.access.map(Access::try_from).transpose()?.unwrap_or_default(),
@@ -84,7 +87,7 @@ impl TryFrom<FactsMessage> for Facts {
 }
 
 /// Collects entries into a map, and refuses duplicates.
-pub(super) fn distinct<K: Ord, V>(
+pub(super) fn collect_unique<K: Ord, V>(
     field: Field,
     entries: impl Iterator<Item = Result<(K, V), WireError>>,
 ) -> Result<BTreeMap<K, V>, WireError> {
@@ -92,7 +95,7 @@ pub(super) fn distinct<K: Ord, V>(
     for entry in entries {
         let (name, value) = entry?;
         if map.insert(name, value).is_some() {
-            return Err(WireError::Disordered { field });
+            return Err(WireError::Unsorted { field });
         }
     }
     Ok(map)
@@ -141,16 +144,16 @@ impl TryFrom<NodeEntry> for (NodeId, NodeFact) {
 
 impl From<&ConversionFact> for ConversionMessage {
     fn from(fact: &ConversionFact) -> Self {
-        let ids = |wanted| {
+        let ids = |verdict| {
             fact.verdicts
                 .iter()
-                .filter(|(_, is_empty)| **is_empty == wanted)
+                .filter(|(_, is_empty)| **is_empty == verdict)
                 .map(|(id, _)| *id)
                 .collect()
         };
         Self {
-            database: fact.leading.map(|led| led.database.into()),
-            id: fact.leading.map_or(0, |led| led.id),
+            database: fact.leading.map(|conversion| conversion.database.into()),
+            id: fact.leading.map_or(0, |conversion| conversion.id),
             empty: ids(true),
             occupied: ids(false),
         }
@@ -222,7 +225,7 @@ impl TryFrom<FactsDigestMessage> for FactsDigest {
                 settled: RingVersion(digest.settled),
                 dead: digest.dead,
             },
-            nodes: distinct("facts_digest.nodes", digest.nodes.into_iter().map(entry))?,
+            nodes: collect_unique("facts_digest.nodes", digest.nodes.into_iter().map(entry))?,
             staged: digest.staged,
             buckets: digest.buckets,
             access: digest.access,

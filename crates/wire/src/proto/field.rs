@@ -10,17 +10,17 @@ use crate::error::WireError;
 /// The name of a field, as `message.field`, for errors.
 pub(crate) type Field = &'static str;
 
-/// A field that every sender sets.
+/// Unwraps a field that every sender must set.
 pub(crate) fn required<T>(field: Field, value: Option<T>) -> Result<T, WireError> {
     value.ok_or(WireError::Missing { field })
 }
 
-/// A field with one of several kinds; none means a kind that this version does not know.
-pub(crate) fn known<T>(field: Field, kind: Option<T>) -> Result<T, WireError> {
+/// Unwraps a oneof field. `None` means a kind that this version doesn't know.
+pub(crate) fn known_kind<T>(field: Field, kind: Option<T>) -> Result<T, WireError> {
     kind.ok_or(WireError::UnknownKind { field })
 }
 
-pub(crate) fn within(field: Field, value: u32, min: u32, max: u32) -> Result<u32, WireError> {
+pub(crate) fn in_range(field: Field, value: u32, min: u32, max: u32) -> Result<u32, WireError> {
     if (min..=max).contains(&value) {
         return Ok(value);
     }
@@ -29,44 +29,44 @@ pub(crate) fn within(field: Field, value: u32, min: u32, max: u32) -> Result<u32
 }
 
 pub(crate) fn byte(field: Field, value: u32) -> Result<u8, WireError> {
-    within(field, value, 0, u32::from(u8::MAX)).map(|value| value as u8)
+    in_range(field, value, 0, u32::from(u8::MAX)).map(|value| value as u8)
 }
 
 pub(crate) fn positive_byte(field: Field, value: u32) -> Result<u8, WireError> {
-    within(field, value, 1, u32::from(u8::MAX)).map(|value| value as u8)
+    in_range(field, value, 1, u32::from(u8::MAX)).map(|value| value as u8)
 }
 
 /// Checks the length of a list.
-pub(crate) fn bounded(field: Field, found: usize, most: usize) -> Result<(), WireError> {
-    if found > most {
-        return Err(WireError::Length { field, found, expected: most });
+pub(crate) fn check_len(field: Field, actual: usize, max_len: usize) -> Result<(), WireError> {
+    if actual > max_len {
+        return Err(WireError::Length { field, actual, expected: max_len });
     }
     Ok(())
 }
 
 /// A partition's number. The receiver must check whether its ring has that partition.
 pub(crate) fn partition(field: Field, value: u32) -> Result<Partition, WireError> {
-    within(field, value, 0, PartitionCount::MAX - 1).map(Partition::new)
+    in_range(field, value, 0, PartitionCount::MAX - 1).map(Partition::new)
 }
 
-fn sixteen(field: Field, bytes: &[u8]) -> Result<[u8; 16], WireError> {
-    bytes.try_into().map_err(|_| WireError::Length { field, found: bytes.len(), expected: 16 })
+fn array16(field: Field, bytes: &[u8]) -> Result<[u8; 16], WireError> {
+    bytes.try_into().map_err(|_| WireError::Length { field, actual: bytes.len(), expected: 16 })
 }
 
-pub(crate) fn from_cluster(cluster: ClusterId) -> Bytes {
+pub(crate) fn encode_cluster(cluster: ClusterId) -> Bytes {
     Bytes::copy_from_slice(&cluster.get().to_be_bytes())
 }
 
 pub(crate) fn cluster(field: Field, bytes: &[u8]) -> Result<ClusterId, WireError> {
-    Ok(ClusterId::new(u128::from_be_bytes(sixteen(field, bytes)?)))
+    Ok(ClusterId::new(u128::from_be_bytes(array16(field, bytes)?)))
 }
 
-pub(crate) fn from_digest(digest: &ObjectDigest) -> Bytes {
+pub(crate) fn encode_digest(digest: &ObjectDigest) -> Bytes {
     Bytes::copy_from_slice(digest.as_bytes())
 }
 
 pub(crate) fn digest(field: Field, bytes: &[u8]) -> Result<ObjectDigest, WireError> {
-    Ok(ObjectDigest::new(sixteen(field, bytes)?))
+    Ok(ObjectDigest::new(array16(field, bytes)?))
 }
 
 /// A bucket's name, which shares the frame's bytes.
@@ -84,7 +84,7 @@ pub(crate) fn key(field: Field, bytes: Bytes) -> Result<Key, WireError> {
     Key::new(bytes).map_err(|source| WireError::Name { field, source })
 }
 
-pub(crate) fn from_object_key(key: &ObjectKey) -> (Bytes, Bytes) {
+pub(crate) fn encode_object_key(key: &ObjectKey) -> (Bytes, Bytes) {
     let (first, second) = key.encoded_parts();
     (first.clone(), second.clone())
 }

@@ -1,7 +1,7 @@
 //! The messages as Rust, generated from the `.proto` files in `crates/wire/schema`.
 //!
-//! The code is checked in, so that a build needs no compiler for protobuf. After a change to the schema,
-//! `UPDATE_PROTO=1 cargo test -p stator-wire schema` writes it anew.
+//! The code is checked in, so that builds don't need a protobuf compiler. After changing the schema,
+//! regenerate it with `UPDATE_PROTO=1 cargo test -p stator-wire schema`.
 
 #[rustfmt::skip]
 pub(super) mod client;

@@ -5,7 +5,7 @@ use prost::Message;
 use stator_core::identity::{BootNonce, BootNumber, NodeId};
 use stator_core::ring::RingVersion;
 
-use super::field::{byte, cluster, from_cluster, known, positive_byte};
+use super::field::{byte, cluster, encode_cluster, known_kind, positive_byte};
 use super::generated::common::RefusalMessage;
 use super::generated::peer::{
     GreetingMessage, HelloMessage, greeting_message::Kind as GreetingKind,
@@ -31,7 +31,7 @@ pub(crate) fn encode_greeting(greeting: Greeting<'_>) -> Vec<u8> {
 }
 
 pub(crate) fn decode_greeting(payload: Bytes) -> Result<Result<Hello, Refusal>, WireError> {
-    match known("greeting.kind", GreetingMessage::decode(payload)?.kind)? {
+    match known_kind("greeting.kind", GreetingMessage::decode(payload)?.kind)? {
         GreetingKind::Hello(hello) => Hello::try_from(hello).map(Ok),
         GreetingKind::Refusal(refusal) => Ok(Err(refusal.into())),
     }
@@ -39,13 +39,13 @@ pub(crate) fn decode_greeting(payload: Bytes) -> Result<Result<Hello, Refusal>, 
 
 impl From<&Refusal> for RefusalMessage {
     fn from(refusal: &Refusal) -> Self {
-        Self { code: refusal_code(refusal.code), text: refusal.sent_text().to_owned() }
+        Self { code: refusal_code(refusal.code), text: refusal.truncated_text().to_owned() }
     }
 }
 
 impl From<RefusalMessage> for Refusal {
     fn from(RefusalMessage { code, text }: RefusalMessage) -> Self {
-        Self { code: refusal_of_code(code), text }
+        Self { code: refusal_from_code(code), text }
     }
 }
 
@@ -55,7 +55,7 @@ impl From<&Hello> for HelloMessage {
             protocol_min: hello.protocols.min,
             protocol_max: hello.protocols.max,
             node: hello.node.get(),
-            cluster: hello.cluster.map(from_cluster),
+            cluster: hello.cluster.map(encode_cluster),
             boot: hello.boot.0,
             nonce: hello.nonce.0,
             name: hello.name.clone(),
@@ -82,14 +82,14 @@ impl TryFrom<HelloMessage> for Hello {
             boot: BootNumber(hello.boot),
             nonce: BootNonce(hello.nonce),
             name: hello.name,
-            lane: match known("hello.lane", hello.lane)? {
+            lane: match known_kind("hello.lane", hello.lane)? {
                 LaneKind::Shard(shard) => Lane::Shard(byte("hello.shard", shard)?),
                 LaneKind::Membership(()) => Lane::Membership,
                 LaneKind::Bulk(()) => Lane::Bulk,
             },
             shards: positive_byte("hello.shards", hello.shards)?,
             ring: RingVersion(hello.ring),
-            cipher: Cipher::of_number(hello.cipher),
+            cipher: Cipher::from_number(hello.cipher),
         })
     }
 }
@@ -108,7 +108,7 @@ const fn refusal_code(code: RefusalCode) -> u32 {
     }
 }
 
-const fn refusal_of_code(code: u32) -> RefusalCode {
+const fn refusal_from_code(code: u32) -> RefusalCode {
     match code {
         1 => RefusalCode::ForeignCluster,
         2 => RefusalCode::Removed,

@@ -11,27 +11,27 @@ use super::field::{Field, bucket, byte, key, partition, positive_byte};
 use super::generated::peer::{Keys, KeysAnswered, KeysPageMessage};
 use crate::error::WireError;
 
-fn numbers(partitions: &[Partition]) -> Vec<u32> {
+fn encode_partitions(partitions: &[Partition]) -> Vec<u32> {
     partitions.iter().map(|partition| partition.get()).collect()
 }
 
-fn partitions(field: Field, numbers: &[u32]) -> Result<Vec<Partition>, WireError> {
-    numbers.iter().map(|&number| partition(field, number)).collect()
+fn decode_partitions(field: Field, indices: &[u32]) -> Result<Vec<Partition>, WireError> {
+    indices.iter().map(|&index| partition(field, index)).collect()
 }
 
 impl Keys {
-    pub(super) fn of(request: RequestId, asked: &KeysRequest) -> Self {
+    pub(super) fn new(request: RequestId, body: &KeysRequest) -> Self {
         Self {
             request: request.to_bits(),
-            node: asked.node.get(),
-            shard: asked.shard.into(),
-            bucket: asked.bucket.as_bytes().clone(),
-            prefix: asked.prefix.clone(),
-            after: asked.after.as_ref().map(|after| after.as_bytes().clone()),
-            limit: asked.limit,
-            ring: asked.ring.0,
-            partitions: numbers(&asked.partitions),
-            unmoved: numbers(&asked.unmoved),
+            node: body.node.get(),
+            shard: body.shard.into(),
+            bucket: body.bucket.as_bytes().clone(),
+            prefix: body.prefix.clone(),
+            after: body.after.as_ref().map(|after| after.as_bytes().clone()),
+            limit: body.limit,
+            ring: body.ring.0,
+            partitions: encode_partitions(&body.partitions),
+            unmoved: encode_partitions(&body.unmoved),
         }
     }
 }
@@ -40,7 +40,7 @@ impl TryFrom<Keys> for ShardMessage {
     type Error = WireError;
 
     fn try_from(message: Keys) -> Result<Self, WireError> {
-        let asked = KeysRequest {
+        let body = KeysRequest {
             node: NodeId::new(message.node),
             shard: byte("keys.shard", message.shard)?,
             bucket: bucket("keys.bucket", message.bucket)?,
@@ -48,22 +48,22 @@ impl TryFrom<Keys> for ShardMessage {
             after: message.after.map(|after| key("keys.after", after)).transpose()?,
             limit: message.limit,
             ring: RingVersion(message.ring),
-            partitions: partitions("keys.partitions", &message.partitions)?,
-            unmoved: partitions("keys.unmoved", &message.unmoved)?,
+            partitions: decode_partitions("keys.partitions", &message.partitions)?,
+            unmoved: decode_partitions("keys.unmoved", &message.unmoved)?,
         };
-        Ok(Self::Keys { request: RequestId::from_bits(message.request), body: Box::new(asked) })
+        Ok(Self::Keys { request: RequestId::from_bits(message.request), body: Box::new(body) })
     }
 }
 
 impl KeysAnswered {
-    pub(super) fn of(request: RequestId, page: Option<&KeysPage>) -> Self {
+    pub(super) fn new(request: RequestId, page: Option<&KeysPage>) -> Self {
         let page = page.map(|page| KeysPageMessage {
             generation: page.generation.0,
             shards: page.shards.into(),
             is_building: page.is_building,
-            partitions: numbers(&page.partitions),
+            partitions: encode_partitions(&page.partitions),
             entries: page.entries.iter().map(Into::into).collect(),
-            reached: page.end_key.as_ref().map(|reached| reached.as_bytes().clone()),
+            reached: page.end_key.as_ref().map(|end_key| end_key.as_bytes().clone()),
             evidence: page.evidence.as_ref().map(Into::into),
         });
         Self { request: request.to_bits(), page }
@@ -78,9 +78,9 @@ impl TryFrom<KeysPageMessage> for KeysPage {
             generation: Generation(page.generation),
             shards: positive_byte("keys_page.shards", page.shards)?,
             is_building: page.is_building,
-            partitions: partitions("keys_page.partitions", &page.partitions)?,
+            partitions: decode_partitions("keys_page.partitions", &page.partitions)?,
             entries: page.entries.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
-            end_key: page.reached.map(|reached| key("keys_page.reached", reached)).transpose()?,
+            end_key: page.reached.map(|end_key| key("keys_page.reached", end_key)).transpose()?,
             evidence: page.evidence.map(TryInto::try_into).transpose()?,
         })
     }

@@ -1,4 +1,4 @@
-//! Questions to the index of a collection, and its answers.
+//! Queries to a collection's index, and their responses.
 
 use stator_core::object::Container;
 use stator_core::protocol::members::{
@@ -7,7 +7,7 @@ use stator_core::protocol::members::{
 use stator_core::time::Stamp;
 use stator_core::types::{Rank, Score, ScoreRange};
 
-use super::field::{known, within};
+use super::field::{in_range, known_kind};
 use super::generated::peer::{
     IndexAnswerMessage, IndexQueryMessage, RankMessage, ScoreRangeMessage,
 };
@@ -19,7 +19,7 @@ impl From<&Rank> for RankMessage {
     }
 }
 
-fn rank(message: RankMessage) -> Rank {
+fn decode_rank(message: RankMessage) -> Rank {
     (Score(message.score), message.name)
 }
 
@@ -51,20 +51,20 @@ impl TryFrom<IndexQueryMessage> for IndexQuery {
                     min: Score(min),
                     max: Score(max),
                     is_descending,
-                    after: after.map(rank),
+                    after: after.map(decode_rank),
                 };
                 Ok::<_, WireError>((
                     range,
-                    within("index_query.limit", limit, 0, MAX_RANKED_MEMBERS)?,
+                    in_range("index_query.limit", limit, 0, MAX_RANKED_MEMBERS)?,
                 ))
             });
         Ok(Self {
-            container: known(
+            container: known_kind(
                 "index_query.container",
                 Container::ALL.get(query.container as usize).copied(),
             )?,
             floor: Stamp::from_bits(query.floor),
-            width: within("index_query.width", query.width, 1, Filter::MAX_WIDTH)?
+            width: in_range("index_query.width", query.width, 1, Filter::MAX_WIDTH)?
                 .next_power_of_two(),
             range: range.transpose()?,
         })
@@ -72,9 +72,9 @@ impl TryFrom<IndexQueryMessage> for IndexQuery {
 }
 
 impl From<&IndexResponse> for IndexAnswerMessage {
-    fn from(answer: &IndexResponse) -> Self {
-        let IndexResponse::Ready(page) = answer else {
-            return Self { is_building: *answer == IndexResponse::Building, ..Self::default() };
+    fn from(response: &IndexResponse) -> Self {
+        let IndexResponse::Ready(page) = response else {
+            return Self { is_building: *response == IndexResponse::Building, ..Self::default() };
         };
         let members = page.members.iter().map(Into::into).collect();
         Self { is_building: false, filter: Some(page.filter.encode()), count: page.count, members }
@@ -82,13 +82,13 @@ impl From<&IndexResponse> for IndexAnswerMessage {
 }
 
 impl From<IndexAnswerMessage> for IndexResponse {
-    fn from(answer: IndexAnswerMessage) -> Self {
-        match answer.filter.as_deref().and_then(Filter::decode) {
+    fn from(response: IndexAnswerMessage) -> Self {
+        match response.filter.as_deref().and_then(Filter::decode) {
             Some(filter) => {
-                let members = answer.members.into_iter().map(rank).collect();
-                Self::Ready(IndexPage { count: answer.count, filter, members })
+                let members = response.members.into_iter().map(decode_rank).collect();
+                Self::Ready(IndexPage { count: response.count, filter, members })
             }
-            None if answer.is_building => Self::Building,
+            None if response.is_building => Self::Building,
             None => Self::Unavailable,
         }
     }

@@ -6,7 +6,7 @@ use stator_core::membership::facts::FactsDigest;
 use stator_core::ring::RingVersion;
 use stator_core::time::{Instant, Now, WallTime};
 
-use super::field::{known, required};
+use super::field::{known_kind, required};
 use super::generated::peer::{
     Clock, Delta, FactsDigestMessage, Heartbeat, MembershipFrame, Push, Register,
     membership_frame::Kind as MembershipKind,
@@ -14,17 +14,17 @@ use super::generated::peer::{
 use crate::error::WireError;
 
 impl From<ClockSample> for Clock {
-    fn from(ClockSample { sent_at: sent, echo }: ClockSample) -> Self {
+    fn from(ClockSample { sent_at, echo }: ClockSample) -> Self {
         let echo = echo.map(Instant::as_micros);
-        Self { instant: sent.instant.as_micros(), wall: sent.wall.as_millis(), echo }
+        Self { instant: sent_at.instant.as_micros(), wall: sent_at.wall.as_millis(), echo }
     }
 }
 
 impl From<Clock> for ClockSample {
     fn from(Clock { instant, wall, echo }: Clock) -> Self {
-        let sent =
+        let sent_at =
             Now { instant: Instant::from_micros(instant), wall: WallTime::from_millis(wall) };
-        Self { sent_at: sent, echo: echo.map(Instant::from_micros) }
+        Self { sent_at, echo: echo.map(Instant::from_micros) }
     }
 }
 
@@ -33,17 +33,17 @@ impl From<&MembershipMessage> for MembershipFrame {
         let kind = match message {
             &MembershipMessage::Heartbeat {
                 sequence,
-                echo: heard,
-                wants_response: wants_answer,
-                feature_level: supports,
+                echo,
+                wants_response,
+                feature_level,
                 clock,
             } => {
                 let clock = clock.map(Into::into);
                 MembershipKind::Heartbeat(Heartbeat {
                     sequence,
-                    heard,
-                    wants_answer,
-                    supports,
+                    heard: echo,
+                    wants_answer: wants_response,
+                    supports: feature_level,
                     clock,
                 })
             }
@@ -69,18 +69,18 @@ impl TryFrom<MembershipFrame> for MembershipMessage {
     type Error = WireError;
 
     fn try_from(frame: MembershipFrame) -> Result<Self, WireError> {
-        Ok(match known("membership_message.kind", frame.kind)? {
+        Ok(match known_kind("membership_message.kind", frame.kind)? {
             MembershipKind::Heartbeat(Heartbeat {
                 sequence,
-                heard,
-                wants_answer,
-                supports,
+                heard: echo,
+                wants_answer: wants_response,
+                supports: feature_level,
                 clock,
             }) => Self::Heartbeat {
                 sequence,
-                echo: heard,
-                wants_response: wants_answer,
-                feature_level: supports,
+                echo,
+                wants_response,
+                feature_level,
                 clock: clock.map(Into::into),
             },
             MembershipKind::Probe(fingerprint) => Self::Probe { fingerprint },

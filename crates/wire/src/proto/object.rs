@@ -6,7 +6,7 @@ use stator_core::protocol::request::NewValue;
 use stator_core::time::WallTime;
 use stator_core::types::Change;
 
-use super::field::known;
+use super::field::known_kind;
 use super::generated::common::{
     ContentMessage, UserEntry, ValueMessage, content_message::Kind as ContentKind,
 };
@@ -27,7 +27,7 @@ impl TryFrom<ContentMessage> for Content {
     type Error = WireError;
 
     fn try_from(content: ContentMessage) -> Result<Self, WireError> {
-        match known("content.kind", content.kind)? {
+        match known_kind("content.kind", content.kind)? {
             ContentKind::Value(value) => Ok(Self::Value(value.try_into()?)),
             ContentKind::Tombstone(()) => Ok(Self::Tombstone),
             ContentKind::Typed(_) => Err(WireError::UnknownKind { field: "content.kind" }),
@@ -78,9 +78,9 @@ impl TryFrom<ValueMessage> for Value {
 
     fn try_from(value: ValueMessage) -> Result<Self, WireError> {
         let user: Vec<_> = value.user.into_iter().map(|entry| (entry.name, entry.text)).collect();
-        // Nobody could decode a state that was minted with unsorted metadata.
+        // A state minted with unsorted metadata would be undecodable.
         if !user.is_sorted_by(|a, b| a.0 < b.0) {
-            return Err(WireError::Disordered { field: "value.user" });
+            return Err(WireError::Unsorted { field: "value.user" });
         }
         let expires_at = value.expires_at.map(WallTime::from_millis);
         let metadata = Metadata { content_type: value.content_type, user, expires_at };

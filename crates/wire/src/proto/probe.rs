@@ -8,13 +8,15 @@ use stator_core::time::Instant;
 
 use super::generated::peer::{MarkMessage, Probe, ProbeAnswered, ProcessTimeMessage};
 
-pub(super) fn from_mark(mark: Mark) -> Option<MarkMessage> {
+pub(super) fn encode_mark(mark: Mark) -> Option<MarkMessage> {
     (mark != Mark::default()).then_some(MarkMessage { boot: mark.boot.0, syncs: mark.syncs })
 }
 
 /// Older releases send no mark.
-pub(super) fn mark(message: Option<MarkMessage>) -> Mark {
-    message.map(|it| Mark { boot: BootNumber(it.boot), syncs: it.syncs }).unwrap_or_default()
+pub(super) fn decode_mark(message: Option<MarkMessage>) -> Mark {
+    message
+        .map(|message| Mark { boot: BootNumber(message.boot), syncs: message.syncs })
+        .unwrap_or_default()
 }
 
 impl From<ProcessTime> for ProcessTimeMessage {
@@ -30,38 +32,38 @@ impl From<ProcessTimeMessage> for ProcessTime {
 }
 
 impl Probe {
-    pub(super) fn of(request: RequestId, shard: u8, mark: Mark) -> Self {
-        Self { request: request.to_bits(), shard: shard.into(), mark: from_mark(mark) }
+    pub(super) fn new(request: RequestId, shard: u8, mark: Mark) -> Self {
+        Self { request: request.to_bits(), shard: shard.into(), mark: encode_mark(mark) }
     }
 }
 
 impl From<Probe> for ShardMessage {
     fn from(message: Probe) -> Self {
         let request = RequestId::from_bits(message.request);
-        Self::Probe { request, shard: message.shard as u8, mark: mark(message.mark) }
+        Self::Probe { request, shard: message.shard as u8, mark: decode_mark(message.mark) }
     }
 }
 
 impl ProbeAnswered {
-    pub(super) fn of(request: RequestId, answer: ProbeResponse) -> Self {
+    pub(super) fn new(request: RequestId, response: ProbeResponse) -> Self {
         Self {
             request: request.to_bits(),
-            shard: answer.shard.into(),
-            shards: answer.shards.into(),
-            time: Some(answer.time.into()),
-            witnessed: from_mark(answer.witnessed),
+            shard: response.shard.into(),
+            shards: response.shards.into(),
+            time: Some(response.time.into()),
+            witnessed: encode_mark(response.witnessed),
         }
     }
 }
 
 impl From<ProbeAnswered> for ShardMessage {
     fn from(message: ProbeAnswered) -> Self {
-        let answer = ProbeResponse {
+        let response = ProbeResponse {
             shard: message.shard as u8,
             shards: message.shards as u8,
             time: message.time.map(Into::into).unwrap_or_default(),
-            witnessed: mark(message.witnessed),
+            witnessed: decode_mark(message.witnessed),
         };
-        Self::ProbeResponse { request: RequestId::from_bits(message.request), response: answer }
+        Self::ProbeResponse { request: RequestId::from_bits(message.request), response }
     }
 }

@@ -4,14 +4,14 @@ use bytes::{Bytes, BytesMut};
 use prost::Message;
 
 use super::append;
-use super::field::known;
+use super::field::known_kind;
 use super::generated::peer::pub_sub_frame::Kind;
 use super::generated::peer::{CountSubscribers, PubSubFrame, Publish, SubscriberCounts};
 use crate::error::WireError;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PubSubMessage {
-    /// For the receiver's own subscribers. It is neither acknowledged nor passed on.
+    /// A message for the receiver's local subscribers. It is neither acknowledged nor forwarded.
     Publish { channel: Bytes, payload: Bytes },
     /// Asks how many subscribers each channel has at the receiver.
     Count { id: u64, channels: Vec<Bytes> },
@@ -29,7 +29,7 @@ pub fn encode_pubsub(message: &PubSubMessage, out: &mut BytesMut) {
 }
 
 pub fn decode_pubsub(bytes: Bytes) -> Result<PubSubMessage, WireError> {
-    Ok(match known("pubsub.kind", PubSubFrame::decode(bytes)?.kind)? {
+    Ok(match known_kind("pubsub.kind", PubSubFrame::decode(bytes)?.kind)? {
         Kind::Publish(Publish { channel, payload }) => PubSubMessage::Publish { channel, payload },
         Kind::Count(CountSubscribers { id, channels }) => PubSubMessage::Count { id, channels },
         Kind::Counts(SubscriberCounts { id, counts }) => PubSubMessage::Counts { id, counts },

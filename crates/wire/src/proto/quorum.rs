@@ -3,30 +3,30 @@
 use stator_core::quorum::{ImpossibleQuorum, Level, QuorumOptions};
 
 use super::code::Code;
-use super::field::{Field, byte, known};
+use super::field::{Field, byte, known_kind};
 use super::generated::common::{
     ImpossibleQuorumMessage, MoreThanReplicas, MoreThanWhole, QuorumMessage,
     impossible_quorum_message::Kind as ImpossibleKind,
 };
 use crate::error::WireError;
 
-/// Levels are numbers: counts up to 255 stand for themselves, and named levels follow.
-const ONE: u32 = 256;
-const QUORUM: u32 = 257;
-const ALL: u32 = 258;
+/// Wire codes for levels: 0 to 255 are literal counts, and the named levels follow.
+const LEVEL_ONE: u32 = 256;
+const LEVEL_QUORUM: u32 = 257;
+const LEVEL_ALL: u32 = 258;
 
-/// The names that the core gives to quorums.
+/// The names of the quorum options, as the core spells them.
 const NAMES: [&str; 6] = ["r", "pr", "w", "pw", "dw", "node_confirms"];
 
 impl From<&QuorumOptions> for QuorumMessage {
     fn from(options: &QuorumOptions) -> Self {
         Self {
-            r: options.r.map(from_level),
-            pr: options.pr.map(from_level),
-            w: options.w.map(from_level),
-            pw: options.pw.map(from_level),
-            dw: options.dw.map(from_level),
-            node_confirms: options.node_confirms.map(from_level),
+            r: options.r.map(encode_level),
+            pr: options.pr.map(encode_level),
+            w: options.w.map(encode_level),
+            pw: options.pw.map(encode_level),
+            dw: options.dw.map(encode_level),
+            node_confirms: options.node_confirms.map(encode_level),
             mode: options.mode.map(Code::code),
         }
     }
@@ -37,32 +37,32 @@ impl TryFrom<QuorumMessage> for QuorumOptions {
 
     fn try_from(message: QuorumMessage) -> Result<Self, WireError> {
         Ok(Self {
-            r: level("quorum.r", message.r)?,
-            pr: level("quorum.pr", message.pr)?,
-            w: level("quorum.w", message.w)?,
-            pw: level("quorum.pw", message.pw)?,
-            dw: level("quorum.dw", message.dw)?,
-            node_confirms: level("quorum.node_confirms", message.node_confirms)?,
-            mode: message.mode.map(|mode| Code::of_code("quorum.mode", mode)).transpose()?,
+            r: decode_level("quorum.r", message.r)?,
+            pr: decode_level("quorum.pr", message.pr)?,
+            w: decode_level("quorum.w", message.w)?,
+            pw: decode_level("quorum.pw", message.pw)?,
+            dw: decode_level("quorum.dw", message.dw)?,
+            node_confirms: decode_level("quorum.node_confirms", message.node_confirms)?,
+            mode: message.mode.map(|mode| Code::from_code("quorum.mode", mode)).transpose()?,
         })
     }
 }
 
-fn from_level(level: Level) -> u32 {
+fn encode_level(level: Level) -> u32 {
     match level {
         Level::Count(count) => u32::from(count),
-        Level::One => ONE,
-        Level::Quorum => QUORUM,
-        Level::All => ALL,
+        Level::One => LEVEL_ONE,
+        Level::Quorum => LEVEL_QUORUM,
+        Level::All => LEVEL_ALL,
     }
 }
 
-fn level(field: Field, value: Option<u32>) -> Result<Option<Level>, WireError> {
+fn decode_level(field: Field, value: Option<u32>) -> Result<Option<Level>, WireError> {
     let Some(value) = value else { return Ok(None) };
     match value {
-        ONE => Ok(Some(Level::One)),
-        QUORUM => Ok(Some(Level::Quorum)),
-        ALL => Ok(Some(Level::All)),
+        LEVEL_ONE => Ok(Some(Level::One)),
+        LEVEL_QUORUM => Ok(Some(Level::Quorum)),
+        LEVEL_ALL => Ok(Some(Level::All)),
         _ => match u8::try_from(value) {
             Ok(count) => Ok(Some(Level::Count(count))),
             Err(_) => Err(WireError::UnknownValue { field, value: value.into() }),
@@ -71,26 +71,23 @@ fn level(field: Field, value: Option<u32>) -> Result<Option<Level>, WireError> {
 }
 
 impl From<&ImpossibleQuorum> for ImpossibleQuorumMessage {
-    fn from(impossible: &ImpossibleQuorum) -> Self {
-        let kind = match *impossible {
-            ImpossibleQuorum::MoreThanReplicas { name, requested: asked, n } => {
+    fn from(error: &ImpossibleQuorum) -> Self {
+        let kind = match *error {
+            ImpossibleQuorum::MoreThanReplicas { name, requested, n } => {
                 ImpossibleKind::MoreThanReplicas(MoreThanReplicas {
                     name: name.to_owned(),
-                    asked: asked.into(),
+                    asked: requested.into(),
                     n: n.into(),
                 })
             }
-            ImpossibleQuorum::MoreThanTotal {
-                name,
-                requested: asked,
-                total_name: whole_name,
-                total: whole,
-            } => ImpossibleKind::MoreThanWhole(MoreThanWhole {
-                name: name.to_owned(),
-                asked: asked.into(),
-                whole_name: whole_name.to_owned(),
-                whole: whole.into(),
-            }),
+            ImpossibleQuorum::MoreThanTotal { name, requested, total_name, total } => {
+                ImpossibleKind::MoreThanWhole(MoreThanWhole {
+                    name: name.to_owned(),
+                    asked: requested.into(),
+                    whole_name: total_name.to_owned(),
+                    whole: total.into(),
+                })
+            }
             ImpossibleQuorum::Zero { name } => ImpossibleKind::Zero(name.to_owned()),
         };
         Self { kind: Some(kind) }
@@ -101,25 +98,25 @@ impl TryFrom<ImpossibleQuorumMessage> for ImpossibleQuorum {
     type Error = WireError;
 
     fn try_from(message: ImpossibleQuorumMessage) -> Result<Self, WireError> {
-        match known("impossible_quorum.kind", message.kind)? {
-            ImpossibleKind::MoreThanReplicas(part) => Ok(Self::MoreThanReplicas {
-                name: name("impossible_quorum.name", &part.name)?,
-                requested: byte("impossible_quorum.asked", part.asked)?,
-                n: byte("impossible_quorum.n", part.n)?,
+        match known_kind("impossible_quorum.kind", message.kind)? {
+            ImpossibleKind::MoreThanReplicas(details) => Ok(Self::MoreThanReplicas {
+                name: option_name("impossible_quorum.name", &details.name)?,
+                requested: byte("impossible_quorum.asked", details.asked)?,
+                n: byte("impossible_quorum.n", details.n)?,
             }),
-            ImpossibleKind::MoreThanWhole(part) => Ok(Self::MoreThanTotal {
-                name: name("impossible_quorum.name", &part.name)?,
-                requested: byte("impossible_quorum.asked", part.asked)?,
-                total_name: name("impossible_quorum.whole_name", &part.whole_name)?,
-                total: byte("impossible_quorum.whole", part.whole)?,
+            ImpossibleKind::MoreThanWhole(details) => Ok(Self::MoreThanTotal {
+                name: option_name("impossible_quorum.name", &details.name)?,
+                requested: byte("impossible_quorum.asked", details.asked)?,
+                total_name: option_name("impossible_quorum.whole_name", &details.whole_name)?,
+                total: byte("impossible_quorum.whole", details.whole)?,
             }),
             ImpossibleKind::Zero(text) => {
-                Ok(Self::Zero { name: name("impossible_quorum.name", &text)? })
+                Ok(Self::Zero { name: option_name("impossible_quorum.name", &text)? })
             }
         }
     }
 }
 
-fn name(field: Field, text: &str) -> Result<&'static str, WireError> {
+fn option_name(field: Field, text: &str) -> Result<&'static str, WireError> {
     NAMES.into_iter().find(|name| *name == text).ok_or(WireError::UnknownKind { field })
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use stator_core::membership::register::{Ballot, RegisterMessage, Votes};
 use stator_core::ring::{Ring, RingVersion};
 
-use super::field::{Field, known, required};
+use super::field::{Field, known_kind, required};
 use super::generated::peer::{
     BallotMessage, Promise, RegisterFrame, TakenMessage, VotesMessage,
     register_frame::Kind as RegisterKind,
@@ -18,7 +18,7 @@ impl From<Ballot> for BallotMessage {
     }
 }
 
-fn ballot(field: Field, message: Option<BallotMessage>) -> Result<Ballot, WireError> {
+fn decode_ballot(field: Field, message: Option<BallotMessage>) -> Result<Ballot, WireError> {
     let BallotMessage { round, node } = required(field, message)?;
     Ok(Ballot { round, node })
 }
@@ -32,9 +32,9 @@ impl From<&(Ballot, Arc<Ring>)> for TakenMessage {
 impl TryFrom<TakenMessage> for (Ballot, Arc<Ring>) {
     type Error = WireError;
 
-    fn try_from(taken: TakenMessage) -> Result<Self, WireError> {
-        let ballot = ballot("taken.ballot", taken.ballot)?;
-        Ok((ballot, Arc::new(required("taken.ring", taken.ring)?.try_into()?)))
+    fn try_from(message: TakenMessage) -> Result<Self, WireError> {
+        let ballot = decode_ballot("taken.ballot", message.ballot)?;
+        Ok((ballot, Arc::new(required("taken.ring", message.ring)?.try_into()?)))
     }
 }
 
@@ -43,8 +43,8 @@ impl From<&RegisterMessage> for RegisterFrame {
         let (ballot, kind) = match message {
             RegisterMessage::Prepare { ballot } => (ballot, RegisterKind::Prepare(())),
             RegisterMessage::Promise { ballot, accepted } => {
-                let taken = accepted.as_ref().map(TakenMessage::from);
-                (ballot, RegisterKind::Promise(Promise { taken }))
+                let accepted = accepted.as_ref().map(TakenMessage::from);
+                (ballot, RegisterKind::Promise(Promise { taken: accepted }))
             }
             RegisterMessage::Accept { ballot, ring } => {
                 (ballot, RegisterKind::Accept(ring.as_ref().into()))
@@ -62,12 +62,12 @@ impl TryFrom<RegisterFrame> for RegisterMessage {
     type Error = WireError;
 
     fn try_from(frame: RegisterFrame) -> Result<Self, WireError> {
-        let kind = known("register.kind", frame.kind)?;
-        let proposal = ballot("register.ballot", frame.ballot)?;
+        let kind = known_kind("register.kind", frame.kind)?;
+        let proposal = decode_ballot("register.ballot", frame.ballot)?;
         Ok(match kind {
             RegisterKind::Prepare(()) => Self::Prepare { ballot: proposal },
-            RegisterKind::Promise(Promise { taken }) => {
-                let accepted = taken.map(TryInto::try_into).transpose()?;
+            RegisterKind::Promise(Promise { taken: accepted }) => {
+                let accepted = accepted.map(TryInto::try_into).transpose()?;
                 Self::Promise { ballot: proposal, accepted }
             }
             RegisterKind::Accept(ring) => {
@@ -75,7 +75,7 @@ impl TryFrom<RegisterFrame> for RegisterMessage {
             }
             RegisterKind::Accepted(()) => Self::Accepted { ballot: proposal },
             RegisterKind::Refused(promised) => {
-                let promised = ballot("register.promised", Some(promised))?;
+                let promised = decode_ballot("register.promised", Some(promised))?;
                 Self::Refused { ballot: proposal, promised }
             }
         })
@@ -100,7 +100,7 @@ impl TryFrom<VotesMessage> for Votes {
         Ok(Self {
             sequence: votes.sequence,
             base: RingVersion(votes.base),
-            promised: ballot("votes.promised", votes.promised)?,
+            promised: decode_ballot("votes.promised", votes.promised)?,
             accepted: votes.taken.map(TryInto::try_into).transpose()?,
         })
     }

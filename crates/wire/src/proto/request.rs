@@ -8,7 +8,9 @@ use stator_core::protocol::request::{
     PutRequest, PutResponse, ReplicaCounts,
 };
 
-use super::field::{bucket, byte, from_object_key, key, object_key, partition, required, within};
+use super::field::{
+    bucket, byte, encode_object_key, in_range, key, object_key, partition, required,
+};
 use super::generated::common::{AnsweredMessage, PutReplyMessage, PutRequestMessage};
 use super::generated::peer::{
     EvidenceMessage, FirstMember, ListEntryMessage, ListPageMessage, ListRequestMessage,
@@ -17,15 +19,15 @@ use super::generated::peer::{
 use crate::error::WireError;
 
 impl From<&PutRequest> for PutRequestMessage {
-    fn from(asked: &PutRequest) -> Self {
-        let (bucket, key) = from_object_key(&asked.key);
+    fn from(request: &PutRequest) -> Self {
+        let (bucket, key) = encode_object_key(&request.key);
         Self {
             bucket,
             key,
-            context: asked.context.as_ref().map(SealedContext::to_bytes),
-            value: Some((&asked.value).into()),
-            quorum: Some((&asked.quorum).into()),
-            is_above_seen: asked.precedence == Precedence::AboveSeen,
+            context: request.context.as_ref().map(SealedContext::to_bytes),
+            value: Some((&request.value).into()),
+            quorum: Some((&request.quorum).into()),
+            is_above_seen: request.precedence == Precedence::AboveSeen,
         }
     }
 }
@@ -33,13 +35,13 @@ impl From<&PutRequest> for PutRequestMessage {
 impl TryFrom<PutRequestMessage> for PutRequest {
     type Error = WireError;
 
-    fn try_from(asked: PutRequestMessage) -> Result<Self, WireError> {
+    fn try_from(message: PutRequestMessage) -> Result<Self, WireError> {
         Ok(Self {
-            key: object_key("put_order.key", (asked.bucket, asked.key))?,
-            context: asked.context.map(SealedContext::new),
-            value: required("put_order.value", asked.value)?.try_into()?,
-            quorum: required("put_order.quorum", asked.quorum)?.try_into()?,
-            precedence: if asked.is_above_seen {
+            key: object_key("put_order.key", (message.bucket, message.key))?,
+            context: message.context.map(SealedContext::new),
+            value: required("put_order.value", message.value)?.try_into()?,
+            quorum: required("put_order.quorum", message.quorum)?.try_into()?,
+            precedence: if message.is_above_seen {
                 Precedence::AboveSeen
             } else {
                 Precedence::Newest
@@ -49,15 +51,15 @@ impl TryFrom<PutRequestMessage> for PutRequest {
 }
 
 impl From<&PutResponse> for PutReplyMessage {
-    fn from(reply: &PutResponse) -> Self {
-        let VersionCounts { values, deletions } = reply.versions.unwrap_or_default();
-        let answered = Some((&reply.replicas).into());
+    fn from(response: &PutResponse) -> Self {
+        let VersionCounts { values, deletions } = response.versions.unwrap_or_default();
+        let replicas = Some((&response.replicas).into());
         Self {
-            context: reply.context.to_bytes(),
-            answered,
+            context: response.context.to_bytes(),
+            answered: replicas,
             values,
             deletions,
-            row: reply.row.clone(),
+            row: response.row.clone(),
         }
     }
 }
@@ -65,27 +67,27 @@ impl From<&PutResponse> for PutReplyMessage {
 impl TryFrom<PutReplyMessage> for PutResponse {
     type Error = WireError;
 
-    fn try_from(reply: PutReplyMessage) -> Result<Self, WireError> {
-        let answered = required("put_reply.answered", reply.answered)?.try_into()?;
+    fn try_from(message: PutReplyMessage) -> Result<Self, WireError> {
+        let replicas = required("put_reply.answered", message.answered)?.try_into()?;
         let versions =
-            VersionCounts { values: reply.values, deletions: reply.deletions }.if_multiple();
+            VersionCounts { values: message.values, deletions: message.deletions }.if_multiple();
         Ok(Self {
-            context: SealedContext::new(reply.context),
-            replicas: answered,
+            context: SealedContext::new(message.context),
+            replicas,
             versions,
-            row: reply.row,
+            row: message.row,
         })
     }
 }
 
 impl From<&ReplicaCounts> for AnsweredMessage {
-    fn from(answered: &ReplicaCounts) -> Self {
+    fn from(replicas: &ReplicaCounts) -> Self {
         Self {
-            primaries: answered.primaries.into(),
-            fallbacks: answered.fallbacks.into(),
-            durable: answered.durable.into(),
-            wanted: answered.configured.into(),
-            existing: answered.existing.into(),
+            primaries: replicas.primaries.into(),
+            fallbacks: replicas.fallbacks.into(),
+            durable: replicas.durable.into(),
+            wanted: replicas.configured.into(),
+            existing: replicas.existing.into(),
         }
     }
 }
@@ -96,10 +98,10 @@ impl TryFrom<AnsweredMessage> for ReplicaCounts {
     fn try_from(message: AnsweredMessage) -> Result<Self, WireError> {
         let primaries = byte("answered.primaries", message.primaries)?;
         // The two are added when they are displayed, so their sum must fit too.
-        let rest = u32::from(u8::MAX - primaries);
+        let max_fallbacks = u32::from(u8::MAX - primaries);
         Ok(Self {
             primaries,
-            fallbacks: within("answered.fallbacks", message.fallbacks, 0, rest)? as u8,
+            fallbacks: in_range("answered.fallbacks", message.fallbacks, 0, max_fallbacks)? as u8,
             durable: byte("answered.durable", message.durable)?,
             configured: byte("answered.wanted", message.wanted)?,
             existing: byte("answered.existing", message.existing)?,
@@ -108,20 +110,20 @@ impl TryFrom<AnsweredMessage> for ReplicaCounts {
 }
 
 impl From<&ListRequest> for ListRequestMessage {
-    fn from(asked: &ListRequest) -> Self {
+    fn from(request: &ListRequest) -> Self {
         Self {
-            bucket: asked.bucket.as_bytes().clone(),
-            partition: asked.partition.get(),
-            after: asked.after.as_ref().map(|position| position.0.clone()),
-            limit: asked.limit,
-            members: asked.members.as_ref().map(|members| members.key.as_bytes().clone()),
-            round: asked.members.as_ref().map_or(0, |members| members.round.0),
-            query: asked
+            bucket: request.bucket.as_bytes().clone(),
+            partition: request.partition.get(),
+            after: request.after.as_ref().map(|position| position.0.clone()),
+            limit: request.limit,
+            members: request.members.as_ref().map(|members| members.key.as_bytes().clone()),
+            round: request.members.as_ref().map_or(0, |members| members.round.0),
+            query: request
                 .members
                 .as_ref()
                 .and_then(|members| members.query.as_ref())
                 .map(Into::into),
-            quorum: Some((&asked.quorum).into()),
+            quorum: Some((&request.quorum).into()),
         }
     }
 }
@@ -129,16 +131,21 @@ impl From<&ListRequest> for ListRequestMessage {
 impl TryFrom<ListRequestMessage> for ListRequest {
     type Error = WireError;
 
-    fn try_from(asked: ListRequestMessage) -> Result<Self, WireError> {
-        let of = asked.members.map(|name| key("list_order.members", name)).transpose()?;
-        let query = asked.query.map(TryInto::try_into).transpose()?;
+    fn try_from(message: ListRequestMessage) -> Result<Self, WireError> {
+        let collection_key =
+            message.members.map(|name| key("list_order.members", name)).transpose()?;
+        let query = message.query.map(TryInto::try_into).transpose()?;
         Ok(Self {
-            members: of.map(|key| MemberListing { key, round: CollectRound(asked.round), query }),
-            bucket: bucket("list_order.bucket", asked.bucket)?,
-            partition: partition("list_order.partition", asked.partition)?,
-            after: asked.after.map(ListPosition),
-            limit: within("list_order.limit", asked.limit, 1, u32::MAX)?,
-            quorum: required("list_order.quorum", asked.quorum)?.try_into()?,
+            members: collection_key.map(|key| MemberListing {
+                key,
+                round: CollectRound(message.round),
+                query,
+            }),
+            bucket: bucket("list_order.bucket", message.bucket)?,
+            partition: partition("list_order.partition", message.partition)?,
+            after: message.after.map(ListPosition),
+            limit: in_range("list_order.limit", message.limit, 1, u32::MAX)?,
+            quorum: required("list_order.quorum", message.quorum)?.try_into()?,
         })
     }
 }
@@ -206,7 +213,7 @@ impl TryFrom<EvidenceMessage> for Evidence {
 
 impl From<&ListEntry> for ListEntryMessage {
     fn from(entry: &ListEntry) -> Self {
-        let (bucket, key) = from_object_key(&entry.key);
+        let (bucket, key) = encode_object_key(&entry.key);
         let (position, outline) = (entry.position.0.clone(), entry.outline.encode());
         Self { position, bucket, key, outline, bytes: entry.bytes, is_emptied: entry.is_emptied }
     }
@@ -236,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_keeps_its_evidence() {
+    fn list_page_round_trips_evidence() {
         let evidence = Evidence {
             rounds: [(Partition::new(3), CollectRound(7))].into(),
             first_members: [(Key::new("cart".into()).expect("a key"), 9)].into(),

@@ -1,11 +1,11 @@
-//! Why a forwarded request was not carried out.
+//! Encodes and decodes the errors of forwarded requests.
 
 use stator_core::protocol::collect::CollectRound;
 use stator_core::protocol::request::RequestError;
 use stator_core::types::{Kind, TypeError};
 
 use super::code::Code;
-use super::field::{byte, known, partition};
+use super::field::{byte, known_kind, partition};
 use super::generated::common::{
     RequestErrorMessage, Shortfall, Siblings, TypeErrorMessage,
     request_error_message::Kind as ErrorKind,
@@ -14,17 +14,19 @@ use crate::error::WireError;
 
 impl From<&TypeError> for TypeErrorMessage {
     fn from(error: &TypeError) -> Self {
-        let with = |code| Self { code, ..Self::default() };
+        let with_code = |code| Self { code, ..Self::default() };
         match error {
-            TypeError::WrongType { found, asked } => {
-                Self { found: found.map(|found| found as u32), asked: *asked as u32, ..with(0) }
-            }
-            TypeError::NotANumber => with(1),
-            TypeError::Overflow => with(2),
-            TypeError::Full => with(3),
-            TypeError::Unsure => with(4),
-            TypeError::Invalid(why) => Self { why: why.clone(), ..with(5) },
-            TypeError::Unsupported(why) => Self { why: why.clone(), ..with(6) },
+            TypeError::WrongType { found: actual, asked: requested } => Self {
+                found: actual.map(|kind| kind as u32),
+                asked: *requested as u32,
+                ..with_code(0)
+            },
+            TypeError::NotANumber => with_code(1),
+            TypeError::Overflow => with_code(2),
+            TypeError::Full => with_code(3),
+            TypeError::Unsure => with_code(4),
+            TypeError::Invalid(reason) => Self { why: reason.clone(), ..with_code(5) },
+            TypeError::Unsupported(reason) => Self { why: reason.clone(), ..with_code(6) },
         }
     }
 }
@@ -33,7 +35,8 @@ impl TryFrom<TypeErrorMessage> for TypeError {
     type Error = WireError;
 
     fn try_from(message: TypeErrorMessage) -> Result<Self, WireError> {
-        let kind = |place: u32| known("type_error.kind", Kind::ALL.get(place as usize).copied());
+        let kind =
+            |index: u32| known_kind("type_error.kind", Kind::ALL.get(index as usize).copied());
         Ok(match message.code {
             0 => Self::WrongType {
                 found: message.found.map(kind).transpose()?,
@@ -51,11 +54,11 @@ impl TryFrom<TypeErrorMessage> for TypeError {
 }
 
 impl Shortfall {
-    fn new(needed: u8, had: u8) -> Self {
-        Self { needed: needed.into(), had: had.into() }
+    fn new(needed: u8, actual: u8) -> Self {
+        Self { needed: needed.into(), had: actual.into() }
     }
 
-    fn numbers(self) -> Result<(u8, u8), WireError> {
+    fn decode(self) -> Result<(u8, u8), WireError> {
         Ok((byte("shortfall.needed", self.needed)?, byte("shortfall.had", self.had)?))
     }
 }
@@ -64,7 +67,7 @@ impl From<&RequestError> for RequestErrorMessage {
     fn from(error: &RequestError) -> Self {
         let kind = match *error {
             RequestError::Context(error) => ErrorKind::Context(error.code()),
-            RequestError::Quorum(ref impossible) => ErrorKind::Quorum(impossible.into()),
+            RequestError::Quorum(ref quorum_error) => ErrorKind::Quorum(quorum_error.into()),
             RequestError::NotEnoughReplicas { needed, reachable } => {
                 ErrorKind::NotEnoughReplicas(Shortfall::new(needed, reachable))
             }
@@ -78,10 +81,10 @@ impl From<&RequestError> for RequestErrorMessage {
             RequestError::Indeterminate { needed, acked } => {
                 ErrorKind::Indeterminate(Shortfall::new(needed, acked))
             }
-            RequestError::ReadTimeout { needed, received: answered } => {
-                ErrorKind::ReadTimeout(Shortfall::new(needed, answered))
+            RequestError::ReadTimeout { needed, received } => {
+                ErrorKind::ReadTimeout(Shortfall::new(needed, received))
             }
-            RequestError::Damaged(ref what) => ErrorKind::Damaged(what.clone()),
+            RequestError::Damaged(ref detail) => ErrorKind::Damaged(detail.clone()),
             RequestError::DiskReserve => ErrorKind::DiskReserve(()),
             RequestError::Changed { version } => ErrorKind::Changed(version),
             RequestError::MajorityOnly => ErrorKind::MajorityOnly(()),
@@ -104,13 +107,13 @@ impl TryFrom<RequestErrorMessage> for RequestError {
     type Error = WireError;
 
     fn try_from(error: RequestErrorMessage) -> Result<Self, WireError> {
-        Ok(match known("request_error.kind", error.kind)? {
+        Ok(match known_kind("request_error.kind", error.kind)? {
             ErrorKind::Context(code) => {
-                Self::Context(Code::of_code("request_error.context", code)?)
+                Self::Context(Code::from_code("request_error.context", code)?)
             }
-            ErrorKind::Quorum(impossible) => Self::Quorum(impossible.try_into()?),
+            ErrorKind::Quorum(quorum_error) => Self::Quorum(quorum_error.try_into()?),
             ErrorKind::NotEnoughReplicas(shortfall) => {
-                let (needed, reachable) = shortfall.numbers()?;
+                let (needed, reachable) = shortfall.decode()?;
                 Self::NotEnoughReplicas { needed, reachable }
             }
             ErrorKind::TooManySiblings(Siblings { siblings, max }) => {
@@ -118,20 +121,20 @@ impl TryFrom<RequestErrorMessage> for RequestError {
             }
             ErrorKind::Overloaded(()) if error.clocks_disagree => Self::ClocksDisagree,
             ErrorKind::Overloaded(()) => Self::Overloaded,
-            ErrorKind::Moving(number) => {
-                Self::Moving { partition: partition("request_error.moving", number)? }
+            ErrorKind::Moving(index) => {
+                Self::Moving { partition: partition("request_error.moving", index)? }
             }
             ErrorKind::NotMember(()) => Self::NotMember,
             ErrorKind::Expired(()) => Self::Expired,
             ErrorKind::Indeterminate(shortfall) => {
-                let (needed, acked) = shortfall.numbers()?;
+                let (needed, acked) = shortfall.decode()?;
                 Self::Indeterminate { needed, acked }
             }
             ErrorKind::ReadTimeout(shortfall) => {
-                let (needed, answered) = shortfall.numbers()?;
-                Self::ReadTimeout { needed, received: answered }
+                let (needed, received) = shortfall.decode()?;
+                Self::ReadTimeout { needed, received }
             }
-            ErrorKind::Damaged(what) => Self::Damaged(what),
+            ErrorKind::Damaged(detail) => Self::Damaged(detail),
             ErrorKind::DiskReserve(()) => Self::DiskReserve,
             ErrorKind::Changed(version) => Self::Changed { version },
             ErrorKind::MajorityOnly(()) => Self::MajorityOnly,

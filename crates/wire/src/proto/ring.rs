@@ -10,23 +10,23 @@ use stator_core::identity::NodeId;
 use stator_core::ring::{Member, ReplicaHistory, Ring, RingVersion, Walks, Weight};
 use stator_core::token::PartitionCount;
 
-use super::field::{Field, cluster, from_cluster, positive_byte, within};
+use super::field::{Field, cluster, encode_cluster, in_range, positive_byte};
 use super::generated::common::{MemberMessage, RingMessage};
 use crate::error::WireError;
 
 /// Ends a partition's list of replicas in the table.
-const END: u32 = 0;
+const END_OF_LIST: u32 = 0;
 
 impl From<&Ring> for RingMessage {
     fn from(ring: &Ring) -> Self {
         Self {
-            cluster: from_cluster(ring.cluster),
+            cluster: encode_cluster(ring.cluster),
             version: ring.version.0,
             replicas: ring.replicas.into(),
             partitions: ring.partitions.get(),
-            members: ring.members.iter().map(from_member).collect(),
+            members: ring.members.iter().map(encode_member).collect(),
             removed: ring.removed.iter().map(|node| node.get()).collect(),
-            table: from_table(ring),
+            table: encode_table(ring),
             dead: ring.dead.iter().map(|node| node.get()).collect(),
             forced: ring.forced.iter().map(|version| version.0).collect(),
             strong_databases: ring.strong_databases,
@@ -36,7 +36,7 @@ impl From<&Ring> for RingMessage {
     }
 }
 
-fn from_member((node, member): (&NodeId, &Member)) -> MemberMessage {
+fn encode_member((node, member): (&NodeId, &Member)) -> MemberMessage {
     MemberMessage {
         node: node.get(),
         name: member.name.clone(),
@@ -45,14 +45,14 @@ fn from_member((node, member): (&NodeId, &Member)) -> MemberMessage {
     }
 }
 
-fn from_table(ring: &Ring) -> Vec<u32> {
-    let places: BTreeMap<NodeId, u32> = ring.members.keys().copied().zip(1..).collect();
+fn encode_table(ring: &Ring) -> Vec<u32> {
+    let positions: BTreeMap<NodeId, u32> = ring.members.keys().copied().zip(1..).collect();
     let mut table = Vec::with_capacity(ring.table.iter().map(|replicas| replicas.len() + 1).sum());
     for replicas in &ring.table {
         table.extend(replicas.iter().map(|node| {
-            *places.get(node).expect("every node in the table of a ring is one of its members")
+            *positions.get(node).expect("every node in the table of a ring is one of its members")
         }));
-        table.push(END);
+        table.push(END_OF_LIST);
     }
     table
 }
@@ -63,23 +63,23 @@ impl TryFrom<RingMessage> for Ring {
     fn try_from(message: RingMessage) -> Result<Self, WireError> {
         let replicas = positive_byte("ring.replicas", message.replicas)?;
         let partitions = PartitionCount::new(message.partitions)?;
-        let members = members(message.members)?;
+        let members = decode_members(message.members)?;
         let removed: BTreeSet<_> = message.removed.into_iter().map(NodeId::new).collect();
         if members.keys().any(|node| removed.contains(node)) {
-            return Err(WireError::Disordered { field: "ring.removed" });
+            return Err(WireError::Unsorted { field: "ring.removed" });
         }
         let dead: BTreeSet<_> = message.dead.into_iter().map(NodeId::new).collect();
         if !dead.is_subset(&removed) {
-            return Err(WireError::Disordered { field: "ring.dead" });
+            return Err(WireError::Unsorted { field: "ring.dead" });
         }
         let replica_history = match (message.founding_replicas, message.lowest_replicas) {
             (0, 0) => None,
-            (founding, lowest) => Some(ReplicaHistory {
-                initial: positive_byte("ring.founding_replicas", founding)?,
+            (initial, lowest) => Some(ReplicaHistory {
+                initial: positive_byte("ring.founding_replicas", initial)?,
                 lowest: positive_byte("ring.lowest_replicas", lowest)?,
             }),
         };
-        let table = table(&message.table, partitions, replicas, &members)?;
+        let table = decode_table(&message.table, partitions, replicas, &members)?;
         Ok(Self {
             cluster: cluster("ring.cluster", &message.cluster)?,
             version: RingVersion(message.version),
@@ -98,52 +98,56 @@ impl TryFrom<RingMessage> for Ring {
 }
 
 /// Decodes the members, which must be strictly ascending, since the table refers to their positions.
-fn members(messages: Vec<MemberMessage>) -> Result<BTreeMap<NodeId, Member>, WireError> {
+fn decode_members(messages: Vec<MemberMessage>) -> Result<BTreeMap<NodeId, Member>, WireError> {
     if !messages.is_sorted_by(|a, b| a.node < b.node) {
-        return Err(WireError::Disordered { field: "ring.members" });
+        return Err(WireError::Unsorted { field: "ring.members" });
     }
     let member = |message: MemberMessage| {
-        let weight = weight("member.weight", message.weight)?;
+        let weight = decode_weight("member.weight", message.weight)?;
         let member = Member { name: message.name, zone: message.zone, weight };
         Ok((NodeId::new(message.node), member))
     };
     messages.into_iter().map(member).collect()
 }
 
-fn table(
+fn decode_table(
     packed: &[u32],
     partitions: PartitionCount,
-    most: u8,
+    max_replicas: u8,
     members: &BTreeMap<NodeId, Member>,
 ) -> Result<Vec<Vec<NodeId>>, WireError> {
     let expected = partitions.get() as usize;
-    let found = packed.iter().filter(|&&place| place == END).count();
-    if found != expected || packed.last() != Some(&END) {
-        return Err(WireError::Length { field: "ring.table", found, expected });
+    let actual = packed.iter().filter(|&&position| position == END_OF_LIST).count();
+    if actual != expected || packed.last() != Some(&END_OF_LIST) {
+        return Err(WireError::Length { field: "ring.table", actual, expected });
     }
     let nodes: Vec<NodeId> = members.keys().copied().collect();
     packed[..packed.len() - 1]
-        .split(|&place| place == END)
-        .map(|places| replicas(places, most, &nodes))
+        .split(|&position| position == END_OF_LIST)
+        .map(|positions| decode_replicas(positions, max_replicas, &nodes))
         .collect()
 }
 
-/// Decodes one partition's replicas: at least one, each a member, none twice.
-fn replicas(places: &[u32], most: u8, nodes: &[NodeId]) -> Result<Vec<NodeId>, WireError> {
-    within("ring.table.replicas", places.len() as u32, 1, most.into())?;
-    let mut replicas = Vec::with_capacity(places.len());
-    for &place in places {
-        let place = within("ring.table.place", place, 1, nodes.len() as u32)?;
-        let node = nodes[place as usize - 1];
+/// Decodes one partition's replicas, which must be a non-empty list of distinct members.
+fn decode_replicas(
+    positions: &[u32],
+    max_replicas: u8,
+    nodes: &[NodeId],
+) -> Result<Vec<NodeId>, WireError> {
+    in_range("ring.table.replicas", positions.len() as u32, 1, max_replicas.into())?;
+    let mut replicas = Vec::with_capacity(positions.len());
+    for &position in positions {
+        let position = in_range("ring.table.place", position, 1, nodes.len() as u32)?;
+        let node = nodes[position as usize - 1];
         if replicas.contains(&node) {
-            return Err(WireError::Disordered { field: "ring.table.replicas" });
+            return Err(WireError::Unsorted { field: "ring.table.replicas" });
         }
         replicas.push(node);
     }
     Ok(replicas)
 }
 
-pub(super) fn weight(field: Field, value: u32) -> Result<Weight, WireError> {
+pub(super) fn decode_weight(field: Field, value: u32) -> Result<Weight, WireError> {
     Weight::new(value).ok_or(WireError::OutOfRange {
         field,
         value: value.into(),

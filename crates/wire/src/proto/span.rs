@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::field::{Field, within};
+use super::field::{Field, in_range};
 use super::generated::common::Span;
 use crate::error::WireError;
 
-const NANOS_MAX: u32 = 999_999_999;
+const MAX_NANOS: u32 = 999_999_999;
 
 impl From<Duration> for Span {
     fn from(duration: Duration) -> Self {
@@ -16,6 +16,6 @@ impl From<Duration> for Span {
 
 impl Span {
     pub(super) fn duration(self, field: Field) -> Result<Duration, WireError> {
-        Ok(Duration::new(self.seconds, within(field, self.nanos, 0, NANOS_MAX)?))
+        Ok(Duration::new(self.seconds, in_range(field, self.nanos, 0, MAX_NANOS)?))
     }
 }

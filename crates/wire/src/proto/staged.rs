@@ -6,11 +6,11 @@ use stator_core::ring::{RingVersion, StageSlot, StagedChange};
 
 use super::bucket::moment;
 use super::code::Code;
-use super::field::{known, positive_byte};
+use super::field::{known_kind, positive_byte};
 use super::generated::peer::{
     ChangeMessage, Join, StagedEntry, change_message::Kind as ChangeKind,
 };
-use super::ring::weight;
+use super::ring::decode_weight;
 use crate::error::WireError;
 
 impl From<(&(NodeId, StageSlot), &StagedFact)> for StagedEntry {
@@ -24,7 +24,7 @@ impl TryFrom<StagedEntry> for ((NodeId, StageSlot), StagedFact) {
     type Error = WireError;
 
     fn try_from(entry: StagedEntry) -> Result<Self, WireError> {
-        let slot = Code::of_code("staged.slot", entry.slot)?;
+        let slot = Code::from_code("staged.slot", entry.slot)?;
         let change = entry.change.map(StagedChange::try_from).transpose()?;
         if change.as_ref().is_some_and(|change| change.slot() != slot) {
             return Err(WireError::WrongSlot { field: "staged.change" });
@@ -58,14 +58,14 @@ impl TryFrom<ChangeMessage> for StagedChange {
     type Error = WireError;
 
     fn try_from(message: ChangeMessage) -> Result<Self, WireError> {
-        Ok(match known("staged.change", message.kind)? {
+        Ok(match known_kind("staged.change", message.kind)? {
             ChangeKind::Join(Join { name, zone, weight: number }) => {
-                Self::Join { name, zone, weight: weight("staged.join.weight", number)? }
+                Self::Join { name, zone, weight: decode_weight("staged.join.weight", number)? }
             }
             ChangeKind::Leave(()) => Self::Leave,
             ChangeKind::RemoveDead(()) => Self::RemoveDead,
             ChangeKind::ReplaceBy(node) => Self::ReplaceBy(NodeId::new(node)),
-            ChangeKind::Weight(number) => Self::Weight(weight("staged.weight", number)?),
+            ChangeKind::Weight(number) => Self::Weight(decode_weight("staged.weight", number)?),
             ChangeKind::Zone(zone) => Self::Zone(zone),
             ChangeKind::Replicas(replicas) => {
                 Self::Replicas(positive_byte("staged.replicas", replicas)?)

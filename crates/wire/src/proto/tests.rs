@@ -1,10 +1,10 @@
-//! Every message survives encoding and decoding, and anything else is a typed error.
+//! Every message round-trips, and invalid input yields a typed error.
 
 mod calls;
 mod clusters;
 mod errors;
 mod golden;
-mod refused;
+mod invalid;
 mod schema;
 mod strong;
 mod values;
@@ -34,7 +34,7 @@ use super::*;
 use crate::frame::FrameReader;
 use crate::frame::queue::FrameQueue;
 
-fn encoded<T>(value: &T, encode: impl Fn(&T, &mut BytesMut)) -> Bytes {
+fn to_bytes<T>(value: &T, encode: impl Fn(&T, &mut BytesMut)) -> Bytes {
     let mut out = BytesMut::new();
     encode(value, &mut out);
     out.freeze()
@@ -43,15 +43,15 @@ fn encoded<T>(value: &T, encode: impl Fn(&T, &mut BytesMut)) -> Bytes {
 /// The encoding of a message of either lane, or of a file.
 fn any_encoding() -> impl Strategy<Value = Bytes> {
     proptest::prop_oneof![
-        values::shard_message().prop_map(|message| encoded(&message, encode_shard)),
-        values::shard_message().prop_map(|message| encoded(&message, |message, out| {
+        values::shard_message().prop_map(|message| to_bytes(&message, encode_shard)),
+        values::shard_message().prop_map(|message| to_bytes(&message, |message, out| {
             encode_shard_for(4, message, out);
         })),
-        clusters::membership_message().prop_map(|message| encoded(&message, encode_membership)),
-        clusters::votes().prop_map(|votes| encoded(&votes, encode_votes)),
-        clusters::ring().prop_map(|ring| encoded(&ring, encode_ring)),
-        calls::call().prop_map(|call| encoded(&call, encode_call)),
-        calls::answer().prop_map(|answer| encoded(&answer, encode_answer)),
+        clusters::membership_message().prop_map(|message| to_bytes(&message, encode_membership)),
+        clusters::votes().prop_map(|votes| to_bytes(&votes, encode_votes)),
+        clusters::ring().prop_map(|ring| to_bytes(&ring, encode_ring)),
+        calls::call().prop_map(|call| to_bytes(&call, encode_call)),
+        calls::response().prop_map(|response| to_bytes(&response, encode_response)),
     ]
 }
 
@@ -60,16 +60,16 @@ enum Mutation {
     Set(Index, u8),
     Insert(Index, u8),
     Remove(Index),
-    Cut(Index),
+    Truncate(Index),
 }
 
 impl Mutation {
     fn any() -> impl Strategy<Value = Self> {
         proptest::prop_oneof![
-            (any::<Index>(), any::<u8>()).prop_map(|(at, byte)| Self::Set(at, byte)),
-            (any::<Index>(), any::<u8>()).prop_map(|(at, byte)| Self::Insert(at, byte)),
+            (any::<Index>(), any::<u8>()).prop_map(|(index, byte)| Self::Set(index, byte)),
+            (any::<Index>(), any::<u8>()).prop_map(|(index, byte)| Self::Insert(index, byte)),
             any::<Index>().prop_map(Self::Remove),
-            any::<Index>().prop_map(Self::Cut),
+            any::<Index>().prop_map(Self::Truncate),
         ]
     }
 
@@ -78,10 +78,10 @@ impl Mutation {
             return;
         }
         match self {
-            Self::Set(at, byte) => *at.get_mut(bytes) = *byte,
-            Self::Insert(at, byte) => bytes.insert(at.index(bytes.len()), *byte),
-            Self::Remove(at) => drop(bytes.remove(at.index(bytes.len()))),
-            Self::Cut(at) => bytes.truncate(at.index(bytes.len())),
+            Self::Set(index, byte) => *index.get_mut(bytes) = *byte,
+            Self::Insert(index, byte) => bytes.insert(index.index(bytes.len()), *byte),
+            Self::Remove(index) => drop(bytes.remove(index.index(bytes.len()))),
+            Self::Truncate(index) => bytes.truncate(index.index(bytes.len())),
         }
     }
 }
@@ -94,18 +94,18 @@ fn decode_as<T: Debug + PartialEq, E: Debug + PartialEq>(
     encode: fn(&T, &mut BytesMut),
 ) {
     if let Ok(message) = decode(bytes.clone()) {
-        assert_eq!(decode(encoded(&message, encode)), Ok(message));
+        assert_eq!(decode(to_bytes(&message, encode)), Ok(message));
     }
 }
 
-/// The messages of each frame that a peer receives.
-fn through_a_queue(messages: &[ShardMessage]) -> Vec<Vec<ShardMessage>> {
+/// Sends messages through a frame queue and returns them as received, grouped by frame.
+fn round_trip_frames(messages: &[ShardMessage]) -> Vec<Vec<ShardMessage>> {
     let (mut queue, mut encoder) = (FrameQueue::new(true), ShardEncoder::new(4));
     for message in messages {
         encoder.push(message, &mut queue).expect("it fits");
     }
     let mut frames = FrameReader::new();
-    frames.input().extend_from_slice(queue.whole());
+    frames.input().extend_from_slice(queue.frames());
     let decode = |frame| {
         let mut batch = Vec::new();
         decode_shard_frame(frame, |message| batch.push(message)).expect("it is valid");
@@ -115,7 +115,7 @@ fn through_a_queue(messages: &[ShardMessage]) -> Vec<Vec<ShardMessage>> {
 }
 
 #[test]
-fn a_turns_answers_share_one_frame_and_one_mark() {
+fn consecutive_responses_share_frame_and_mark() {
     use stator_core::identity::BootNumber;
     use stator_core::protocol::mark::Mark;
     use stator_core::protocol::message::RequestId;
@@ -133,100 +133,104 @@ fn a_turns_answers_share_one_frame_and_one_mark() {
     }
     let record = |number| [10, 1, 0, 0, 0, 0, 0, 0, 0, number];
     assert_eq!(
-        queue.whole(),
+        queue.frames(),
         [&[25, 0, 0, 0, 0, 1, 2, 0xac, 2][..], &record(5), &record(6)].concat()
     );
-    let many: Vec<_> = (0..10_000).map(accepted).collect();
-    let frames = through_a_queue(&many);
-    assert_eq!((frames.len(), frames.concat()), (4, many), "each batch has a header of its own");
+    let messages: Vec<_> = (0..10_000).map(accepted).collect();
+    let frames = round_trip_frames(&messages);
+    assert_eq!(
+        (frames.len(), frames.concat()),
+        (4, messages),
+        "each batch has a header of its own"
+    );
 }
 
 /// The last message of a frame in either encoding.
-fn decode_only(frame: Bytes) -> Result<ShardMessage, WireError> {
+fn decode_last(frame: Bytes) -> Result<ShardMessage, WireError> {
     let mut last = None;
     decode_shard_frame(frame, |message| last = Some(message))?;
     last.ok_or(WireError::Missing { field: "message" })
 }
 
-fn decode_as_everything(bytes: &Bytes) {
+fn decode_as_all_kinds(bytes: &Bytes) {
     decode_as(bytes, decode_shard, encode_shard);
-    decode_as(bytes, decode_only, |message, out| encode_shard_for(4, message, out));
+    decode_as(bytes, decode_last, |message, out| encode_shard_for(4, message, out));
     decode_as(bytes, decode_membership, encode_membership);
     decode_as(bytes, decode_votes, encode_votes);
     decode_as(bytes, decode_facts, encode_facts);
     decode_as(bytes, decode_ring, encode_ring);
     decode_as(bytes, decode_call, encode_call);
-    decode_as(bytes, decode_answer, encode_answer);
+    decode_as(bytes, decode_response, encode_response);
 }
 
 proptest! {
     #[test]
-    fn batches_come_back_in_order_with_their_manifests(
+    fn batches_round_trip_in_order_with_manifests(
         messages in proptest::collection::vec((values::shard_message(), 0..3_u32), 0..12),
     ) {
-        let hashed = |(mut message, form)| {
-            if form > 0 && let ShardMessage::Replicate { key, state, .. } = &mut message {
-                let supersedes = (form == 2).then_some(stator_core::object::ObjectDigest::new([7; 16]));
-                let manifest = Manifest { supersedes, ..Manifest::new(key, state, 100 * form) };
+        let add_manifest = |(mut message, manifest_tag)| {
+            if manifest_tag > 0 && let ShardMessage::Replicate { key, state, .. } = &mut message {
+                let supersedes = (manifest_tag == 2).then_some(stator_core::object::ObjectDigest::new([7; 16]));
+                let manifest = Manifest { supersedes, ..Manifest::new(key, state, 100 * manifest_tag) };
                 *state = state.clone().with_manifest(manifest);
             }
             message
         };
-        let messages: Vec<_> = messages.into_iter().map(hashed).collect();
-        let received = through_a_queue(&messages).concat();
+        let messages: Vec<_> = messages.into_iter().map(add_manifest).collect();
+        let received = round_trip_frames(&messages).concat();
         prop_assert_eq!(&received, &messages);
         for pair in received.iter().zip(&messages) {
-            if let (ShardMessage::Replicate { state, .. }, sent @ ShardMessage::Replicate { state: own, .. }) = pair {
-                let expected = own.manifest().filter(|_| compact::state_bytes(sent).is_some());
+            if let (ShardMessage::Replicate { state, .. }, sent @ ShardMessage::Replicate { state: sent_state, .. }) = pair {
+                let expected = sent_state.manifest().filter(|_| compact::state_bytes(sent).is_some());
                 prop_assert_eq!(state.manifest(), expected);
             }
         }
     }
 
     #[test]
-    fn shard_messages_come_back(message in values::shard_message()) {
-        let for_protocol = |protocol| encoded(&message, |message, out| encode_shard_for(protocol, message, out));
-        prop_assert_eq!(for_protocol(3), encoded(&message, encode_shard), "older peers get protobuf");
-        prop_assert_eq!(decode_only(for_protocol(4)), Ok(message.clone()));
-        prop_assert_eq!(decode_shard(encoded(&message, encode_shard)), Ok(message));
+    fn shard_messages_round_trip(message in values::shard_message()) {
+        let for_protocol = |protocol| to_bytes(&message, |message, out| encode_shard_for(protocol, message, out));
+        prop_assert_eq!(for_protocol(3), to_bytes(&message, encode_shard), "older peers get protobuf");
+        prop_assert_eq!(decode_last(for_protocol(4)), Ok(message.clone()));
+        prop_assert_eq!(decode_shard(to_bytes(&message, encode_shard)), Ok(message));
     }
 
     #[test]
-    fn membership_messages_come_back(message in clusters::membership_message()) {
-        prop_assert_eq!(decode_membership(encoded(&message, encode_membership)), Ok(message));
+    fn membership_messages_round_trip(message in clusters::membership_message()) {
+        prop_assert_eq!(decode_membership(to_bytes(&message, encode_membership)), Ok(message));
     }
 
     #[test]
-    fn rings_come_back(ring in clusters::ring()) {
-        prop_assert_eq!(decode_ring(encoded(&ring, encode_ring)), Ok(ring));
+    fn rings_round_trip(ring in clusters::ring()) {
+        prop_assert_eq!(decode_ring(to_bytes(&ring, encode_ring)), Ok(ring));
     }
 
     #[test]
-    fn facts_come_back(facts in clusters::facts()) {
-        prop_assert_eq!(decode_facts(encoded(&facts, encode_facts)), Ok(facts));
+    fn facts_round_trip(facts in clusters::facts()) {
+        prop_assert_eq!(decode_facts(to_bytes(&facts, encode_facts)), Ok(facts));
     }
 
     #[test]
-    fn votes_come_back(votes in clusters::votes()) {
-        prop_assert_eq!(decode_votes(encoded(&votes, encode_votes)), Ok(votes));
+    fn votes_round_trip(votes in clusters::votes()) {
+        prop_assert_eq!(decode_votes(to_bytes(&votes, encode_votes)), Ok(votes));
     }
 
     #[test]
-    fn what_is_there_before_stays(message in values::shard_message(), before in values::bytes(9)) {
-        let mut out = BytesMut::from(&before[..]);
+    fn encoding_preserves_buffer_prefix(message in values::shard_message(), prefix in values::bytes(9)) {
+        let mut out = BytesMut::from(&prefix[..]);
         encode_shard(&message, &mut out);
-        let message = out.split_off(before.len()).freeze();
-        prop_assert_eq!(out.freeze(), before);
-        prop_assert_eq!(encoded(&decode_shard(message.clone()).unwrap(), encode_shard), message);
+        let message = out.split_off(prefix.len()).freeze();
+        prop_assert_eq!(out.freeze(), prefix);
+        prop_assert_eq!(to_bytes(&decode_shard(message.clone()).unwrap(), encode_shard), message);
     }
 
     #[test]
-    fn any_bytes_are_a_value_or_an_error(bytes in vec(any::<u8>(), 0..400)) {
-        decode_as_everything(&bytes.into());
+    fn random_bytes_never_panic(bytes in vec(any::<u8>(), 0..400)) {
+        decode_as_all_kinds(&bytes.into());
     }
 
     #[test]
-    fn changed_messages_are_a_value_or_an_error(
+    fn mutated_messages_never_panic(
         bytes in any_encoding(),
         mutations in vec(Mutation::any(), 1..6),
     ) {
@@ -234,11 +238,11 @@ proptest! {
         for mutation in &mutations {
             mutation.apply(&mut bytes);
         }
-        decode_as_everything(&bytes.into());
+        decode_as_all_kinds(&bytes.into());
     }
 
     #[test]
-    fn a_field_that_a_newer_version_added_is_skipped(message in values::shard_message()) {
+    fn unknown_field_is_skipped(message in values::shard_message()) {
         let mut out = BytesMut::new();
         encode_shard(&message, &mut out);
         prost::encoding::bytes::encode(999, &Bytes::from_static(b"new"), &mut out);
@@ -247,19 +251,19 @@ proptest! {
 }
 
 #[test]
-fn a_kind_that_a_newer_version_added_is_named_as_such() {
+fn unknown_kind_is_attributed_to_newer_version() {
     let mut out = BytesMut::new();
     prost::encoding::bytes::encode(999, &Bytes::from_static(b"new"), &mut out);
     let bytes = out.freeze();
-    let shard = decode_shard(bytes.clone()).unwrap_err();
-    assert_eq!(shard, WireError::UnknownKind { field: "shard_message.kind" });
-    assert!(shard.is_from_newer_version());
-    let membership = decode_membership(bytes).unwrap_err();
-    assert_eq!(membership, WireError::UnknownKind { field: "membership_message.kind" });
+    let shard_error = decode_shard(bytes.clone()).unwrap_err();
+    assert_eq!(shard_error, WireError::UnknownKind { field: "shard_message.kind" });
+    assert!(shard_error.is_from_newer_version());
+    let membership_error = decode_membership(bytes).unwrap_err();
+    assert_eq!(membership_error, WireError::UnknownKind { field: "membership_message.kind" });
 }
 
 #[test]
-fn keys_and_states_share_the_bytes_of_their_frame() {
+fn keys_and_states_decode_without_copy() {
     let state = Bytes::from(vec![7; 100_000]);
     let sent = ShardMessage::Replicate {
         request: RequestId::new(3, 4),
@@ -273,26 +277,26 @@ fn keys_and_states_share_the_bytes_of_their_frame() {
         state: EncodedState::from_bytes(state),
         acks: AckMode::Durable,
     };
-    let frame = encoded(&sent, encode_shard);
+    let frame = to_bytes(&sent, encode_shard);
     let ShardMessage::Replicate { key, state, .. } = decode_shard(frame.clone()).unwrap() else {
         panic!("another kind of message came back");
     };
-    let within = frame.as_ptr_range();
+    let frame_range = frame.as_ptr_range();
     for part in [key.bucket().as_bytes(), key.key().as_bytes(), state.as_bytes()] {
-        assert!(within.contains(&part.as_ptr()), "{} bytes were copied", part.len());
+        assert!(frame_range.contains(&part.as_ptr()), "{} bytes were copied", part.len());
     }
 }
 
-/// The state is in a oneof, whose generated attributes do not name `Bytes`.
+/// Tested separately because the state is in a oneof, whose generated attributes don't specify `Bytes`.
 #[test]
-fn a_state_that_was_read_shares_the_bytes_of_its_frame() {
+fn read_response_state_decodes_without_copy() {
     let state = EncodedState::from_bytes(Bytes::from(vec![7; 100_000]));
     let sent = ShardMessage::ReadResponse {
         request: RequestId::new(3, 4),
         round: CollectRound(6),
         response: ReadResponse::State(Some(state)),
     };
-    let frame = encoded(&sent, encode_shard);
+    let frame = to_bytes(&sent, encode_shard);
     let Ok(ShardMessage::ReadResponse { response: ReadResponse::State(Some(state)), .. }) =
         decode_shard(frame.clone())
     else {
@@ -302,9 +306,9 @@ fn a_state_that_was_read_shares_the_bytes_of_its_frame() {
 }
 
 #[test]
-fn a_large_ring_is_small() {
+fn large_ring_encodes_compactly() {
     let ring = large_ring();
-    let encoded = encoded(&ring, encode_ring);
+    let encoded = to_bytes(&ring, encode_ring);
     assert!(encoded.len() < 4 * 4096 + 1024, "{} bytes", encoded.len());
     assert_eq!(decode_ring(encoded), Ok(ring));
 }
@@ -315,26 +319,26 @@ fn large_ring() -> Ring {
     use stator_core::ring::{Member, Walks, Weight};
     use stator_core::token::PartitionCount;
 
-    let member = |number: u64| Member {
-        name: format!("n{number}"),
-        zone: format!("rack-{}", number % 4),
+    let member = |index: u64| Member {
+        name: format!("n{index}"),
+        zone: format!("rack-{}", index % 4),
         weight: Weight::DEFAULT,
     };
-    let node = |number: u64| NodeId::new(number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-    let replicas = |partition: u64| (0..3).map(|next| node((partition + next) % 20)).collect();
+    let node = |index: u64| NodeId::new(index.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let replicas = |partition: u64| (0..3).map(|offset| node((partition + offset) % 20)).collect();
     let partitions = PartitionCount::new(4096).unwrap();
-    let founded = Ring::bootstrap(ClusterId::new(9), partitions, 3, node(0), member(0));
+    let initial = Ring::bootstrap(ClusterId::new(9), partitions, 3, node(0), member(0));
     Ring {
         walks: Walks::default(),
-        members: (0..20).map(|number| (node(number), member(number))).collect(),
+        members: (0..20).map(|index| (node(index), member(index))).collect(),
         table: (0..4096).map(replicas).collect(),
-        ..founded
+        ..initial
     }
 }
 
 /// A list may claim any length, but memory is only allocated for what was sent.
 #[test]
-fn a_claimed_length_reserves_nothing() {
+fn declared_length_does_not_allocate() {
     for tag in 1..=9_u32 {
         let mut out = BytesMut::new();
         prost::encoding::encode_key(tag, prost::encoding::WireType::LengthDelimited, &mut out);
@@ -349,35 +353,35 @@ fn a_claimed_length_reserves_nothing() {
     }
 }
 
-/// A step of an exchange names no more than the limit, however many bytes were sent.
+/// An exchange request is limited by its number of items, regardless of its size in bytes.
 #[test]
-fn an_exchange_that_asks_for_too_much_is_refused() {
-    let exchange = |ask| ShardMessage::Exchange {
+fn oversized_exchange_request_is_rejected() {
+    let exchange = |body| ShardMessage::Exchange {
         request: RequestId::new(1, 1),
         ring: RingVersion(2),
         partition: Partition::new(3),
         round: CollectRound(4),
-        body: ask,
+        body,
     };
-    let refused = |ask| {
-        let bytes = encoded(&exchange(ask), encode_shard);
+    let is_rejected = |body| {
+        let bytes = to_bytes(&exchange(body), encode_shard);
         matches!(decode_shard(bytes), Err(WireError::Length { .. }))
     };
     let leaf = LeafIndex::new(0).unwrap();
-    assert!(!refused(ExchangeRequest::Items(vec![leaf; MAX_LEAVES_PER_REQUEST])));
-    assert!(refused(ExchangeRequest::Items(vec![leaf; MAX_LEAVES_PER_REQUEST + 1])));
-    assert!(!refused(ExchangeRequest::States(vec![Token::new(0); MAX_STATES_PER_REQUEST])));
-    assert!(refused(ExchangeRequest::States(vec![Token::new(0); MAX_STATES_PER_REQUEST + 1])));
+    assert!(!is_rejected(ExchangeRequest::Items(vec![leaf; MAX_LEAVES_PER_REQUEST])));
+    assert!(is_rejected(ExchangeRequest::Items(vec![leaf; MAX_LEAVES_PER_REQUEST + 1])));
+    assert!(!is_rejected(ExchangeRequest::States(vec![Token::new(0); MAX_STATES_PER_REQUEST])));
+    assert!(is_rejected(ExchangeRequest::States(vec![Token::new(0); MAX_STATES_PER_REQUEST + 1])));
 }
 
 proptest! {
     #[test]
-    fn sign_outs_survive(mut access in clusters::access(), ended in vec(any::<u64>(), 2..40)) {
-        let sessions = || ended.iter().copied().map(SessionId);
+    fn sign_outs_round_trip(mut access in clusters::access(), session_ids in vec(any::<u64>(), 2..40)) {
+        let sessions = || session_ids.iter().copied().map(SessionId);
         access.operator_sign_outs = sessions().collect();
-        for user in access.names.values_mut().filter_map(|known| known.user.as_mut()) {
+        for user in access.names.values_mut().filter_map(|record| record.user.as_mut()) {
             user.sign_outs = sessions().skip(1).collect();
         }
-        prop_assert_eq!(decode_access(encoded(&access, encode_access)), Ok(access));
+        prop_assert_eq!(decode_access(to_bytes(&access, encode_access)), Ok(access));
     }
 }

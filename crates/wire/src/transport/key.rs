@@ -4,13 +4,12 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, U
 use bytes::BytesMut;
 use snow::HandshakeState;
 
-use super::{TAG, TransportError};
+use super::{TAG_LEN, TransportError};
 use crate::cipher::Cipher;
 
-/// How many records are encrypted with one AES-256-GCM key before both sides switch to the next. What
-/// the records reveal grows with the square of the number of blocks under one key. This many full
-/// records are 2^36 blocks, which leaves an attacker odds of 2^-57 (RFC 8446, section 5.5, has the same
-/// limit).
+/// The number of records encrypted with one AES-256-GCM key before both sides rekey. An attacker's advantage
+/// grows with the square of the number of blocks under one key. This many full records are 2^36 blocks, which
+/// bounds it at 2^-57 (the same limit as in RFC 8446, section 5.5).
 const RECORDS_PER_KEY: u64 = 1 << 24;
 
 /// A key from the handshake, used as the Noise specification says (revision 34).
@@ -52,7 +51,7 @@ impl Key {
         if number == u64::MAX {
             return Err(TransportError::Exhausted);
         }
-        self.turn(number);
+        self.maybe_rekey(number);
         let start = out.len();
         out.extend_from_slice(plaintext);
         let (nonce, record) = (self.nonce(number), &mut out[start..]);
@@ -62,38 +61,39 @@ impl Key {
         Ok(())
     }
 
-    /// Appends the plaintext of one record. After an error, what was appended is meaningless.
+    /// Appends the plaintext of one record. On error, the appended bytes must be discarded.
     pub(super) fn open(
         &mut self,
         number: u64,
         record: &[u8],
         out: &mut BytesMut,
     ) -> Result<(), TransportError> {
-        let Some((ciphertext, tag)) = record.split_last_chunk::<TAG>() else {
+        let Some((ciphertext, tag)) = record.split_last_chunk::<TAG_LEN>() else {
             return Err(TransportError::Damaged);
         };
-        self.turn(number);
+        self.maybe_rekey(number);
         let start = out.len();
         out.extend_from_slice(ciphertext);
         let (nonce, record) = (self.nonce(number), &mut out[start..]);
-        let opened = self.key.open_in_place_separate_tag(nonce, Aad::empty(), tag, record);
-        opened.map(drop).map_err(|_| TransportError::Damaged)
+        let result = self.key.open_in_place_separate_tag(nonce, Aad::empty(), tag, record);
+        result.map(drop).map_err(|_| TransportError::Damaged)
     }
 
-    /// Switches to the next key if this record is the first that needs it: the encryption of 32 zeros under this key and
-    /// the highest number, which no record uses (sections 4.2 and 11.3).
-    fn turn(&mut self, number: u64) {
+    /// Rekeys if this record is the first of a new key period. The next key is the encryption of 32 zero
+    /// bytes with the maximum nonce, which no record uses (Noise sections 4.2 and 11.3).
+    fn maybe_rekey(&mut self, number: u64) {
         if self.cipher != Cipher::AesGcm || number == 0 || !number.is_multiple_of(RECORDS_PER_KEY) {
             return;
         }
-        let mut next = [0; 32];
+        let mut next_key = [0; 32];
         let nonce = self.nonce(u64::MAX);
-        let made = self.key.seal_in_place_separate_tag(nonce, Aad::empty(), &mut next);
-        let _tag = made.expect("32 bytes are far below the most that GCM seals at once");
-        *self = Self::new(self.cipher, &next);
+        let result = self.key.seal_in_place_separate_tag(nonce, Aad::empty(), &mut next_key);
+        let _tag = result.expect("32 bytes are far below the most that GCM seals at once");
+        *self = Self::new(self.cipher, &next_key);
     }
 
-    /// The record's number after four zeros, in the order of bytes that the cipher's section prescribes (12.3 and 12.4).
+    /// Four zero bytes, then the record's number in the byte order that Noise specifies for the cipher
+    /// (sections 12.3 and 12.4).
     fn nonce(&self, number: u64) -> Nonce {
         let mut nonce = [0; 12];
         nonce[4..].copy_from_slice(&match self.cipher {

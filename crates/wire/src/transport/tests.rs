@@ -4,24 +4,24 @@ use proptest::sample::{Index, select};
 
 use super::*;
 use crate::cipher::Cipher;
-use crate::handshake::tests::connected;
+use crate::handshake::tests::transport_pair;
 
-const BOTH: [Cipher; 2] = [Cipher::ChaChaPoly, Cipher::AesGcm];
+const CIPHERS: [Cipher; 2] = [Cipher::ChaChaPoly, Cipher::AesGcm];
 
-fn sealed(sealer: &mut Sealer, plaintext: &[u8]) -> BytesMut {
+fn seal(sealer: &mut Sealer, plaintext: &[u8]) -> BytesMut {
     let mut out = BytesMut::new();
     sealer.seal(plaintext, &mut out).unwrap();
     out
 }
 
-fn opened(opener: &mut Opener, raw: &[u8]) -> Result<BytesMut, TransportError> {
+fn open(opener: &mut Opener, raw: &[u8]) -> Result<BytesMut, TransportError> {
     let mut out = BytesMut::new();
     opener.feed(&mut BytesMut::from(raw), &mut out)?;
     Ok(out)
 }
 
-/// Makes a half that has met a damaged record as it was at first.
-fn renew(opener: &mut Opener) {
+/// Resets an opener that has failed on a damaged record.
+fn reset(opener: &mut Opener) {
     (opener.next, opener.broken) = (0, None);
 }
 
@@ -30,15 +30,15 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn plaintext_comes_back_however_the_stream_is_cut(
-        cipher in select(&BOTH[..]),
-        pieces in vec(vec(any::<u8>(), 0..300), 0..6),
+    fn plaintext_round_trips_across_arbitrary_splits(
+        cipher in select(&CIPHERS[..]),
+        chunks in vec(vec(any::<u8>(), 0..300), 0..6),
         cuts in vec(any::<Index>(), 0..8),
     ) {
-        let (mut dialler, mut accepter) = connected(cipher);
+        let (mut dialler, mut accepter) = transport_pair(cipher);
         let mut raw = BytesMut::new();
-        for piece in &pieces {
-            dialler.sealer.seal(piece, &mut raw).unwrap();
+        for chunk in &chunks {
+            dialler.sealer.seal(chunk, &mut raw).unwrap();
         }
         let mut cuts: Vec<usize> = cuts.iter().map(|cut| cut.index(raw.len() + 1)).collect();
         cuts.extend([0, raw.len()]);
@@ -48,62 +48,62 @@ proptest! {
             input.extend_from_slice(&raw[cut[0]..cut[1]]);
             accepter.opener.feed(&mut input, &mut out).unwrap();
         }
-        prop_assert_eq!(&out[..], pieces.concat());
+        prop_assert_eq!(&out[..], chunks.concat());
         prop_assert!(input.is_empty());
     }
 
     #[test]
-    fn any_bytes_are_an_error_or_wait_for_more(
-        cipher in select(&BOTH[..]),
+    fn random_bytes_fail_or_wait_for_more(
+        cipher in select(&CIPHERS[..]),
         raw in vec(any::<u8>(), 0..400),
     ) {
-        let (_, mut accepter) = connected(cipher);
+        let (_, mut accepter) = transport_pair(cipher);
         let mut out = BytesMut::new();
-        let fed = accepter.opener.feed(&mut BytesMut::from(&raw[..]), &mut out);
+        let result = accepter.opener.feed(&mut BytesMut::from(&raw[..]), &mut out);
         prop_assert!(out.is_empty());
         prop_assert!(!accepter.opener.has_opened());
-        let declared = raw.first_chunk().map(|header| usize::from(u16::from_be_bytes(*header)));
-        let whole = declared.is_some_and(|len| raw.len() >= HEADER + len);
-        prop_assert_eq!(fed, if whole { Err(TransportError::Damaged) } else { Ok(()) });
+        let declared_len = raw.first_chunk().map(|header| usize::from(u16::from_be_bytes(*header)));
+        let is_complete = declared_len.is_some_and(|len| raw.len() >= HEADER_LEN + len);
+        prop_assert_eq!(result, if is_complete { Err(TransportError::Damaged) } else { Ok(()) });
     }
 }
 
 #[test]
-fn both_directions_work_and_do_not_mix() {
-    for cipher in BOTH {
-        let (mut dialler, mut accepter) = connected(cipher);
-        let there = sealed(&mut dialler.sealer, b"there");
-        let back = sealed(&mut accepter.sealer, b"back");
-        assert_ne!(there, back);
-        assert_eq!(&opened(&mut accepter.opener, &there).unwrap()[..], b"there");
-        assert_eq!(&opened(&mut dialler.opener, &back).unwrap()[..], b"back");
-        let reflected = sealed(&mut dialler.sealer, b"x");
-        assert_eq!(opened(&mut dialler.opener, &reflected), Err(TransportError::Damaged));
+fn directions_use_separate_keys() {
+    for cipher in CIPHERS {
+        let (mut dialler, mut accepter) = transport_pair(cipher);
+        let outbound = seal(&mut dialler.sealer, b"there");
+        let inbound = seal(&mut accepter.sealer, b"back");
+        assert_ne!(outbound, inbound);
+        assert_eq!(&open(&mut accepter.opener, &outbound).unwrap()[..], b"there");
+        assert_eq!(&open(&mut dialler.opener, &inbound).unwrap()[..], b"back");
+        let reflected = seal(&mut dialler.sealer, b"x");
+        assert_eq!(open(&mut dialler.opener, &reflected), Err(TransportError::Damaged));
     }
 }
 
 #[test]
-fn one_half_works_without_the_other_and_on_another_thread() {
-    for cipher in BOTH {
-        let (dialler, accepter) = connected(cipher);
+fn halves_work_independently_across_threads() {
+    for cipher in CIPHERS {
+        let (dialler, accepter) = transport_pair(cipher);
         let Transport { mut sealer, opener } = dialler;
         drop(opener);
-        let raw = std::thread::spawn(move || sealed(&mut sealer, b"hello")).join().unwrap();
+        let raw = std::thread::spawn(move || seal(&mut sealer, b"hello")).join().unwrap();
         let Transport { sealer, mut opener } = accepter;
         drop(sealer);
-        assert_eq!(&opened(&mut opener, &raw).unwrap()[..], b"hello");
+        assert_eq!(&open(&mut opener, &raw).unwrap()[..], b"hello");
     }
 }
 
 #[test]
-fn large_payloads_are_cut_into_full_records() {
-    for cipher in BOTH {
-        let plaintext: Vec<u8> = (0..9 << 20).map(|at: u32| (at >> 3) as u8).collect();
-        let (mut dialler, mut accepter) = connected(cipher);
-        let mut raw = sealed(&mut dialler.sealer, &plaintext);
+fn large_payloads_split_into_full_records() {
+    for cipher in CIPHERS {
+        let plaintext: Vec<u8> = (0..9 << 20).map(|index: u32| (index >> 3) as u8).collect();
+        let (mut dialler, mut accepter) = transport_pair(cipher);
+        let mut raw = seal(&mut dialler.sealer, &plaintext);
         let records = plaintext.len().div_ceil(MAX_PLAINTEXT);
-        assert_eq!(raw.len(), plaintext.len() + records * (HEADER + TAG));
-        assert_eq!(raw[..HEADER], u16::MAX.to_be_bytes());
+        assert_eq!(raw.len(), plaintext.len() + records * (HEADER_LEN + TAG_LEN));
+        assert_eq!(raw[..HEADER_LEN], u16::MAX.to_be_bytes());
         let mut out = BytesMut::new();
         accepter.opener.feed(&mut raw, &mut out).unwrap();
         assert!(out == plaintext, "the plaintext differs");
@@ -112,55 +112,55 @@ fn large_payloads_are_cut_into_full_records() {
 }
 
 #[test]
-fn an_empty_record_proves_that_the_peer_is_alive() {
-    for cipher in BOTH {
-        let (mut dialler, mut accepter) = connected(cipher);
+fn empty_record_proves_liveness() {
+    for cipher in CIPHERS {
+        let (mut dialler, mut accepter) = transport_pair(cipher);
         assert!(!accepter.opener.has_opened());
-        let raw = sealed(&mut dialler.sealer, b"");
-        assert_eq!(raw.len(), HEADER + TAG);
-        assert!(opened(&mut accepter.opener, &raw).unwrap().is_empty());
+        let raw = seal(&mut dialler.sealer, b"");
+        assert_eq!(raw.len(), HEADER_LEN + TAG_LEN);
+        assert!(open(&mut accepter.opener, &raw).unwrap().is_empty());
         assert!(accepter.opener.has_opened());
     }
 }
 
 #[test]
-fn a_change_of_any_bit_is_found_and_ends_the_connection() {
-    for cipher in BOTH {
-        let (mut dialler, mut accepter) = connected(cipher);
-        let raw = sealed(&mut dialler.sealer, b"a value");
-        for bit in HEADER * 8..raw.len() * 8 {
+fn any_bit_flip_breaks_connection() {
+    for cipher in CIPHERS {
+        let (mut dialler, mut accepter) = transport_pair(cipher);
+        let raw = seal(&mut dialler.sealer, b"a value");
+        for bit in HEADER_LEN * 8..raw.len() * 8 {
             let mut tampered = raw.clone();
             tampered[bit / 8] ^= 1 << (bit % 8);
             let opener = &mut accepter.opener;
             let mut out = BytesMut::new();
-            let fed = opener.feed(&mut tampered, &mut out);
-            assert_eq!(fed, Err(TransportError::Damaged), "bit {bit}");
+            let result = opener.feed(&mut tampered, &mut out);
+            assert_eq!(result, Err(TransportError::Damaged), "bit {bit}");
             assert!(out.is_empty(), "bit {bit}");
-            assert_eq!(opened(opener, &raw), Err(TransportError::Damaged), "bit {bit}");
-            renew(opener);
+            assert_eq!(open(opener, &raw), Err(TransportError::Damaged), "bit {bit}");
+            reset(opener);
         }
-        assert_eq!(&opened(&mut accepter.opener, &raw).unwrap()[..], b"a value");
+        assert_eq!(&open(&mut accepter.opener, &raw).unwrap()[..], b"a value");
     }
 }
 
 #[test]
-fn records_that_are_lost_repeated_or_swapped_are_found() {
-    for cipher in BOTH {
-        let (mut dialler, mut accepter) = connected(cipher);
-        let (a, b) = (sealed(&mut dialler.sealer, b"a"), sealed(&mut dialler.sealer, b"b"));
-        for wrong in [b.to_vec(), [&a[..], &a].concat(), [&b[..], &a].concat()] {
-            assert_eq!(opened(&mut accepter.opener, &wrong), Err(TransportError::Damaged));
-            renew(&mut accepter.opener);
+fn detects_dropped_replayed_and_reordered_records() {
+    for cipher in CIPHERS {
+        let (mut dialler, mut accepter) = transport_pair(cipher);
+        let (a, b) = (seal(&mut dialler.sealer, b"a"), seal(&mut dialler.sealer, b"b"));
+        for bad_stream in [b.to_vec(), [&a[..], &a].concat(), [&b[..], &a].concat()] {
+            assert_eq!(open(&mut accepter.opener, &bad_stream), Err(TransportError::Damaged));
+            reset(&mut accepter.opener);
         }
-        assert_eq!(&opened(&mut accepter.opener, &[&a[..], &b].concat()).unwrap()[..], b"ab");
+        assert_eq!(&open(&mut accepter.opener, &[&a[..], &b].concat()).unwrap()[..], b"ab");
     }
 }
 
 #[test]
-fn what_came_before_a_damaged_record_is_kept() {
-    for cipher in BOTH {
-        let (mut dialler, mut accepter) = connected(cipher);
-        let mut raw = sealed(&mut dialler.sealer, b"good");
+fn keeps_plaintext_before_damaged_record() {
+    for cipher in CIPHERS {
+        let (mut dialler, mut accepter) = transport_pair(cipher);
+        let mut raw = seal(&mut dialler.sealer, b"good");
         raw.extend_from_slice(&[0, 17]);
         raw.extend_from_slice(&[0; 17]);
         let mut out = BytesMut::new();
@@ -170,34 +170,34 @@ fn what_came_before_a_damaged_record_is_kept() {
 }
 
 #[test]
-fn a_record_too_short_for_its_tag_is_damaged() {
-    for cipher in BOTH {
-        let (_, mut accepter) = connected(cipher);
-        assert_eq!(opened(&mut accepter.opener, &[0, 0]), Err(TransportError::Damaged));
+fn rejects_record_shorter_than_tag() {
+    for cipher in CIPHERS {
+        let (_, mut accepter) = transport_pair(cipher);
+        assert_eq!(open(&mut accepter.opener, &[0, 0]), Err(TransportError::Damaged));
     }
 }
 
 #[test]
-fn numbers_run_out_rather_than_repeat() {
-    for cipher in BOTH {
-        let (mut dialler, mut accepter) = connected(cipher);
+fn nonces_exhaust_instead_of_wrapping() {
+    for cipher in CIPHERS {
+        let (mut dialler, mut accepter) = transport_pair(cipher);
         dialler.sealer.next = u64::MAX - 1;
         accepter.opener.next = u64::MAX - 1;
-        let last = sealed(&mut dialler.sealer, b"last");
-        assert_eq!(&opened(&mut accepter.opener, &last).unwrap()[..], b"last");
+        let last = seal(&mut dialler.sealer, b"last");
+        assert_eq!(&open(&mut accepter.opener, &last).unwrap()[..], b"last");
         let mut out = BytesMut::new();
         assert_eq!(dialler.sealer.seal(b"more", &mut out), Err(TransportError::Exhausted));
         assert_eq!(dialler.sealer.seal(b"more", &mut out), Err(TransportError::Exhausted));
-        assert_eq!(opened(&mut accepter.opener, &last), Err(TransportError::Exhausted));
+        assert_eq!(open(&mut accepter.opener, &last), Err(TransportError::Exhausted));
     }
 }
 
 #[test]
-fn a_frame_goes_through_frames_and_records() {
+fn frame_round_trips_through_records() {
     use crate::frame::{FrameReader, append_frame};
 
-    for cipher in BOTH {
-        let (mut dialler, mut accepter) = connected(cipher);
+    for cipher in CIPHERS {
+        let (mut dialler, mut accepter) = transport_pair(cipher);
         let payload = vec![5; 200_000];
         let (mut frames, mut raw) = (BytesMut::new(), BytesMut::new());
         append_frame(&mut frames, |out| out.extend_from_slice(&payload)).unwrap();

@@ -36,7 +36,7 @@ fn what_was_refused_for_the_moment_may_be_asked_elsewhere() {
 #[test]
 fn what_is_wrong_with_the_request_is_wrong_everywhere() {
     let too_many = error(RequestError::TooManySiblings { siblings: 101, max: 100 });
-    let too_large = CallError::TooLarge { what: Large::Object, text: "large".to_owned() };
+    let too_large = CallError::TooLarge { part: OversizedPart::Object, text: "large".to_owned() };
     for (wrong, status) in [(too_many, 429), (too_large, 413)] {
         assert_eq!(Again::of(&wrong, Effect::Write), Again::Never);
         let told = problem(&wrong, Effect::Write);

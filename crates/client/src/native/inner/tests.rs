@@ -13,7 +13,7 @@ fn inner(fakes: &[FakeNode]) -> Arc<Inner> {
 
 async fn delete(inner: &Inner, timeout: Duration) -> Result<Done, Failed> {
     let name = object("carts", "alice");
-    let ask = Ask::Delete { key: name.clone(), quorum: QuorumOptions::default() };
+    let ask = CallRequest::Delete { key: name.clone(), quorum: QuorumOptions::default() };
     let options = RequestOptions { timeout: Some(timeout), ..RequestOptions::default() };
     inner.carry_out(&name, ask, Effect::Write, &options).await
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 use stator_core::ring::RingVersion;
-use stator_wire::client::{Ask, CallError, ClientCall, NodeAnswer};
+use stator_wire::client::{CallError, CallRequest, ClientCall, NodeResponse};
 use stator_wire::frame::{FrameReader, append_frame};
 use stator_wire::proto;
 use stator_wire::transport::{Opener, Sealer, Transport};
@@ -30,14 +30,14 @@ const READ: usize = 64 * 1024;
 /// A call on its way.
 #[derive(Debug)]
 pub(super) struct Outgoing {
-    pub(super) ask: Ask,
+    pub(super) ask: CallRequest,
     pub(super) until: Instant,
     pub(super) reply: Reply,
     /// Set before the first byte of the call is sent.
     pub(super) sent: Arc<AtomicBool>,
 }
 
-type Reply = oneshot::Sender<Result<NodeAnswer, NoAnswer>>;
+type Reply = oneshot::Sender<Result<NodeResponse, NoAnswer>>;
 /// Calls that were sent but not answered yet.
 type Pending = Mutex<HashMap<u64, Reply>>;
 
@@ -132,11 +132,11 @@ async fn hear(
 
 /// Delivers an answer to its caller. Returns why the connection ends, if it does.
 fn hand_out(frame: Bytes, pending: &Pending) -> Option<End> {
-    let answer = match proto::decode_answer(frame) {
+    let answer = match proto::decode_response(frame) {
         Ok(answer) => answer,
         Err(error) => return Some(format!("an answer is invalid: {error}").into()),
     };
-    if let Err(CallError::Closing { text, taken }) = answer.outcome {
+    if let Err(CallError::Closing { text, last_read_id: taken }) = answer.outcome {
         return Some(End { why: text, taken: Some(taken) });
     }
     // If the caller hedged or gave up, nobody waits for this answer.
@@ -200,11 +200,11 @@ fn take_up(outgoing: Outgoing, next_id: &mut u64, plain: &mut BytesMut, pending:
     }
     let id = *next_id;
     *next_id += 1;
-    let call = ClientCall { id, timeout, ask };
+    let call = ClientCall { id, timeout, request: ask };
     if let Err(error) = append_frame(plain, |out| proto::encode_call(&call, out)) {
         let (ring, outcome) =
-            (RingVersion::NONE, Err(CallError::NotUnderstood { text: error.to_string() }));
-        let _ = reply.send(Ok(NodeAnswer { id, ring, outcome }));
+            (RingVersion::NONE, Err(CallError::Unsupported { text: error.to_string() }));
+        let _ = reply.send(Ok(NodeResponse { id, ring, outcome }));
         return;
     }
     sent.store(true, Ordering::SeqCst);

@@ -11,12 +11,12 @@ use crate::native::topology::tests::object;
 const WITHIN: Duration = Duration::from_secs(20);
 const TRIES: usize = 10;
 
-fn get(name: &str) -> Ask {
-    Ask::Get { key: object("b", name), quorum: QuorumOptions::default(), seen: None }
+fn get(name: &str) -> CallRequest {
+    CallRequest::Get { key: object("b", name), quorum: QuorumOptions::default(), seen: None }
 }
 
-fn is_named(ask: &Ask, name: &str) -> bool {
-    matches!(ask, Ask::Get { key, .. } if key.key().as_bytes() == name)
+fn is_named(ask: &CallRequest, name: &str) -> bool {
+    matches!(ask, CallRequest::Get { key, .. } if key.key().as_bytes() == name)
 }
 
 fn own() -> Identity {
@@ -27,7 +27,7 @@ async fn linked(fake: &FakeNode) -> Link {
     dial(&fake.address, Some(fake.node), &own(), WITHIN).await.expect("it is let in").0
 }
 
-async fn call(link: &Link, ask: Ask) -> Result<NodeAnswer, NoAnswer> {
+async fn call(link: &Link, ask: CallRequest) -> Result<NodeResponse, NoAnswer> {
     link.call(ask, Instant::now() + WITHIN, Duration::ZERO).await
 }
 
@@ -114,7 +114,7 @@ async fn a_large_value_may_take_longer_than_the_deadline() {
     };
     // A machine that stands still may pass any deadline.
     for _ in 0..TRIES {
-        let put = Ask::Put { asked: asked.clone(), ttl: None };
+        let put = CallRequest::Put { request: asked.clone(), ttl: None };
         let answer = link.call(put, Instant::now() + DEADLINE, Duration::ZERO).await;
         if answer.is_ok_and(|answer| answer.outcome.is_ok()) {
             return;

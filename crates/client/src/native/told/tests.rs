@@ -15,17 +15,17 @@ fn value(bytes: &'static [u8]) -> Content {
     Content::Value(Value { bytes: Bytes::from_static(bytes), metadata })
 }
 
-fn got(contents: impl IntoIterator<Item = Content>) -> Got {
-    let sibling = |(counter, content)| GotSibling {
+fn got(contents: impl IntoIterator<Item = Content>) -> ObjectResponse {
+    let sibling = |(counter, content)| ResponseSibling {
         dot: Dot { actor: ActorId::new(10), counter },
         written_at: WallTime::from_millis(784_111_777_000),
         content,
     };
-    Got {
+    ObjectResponse {
         siblings: (1..).zip(contents).map(sibling).collect(),
         context: Some(SealedContext::new(Bytes::from_static(b"\xff\xfecontext"))),
         digest: ObjectDigest::new([0xd1; 16]),
-        answered: ReplicaCounts::default(),
+        replicas: ReplicaCounts::default(),
         deletions: 0,
     }
 }
@@ -75,7 +75,7 @@ fn tombstones_alone_are_nothing_with_a_context() {
         let found = fetched(got(std::iter::repeat_n(Content::Tombstone, tombstones)));
         assert_eq!(found, Fetched::NotFound { context: Some(context()) });
     }
-    let never = Got { context: None, ..got([]) };
+    let never = ObjectResponse { context: None, ..got([]) };
     assert_eq!(fetched(never), Fetched::NotFound { context: None });
 }
 

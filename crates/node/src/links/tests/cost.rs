@@ -11,7 +11,7 @@ use super::*;
 /// The bytes that encryption adds to a record, for authentication.
 const TAG: usize = 16;
 const PAYLOAD: usize = 100;
-const FRAME: usize = frame::HEADER + PAYLOAD;
+const FRAME: usize = frame::HEADER_LEN + PAYLOAD;
 
 /// The length of the next record, without what encryption adds.
 async fn next_record(stream: &mut TcpStream) -> usize {

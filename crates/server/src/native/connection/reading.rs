@@ -58,7 +58,7 @@ impl Reading {
         front: &Shared,
         closing: watch::Receiver<()>,
     ) -> Self {
-        let mut frames = FrameReader::within(front.longest_frame());
+        let mut frames = FrameReader::with_max_len(front.longest_frame());
         *frames.input() = heard;
         let (memory, limits) = (front.memory.clone(), front.limits);
         let (part, read, standing) = (None, READ_LITTLE, Standing::known_to(&memory));
@@ -89,7 +89,7 @@ impl Reading {
 
     /// Waits for memory for all of a large frame before the rest of it is read.
     async fn hold_memory(&mut self) -> io::Result<()> {
-        let Some(bytes) = self.frames.announced() else { return Ok(()) };
+        let Some(bytes) = self.frames.declared_len() else { return Ok(()) };
         if self.part.is_none() && bytes > FREE_BYTES {
             let part = timeout(self.head, self.memory.wait_for(bytes)).await;
             self.part = Some(part.map_err(|_| io::Error::from(io::ErrorKind::OutOfMemory))?);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use stator_core::protocol::request::RequestError;
 use stator_core::ring::RingVersion;
-use stator_wire::client::{CallError, NodeAnswer};
+use stator_wire::client::{CallError, NodeResponse};
 use stator_wire::frame::append_frame;
 use stator_wire::proto;
 use stator_wire::transport::Sealer;
@@ -23,20 +23,24 @@ const SENT_AT: usize = 64 * 1024;
 
 /// An answer, with the memory and the place among calls that it holds until it is sent.
 pub(super) struct Outgoing {
-    pub(super) answer: NodeAnswer,
+    pub(super) answer: NodeResponse,
     pub(super) _part: Option<Arc<Workspace>>,
     pub(super) _place: Option<OwnedSemaphorePermit>,
 }
 
 impl Outgoing {
     /// An answer that holds nothing.
-    pub(super) fn of(answer: NodeAnswer) -> Self {
+    pub(super) fn of(answer: NodeResponse) -> Self {
         Self { answer, _part: None, _place: None }
     }
 
     /// Tells the client why the connection ends.
     pub(super) fn closing(ring: RingVersion, taken: u64, text: String) -> Self {
-        Self::of(NodeAnswer { id: 0, ring, outcome: Err(CallError::Closing { text, taken }) })
+        Self::of(NodeResponse {
+            id: 0,
+            ring,
+            outcome: Err(CallError::Closing { text, last_read_id: taken }),
+        })
     }
 }
 
@@ -80,13 +84,13 @@ impl Writing {
         self.stream.shutdown().await
     }
 
-    fn append(&mut self, answer: &NodeAnswer) {
-        let appended = append_frame(&mut self.plain, |out| proto::encode_answer(answer, out));
+    fn append(&mut self, answer: &NodeResponse) {
+        let appended = append_frame(&mut self.plain, |out| proto::encode_response(answer, out));
         if let Err(error) = appended {
             // Only a read can be this large: it has many siblings of the largest size.
             let outcome = Err(RequestError::Damaged(error.to_string()).into());
-            let instead = NodeAnswer { outcome, ..*answer };
-            let _ = append_frame(&mut self.plain, |out| proto::encode_answer(&instead, out));
+            let instead = NodeResponse { outcome, ..*answer };
+            let _ = append_frame(&mut self.plain, |out| proto::encode_response(&instead, out));
         }
     }
 

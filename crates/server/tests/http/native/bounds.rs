@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use stator_core::object::{Content, Metadata, Value};
 use stator_server::{ConnectionLimits, NativeConfig};
-use stator_wire::client::{CallError, Large, MAX_CALLS};
+use stator_wire::client::{CallError, MAX_CALLS, OversizedPart};
 use tokio::io::AsyncWriteExt;
 
 use super::calls::{get, put};
@@ -14,9 +14,9 @@ use super::slow_at_some;
 use crate::fake::{Fake, value};
 use crate::resp::shelf::shelf;
 
-fn too_large(outcome: Result<stator_wire::client::Answer, CallError>) -> Large {
+fn too_large(outcome: Result<stator_wire::client::CallResponse, CallError>) -> OversizedPart {
     match outcome {
-        Err(CallError::TooLarge { what, .. }) => what,
+        Err(CallError::TooLarge { part: what, .. }) => what,
         other => panic!("{other:?}"),
     }
 }
@@ -28,13 +28,19 @@ async fn what_is_too_large_is_refused_and_the_connection_goes_on() {
         NativeConfig { max_key_bytes: 5, max_object_bytes: 1000, ..NativeConfig::default() };
     let api = Api::within(ConnectionLimits::default(), config, fake.clone());
     let mut client = api.client().await;
-    assert_eq!(too_large(client.ask(1, get("sixsix")).await.outcome), Large::Key);
-    assert_eq!(too_large(client.ask(2, put("sixsix", value(b"v"))).await.outcome), Large::Key);
+    assert_eq!(too_large(client.ask(1, get("sixsix")).await.outcome), OversizedPart::Key);
+    assert_eq!(
+        too_large(client.ask(2, put("sixsix", value(b"v"))).await.outcome),
+        OversizedPart::Key
+    );
     let large = put("five5", value(&[7; 1001]));
-    assert_eq!(too_large(client.ask(3, large).await.outcome), Large::Object);
+    assert_eq!(too_large(client.ask(3, large).await.outcome), OversizedPart::Object);
     let metadata = Metadata { content_type: vec![b'x'; 17 * 1024].into(), ..Metadata::default() };
     let talkative = Content::Value(Value { bytes: Bytes::from_static(b"v"), metadata });
-    assert_eq!(too_large(client.ask(4, put("five5", talkative)).await.outcome), Large::Metadata);
+    assert_eq!(
+        too_large(client.ask(4, put("five5", talkative)).await.outcome),
+        OversizedPart::Metadata
+    );
     assert!(fake.operations().is_empty(), "the node was asked for nothing");
     client.ask(5, put("five5", value(&[7; 1000]))).await.outcome.expect("the limit is inclusive");
     api.close().await;
@@ -114,7 +120,7 @@ async fn an_api_that_closes_lets_calls_under_way_end() {
     assert_eq!(client.hear().await.map(|answer| answer.id), Some(1));
     // What else this client has sent was not read, and can be sent elsewhere.
     let told = client.hear().await.expect("a word");
-    assert!(matches!(told.outcome, Err(CallError::Closing { taken: 1, .. })), "{told:?}");
+    assert!(matches!(told.outcome, Err(CallError::Closing { last_read_id: 1, .. })), "{told:?}");
     assert_eq!(client.hear().await, None);
     closing.await.expect("it closed");
 }

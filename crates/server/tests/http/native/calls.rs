@@ -8,19 +8,19 @@ use stator_core::object::Content;
 use stator_core::protocol::request::{NewValue, Operation, Precedence, PutRequest, RequestError};
 use stator_core::quorum::{Level, QuorumOptions};
 use stator_core::ring::{RingVersion, Weight};
-use stator_wire::client::{Answer, Ask, CallError};
+use stator_wire::client::{CallError, CallRequest, CallResponse};
 
 use super::client::Api;
 use super::slow_at_some;
 use crate::fake::{self, Fake, ME, expired, key, sealed, state, value};
 
-pub(super) fn get(name: &str) -> Ask {
+pub(super) fn get(name: &str) -> CallRequest {
     let quorum = QuorumOptions { r: Some(Level::One), ..QuorumOptions::default() };
-    Ask::Get { key: key("carts", name.as_bytes()), quorum, seen: None }
+    CallRequest::Get { key: key("carts", name.as_bytes()), quorum, seen: None }
 }
 
-pub(super) fn put(name: &str, content: Content) -> Ask {
-    Ask::Put { asked: request(name, content), ttl: None }
+pub(super) fn put(name: &str, content: Content) -> CallRequest {
+    CallRequest::Put { request: request(name, content), ttl: None }
 }
 
 fn request(name: &str, value: Content) -> PutRequest {
@@ -40,7 +40,7 @@ async fn a_get_tells_every_version_and_the_expired_as_tombstones() {
     let api = Api::open(fake.clone());
     let answer = api.client().await.ask(7, get("alice")).await;
     assert_eq!(answer.ring, RingVersion(1));
-    let Ok(Answer::Got(got)) = answer.outcome else { panic!("{answer:?}") };
+    let Ok(CallResponse::Get(got)) = answer.outcome else { panic!("{answer:?}") };
     let contents: Vec<_> = got.siblings.iter().map(|sibling| &sibling.content).collect();
     let gone = &Content::Tombstone;
     assert_eq!(contents, [&value(b"apple"), gone, gone, &value(b"plum")]);
@@ -60,7 +60,7 @@ async fn one_value_comes_alone_and_deletions_are_counted() {
     let versions = [value(b"apple"), Content::Tombstone, value(b"apple")];
     let api = Api::open(Fake::having(state(versions)));
     let answer = api.client().await.ask(1, get("alice")).await;
-    let Ok(Answer::Got(got)) = answer.outcome else { panic!("{answer:?}") };
+    let Ok(CallResponse::Get(got)) = answer.outcome else { panic!("{answer:?}") };
     assert_eq!((got.siblings.len(), got.deletions), (1, 1));
     assert_eq!(got.siblings[0].content, value(b"apple"));
     api.close().await;
@@ -72,15 +72,15 @@ async fn writes_come_to_the_node_as_they_are_and_values_expire_as_they_should() 
     let api = Api::open(fake.clone());
     let mut client = api.client().await;
     let written = client.ask(1, put("alice", value(b"apple"))).await;
-    let Ok(Answer::Written(reply)) = written.outcome else { panic!("{written:?}") };
+    let Ok(CallResponse::Written(reply)) = written.outcome else { panic!("{written:?}") };
     assert_eq!((reply.context, reply.replicas.durable), (sealed(), 3));
     client.ask(2, put("alice", Content::Tombstone)).await.outcome.expect("acknowledged");
     let name = key("carts", b"alice");
-    let delete = Ask::Delete { key: name.clone(), quorum: QuorumOptions::default() };
+    let delete = CallRequest::Delete { key: name.clone(), quorum: QuorumOptions::default() };
     client.ask(3, delete).await.outcome.expect("acknowledged");
     let ttl = Some(Duration::from_secs(90));
     client
-        .ask(4, Ask::Put { asked: request("alice", value(b"pear")), ttl })
+        .ask(4, CallRequest::Put { request: request("alice", value(b"pear")), ttl })
         .await
         .outcome
         .expect("acknowledged");
@@ -133,8 +133,8 @@ async fn a_client_learns_the_ring_and_where_its_members_are() {
     ];
     let fake = Fake::administered(move |_| Ok(fake::status(members.clone())));
     let api = Api::open(fake);
-    let answer = api.client().await.ask(1, Ask::Ring).await;
-    let Ok(Answer::Ring(picture)) = answer.outcome else { panic!("{answer:?}") };
+    let answer = api.client().await.ask(1, CallRequest::Ring).await;
+    let Ok(CallResponse::Ring(picture)) = answer.outcome else { panic!("{answer:?}") };
     assert_eq!(picture.ring, Some(fake::ring()));
     let nodes: Vec<_> =
         picture.nodes.iter().map(|(id, at)| (id.get(), at.native.as_str())).collect();
@@ -151,8 +151,8 @@ async fn a_client_learns_the_ring_and_where_its_members_are() {
 async fn a_bucket_says_how_it_is() {
     let api = Api::open(Fake::new());
     let bucket = key("redis.3", b"k").bucket().clone();
-    let answer = api.client().await.ask(1, Ask::Bucket(bucket)).await;
-    let Ok(Answer::Bucket(properties)) = answer.outcome else { panic!("{answer:?}") };
+    let answer = api.client().await.ask(1, CallRequest::Bucket(bucket)).await;
+    let Ok(CallResponse::Bucket(properties)) = answer.outcome else { panic!("{answer:?}") };
     assert_eq!(properties.fixed.n, 3);
     assert_eq!(properties.fixed.conflicts, stator_core::object::ConflictRule::LastWriteWins);
     api.close().await;

@@ -9,10 +9,12 @@ use stator_core::ring::RingVersion;
 use stator_node::ClientConnection;
 use stator_server::{ConnectionLimits, NativeConfig};
 use stator_wire::cipher::Cipher;
-use stator_wire::client::{Ask, CLIENT_PROTOCOLS, ClientCall, ClientHello, NodeAnswer, Welcome};
+use stator_wire::client::{
+    CLIENT_PROTOCOLS, CallRequest, ClientCall, ClientHello, NodeResponse, Welcome,
+};
 use stator_wire::frame::{FrameReader, append_frame};
 use stator_wire::handshake::client::ClientInitiator;
-use stator_wire::handshake::{Met, meet, take_message};
+use stator_wire::handshake::{Incoming, accept_any, take_message};
 use stator_wire::proto;
 use stator_wire::secret::{ClientKey, Keyring, Secret};
 use stator_wire::transport::Transport;
@@ -94,8 +96,8 @@ fn greeted() -> (Transport, Transport) {
     };
     let (initiator, first) =
         ClientInitiator::new(&ClientKey::derive(&secret), &hello).expect("keys");
-    let met = meet(&Keyring::new(&secret, &[]), &message(first)).expect("the same secret");
-    let Met::Client(responder) = met else { panic!("a client was taken for a node") };
+    let met = accept_any(&Keyring::new(&secret, &[]), &message(first)).expect("the same secret");
+    let Incoming::Client(responder) = met else { panic!("a client was taken for a node") };
     let welcome = Welcome {
         protocols: CLIENT_PROTOCOLS,
         node: NodeId::new(1),
@@ -126,20 +128,20 @@ impl Client {
         self.stream.write_all(&sealed).await.expect("the node reads");
     }
 
-    pub(super) async fn send(&mut self, id: u64, ask: Ask) {
-        let call = ClientCall { id, timeout: Duration::from_secs(5), ask };
+    pub(super) async fn send(&mut self, id: u64, ask: CallRequest) {
+        let call = ClientCall { id, timeout: Duration::from_secs(5), request: ask };
         self.send_frame(|out| proto::encode_call(&call, out)).await;
     }
 
     /// The next answer; none once the node has closed the connection.
-    pub(super) async fn hear(&mut self) -> Option<NodeAnswer> {
+    pub(super) async fn hear(&mut self) -> Option<NodeResponse> {
         tokio::time::timeout(PATIENCE, self.next()).await.expect("the node answers or hangs up")
     }
 
-    async fn next(&mut self) -> Option<NodeAnswer> {
+    async fn next(&mut self) -> Option<NodeResponse> {
         loop {
             if let Some(frame) = self.frames.next_frame().expect("frames") {
-                return Some(proto::decode_answer(frame).expect("an answer"));
+                return Some(proto::decode_response(frame).expect("an answer"));
             }
             match self.stream.read_buf(&mut self.raw).await {
                 Ok(0) | Err(_) => return None,
@@ -150,7 +152,7 @@ impl Client {
     }
 
     /// One call and its answer.
-    pub(super) async fn ask(&mut self, id: u64, ask: Ask) -> NodeAnswer {
+    pub(super) async fn ask(&mut self, id: u64, ask: CallRequest) -> NodeResponse {
         self.send(id, ask).await;
         let answer = self.hear().await.expect("the node answers");
         assert_eq!(answer.id, id);

@@ -8,14 +8,14 @@ use stator_core::protocol::request::{
     GetResponse, Operation, ReplicaCounts, RequestError, Response,
 };
 use stator_core::quorum::{Level, QuorumOptions};
-use stator_wire::client::{Answer, Ask, CallError};
+use stator_wire::client::{CallError, CallRequest, CallResponse};
 
 use super::client::Api;
 use crate::fake::{Fake, found, key, sealed, state, value};
 
-fn get(seen: &SealedContext) -> Ask {
+fn get(seen: &SealedContext) -> CallRequest {
     let (quorum, seen) = (QuorumOptions::default(), Some(seen.clone()));
-    Ask::Get { key: key("carts", b"alice"), quorum, seen }
+    CallRequest::Get { key: key("carts", b"alice"), quorum, seen }
 }
 
 fn newer() -> SealedContext {
@@ -38,7 +38,7 @@ fn behind(at_all: Result<GetResponse, RequestError>) -> (Arc<Fake>, Arc<AtomicUs
     (fake, reads)
 }
 
-async fn ask(fake: Arc<Fake>, seen: &SealedContext) -> Result<Answer, CallError> {
+async fn ask(fake: Arc<Fake>, seen: &SealedContext) -> Result<CallResponse, CallError> {
     let api = Api::open(fake);
     let outcome = api.client().await.ask(1, get(seen)).await.outcome;
     api.close().await;
@@ -63,7 +63,7 @@ async fn what_lacks_something_is_read_from_all() {
     let two =
         ReplicaCounts { primaries: 2, configured: 3, existing: 3, ..ReplicaCounts::default() };
     let (fake, reads) = behind(Ok(GetResponse { replicas: two, ..all_primaries(newer()) }));
-    let Ok(Answer::Got(got)) = ask(fake, &newer()).await else { panic!("it was found") };
+    let Ok(CallResponse::Get(got)) = ask(fake, &newer()).await else { panic!("it was found") };
     assert_eq!(got.siblings[0].content, value(b"new"));
     assert_eq!(reads.load(Ordering::Relaxed), 2);
 }

@@ -141,7 +141,7 @@ async fn a_call_that_is_not_known_is_answered_and_the_connection_goes_on() {
         .await;
     let told = client.hear().await.expect("an answer");
     assert_eq!(told.id, 9);
-    assert!(matches!(told.outcome, Err(CallError::NotUnderstood { .. })), "{told:?}");
+    assert!(matches!(told.outcome, Err(CallError::Unsupported { .. })), "{told:?}");
     client.ask(10, get("alice")).await.outcome.expect("it is served still");
     api.close().await;
 }

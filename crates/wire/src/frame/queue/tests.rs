@@ -5,7 +5,7 @@ use proptest::sample::select;
 use super::*;
 use crate::cipher::Cipher;
 use crate::frame::{FrameReader, MAX_FRAME};
-use crate::handshake::tests::connected;
+use crate::handshake::tests::transport_pair;
 use crate::transport::Opener;
 
 /// A queue and the receiving end of its connection.
@@ -17,11 +17,11 @@ struct Link {
 }
 
 impl Link {
-    fn new(pieces: bool) -> Self {
-        let (dialler, accepter) = connected(Cipher::AesGcm);
+    fn new(chunking: bool) -> Self {
+        let (dialler, accepter) = transport_pair(Cipher::AesGcm);
         let (sealer, opener) = (dialler.sealer, accepter.opener);
-        let reader = FrameReader::new().with_pieces(pieces);
-        Self { queue: FrameQueue::new(pieces), sealer, opener, reader }
+        let reader = FrameReader::new().with_chunking(chunking);
+        Self { queue: FrameQueue::new(chunking), sealer, opener, reader }
     }
 
     fn push(&mut self, payload: &[u8]) {
@@ -29,7 +29,7 @@ impl Link {
     }
 
     /// Encrypts once and returns the messages that are complete at the other end.
-    fn pass(&mut self) -> Vec<Vec<u8>> {
+    fn deliver(&mut self) -> Vec<Vec<u8>> {
         let mut raw = BytesMut::new();
         self.queue.seal_next(&mut self.sealer, &mut raw).expect("numbers are left");
         self.opener.feed(&mut raw, self.reader.input()).expect("genuine");
@@ -39,116 +39,120 @@ impl Link {
             .collect()
     }
 
-    fn pass_all(&mut self) -> Vec<Vec<u8>> {
-        let mut arrived = Vec::new();
+    fn deliver_all(&mut self) -> Vec<Vec<u8>> {
+        let mut received = Vec::new();
         while !self.queue.is_empty() {
-            arrived.extend(self.pass());
+            received.extend(self.deliver());
         }
-        arrived
+        received
     }
 }
 
 /// A message of this size whose bytes differ from those of other messages.
-fn message(len: usize, mark: u8) -> Vec<u8> {
-    (0..len).map(|at| (at >> 8) as u8 ^ at as u8 ^ mark).collect()
+fn message(len: usize, seed: u8) -> Vec<u8> {
+    (0..len).map(|index| (index >> 8) as u8 ^ index as u8 ^ seed).collect()
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn all_messages_arrive_whole_and_each_class_in_its_order(
-        pieces in any::<bool>(),
-        sizes in vec((select(&[0, MOST_OF_PIECE, LARGE, 5 * MOST_OF_PIECE][..]), 0..3_usize, 0..9_usize), 0..8),
+    fn messages_arrive_intact_and_ordered_per_size_class(
+        chunking in any::<bool>(),
+        sizes in vec((select(&[0, MAX_CHUNK_LEN, MAX_UNCHUNKED_LEN, 5 * MAX_CHUNK_LEN][..]), 0..3_usize, 0..9_usize), 0..8),
     ) {
-        let mut link = Link::new(pieces);
-        let (mut sent, mut arrived) = (Vec::new(), Vec::new());
-        for (mark, &(len, more, passes)) in sizes.iter().enumerate() {
-            let payload = message(len + more, mark as u8);
+        let mut link = Link::new(chunking);
+        let (mut sent, mut received) = (Vec::new(), Vec::new());
+        for (seed, &(len, extra, deliveries)) in sizes.iter().enumerate() {
+            let payload = message(len + extra, seed as u8);
             link.push(&payload);
             sent.push(payload);
-            for _ in 0..passes {
-                arrived.extend(link.pass());
+            for _ in 0..deliveries {
+                received.extend(link.deliver());
             }
         }
-        arrived.extend(link.pass_all());
-        let class = |of: &[Vec<u8>], large: bool| -> Vec<Vec<u8>> {
-            of.iter().filter(|message| (message.len() > LARGE) == large).cloned().collect()
+        received.extend(link.deliver_all());
+        let size_class = |messages: &[Vec<u8>], is_large: bool| -> Vec<Vec<u8>> {
+            messages.iter().filter(|message| (message.len() > MAX_UNCHUNKED_LEN) == is_large).cloned().collect()
         };
-        prop_assert!(class(&arrived, false) == class(&sent, false));
-        prop_assert!(class(&arrived, true) == class(&sent, true));
-        if !pieces {
-            prop_assert!(arrived == sent, "without pieces there is one order");
+        prop_assert!(size_class(&received, false) == size_class(&sent, false));
+        prop_assert!(size_class(&received, true) == size_class(&sent, true));
+        if !chunking {
+            prop_assert!(received == sent, "without pieces there is one order");
         }
         prop_assert_eq!(link.reader.pending(), 0);
     }
 }
 
 #[test]
-fn a_small_message_waits_for_one_piece_at_most() {
+fn small_message_waits_for_at_most_one_chunk() {
     let mut link = Link::new(true);
-    let large = message(5 * MOST_OF_PIECE, 1);
+    let large = message(5 * MAX_CHUNK_LEN, 1);
     link.push(&large);
-    assert!(link.pass().is_empty(), "a piece");
+    assert!(link.deliver().is_empty(), "a piece");
     for small in [&b"one"[..], b"two"] {
         link.push(small);
     }
-    assert_eq!(link.pass(), [b"one".to_vec(), b"two".to_vec()], "and a piece");
+    assert_eq!(link.deliver(), [b"one".to_vec(), b"two".to_vec()], "and a piece");
     for _ in 0..2 {
-        assert!(link.pass().is_empty(), "a piece");
+        assert!(link.deliver().is_empty(), "a piece");
     }
-    assert!(link.pass() == [large]);
+    assert!(link.deliver() == [large]);
     assert!(link.queue.is_empty());
 }
 
 #[test]
-fn small_messages_that_never_end_do_not_keep_a_large_one_back() {
+fn small_messages_do_not_starve_large_one() {
     let mut link = Link::new(true);
-    let large = message(5 * MOST_OF_PIECE, 1);
+    let large = message(5 * MAX_CHUNK_LEN, 1);
     link.push(&large);
     for _ in 0..4 {
         link.push(b"small");
-        assert_eq!(link.pass(), [b"small".to_vec()]);
+        assert_eq!(link.deliver(), [b"small".to_vec()]);
     }
     link.push(b"small");
-    assert!(link.pass() == [b"small".to_vec(), large]);
+    assert!(link.deliver() == [b"small".to_vec(), large]);
 }
 
 #[test]
-fn what_waits_is_counted() {
+fn len_counts_queued_bytes() {
     let mut link = Link::new(true);
     assert!(link.queue.is_empty());
     link.push(b"small");
-    link.push(&message(LARGE + 1, 0));
-    assert_eq!(link.queue.len(), HEADER + 5 + HEADER + LARGE + 1);
-    link.pass();
-    assert_eq!(link.queue.len(), HEADER + LARGE + 1 - MOST_OF_PIECE, "without a piece");
-    link.pass_all();
+    link.push(&message(MAX_UNCHUNKED_LEN + 1, 0));
+    assert_eq!(link.queue.len(), HEADER_LEN + 5 + HEADER_LEN + MAX_UNCHUNKED_LEN + 1);
+    link.deliver();
+    assert_eq!(
+        link.queue.len(),
+        HEADER_LEN + MAX_UNCHUNKED_LEN + 1 - MAX_CHUNK_LEN,
+        "without a piece"
+    );
+    link.deliver_all();
     assert_eq!(link.queue.len(), 0);
 }
 
 #[test]
-fn a_peer_of_before_gets_large_messages_whole() {
+fn old_peer_gets_large_messages_unchunked() {
     let mut link = Link::new(false);
-    let large = message(2 * LARGE, 9);
+    let large = message(2 * MAX_UNCHUNKED_LEN, 9);
     link.push(&large);
     link.push(b"small");
-    assert!(link.pass() == [large, b"small".to_vec()]);
+    assert!(link.deliver() == [large, b"small".to_vec()]);
 }
 
 #[test]
-fn a_message_that_is_too_long_leaves_nothing_behind() {
+fn oversized_message_leaves_queue_unchanged() {
     let mut link = Link::new(true);
     link.push(b"before");
-    let refused = link.queue.push(|out| out.resize(out.len() + MAX_FRAME + 1, 0));
-    assert_eq!(refused, Err(FrameError::TooLong { len: MAX_FRAME + 1 }));
-    assert_eq!(link.pass_all(), [b"before".to_vec()]);
+    let result = link.queue.push(|out| out.resize(out.len() + MAX_FRAME + 1, 0));
+    assert_eq!(result, Err(FrameError::TooLong { len: MAX_FRAME + 1 }));
+    assert_eq!(link.deliver_all(), [b"before".to_vec()]);
 }
 
 #[test]
-fn an_empty_buffer_gives_back_what_only_a_burst_needed() {
+fn buffer_shrinks_after_burst() {
     let mut link = Link::new(false);
-    link.push(&vec![0; 2 * KEPT_CAPACITY]);
-    link.pass_all();
-    assert!(link.queue.whole.capacity() <= KEPT_CAPACITY);
+    link.push(&vec![0; 2 * MAX_IDLE_CAPACITY]);
+    link.deliver_all();
+    assert!(link.queue.frames.capacity() <= MAX_IDLE_CAPACITY);
 }

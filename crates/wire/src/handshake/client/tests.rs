@@ -4,8 +4,8 @@ use stator_core::ring::RingVersion;
 
 use super::*;
 use crate::cipher::Cipher;
-use crate::handshake::tests::{dial, hello, keyring, taken};
-use crate::handshake::{Initiator, Met, Responder, meet};
+use crate::handshake::tests::{dial, hello, keyring, strip_header};
+use crate::handshake::{Incoming, Initiator, Responder, accept_any};
 use crate::hello::Lane;
 use crate::secret::Secret;
 
@@ -28,112 +28,117 @@ fn welcome() -> Welcome {
     }
 }
 
-fn call(key: &ClientKey, mine: &ClientHello) -> (ClientInitiator, Bytes) {
-    let (initiator, bytes) = ClientInitiator::new(key, mine).unwrap();
-    (initiator, taken(&bytes))
+fn dial_as_client(key: &ClientKey, local_hello: &ClientHello) -> (ClientInitiator, Bytes) {
+    let (initiator, bytes) = ClientInitiator::new(key, local_hello).unwrap();
+    (initiator, strip_header(&bytes))
 }
 
 fn responder(keyring: &Keyring, message: &[u8]) -> ClientResponder {
-    match meet(keyring, message).unwrap() {
-        Met::Client(responder) => responder,
-        Met::Peer(peer) => panic!("a client was taken for a peer: {peer:?}"),
+    match accept_any(keyring, message).unwrap() {
+        Incoming::Client(responder) => responder,
+        Incoming::Peer(peer) => panic!("a client was taken for a peer: {peer:?}"),
     }
 }
 
 #[test]
-fn both_learn_who_the_other_is_and_can_talk() {
-    let (initiator, first) = call(&key("s"), &client());
-    let reply = responder(&keyring("s", &[]), &first).reply(&welcome()).unwrap();
-    let (mut node, theirs) = reply.outcome.unwrap();
-    assert_eq!(theirs, client());
-    let mut admitted = initiator.finish(&taken(&reply.message)).unwrap();
-    assert_eq!(admitted.welcome, welcome());
+fn handshake_exchanges_greetings_and_keys() {
+    let (initiator, request) = dial_as_client(&key("s"), &client());
+    let response = responder(&keyring("s", &[]), &request).reply(&welcome()).unwrap();
+    let (mut node, client_hello) = response.outcome.unwrap();
+    assert_eq!(client_hello, client());
+    let mut established = initiator.finish(&strip_header(&response.message)).unwrap();
+    assert_eq!(established.welcome, welcome());
 
-    let (mut raw, mut heard) = (BytesMut::new(), BytesMut::new());
-    admitted.transport.sealer.seal(b"a call", &mut raw).unwrap();
-    node.opener.feed(&mut raw, &mut heard).unwrap();
+    let (mut raw, mut plaintext) = (BytesMut::new(), BytesMut::new());
+    established.transport.sealer.seal(b"a call", &mut raw).unwrap();
+    node.opener.feed(&mut raw, &mut plaintext).unwrap();
     node.sealer.seal(b" and an answer", &mut raw).unwrap();
-    admitted.transport.opener.feed(&mut raw, &mut heard).unwrap();
-    assert_eq!(&heard[..], b"a call and an answer");
+    established.transport.opener.feed(&mut raw, &mut plaintext).unwrap();
+    assert_eq!(&plaintext[..], b"a call and an answer");
 }
 
 #[test]
-fn the_key_says_who_is_a_client_and_who_is_a_peer() {
+fn key_distinguishes_clients_from_peers() {
     let keys = keyring("s", &[]);
-    let (_, first) = dial(&keys, hello(1, Lane::Membership));
-    assert!(matches!(meet(&keys, &first), Ok(Met::Peer(_))));
-    let (_, first) = call(&key("s"), &client());
-    assert!(matches!(meet(&keys, &first), Ok(Met::Client(_))));
-    assert_eq!(Responder::accept(&keys, &first).unwrap_err(), HandshakeError::WrongSecret);
-    let (_, first) = call(&key("another"), &client());
-    assert_eq!(meet(&keys, &first).unwrap_err(), HandshakeError::WrongSecret);
+    let (_, request) = dial(&keys, hello(1, Lane::Membership));
+    assert!(matches!(accept_any(&keys, &request), Ok(Incoming::Peer(_))));
+    let (_, request) = dial_as_client(&key("s"), &client());
+    assert!(matches!(accept_any(&keys, &request), Ok(Incoming::Client(_))));
+    assert_eq!(Responder::accept(&keys, &request).unwrap_err(), HandshakeError::WrongSecret);
+    let (_, request) = dial_as_client(&key("another"), &client());
+    assert_eq!(accept_any(&keys, &request).unwrap_err(), HandshakeError::WrongSecret);
 }
 
 #[test]
-fn a_client_key_taken_for_a_secret_opens_nothing() {
-    let stolen = Keyring::new(&Secret::new(*key("s").as_bytes()), &[]);
-    let text = Keyring::new(&Secret::new(key("s").expose().into_bytes()), &[]);
-    for keys in [stolen, text] {
-        let (_, first) = dial(&keys, hello(1, Lane::Shard(0)));
-        let met = meet(&keyring("s", &[]), &first);
-        assert_eq!(met.unwrap_err(), HandshakeError::WrongSecret);
+fn client_key_is_rejected_as_cluster_secret() {
+    let from_bytes = Keyring::new(&Secret::new(*key("s").as_bytes()), &[]);
+    let from_text = Keyring::new(&Secret::new(key("s").expose().into_bytes()), &[]);
+    for keys in [from_bytes, from_text] {
+        let (_, request) = dial(&keys, hello(1, Lane::Shard(0)));
+        let result = accept_any(&keyring("s", &[]), &request);
+        assert_eq!(result.unwrap_err(), HandshakeError::WrongSecret);
     }
 }
 
-/// A client key in the hands of someone who sends a node's hello.
+/// The holder of a client key must not be able to pose as a node.
 #[test]
-fn a_nodes_hello_under_a_client_key_is_refused() {
+fn node_hello_with_client_key_is_refused() {
     for lane in [Lane::Shard(0), Lane::Membership, Lane::Bulk] {
         let mut noise = build(key("s").as_bytes(), Builder::build_initiator).unwrap();
         let payload = crate::proto::hello::encode_greeting(crate::proto::hello::Greeting::Hello(
             &hello(9, lane),
         ));
-        let first = taken(&write(&mut noise, &payload).unwrap());
-        let reply = responder(&keyring("s", &[]), &first).reply(&welcome()).unwrap();
-        assert!(matches!(reply.outcome, Err(HandshakeError::Unreadable(_))));
-        let told = open(&mut noise, &taken(&reply.message)).unwrap();
-        let ClientGreeting::Refusal(told) = decode_client_greeting(told).unwrap() else {
+        let request = strip_header(&write(&mut noise, &payload).unwrap());
+        let response = responder(&keyring("s", &[]), &request).reply(&welcome()).unwrap();
+        assert!(matches!(response.outcome, Err(HandshakeError::InvalidHello(_))));
+        let plaintext = open(&mut noise, &strip_header(&response.message)).unwrap();
+        let ClientGreeting::Refusal(refusal) = decode_client_greeting(plaintext).unwrap() else {
             panic!("it was let in");
         };
-        assert_eq!(told.code, RefusalCode::NotAClient);
-        assert!(told.text.contains("client key"), "{}", told.text);
+        assert_eq!(refusal.code, RefusalCode::NotAClient);
+        assert!(refusal.text.contains("client key"), "{}", refusal.text);
     }
 }
 
 #[test]
-fn clients_of_older_secrets_are_let_in_while_those_are_accepted() {
-    let (_, first) = call(&key("old"), &client());
-    assert!(matches!(meet(&keyring("new", &["old"]), &first), Ok(Met::Client(_))));
-    assert_eq!(meet(&keyring("new", &[]), &first).unwrap_err(), HandshakeError::WrongSecret);
+fn old_client_key_works_while_secret_is_in_keyring() {
+    let (_, request) = dial_as_client(&key("old"), &client());
+    assert!(matches!(accept_any(&keyring("new", &["old"]), &request), Ok(Incoming::Client(_))));
+    assert_eq!(
+        accept_any(&keyring("new", &[]), &request).unwrap_err(),
+        HandshakeError::WrongSecret
+    );
 }
 
 #[test]
-fn versions_that_do_not_meet_are_told_to_both() {
-    let later = ClientHello { protocols: ProtocolRange { min: 8, max: 9 }, ..client() };
-    let (initiator, first) = call(&key("s"), &later);
-    let reply = responder(&keyring("s", &[]), &first).reply(&welcome()).unwrap();
+fn protocol_mismatch_is_reported_to_both_sides() {
+    let newer_client = ClientHello { protocols: ProtocolRange { min: 8, max: 9 }, ..client() };
+    let (initiator, request) = dial_as_client(&key("s"), &newer_client);
+    let response = responder(&keyring("s", &[]), &request).reply(&welcome()).unwrap();
     let text = "the client speaks client protocol 8 to 9 and the node speaks 1";
-    for told in [reply.outcome.unwrap_err(), initiator.finish(&taken(&reply.message)).unwrap_err()]
-    {
-        assert!(told.to_string().contains(text), "{told}");
+    for error in [
+        response.outcome.unwrap_err(),
+        initiator.finish(&strip_header(&response.message)).unwrap_err(),
+    ] {
+        assert!(error.to_string().contains(text), "{error}");
     }
 }
 
 #[test]
-fn a_refusal_reaches_the_client() {
-    let (initiator, first) = call(&key("s"), &client());
+fn refusal_reaches_client() {
+    let (initiator, request) = dial_as_client(&key("s"), &client());
     let refusal = Refusal { code: RefusalCode::NoClients, text: "no API".to_owned() };
-    let bytes = responder(&keyring("s", &[]), &first).refuse(&refusal).unwrap();
-    let told = initiator.finish(&taken(&bytes)).unwrap_err();
-    let HandshakeError::Refused { code, text } = told else { panic!("{told}") };
+    let bytes = responder(&keyring("s", &[]), &request).refuse(&refusal).unwrap();
+    let error = initiator.finish(&strip_header(&bytes)).unwrap_err();
+    let HandshakeError::Refused { code, text } = error else { panic!("{error}") };
     assert_eq!((code, text), (refusal.code, refusal.text));
 }
 
-/// A client key lets nobody pretend to be a node when peers dial.
+/// A client key must not allow posing as a node to a dialling peer.
 #[test]
-fn a_peer_that_dials_is_not_answered_by_a_client_key() {
+fn dialling_peer_rejects_response_with_client_key() {
     let (initiator, _) = Initiator::new(&keyring("s", &[]), hello(1, Lane::Membership)).unwrap();
-    let (_, first) = call(&key("s"), &client());
-    let reply = responder(&keyring("s", &[]), &first).reply(&welcome()).unwrap();
-    assert!(initiator.finish(&taken(&reply.message)).is_err());
+    let (_, request) = dial_as_client(&key("s"), &client());
+    let response = responder(&keyring("s", &[]), &request).reply(&welcome()).unwrap();
+    assert!(initiator.finish(&strip_header(&response.message)).is_err());
 }

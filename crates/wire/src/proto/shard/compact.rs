@@ -4,13 +4,13 @@
 //! ```text
 //! batch      = 0 record…
 //! record     = 0 ring                                                     for the requests that follow
-//!            | 1 boot syncs                                               the mark of the answers that follow
+//!            | 1 boot syncs                                               the mark of the responses that follow
 //!            | 2 request round level kind key                             a read
 //!            | 3 request round digest
 //!            | 4 request round state
 //!            | 5 request round level acks key state                       a client's write
 //!            | 6 request round stage microseconds-held                    for the replica's own copy
-//!            | 7 request number round level key                           a question for a ballot
+//!            | 7 request number round level key                           a ballot request
 //!            | 8 request number ballot
 //!            | 9 request number round level next-ballot key state         an accept
 //!            | 10 request number                                          accepted
@@ -50,24 +50,24 @@ const DIGEST: u8 = 3;
 const STATE: u8 = 4;
 const REPLICATE: u8 = 5;
 const REPLICATED: u8 = 6;
-const ASK_BALLOT: u8 = 7;
+const READ_BALLOT: u8 = 7;
 const BALLOT: u8 = 8;
 const ACCEPT: u8 = 9;
 const ACCEPTED: u8 = 10;
 
-/// What the messages of a batch share. It is written only when it changes, usually once.
+/// Values shared by a batch's messages. Each is written only when it changes, usually once.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Header {
     ring: RingVersion,
     mark: Mark,
 }
 
-/// The size of a message's state, or 0; none if the message has no compact form.
+/// The size of a message's state (0 if it has none), or `None` if the message has no compact form.
 #[inline]
 pub(crate) fn state_bytes(message: &ShardMessage) -> Option<usize> {
-    let spelled = |key: &ObjectKey, bytes| (!key.store_key().is_hashed()).then_some(bytes);
+    let unless_hashed = |key: &ObjectKey, bytes| (!key.store_key().is_hashed()).then_some(bytes);
     match message {
-        ShardMessage::Read { key, .. } => spelled(key, 0),
+        ShardMessage::Read { key, .. } => unless_hashed(key, 0),
         ShardMessage::ReadResponse { response: ReadResponse::Digest(Some(_)), .. }
         | ShardMessage::Replicated {
             hint_owner: None, service_time: Some(_), stage: Ok(_), ..
@@ -76,15 +76,18 @@ pub(crate) fn state_bytes(message: &ShardMessage) -> Option<usize> {
             Some(state.as_bytes().len())
         }
         ShardMessage::Replicate { purpose: Purpose::Write, key, state, .. } => {
-            spelled(key, state.as_bytes().len())
+            unless_hashed(key, state.as_bytes().len())
         }
-        ShardMessage::Paxos { key, body: question, .. } => match &**question {
-            PaxosRequest::ReadBallot => spelled(key, 0),
-            PaxosRequest::Accept { state, .. } => spelled(key, state.encoded().as_bytes().len()),
+        ShardMessage::Paxos { key, body, .. } => match &**body {
+            PaxosRequest::ReadBallot => unless_hashed(key, 0),
+            PaxosRequest::Accept { state, .. } => {
+                unless_hashed(key, state.encoded().as_bytes().len())
+            }
             _ => None,
         },
-        ShardMessage::PaxosResponse { response: answer, .. } => {
-            matches!(**answer, Ok(PaxosResponse::Ballot(_) | PaxosResponse::Accepted)).then_some(0)
+        ShardMessage::PaxosResponse { response, .. } => {
+            matches!(**response, Ok(PaxosResponse::Ballot(_) | PaxosResponse::Accepted))
+                .then_some(0)
         }
         _ => None,
     }
@@ -95,7 +98,7 @@ pub(crate) fn encode(message: &ShardMessage, header: &mut Header, out: &mut Byte
     let mut out = Writer { header, out };
     match message {
         ShardMessage::Read { request, epoch, round, key, kind } => {
-            out.ring(epoch.ring).head(READ, *request).number(round.0);
+            out.ring(epoch.ring).head(READ, *request).varint(round.0);
             out.codes(epoch.level, *kind).key(key);
         }
         ShardMessage::ReadResponse {
@@ -103,48 +106,48 @@ pub(crate) fn encode(message: &ShardMessage, header: &mut Header, out: &mut Byte
             round,
             response: ReadResponse::Digest(Some(digest)),
         } => {
-            out.head(DIGEST, *request).number(round.0).fixed(digest.as_bytes());
+            out.head(DIGEST, *request).varint(round.0).fixed(digest.as_bytes());
         }
         ShardMessage::ReadResponse {
             request,
             round,
             response: ReadResponse::State(Some(state)),
         } => {
-            out.head(STATE, *request).number(round.0).state(state);
+            out.head(STATE, *request).varint(round.0).state(state);
         }
         ShardMessage::Replicate { request, epoch, round, key, state, acks, .. } => {
-            out.ring(epoch.ring).head(REPLICATE, *request).number(round.0);
+            out.ring(epoch.ring).head(REPLICATE, *request).varint(round.0);
             out.codes(epoch.level, *acks).key(key).state(state);
         }
         ShardMessage::Replicated {
             request,
             round,
-            service_time: Some(held),
+            service_time: Some(service_time),
             stage: Ok(stage),
             mark,
             ..
         } => {
-            out.mark(*mark).head(REPLICATED, *request).number(round.0).code(*stage);
-            out.number(u64::try_from(held.as_micros()).unwrap_or(u64::MAX));
+            out.mark(*mark).head(REPLICATED, *request).varint(round.0).code(*stage);
+            out.varint(u64::try_from(service_time.as_micros()).unwrap_or(u64::MAX));
         }
-        ShardMessage::Paxos { request, number, epoch, round, key, body: question } => {
+        ShardMessage::Paxos { request, number, epoch, round, key, body } => {
             let kind =
-                if matches!(**question, PaxosRequest::ReadBallot) { ASK_BALLOT } else { ACCEPT };
-            out.ring(epoch.ring).head(kind, *request).number(*number);
-            out.number(round.0).code(epoch.level);
-            match &**question {
+                if matches!(**body, PaxosRequest::ReadBallot) { READ_BALLOT } else { ACCEPT };
+            out.ring(epoch.ring).head(kind, *request).varint(*number);
+            out.varint(round.0).code(epoch.level);
+            match &**body {
                 PaxosRequest::Accept { state, next } => {
                     out.ballot(*next).key(key).state(state.encoded())
                 }
                 _ => out.key(key),
             };
         }
-        ShardMessage::PaxosResponse { request, number, response: answer, mark } => {
-            match **answer {
-                Ok(PaxosResponse::Ballot(at)) => {
-                    out.mark(*mark).head(BALLOT, *request).number(*number).ballot(at)
+        ShardMessage::PaxosResponse { request, number, response, mark } => {
+            match **response {
+                Ok(PaxosResponse::Ballot(ballot)) => {
+                    out.mark(*mark).head(BALLOT, *request).varint(*number).ballot(ballot)
                 }
-                _ => out.mark(*mark).head(ACCEPTED, *request).number(*number),
+                _ => out.mark(*mark).head(ACCEPTED, *request).varint(*number),
             };
         }
         _ => unreachable!("the message has no compact form"),
@@ -164,12 +167,12 @@ impl Writer<'_> {
     }
 
     #[inline]
-    fn number(&mut self, mut number: u64) -> &mut Self {
-        while number >= 0x80 {
-            self.fixed(&[number as u8 | 0x80]);
-            number >>= 7;
+    fn varint(&mut self, mut varint: u64) -> &mut Self {
+        while varint >= 0x80 {
+            self.fixed(&[varint as u8 | 0x80]);
+            varint >>= 7;
         }
-        self.fixed(&[number as u8])
+        self.fixed(&[varint as u8])
     }
 
     fn code(&mut self, value: impl Code) -> &mut Self {
@@ -190,7 +193,7 @@ impl Writer<'_> {
     #[inline]
     fn ring(&mut self, ring: RingVersion) -> &mut Self {
         if std::mem::replace(&mut self.header.ring, ring) != ring {
-            self.fixed(&[RING]).number(ring.0);
+            self.fixed(&[RING]).varint(ring.0);
         }
         self
     }
@@ -198,18 +201,18 @@ impl Writer<'_> {
     #[inline]
     fn mark(&mut self, mark: Mark) -> &mut Self {
         if std::mem::replace(&mut self.header.mark, mark) != mark {
-            self.fixed(&[MARK]).number(mark.boot.0).number(mark.syncs);
+            self.fixed(&[MARK]).varint(mark.boot.0).varint(mark.syncs);
         }
         self
     }
 
     fn ballot(&mut self, ballot: Ballot) -> &mut Self {
-        self.number(ballot.round).fixed(&ballot.draw.to_le_bytes())
+        self.varint(ballot.round).fixed(&ballot.draw.to_le_bytes())
     }
 
     #[inline]
     fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
-        self.number(bytes.len() as u64).out.extend_from_slice(bytes);
+        self.varint(bytes.len() as u64).out.extend_from_slice(bytes);
         self
     }
 
@@ -223,7 +226,7 @@ impl Writer<'_> {
             return self.fixed(&[0]);
         };
         self.fixed(&[1 + u8::from(supersedes.is_some())]).fixed(digest.as_bytes());
-        self.fixed(&sum.to_bits().to_le_bytes()).number((*values).into());
+        self.fixed(&sum.to_bits().to_le_bytes()).varint((*values).into());
         if let Some(superseded) = supersedes {
             self.fixed(superseded.as_bytes());
         }
@@ -233,19 +236,23 @@ impl Writer<'_> {
 
 /// Decodes the messages of a batch, up to the first invalid one.
 #[inline]
-pub(crate) fn decode(frame: &Bytes, mut each: impl FnMut(ShardMessage)) -> Result<(), WireError> {
+pub(crate) fn decode(
+    frame: &Bytes,
+    mut on_message: impl FnMut(ShardMessage),
+) -> Result<(), WireError> {
     let rest = frame.get(1..).unwrap_or_default();
     let mut reader = Reader { frame, rest, header: Header::default() };
     while !reader.rest.is_empty() {
         match reader.message() {
-            Some(message) => each(message),
+            Some(message) => on_message(message),
             None => return Err(WireError::Missing { field: "batch.record" }),
         }
     }
     Ok(())
 }
 
-/// Reads fields from the front of a frame; none if they are invalid. Names and states share its bytes.
+/// Reads fields from the front of a frame, returning `None` on invalid input. Keys and states share the
+/// frame's bytes.
 struct Reader<'a> {
     frame: &'a Bytes,
     rest: &'a [u8],
@@ -257,31 +264,31 @@ impl Reader<'_> {
     fn message(&mut self) -> Option<ShardMessage> {
         let kind = loop {
             match self.fixed()? {
-                [RING] => self.header.ring = RingVersion(self.number()?),
+                [RING] => self.header.ring = RingVersion(self.varint()?),
                 [MARK] => {
                     self.header.mark =
-                        Mark { boot: BootNumber(self.number()?), syncs: self.number()? };
+                        Mark { boot: BootNumber(self.varint()?), syncs: self.varint()? };
                 }
                 [kind] => break kind,
             }
         };
         let request = RequestId::from_bits(u64::from_le_bytes(self.fixed()?));
-        if kind >= ASK_BALLOT {
+        if kind >= READ_BALLOT {
             return self.strong(kind, request);
         }
-        let round = CollectRound(self.number()?);
+        let round = CollectRound(self.varint()?);
         Some(match kind {
             READ => {
                 let (epoch, kind) = (self.epoch()?, self.code()?);
                 ShardMessage::Read { request, epoch, round, key: self.key()?, kind }
             }
             DIGEST => {
-                let answer = ReadResponse::Digest(Some(ObjectDigest::new(self.fixed()?)));
-                ShardMessage::ReadResponse { request, round, response: answer }
+                let response = ReadResponse::Digest(Some(ObjectDigest::new(self.fixed()?)));
+                ShardMessage::ReadResponse { request, round, response }
             }
             STATE => {
-                let answer = ReadResponse::State(Some(self.state()?));
-                ShardMessage::ReadResponse { request, round, response: answer }
+                let response = ReadResponse::State(Some(self.state()?));
+                ShardMessage::ReadResponse { request, round, response }
             }
             REPLICATE => {
                 let (epoch, acks, key) = (self.epoch()?, self.code()?, self.key()?);
@@ -290,12 +297,12 @@ impl Reader<'_> {
             }
             _ => {
                 let (stage, mark) = (Ok(self.code()?), self.header.mark);
-                let held = Some(Duration::from_micros(self.number()?));
+                let service_time = Some(Duration::from_micros(self.varint()?));
                 ShardMessage::Replicated {
                     request,
                     round,
                     hint_owner: None,
-                    service_time: held,
+                    service_time,
                     stage,
                     mark,
                 }
@@ -304,33 +311,31 @@ impl Reader<'_> {
     }
 
     fn strong(&mut self, kind: u8, request: RequestId) -> Option<ShardMessage> {
-        let (number, mark) = (self.number()?, self.header.mark);
-        let answer = match kind {
+        let (number, mark) = (self.varint()?, self.header.mark);
+        let response = match kind {
             BALLOT => PaxosResponse::Ballot(self.ballot()?),
             ACCEPTED => PaxosResponse::Accepted,
-            ASK_BALLOT | ACCEPT => {
-                let (round, epoch) = (CollectRound(self.number()?), self.epoch()?);
+            READ_BALLOT | ACCEPT => {
+                let (round, epoch) = (CollectRound(self.varint()?), self.epoch()?);
                 let next = if kind == ACCEPT { Some(self.ballot()?) } else { None };
                 let key = self.key()?;
-                let question = Box::new(match next {
+                let body = Box::new(match next {
                     Some(next) => PaxosRequest::Accept {
                         state: EncodedStrong::new(self.state()?).ok()?,
                         next,
                     },
                     None => PaxosRequest::ReadBallot,
                 });
-                return Some(ShardMessage::Paxos {
-                    request,
-                    number,
-                    epoch,
-                    round,
-                    key,
-                    body: question,
-                });
+                return Some(ShardMessage::Paxos { request, number, epoch, round, key, body });
             }
             _ => return None,
         };
-        Some(ShardMessage::PaxosResponse { request, number, response: Box::new(Ok(answer)), mark })
+        Some(ShardMessage::PaxosResponse {
+            request,
+            number,
+            response: Box::new(Ok(response)),
+            mark,
+        })
     }
 
     #[inline]
@@ -341,21 +346,21 @@ impl Reader<'_> {
     }
 
     #[inline]
-    fn number(&mut self) -> Option<u64> {
+    fn varint(&mut self) -> Option<u64> {
         if let [byte @ ..0x80, rest @ ..] = self.rest {
             self.rest = rest;
             return Some((*byte).into());
         }
-        self.long_number()
+        self.long_varint()
     }
 
-    fn long_number(&mut self) -> Option<u64> {
-        let (mut number, mut shift) = (0, 0);
+    fn long_varint(&mut self) -> Option<u64> {
+        let (mut value, mut shift) = (0, 0);
         while shift < u64::BITS {
             let [byte] = self.fixed()?;
-            number |= u64::from(byte & 0x7f) << shift;
+            value |= u64::from(byte & 0x7f) << shift;
             if byte < 0x80 {
-                return Some(number);
+                return Some(value);
             }
             shift += 7;
         }
@@ -365,7 +370,7 @@ impl Reader<'_> {
     #[inline]
     fn code<T: Code>(&mut self) -> Option<T> {
         let [code] = self.fixed()?;
-        T::of_code("batch.code", code.into()).ok()
+        T::from_code("batch.code", code.into()).ok()
     }
 
     #[inline]
@@ -374,12 +379,12 @@ impl Reader<'_> {
     }
 
     fn ballot(&mut self) -> Option<Ballot> {
-        Some(Ballot { round: self.number()?, draw: u64::from_le_bytes(self.fixed()?) })
+        Some(Ballot { round: self.varint()?, draw: u64::from_le_bytes(self.fixed()?) })
     }
 
     #[inline]
     fn bytes(&mut self) -> Option<Bytes> {
-        let len = usize::try_from(self.number()?).ok()?;
+        let len = usize::try_from(self.varint()?).ok()?;
         let start = self.frame.len() - self.rest.len();
         self.rest = self.rest.get(len..)?;
         Some(self.frame.slice(start..start + len))
@@ -391,14 +396,15 @@ impl Reader<'_> {
     }
 
     fn state(&mut self) -> Option<EncodedState> {
-        let (state, [form]) = (EncodedState::from_bytes(self.bytes()?), self.fixed()?);
-        if form == 0 {
+        let (state, [manifest_tag]) = (EncodedState::from_bytes(self.bytes()?), self.fixed()?);
+        if manifest_tag == 0 {
             return Some(state);
         }
         let digest = ObjectDigest::new(self.fixed()?);
         let sum = TreeSum::from_bits(u128::from_le_bytes(self.fixed()?));
-        let values = u32::try_from(self.number()?).ok()?;
-        let supersedes = if form == 2 { Some(ObjectDigest::new(self.fixed()?)) } else { None };
+        let values = u32::try_from(self.varint()?).ok()?;
+        let supersedes =
+            if manifest_tag == 2 { Some(ObjectDigest::new(self.fixed()?)) } else { None };
         Some(state.with_manifest(Manifest { digest, sum, values, supersedes }))
     }
 }

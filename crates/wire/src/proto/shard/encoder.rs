@@ -9,9 +9,9 @@ use stator_core::protocol::message::ShardMessage;
 
 #[derive(Debug)]
 pub struct ShardEncoder {
-    /// The version that both sides have agreed on.
+    /// The negotiated protocol version.
     protocol: u32,
-    /// Of the batch that was queued last.
+    /// The header of the most recently queued batch.
     header: Header,
 }
 
@@ -20,7 +20,8 @@ impl ShardEncoder {
         Self { protocol, header: Header::default() }
     }
 
-    /// Consecutive reads, writes and answers share a frame, and the ring version and the mark in it.
+    /// Queues a message. Consecutive reads, writes and responses share a frame, including its ring version
+    /// and mark.
     #[inline]
     pub fn push(
         &mut self,

@@ -16,10 +16,10 @@ use stator_core::strong::{
 };
 use stator_core::time::WallTime;
 
-use super::read::epoch;
+use super::decode::decode_epoch;
 use crate::error::WireError;
 use crate::proto::code::Code;
-use crate::proto::field::{Field, from_object_key, known, object_key, required};
+use crate::proto::field::{Field, encode_object_key, known_kind, object_key, required};
 use crate::proto::generated::peer::{
     AcceptMessage, AddMessage, AskStrong, BeforeMessage, ForwardStrong, RefusedMessage,
     RevisionMessage, StrongAnswered, StrongBallotMessage, StrongReplied, VersionsMessage,
@@ -27,7 +27,7 @@ use crate::proto::generated::peer::{
     strong_answered::Answer as AnswerKind, strong_replied::Result as ResultKind,
     write_message::Change as ChangeKind, write_message::Condition as ConditionKind,
 };
-use crate::proto::probe::{from_mark, mark};
+use crate::proto::probe::{decode_mark, encode_mark};
 
 impl From<Revision> for RevisionMessage {
     fn from(revision: Revision) -> Self {
@@ -47,21 +47,25 @@ impl From<RevisionMessage> for Revision {
             version: message.version,
             has_value: message.has_value,
             expires_at: message.expires_at.map(WallTime::from_millis),
-            last_write: joined(message.last_write_high, message.last_write_low),
+            last_write: join_id(message.last_write_high, message.last_write_low),
         }
     }
 }
 
-/// The two halves of a write's id.
-const fn halves(id: WriteId) -> (u64, u64) {
+/// Splits a write id into its high and low halves.
+const fn split_id(id: WriteId) -> (u64, u64) {
     ((id.0 >> 64) as u64, id.0 as u64)
 }
 
-fn joined(high: u64, low: u64) -> WriteId {
+fn join_id(high: u64, low: u64) -> WriteId {
     WriteId(u128::from(high) << 64 | u128::from(low))
 }
 
-fn state(field: Field, bytes: &Bytes, legacy: Option<&Bytes>) -> Result<StrongState, WireError> {
+fn decode_state(
+    field: Field,
+    bytes: &Bytes,
+    legacy: Option<&Bytes>,
+) -> Result<StrongState, WireError> {
     let invalid = |source| WireError::State { field, source };
     let state = StrongState::decode(bytes).map_err(invalid)?;
     Ok(match legacy {
@@ -70,8 +74,8 @@ fn state(field: Field, bytes: &Bytes, legacy: Option<&Bytes>) -> Result<StrongSt
     })
 }
 
-/// Siblings have a field of their own, which nodes that know no legacy objects skip.
-fn legacy(state: &StrongState) -> Option<Bytes> {
+/// Legacy siblings go in a separate field, which nodes without support for them skip.
+fn encode_legacy(state: &StrongState) -> Option<Bytes> {
     state.legacy.as_deref().map(ObjectState::encode)
 }
 
@@ -87,13 +91,15 @@ impl From<StrongBallotMessage> for Ballot {
     }
 }
 
-/// A question, and the siblings of its state.
-fn from_question(question: &PaxosRequest) -> (QuestionKind, Option<Bytes>) {
+/// Encodes a request, and separately the legacy siblings of its state.
+fn encode_request(request: &PaxosRequest) -> (QuestionKind, Option<Bytes>) {
     let parts = |encoded: &EncodedStrong| match encoded.decode() {
-        Ok(state) if state.legacy.is_some() => (state.encode_without_legacy(), legacy(&state)),
+        Ok(state) if state.legacy.is_some() => {
+            (state.encode_without_legacy(), encode_legacy(&state))
+        }
         _ => (encoded.encoded().as_bytes().clone(), None),
     };
-    match question {
+    match request {
         PaxosRequest::Read => (QuestionKind::Read(()), None),
         PaxosRequest::ReadBallot => (QuestionKind::ReadBallot(()), None),
         PaxosRequest::Prepare(ballot) => (QuestionKind::Prepare((*ballot).into()), None),
@@ -108,16 +114,20 @@ fn from_question(question: &PaxosRequest) -> (QuestionKind, Option<Bytes>) {
     }
 }
 
-fn question(kind: QuestionKind, legacy: Option<&Bytes>) -> Result<PaxosRequest, WireError> {
+fn decode_request(kind: QuestionKind, legacy: Option<&Bytes>) -> Result<PaxosRequest, WireError> {
     Ok(match kind {
         QuestionKind::Read(()) => PaxosRequest::Read,
         QuestionKind::ReadBallot(()) => PaxosRequest::ReadBallot,
         QuestionKind::Prepare(ballot) => PaxosRequest::Prepare(ballot.into()),
         QuestionKind::Accept(accept) => PaxosRequest::Accept {
-            state: EncodedStrong::from_state(&state("ask_strong.accept", &accept.state, legacy)?),
+            state: EncodedStrong::from_state(&decode_state(
+                "ask_strong.accept",
+                &accept.state,
+                legacy,
+            )?),
             next: required("ask_strong.next", accept.next)?.into(),
         },
-        QuestionKind::Copy(bytes) => PaxosRequest::Copy(EncodedStrong::from_state(&state(
+        QuestionKind::Copy(bytes) => PaxosRequest::Copy(EncodedStrong::from_state(&decode_state(
             "ask_strong.copy",
             &bytes,
             legacy,
@@ -126,13 +136,13 @@ fn question(kind: QuestionKind, legacy: Option<&Bytes>) -> Result<PaxosRequest, 
 }
 
 impl AskStrong {
-    pub(super) fn of(
+    pub(super) fn new(
         (request, number): (RequestId, u64),
         (epoch, round): (Epoch, CollectRound),
         key: &ObjectKey,
-        question: &PaxosRequest,
+        body: &PaxosRequest,
     ) -> Self {
-        let ((bucket, key), (question, legacy)) = (from_object_key(key), from_question(question));
+        let ((bucket, key), (body, legacy)) = (encode_object_key(key), encode_request(body));
         Self {
             request: request.to_bits(),
             number,
@@ -141,7 +151,7 @@ impl AskStrong {
             round: round.0,
             bucket,
             key,
-            question: Some(question),
+            question: Some(body),
             legacy,
         }
     }
@@ -154,11 +164,11 @@ impl TryFrom<AskStrong> for ShardMessage {
         Ok(Self::Paxos {
             request: RequestId::from_bits(message.request),
             number: message.number,
-            epoch: epoch(message.ring, message.level)?,
+            epoch: decode_epoch(message.ring, message.level)?,
             round: CollectRound(message.round),
             key: object_key("ask_strong.key", (message.bucket, message.key))?,
-            body: Box::new(question(
-                known("ask_strong.question", message.question)?,
+            body: Box::new(decode_request(
+                known_kind("ask_strong.question", message.question)?,
                 message.legacy.as_ref(),
             )?),
         })
@@ -166,17 +176,17 @@ impl TryFrom<AskStrong> for ShardMessage {
 }
 
 impl StrongAnswered {
-    pub(super) fn of(
+    pub(super) fn new(
         request: RequestId,
         number: u64,
-        answer: &Result<PaxosResponse, Epoch>,
+        response: &Result<PaxosResponse, Epoch>,
         mark: Mark,
     ) -> Self {
-        let legacy = match answer {
-            Ok(PaxosResponse::State { state, .. }) => legacy(state),
+        let legacy = match response {
+            Ok(PaxosResponse::State { state, .. }) => encode_legacy(state),
             _ => None,
         };
-        let answer = match answer {
+        let response = match response {
             Ok(PaxosResponse::State { state, is_durable: true }) => {
                 AnswerKind::Durable(state.encode_without_legacy())
             }
@@ -191,8 +201,8 @@ impl StrongAnswered {
         Self {
             request: request.to_bits(),
             number,
-            answer: Some(answer),
-            mark: from_mark(mark),
+            answer: Some(response),
+            mark: encode_mark(mark),
             legacy,
         }
     }
@@ -202,23 +212,23 @@ impl TryFrom<StrongAnswered> for ShardMessage {
     type Error = WireError;
 
     fn try_from(message: StrongAnswered) -> Result<Self, WireError> {
-        let has = |bytes: &Bytes, is_durable| {
+        let state_response = |bytes: &Bytes, is_durable| {
             Ok::<_, WireError>(PaxosResponse::State {
-                state: state("strong_answered.state", bytes, message.legacy.as_ref())?,
+                state: decode_state("strong_answered.state", bytes, message.legacy.as_ref())?,
                 is_durable,
             })
         };
         Ok(Self::PaxosResponse {
             request: RequestId::from_bits(message.request),
             number: message.number,
-            mark: mark(message.mark),
-            response: Box::new(match known("strong_answered.answer", message.answer)? {
-                AnswerKind::Durable(bytes) => Ok(has(&bytes, true)?),
-                AnswerKind::Received(bytes) => Ok(has(&bytes, false)?),
+            mark: decode_mark(message.mark),
+            response: Box::new(match known_kind("strong_answered.answer", message.answer)? {
+                AnswerKind::Durable(bytes) => Ok(state_response(&bytes, true)?),
+                AnswerKind::Received(bytes) => Ok(state_response(&bytes, false)?),
                 AnswerKind::At(ballot) => Ok(PaxosResponse::Ballot(ballot.into())),
                 AnswerKind::Accepted(()) => Ok(PaxosResponse::Accepted),
                 AnswerKind::Outbid(ballot) => Ok(PaxosResponse::Outbid(ballot.into())),
-                AnswerKind::Behind(behind) => Err(epoch(behind.ring, behind.level)?),
+                AnswerKind::Behind(behind) => Err(decode_epoch(behind.ring, behind.level)?),
             }),
         })
     }
@@ -226,7 +236,7 @@ impl TryFrom<StrongAnswered> for ShardMessage {
 
 impl From<&Write> for WriteMessage {
     fn from(write: &Write) -> Self {
-        let (id_high, id_low) = halves(write.id);
+        let (id_high, id_low) = split_id(write.id);
         Self {
             id_high,
             id_low,
@@ -255,8 +265,8 @@ impl From<&Write> for WriteMessage {
             change: Some(match &write.change {
                 Change::Put(value) => ChangeKind::Put((&Content::Value(value.clone())).into()),
                 Change::Delete => ChangeKind::Put((&Content::Tombstone).into()),
-                Change::Add { delta: number, expires_at } => ChangeKind::Add(AddMessage {
-                    number: *number,
+                Change::Add { delta, expires_at } => ChangeKind::Add(AddMessage {
+                    number: *delta,
                     expires_at: expires_at.map(WallTime::as_millis),
                 }),
                 Change::Append(bytes) => ChangeKind::Append(bytes.clone()),
@@ -272,12 +282,12 @@ impl TryFrom<WriteMessage> for Write {
 
     fn try_from(write: WriteMessage) -> Result<Self, WireError> {
         Ok(Self {
-            id: joined(write.id_high, write.id_low),
+            id: join_id(write.id_high, write.id_low),
             requested_at: WallTime::from_millis(write.asked),
             may_be_applied: write.may_be_done,
             has_client_id: write.is_named,
             fence: write.fence,
-            condition: match known("write.condition", write.condition)? {
+            condition: match known_kind("write.condition", write.condition)? {
                 _ if let Some(revision) = write.revision => Condition::Unchanged(revision.into()),
                 ConditionKind::Always(()) => Condition::None,
                 ConditionKind::Versions(message) => Condition::Versions(message.versions),
@@ -285,13 +295,13 @@ impl TryFrom<WriteMessage> for Write {
                 ConditionKind::Exists(()) => Condition::Exists,
                 ConditionKind::Equals(bytes) => Condition::Equals(bytes),
             },
-            change: match known("write.change", write.change)? {
+            change: match known_kind("write.change", write.change)? {
                 ChangeKind::Put(content) => match content.try_into()? {
                     Content::Value(value) => Change::Put(value),
                     Content::Tombstone => Change::Delete,
                 },
-                ChangeKind::Add(AddMessage { number, expires_at }) => {
-                    Change::Add { delta: number, expires_at: expires_at.map(WallTime::from_millis) }
+                ChangeKind::Add(AddMessage { number: delta, expires_at }) => {
+                    Change::Add { delta, expires_at: expires_at.map(WallTime::from_millis) }
                 }
                 ChangeKind::Append(bytes) => Change::Append(bytes),
                 ChangeKind::ExpireAt(at) => Change::Expire(Some(WallTime::from_millis(at))),
@@ -302,14 +312,14 @@ impl TryFrom<WriteMessage> for Write {
 }
 
 impl ForwardStrong {
-    pub(super) fn of(
+    pub(super) fn new(
         request: RequestId,
         ring: RingVersion,
-        (asked, keeps_value): (&StrongRequest, bool),
+        (body, keeps_value): (&StrongRequest, bool),
         (remaining, expires): (Duration, Option<ProcessTime>),
     ) -> Self {
-        let (bucket, key) = from_object_key(&asked.key);
-        let write = match &asked.work {
+        let (bucket, key) = encode_object_key(&body.key);
+        let write = match &body.work {
             Work::Read | Work::Repair => None,
             Work::Write(write) => Some(write.into()),
         };
@@ -350,9 +360,11 @@ impl TryFrom<ForwardStrong> for ShardMessage {
 }
 
 impl StrongReplied {
-    pub(super) fn of(request: RequestId, result: &Result<StrongOutcome, RequestError>) -> Self {
+    pub(super) fn new(request: RequestId, result: &Result<StrongOutcome, RequestError>) -> Self {
         let legacy = match result {
-            Ok(StrongOutcome::State(state) | StrongOutcome::Refused(_, state)) => legacy(state),
+            Ok(StrongOutcome::State(state) | StrongOutcome::Refused(_, state)) => {
+                encode_legacy(state)
+            }
             _ => None,
         };
         let result = match result {
@@ -360,9 +372,9 @@ impl StrongReplied {
             Ok(StrongOutcome::Duplicate { version, sum }) => {
                 ResultKind::Before(BeforeMessage { version: *version, sum: *sum })
             }
-            Ok(StrongOutcome::Refused(why, state)) => ResultKind::Refused(RefusedMessage {
+            Ok(StrongOutcome::Refused(reason, state)) => ResultKind::Refused(RefusedMessage {
                 state: state.encode_without_legacy(),
-                why: Some(match why {
+                why: Some(match reason {
                     Refusal::Condition => RefusalKind::Condition(()),
                     Refusal::Fence(token) => RefusalKind::Fence(*token),
                     Refusal::NotANumber => RefusalKind::NotANumber(()),
@@ -382,15 +394,15 @@ impl TryFrom<StrongReplied> for ShardMessage {
     fn try_from(message: StrongReplied) -> Result<Self, WireError> {
         let request = RequestId::from_bits(message.request);
         let legacy = message.legacy.as_ref();
-        let result = match known("strong_replied.result", message.result)? {
+        let result = match known_kind("strong_replied.result", message.result)? {
             ResultKind::State(bytes) => {
-                Ok(StrongOutcome::State(state("strong_replied.state", &bytes, legacy)?))
+                Ok(StrongOutcome::State(decode_state("strong_replied.state", &bytes, legacy)?))
             }
             ResultKind::Before(BeforeMessage { version, sum }) => {
                 Ok(StrongOutcome::Duplicate { version, sum })
             }
-            ResultKind::Refused(refused) => {
-                let why = match known("strong_replied.why", refused.why)? {
+            ResultKind::Refused(refusal) => {
+                let reason = match known_kind("strong_replied.why", refusal.why)? {
                     RefusalKind::Condition(()) => Refusal::Condition,
                     RefusalKind::Fence(token) => Refusal::Fence(token),
                     RefusalKind::NotANumber(()) => Refusal::NotANumber,
@@ -398,8 +410,8 @@ impl TryFrom<StrongReplied> for ShardMessage {
                     RefusalKind::OtherWrite(()) => Refusal::IdReused,
                 };
                 Ok(StrongOutcome::Refused(
-                    why,
-                    state("strong_replied.refused", &refused.state, legacy)?,
+                    reason,
+                    decode_state("strong_replied.refused", &refusal.state, legacy)?,
                 ))
             }
             ResultKind::Failed(error) => Err(error.try_into()?),

@@ -1,5 +1,4 @@
-//! Clients' calls and their answers survive encoding and decoding, and no message between nodes is taken
-//! for a call.
+//! Client calls and their responses round-trip, and no message between nodes decodes as a call.
 
 use std::time::Duration;
 
@@ -15,51 +14,60 @@ use stator_core::time::WallTime;
 use stator_core::version::Dot;
 
 use super::super::*;
-use super::{clusters, encoded, values};
-use crate::client::{Answer, ClientCall, NodeAnswer};
-use crate::client::{Ask, CallError, Got, GotSibling, Large, NodeAddresses, RingPicture};
+use super::{clusters, to_bytes, values};
+use crate::client::{
+    CallError, CallRequest, NodeAddresses, ObjectResponse, OversizedPart, ResponseSibling,
+    RingSnapshot,
+};
+use crate::client::{CallResponse, ClientCall, NodeResponse};
 
-fn ask() -> BoxedStrategy<Ask> {
-    let get = (values::object_key(), values::quorum(), option::of(values::sealed()));
+fn request() -> BoxedStrategy<CallRequest> {
+    let get = (values::object_key(), values::quorum(), option::of(values::sealed_context()));
     // Clients send typed updates over HTTP.
-    let is_plain = |asked: &PutRequest| !matches!(asked.value, NewValue::Typed(_));
+    let is_plain = |request: &PutRequest| !matches!(request.value, NewValue::Typed(_));
     let put = (
         values::put_request().prop_filter("a plain value", is_plain),
         option::of(values::duration()),
     );
     let delete = (values::object_key(), values::quorum());
     prop_oneof![
-        get.prop_map(|(key, quorum, seen)| Ask::Get { key, quorum, seen }),
-        put.prop_map(|(asked, ttl)| Ask::Put { asked, ttl }),
-        delete.prop_map(|(key, quorum)| Ask::Delete { key, quorum }),
-        values::bucket().prop_map(Ask::Bucket),
-        Just(Ask::Ring),
+        get.prop_map(|(key, quorum, seen)| CallRequest::Get { key, quorum, seen }),
+        put.prop_map(|(request, ttl)| CallRequest::Put { request, ttl }),
+        delete.prop_map(|(key, quorum)| CallRequest::Delete { key, quorum }),
+        values::bucket().prop_map(CallRequest::Bucket),
+        Just(CallRequest::Ring),
     ]
     .boxed()
 }
 
 pub(super) fn call() -> BoxedStrategy<ClientCall> {
     let timeout = any::<u32>().prop_map(|millis| Duration::from_millis(millis.into()));
-    (1..u64::MAX, timeout, ask())
-        .prop_map(|(id, timeout, ask)| ClientCall { id, timeout, ask })
+    (1..u64::MAX, timeout, request())
+        .prop_map(|(id, timeout, request)| ClientCall { id, timeout, request })
         .boxed()
 }
 
-fn got() -> impl Strategy<Value = Got> {
+fn object() -> impl Strategy<Value = ObjectResponse> {
     let sibling = (any::<u64>(), any::<u64>(), any::<u64>(), values::content()).prop_map(
-        |(actor, counter, written_at, content)| GotSibling {
+        |(actor, counter, written_at, content)| ResponseSibling {
             dot: Dot { actor: ActorId::new(actor), counter },
             written_at: WallTime::from_millis(written_at),
             content,
         },
     );
     let digest = any::<[u8; 16]>().prop_map(ObjectDigest::new);
-    (vec(sibling, 0..4), option::of(values::sealed()), digest, values::answered(), any::<u32>())
-        .prop_map(|(siblings, context, digest, answered, deletions)| Got {
+    (
+        vec(sibling, 0..4),
+        option::of(values::sealed_context()),
+        digest,
+        values::replica_counts(),
+        any::<u32>(),
+    )
+        .prop_map(|(siblings, context, digest, replicas, deletions)| ObjectResponse {
             siblings,
             context,
             digest,
-            answered,
+            replicas,
             deletions,
         })
 }
@@ -72,7 +80,7 @@ fn properties() -> impl Strategy<Value = BucketProperties> {
     (fixed, mutable).prop_map(|(fixed, mutable)| BucketProperties { fixed, mutable })
 }
 
-fn picture() -> impl Strategy<Value = RingPicture> {
+fn snapshot() -> impl Strategy<Value = RingSnapshot> {
     let addresses = ("[a-z0-9:.]{0,20}", "[a-z0-9:.]{0,20}")
         .prop_map(|(native, http)| NodeAddresses { native, http });
     (
@@ -81,7 +89,7 @@ fn picture() -> impl Strategy<Value = RingPicture> {
         btree_set(values::node(), 0..4),
         btree_map(values::bucket(), 1..=u8::MAX, 0..4),
     )
-        .prop_map(|(ring, nodes, suspected, replicas)| RingPicture {
+        .prop_map(|(ring, nodes, suspected, replicas)| RingSnapshot {
             ring,
             nodes,
             suspected,
@@ -90,72 +98,77 @@ fn picture() -> impl Strategy<Value = RingPicture> {
 }
 
 fn error() -> impl Strategy<Value = CallError> {
-    let what = prop_oneof![Just(Large::Key), Just(Large::Object), Just(Large::Metadata)];
+    let part = prop_oneof![
+        Just(OversizedPart::Key),
+        Just(OversizedPart::Object),
+        Just(OversizedPart::Metadata)
+    ];
     prop_oneof![
         values::request_error().prop_map(CallError::Request),
-        (what, ".{0,20}").prop_map(|(what, text)| CallError::TooLarge { what, text }),
+        (part, ".{0,20}").prop_map(|(part, text)| CallError::TooLarge { part, text }),
         Just(CallError::Behind),
-        ".{0,20}".prop_map(|text| CallError::NotUnderstood { text }),
-        (".{0,20}", any::<u64>()).prop_map(|(text, taken)| CallError::Closing { text, taken }),
+        ".{0,20}".prop_map(|text| CallError::Unsupported { text }),
+        (".{0,20}", any::<u64>())
+            .prop_map(|(text, last_read_id)| CallError::Closing { text, last_read_id }),
     ]
 }
 
-pub(super) fn answer() -> BoxedStrategy<NodeAnswer> {
+pub(super) fn response() -> BoxedStrategy<NodeResponse> {
     let outcome = prop_oneof![
-        got().prop_map(|got| Ok(Answer::Got(got))),
-        values::put_reply().prop_map(|reply| Ok(Answer::Written(reply))),
-        properties().prop_map(|properties| Ok(Answer::Bucket(properties))),
-        picture().prop_map(|picture| Ok(Answer::Ring(Box::new(picture)))),
+        object().prop_map(|object| Ok(CallResponse::Get(object))),
+        values::put_response().prop_map(|response| Ok(CallResponse::Written(response))),
+        properties().prop_map(|properties| Ok(CallResponse::Bucket(properties))),
+        snapshot().prop_map(|snapshot| Ok(CallResponse::Ring(Box::new(snapshot)))),
         error().prop_map(Err),
     ];
     (any::<u64>(), values::ring_version(), outcome)
-        .prop_map(|(id, ring, outcome)| NodeAnswer { id, ring, outcome })
+        .prop_map(|(id, ring, outcome)| NodeResponse { id, ring, outcome })
         .boxed()
 }
 
 proptest! {
     #[test]
-    fn calls_come_back(call in call()) {
-        prop_assert_eq!(decode_call(encoded(&call, encode_call)), Ok(call));
+    fn calls_round_trip(call in call()) {
+        prop_assert_eq!(decode_call(to_bytes(&call, encode_call)), Ok(call));
     }
 
     #[test]
-    fn answers_come_back(answer in answer()) {
-        prop_assert_eq!(decode_answer(encoded(&answer, encode_answer)), Ok(answer));
+    fn responses_round_trip(response in response()) {
+        prop_assert_eq!(decode_response(to_bytes(&response, encode_response)), Ok(response));
     }
 
-    /// A client with a key may send anything, but no message between nodes is a call.
+    /// An authenticated client can send any bytes, so no message between nodes may decode as a call.
     #[test]
-    fn what_one_shard_says_to_another_is_no_call(message in values::shard_message()) {
-        let refused = decode_call(encoded(&message, encode_shard)).unwrap_err();
-        prop_assert_eq!(refused.id, None);
+    fn shard_message_does_not_decode_as_call(message in values::shard_message()) {
+        let error = decode_call(to_bytes(&message, encode_shard)).unwrap_err();
+        prop_assert_eq!(error.id, None);
     }
 
     #[test]
-    fn what_membership_says_is_no_call(message in clusters::membership_message()) {
-        let refused = decode_call(encoded(&message, encode_membership)).unwrap_err();
-        prop_assert_eq!(refused.id, None);
+    fn membership_message_does_not_decode_as_call(message in clusters::membership_message()) {
+        let error = decode_call(to_bytes(&message, encode_membership)).unwrap_err();
+        prop_assert_eq!(error.id, None);
     }
 
-    /// Nor is a call a message between nodes, should it ever be decoded as one.
+    /// The converse: a call must not decode as a message between nodes.
     #[test]
-    fn a_call_is_no_message_between_nodes(call in call()) {
-        let bytes = encoded(&call, encode_call);
+    fn call_does_not_decode_as_peer_message(call in call()) {
+        let bytes = to_bytes(&call, encode_call);
         prop_assert!(decode_shard(bytes.clone()).is_err());
         prop_assert!(decode_membership(bytes).is_err());
     }
 }
 
 #[test]
-fn a_call_of_a_newer_kind_is_named_by_its_number() {
-    let call = ClientCall { id: 7, timeout: Duration::from_secs(1), ask: Ask::Ring };
+fn unknown_call_kind_error_includes_call_id() {
+    let call = ClientCall { id: 7, timeout: Duration::from_secs(1), request: CallRequest::Ring };
     let mut out = BytesMut::new();
     encode_call(&call, &mut out);
-    // The number and the timeout come first. The kind that follows is replaced.
-    let known = encoded(&call, encode_call).len();
-    out.truncate(known - 3);
+    // Keep the id and the timeout, which come first, and replace the kind.
+    let len = to_bytes(&call, encode_call).len();
+    out.truncate(len - 3);
     prost::encoding::bytes::encode(999, &Bytes::from_static(b"new"), &mut out);
-    let unreadable = decode_call(out.freeze()).unwrap_err();
-    assert_eq!(unreadable.id, Some(7));
-    assert!(unreadable.error.is_from_newer_version(), "{unreadable}");
+    let error = decode_call(out.freeze()).unwrap_err();
+    assert_eq!(error.id, Some(7));
+    assert!(error.error.is_from_newer_version(), "{error}");
 }

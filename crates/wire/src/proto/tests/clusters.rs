@@ -1,4 +1,4 @@
-//! Generators for the types in membership's messages.
+//! Generators for the types in membership messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,21 +41,21 @@ pub(super) fn ring() -> BoxedStrategy<Ring> {
     (nodes, 0..6_u32, any::<u128>(), ring_version(), 1..6_u8)
         .prop_flat_map(|(members, bits, cluster, version, replicas)| {
             let count = 1_usize << bits;
-            let first = vec((any::<Index>(), any::<Index>()), count);
+            let starts = vec((any::<Index>(), any::<Index>()), count);
             (
                 Just(members),
                 Just(cluster),
                 Just((version, replicas)),
-                first,
+                starts,
                 btree_set(node(), 0..4),
             )
         })
         .prop_map(|(members, cluster, (version, replicas), starts, removed)| {
             let partitions = PartitionCount::new(starts.len() as u32).expect("a power of two");
             let nodes: Vec<NodeId> = members.keys().copied().collect();
-            let most = nodes.len().min(replicas.into());
-            let list = |(start, len): (Index, Index)| {
-                let (start, len) = (start.index(nodes.len()), len.index(most) + 1);
+            let max_replicas = nodes.len().min(replicas.into());
+            let owners = |(start, len): (Index, Index)| {
+                let (start, len) = (start.index(nodes.len()), len.index(max_replicas) + 1);
                 nodes.iter().cycle().skip(start).take(len).copied().collect()
             };
             let removed: BTreeSet<NodeId> =
@@ -71,7 +71,7 @@ pub(super) fn ring() -> BoxedStrategy<Ring> {
                 removed,
                 forced: (version.0 % 2 == 0).then_some(version).into_iter().collect(),
                 strong_databases: version.0 % 3 == 0,
-                table: starts.into_iter().map(list).collect(),
+                table: starts.into_iter().map(owners).collect(),
                 members,
             }
         })
@@ -148,17 +148,13 @@ pub(super) fn bucket_fact() -> impl Strategy<Value = BucketFact> {
         (1..=u8::MAX, conflict_rule()).prop_map(|(n, conflicts)| FixedProperties { n, conflicts });
     let mutable = (quorum(), option::of(duration()), any::<u32>())
         .prop_map(|(quorum, ttl, max_siblings)| MutableProperties { quorum, ttl, max_siblings });
-    let at = || (stamp(), node());
+    let moment = || (stamp(), node());
     let changed = prop_oneof![
-        at().prop_map(LastChanges::all),
-        [at(), at(), at(), at(), at()].prop_map(LastChanges),
+        moment().prop_map(LastChanges::all),
+        [moment(), moment(), moment(), moment(), moment()].prop_map(LastChanges),
     ];
-    (fixed, at(), mutable, changed).prop_map(|(fixed, made, mutable, changed)| BucketFact {
-        cluster_replicas: None,
-        fixed,
-        created_at: made,
-        mutable,
-        last_changes: changed,
+    (fixed, moment(), mutable, changed).prop_map(|(fixed, created_at, mutable, last_changes)| {
+        BucketFact { cluster_replicas: None, fixed, created_at, mutable, last_changes }
     })
 }
 
@@ -192,34 +188,33 @@ fn secret() -> impl Strategy<Value = Secret> {
 fn grant() -> impl Strategy<Value = Grant> {
     let keys = (bucket(), vec(any::<u8>(), 0..4));
     let keys = keys.prop_map(|(bucket, prefix)| Scope::Keys { bucket, prefix: prefix.into() });
-    // `backup` has no code and no scope of its own, and a test of its own.
-    let rights: Vec<_> =
-        Permission::ALL.into_iter().filter(|right| *right != Permission::Backup).collect();
-    (select(rights), prop_oneof![Just(Scope::Everything), keys])
-        .prop_map(|(right, scope)| Grant { permission: right, scope })
+    // `backup` has no code or scope of its own, and is tested separately.
+    let permissions: Vec<_> = Permission::ALL
+        .into_iter()
+        .filter(|permission| *permission != Permission::Backup)
+        .collect();
+    (select(permissions), prop_oneof![Just(Scope::Everything), keys])
+        .prop_map(|(permission, scope)| Grant { permission, scope })
 }
 
 fn user() -> impl Strategy<Value = User> {
     let secrets = btree_map(any::<u64>().prop_map(SecretId), option::of(secret()), 0..3);
     let grants = btree_map(grant(), (any::<bool>(), moment()), 0..4);
-    (moment(), secrets, grants, limits()).prop_map(|(made, secrets, grants, limits)| User {
+    (moment(), secrets, grants, limits()).prop_map(|(created_at, secrets, grants, limits)| User {
         secrets,
         grants,
         limits,
-        ..User::new(made)
+        ..User::new(created_at)
     })
 }
 
 pub(super) fn access() -> impl Strategy<Value = Access> {
     let name = "[a-z0-9@.][a-z0-9@._-]{0,5}".prop_map(|name| name.parse().expect("a name"));
-    let known = (option::of(moment()), option::of(user()));
-    let names = btree_map(
-        name,
-        known.prop_map(|(removed, user)| UserEntry { removed_at: removed, user }),
-        0..3,
-    );
+    let record = (option::of(moment()), option::of(user()));
+    let names =
+        btree_map(name, record.prop_map(|(removed_at, user)| UserEntry { removed_at, user }), 0..3);
     (names, btree_map(bucket(), limits(), 0..3), option::of(moment())).prop_map(
-        |(names, limits, reset)| Access { names, limits, reset_at: reset, ..Access::default() },
+        |(names, limits, reset_at)| Access { names, limits, reset_at, ..Access::default() },
     )
 }
 
@@ -302,7 +297,7 @@ pub(super) fn membership_message() -> BoxedStrategy<MembershipMessage> {
             any::<u32>(),
             any::<Option<(u64, u64, Option<u64>)>>()
         )
-            .prop_map(|(sequence, heard, wants_answer, supports, clock)| {
+            .prop_map(|(sequence, echo, wants_response, feature_level, clock)| {
                 let clock = clock.map(|(instant, wall, echo)| ClockSample {
                     sent_at: Now {
                         instant: Instant::from_micros(instant),
@@ -312,9 +307,9 @@ pub(super) fn membership_message() -> BoxedStrategy<MembershipMessage> {
                 });
                 MembershipMessage::Heartbeat {
                     sequence,
-                    echo: heard,
-                    wants_response: wants_answer,
-                    feature_level: supports,
+                    echo,
+                    wants_response,
+                    feature_level,
                     clock,
                 }
             }),

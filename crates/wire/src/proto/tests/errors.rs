@@ -1,4 +1,4 @@
-//! One test for each error and rare answer: there are too many to rely on chance.
+//! Round-trips every error and rare response explicitly, since random generation could miss some.
 
 use stator_core::identity::{ActorId, BootNumber};
 use stator_core::object::context::ContextError;
@@ -30,40 +30,31 @@ fn errors() -> Vec<RequestError> {
     for name in ["r", "pr", "w", "pw", "dw", "node_confirms"] {
         errors.push(ImpossibleQuorum::MoreThanReplicas { name, requested: 4, n: 3 }.into());
         errors.push(ImpossibleQuorum::Zero { name }.into());
-        for whole_name in ["r", "w"] {
-            let impossible = ImpossibleQuorum::MoreThanTotal {
-                name,
-                requested: 3,
-                total_name: whole_name,
-                total: 2,
-            };
-            errors.push(impossible.into());
+        for total_name in ["r", "w"] {
+            let error =
+                ImpossibleQuorum::MoreThanTotal { name, requested: 3, total_name, total: 2 };
+            errors.push(error.into());
         }
     }
     errors
 }
 
 #[test]
-fn every_error_of_a_forwarded_put_comes_back() {
+fn forwarded_put_errors_round_trip() {
     for error in errors() {
         let sent = ShardMessage::PutResponse { request: RequestId::new(1, 2), result: Err(error) };
-        assert_eq!(decode_shard(encoded(&sent, encode_shard)), Ok(sent));
+        assert_eq!(decode_shard(to_bytes(&sent, encode_shard)), Ok(sent));
     }
 }
 
-/// The generators leave these out, since they pin the bytes of released messages.
+/// The generators omit these, because changing them would alter the golden digests of released messages.
 #[test]
-fn pins_and_a_common_loss_come_back() {
+fn pins_and_loss_states_round_trip() {
     let (request, round) = (RequestId::new(1, 2), CollectRound(3));
     let pinned = [(1, ActorId::new(7))].into();
-    let answer = CollectResponse::Agreed { matches: vec![false, true], live: None, pinned };
+    let response = CollectResponse::Agreed { matches: vec![false, true], live: None, pinned };
     for sent in [
-        ShardMessage::CollectResponse {
-            request,
-            partition: Partition::new(9),
-            round,
-            response: answer,
-        },
+        ShardMessage::CollectResponse { request, partition: Partition::new(9), round, response },
         ShardMessage::ExchangeResponse {
             request,
             round,
@@ -77,6 +68,6 @@ fn pins_and_a_common_loss_come_back() {
             response: ExchangeResponse::Same,
         },
     ] {
-        assert_eq!(decode_shard(encoded(&sent, encode_shard)), Ok(sent));
+        assert_eq!(decode_shard(to_bytes(&sent, encode_shard)), Ok(sent));
     }
 }

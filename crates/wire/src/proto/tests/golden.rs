@@ -1,7 +1,7 @@
-//! The bytes of messages never change, since released nodes and clients talk to new ones.
+//! Golden tests. Encodings must never change, since released nodes and clients interoperate with new ones.
 //!
-//! `golden.txt` has a digest of many seeded samples for each kind of message, and the bytes of samples
-//! written out here. Other tests check that the seeded samples are decoded again.
+//! `golden.txt` has a digest of many seeded samples for each kind of message, and the bytes of the explicit
+//! samples below. Other tests check that the seeded samples round-trip.
 //!
 //! A change to the strategies, or to proptest, changes the seeded samples too. Make it in a commit that
 //! leaves the encoding alone, and run this test with `UPDATE_GOLDEN=1`.
@@ -34,7 +34,7 @@ use stator_core::types::{Kind, TypeError};
 
 use super::*;
 use crate::cipher::Cipher;
-use crate::client::{Answer, Ask, CallError, ClientHello, Denial, Welcome};
+use crate::client::{CallError, CallRequest, CallResponse, ClientHello, Denial, Welcome};
 use crate::hello::{Hello, Lane, ProtocolRange, Refusal, RefusalCode};
 use crate::proto::client_hello::{ClientGreeting, decode_client_greeting, encode_client_greeting};
 use crate::proto::hello::{Greeting, decode_greeting, encode_greeting};
@@ -44,7 +44,7 @@ struct Golden(String);
 
 impl Golden {
     /// Adds a digest of seeded samples for each `kind`.
-    fn seeded<T: Debug>(
+    fn add_seeded<T: Debug>(
         &mut self,
         samples: usize,
         strategy: impl Strategy<Value = T>,
@@ -56,7 +56,7 @@ impl Golden {
         let mut kinds = BTreeMap::<String, (usize, blake3::Hasher)>::new();
         for _ in 0..samples {
             let sample = strategy.new_tree(&mut runner).unwrap().current();
-            let bytes = encoded(&sample, encode);
+            let bytes = to_bytes(&sample, encode);
             let (count, hasher) = kinds.entry(kind(&sample)).or_default();
             *count += 1;
             hasher.update(&(bytes.len() as u64).to_le_bytes()).update(&bytes);
@@ -67,48 +67,50 @@ impl Golden {
         }
     }
 
-    fn bytes(&mut self, name: &str, bytes: &[u8]) {
+    fn add_bytes(&mut self, name: &str, add_bytes: &[u8]) {
         write!(self.0, "{name}:").unwrap();
-        for byte in bytes {
+        for byte in add_bytes {
             write!(self.0, " {byte:02x}").unwrap();
         }
         self.0.push('\n');
     }
 
-    /// Adds the bytes of one message, and checks that they are decoded again.
-    fn sample<T: Debug + PartialEq, E: Debug + PartialEq>(
+    /// Adds the bytes of one message, and checks that it round-trips.
+    fn add_sample<T: Debug + PartialEq, E: Debug + PartialEq>(
         &mut self,
         name: &str,
         message: T,
         encode: fn(&T, &mut BytesMut),
         decode: fn(Bytes) -> Result<T, E>,
     ) {
-        let bytes = encoded(&message, encode);
-        self.bytes(name, &bytes);
+        let bytes = to_bytes(&message, encode);
+        self.add_bytes(name, &bytes);
         assert_eq!(decode(bytes), Ok(message));
     }
 }
 
 /// The number of a frame's only field, which is the kind of its message.
 fn field_number<T>(message: &T, encode: fn(&T, &mut BytesMut)) -> u32 {
-    prost::encoding::decode_key(&mut encoded(message, encode)).unwrap().0
+    prost::encoding::decode_key(&mut to_bytes(message, encode)).unwrap().0
 }
 
 fn seeded_samples(golden: &mut Golden) {
-    golden.seeded(8000, values::shard_message(), encode_shard, |message| {
+    golden.add_seeded(8000, values::shard_message(), encode_shard, |message| {
         format!("shard message {:02}", field_number(message, encode_shard))
     });
     let compact = |message: &ShardMessage, out: &mut BytesMut| encode_shard_for(4, message, out);
-    golden.seeded(2000, values::shard_message(), compact, |_| "shard message of protocol 4".into());
-    golden.seeded(700, clusters::membership_message(), encode_membership, |message| {
+    golden.add_seeded(2000, values::shard_message(), compact, |_| {
+        "shard message of protocol 4".into()
+    });
+    golden.add_seeded(700, clusters::membership_message(), encode_membership, |message| {
         format!("membership message {:02}", field_number(message, encode_membership))
     });
-    golden.seeded(100, clusters::ring(), encode_ring, |_| "ring".into());
-    golden.seeded(100, clusters::facts(), encode_facts, |_| "facts".into());
-    golden.seeded(100, clusters::access(), encode_access, |_| "access".into());
-    golden.seeded(100, clusters::votes(), encode_votes, |_| "votes".into());
-    golden.seeded(500, calls::call(), encode_call, |_| "call".into());
-    golden.seeded(500, calls::answer(), encode_answer, |_| "answer".into());
+    golden.add_seeded(100, clusters::ring(), encode_ring, |_| "ring".into());
+    golden.add_seeded(100, clusters::facts(), encode_facts, |_| "facts".into());
+    golden.add_seeded(100, clusters::access(), encode_access, |_| "access".into());
+    golden.add_seeded(100, clusters::votes(), encode_votes, |_| "votes".into());
+    golden.add_seeded(500, calls::call(), encode_call, |_| "call".into());
+    golden.add_seeded(500, calls::response(), encode_response, |_| "answer".into());
 }
 
 fn greetings(golden: &mut Golden) {
@@ -133,12 +135,12 @@ fn greetings(golden: &mut Golden) {
             cipher,
         };
         let bytes = encode_greeting(Greeting::Hello(&hello));
-        golden.bytes(name, &bytes);
+        golden.add_bytes(name, &bytes);
         assert_eq!(decode_greeting(bytes.into()), Ok(Ok(hello)));
     }
     let refusal = Refusal { code: RefusalCode::Busy, text: "busy".into() };
     let bytes = encode_greeting(Greeting::Refusal(&refusal));
-    golden.bytes("refusal", &bytes);
+    golden.add_bytes("refusal", &bytes);
     assert_eq!(decode_greeting(bytes.into()), Ok(Err(refusal.clone())));
 
     let hello = ClientHello { protocols, name: "app".into(), cipher };
@@ -149,7 +151,7 @@ fn greetings(golden: &mut Golden) {
         ("client refusal", ClientGreeting::Refusal(refusal)),
     ] {
         let bytes = encode_client_greeting(&greeting);
-        golden.bytes(name, &bytes);
+        golden.add_bytes(name, &bytes);
         let decoded = decode_client_greeting(bytes.into()).unwrap();
         assert_eq!(format!("{decoded:?}"), format!("{greeting:?}"));
     }
@@ -159,52 +161,55 @@ fn key() -> ObjectKey {
     ObjectKey::new(BucketName::new("carts".into()).unwrap(), Key::new("alice".into()).unwrap())
 }
 
-/// Includes the calls and answers that no strategy generates.
-fn calls_and_answers(golden: &mut Golden) {
+/// Includes the calls and responses that no strategy generates.
+fn calls_and_responses(golden: &mut Golden) {
     let quorum = stator_core::quorum::QuorumOptions::default();
-    for (name, ask) in [
-        ("call, get", Ask::Get { key: key(), quorum, seen: None }),
-        ("call, ring", Ask::Ring),
-        ("call, sign in", Ask::SignIn { name: "ann".into(), secret: "pw".into() }),
+    for (name, request) in [
+        ("call, get", CallRequest::Get { key: key(), quorum, seen: None }),
+        ("call, ring", CallRequest::Ring),
+        ("call, sign in", CallRequest::SignIn { name: "ann".into(), secret: "pw".into() }),
     ] {
-        let call = ClientCall { id: 1, timeout: Duration::from_millis(2), ask };
-        golden.sample(name, call, encode_call, decode_call);
+        let call = ClientCall { id: 1, timeout: Duration::from_millis(2), request };
+        golden.add_sample(name, call, encode_call, decode_call);
     }
-    let failed = |error| Err(CallError::Request(error));
+    let request_error = |error| Err(CallError::Request(error));
     let wrong_type = TypeError::WrongType { found: Some(Kind::ALL[0]), asked: Kind::ALL[1] };
     for (name, outcome) in [
-        ("answer, signed in", Ok(Answer::SignedIn)),
-        ("answer, denied", Err(CallError::Denied { why: Denial::NoRight, text: "no".into() })),
-        ("answer, wrong type", failed(RequestError::Type(wrong_type))),
-        ("answer, invalid", failed(RequestError::Type(TypeError::Invalid("why".into())))),
-        ("answer, later round", failed(RequestError::LaterRound(CollectRound(3)))),
+        ("answer, signed in", Ok(CallResponse::SignedIn)),
+        (
+            "answer, denied",
+            Err(CallError::Denied { reason: Denial::NoPermission, text: "no".into() }),
+        ),
+        ("answer, wrong type", request_error(RequestError::Type(wrong_type))),
+        ("answer, invalid", request_error(RequestError::Type(TypeError::Invalid("why".into())))),
+        ("answer, later round", request_error(RequestError::LaterRound(CollectRound(3)))),
     ] {
-        let answer = NodeAnswer { id: 1, ring: RingVersion(2), outcome };
-        golden.sample(name, answer, encode_answer, decode_answer);
+        let response = NodeResponse { id: 1, ring: RingVersion(2), outcome };
+        golden.add_sample(name, response, encode_response, decode_response);
     }
 }
 
-fn answers_to_backups(golden: &mut Golden) {
+fn backup_responses(golden: &mut Golden) {
     let leaves = CopiedLeaves {
         owners: vec![NodeId::new(4), NodeId::new(5)],
         fallbacks: [NodeId::new(6)].into(),
         sums: vec![TreeSum::default(), TreeSum::from_bits(7)],
     };
     let objects = vec![(key(), EncodedState::from_bytes("state".into()))];
-    for (name, answer) in [
+    for (name, response) in [
         ("copied, unready", CopyAnswer::Unready),
         ("copied, busy", CopyAnswer::Busy),
         ("copied, leaves", CopyAnswer::Leaves(leaves)),
         ("copied, objects", CopyAnswer::Objects { objects, next: Some(Bytes::new()) }),
     ] {
         let epoch = Epoch { ring: RingVersion(1), level: MoveLevel::Both };
-        let copied = Copied { epoch, round: CollectRound(3), answer };
-        golden.sample(name, copied, encode_copied, decode_copied);
+        let message = Copied { epoch, round: CollectRound(3), answer: response };
+        golden.add_sample(name, message, encode_copy_response, decode_copy_response);
     }
 }
 
-/// Fields that the seeded samples leave out, so that their digests stay those of released nodes.
-fn later_fields(golden: &mut Golden) {
+/// Newer fields, which the seeded samples omit so that their digests still match released nodes.
+fn newer_fields(golden: &mut Golden) {
     let forward = ShardMessage::ForwardStrong {
         request: RequestId::from_bits(1),
         ring: RingVersion(2),
@@ -213,7 +218,7 @@ fn later_fields(golden: &mut Golden) {
         expires: None,
         keeps_value: true,
     };
-    golden.sample("forward, keeps its value", forward, encode_shard, decode_shard);
+    golden.add_sample("forward, keeps its value", forward, encode_shard, decode_shard);
 
     let (request, name) = (RequestId::from_bits(1), key().key().clone());
     let entry = |members| ChangeEntry {
@@ -225,14 +230,14 @@ fn later_fields(golden: &mut Golden) {
     };
     let entries = vec![entry(Some(vec!["ann".into()])), entry(Some(Vec::new()))];
     let page = Some(Box::new(ChangesPage { shards: 1, entries, ..ChangesPage::default() }));
-    golden.sample(
+    golden.add_sample(
         "changes, members",
         ShardMessage::ChangesResponse { request, page },
         encode_shard,
         decode_shard,
     );
 
-    let fact = first_of(clusters::node_fact());
+    let fact = first_sample(clusters::node_fact());
     let conversion = ConversionFact {
         leading: Some(Conversion { database: 0, id: 7 }),
         verdicts: [(7, true), (8, false)].into(),
@@ -243,18 +248,18 @@ fn later_fields(golden: &mut Golden) {
         strong_databases: Databases(5),
         ..Facts::default()
     };
-    golden.sample("facts, drops and conversions", facts, encode_facts, decode_facts);
+    golden.add_sample("facts, drops and conversions", facts, encode_facts, decode_facts);
 }
 
-fn first_of<T: std::fmt::Debug>(strategy: impl Strategy<Value = T>) -> T {
+fn first_sample<T: std::fmt::Debug>(strategy: impl Strategy<Value = T>) -> T {
     let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     strategy.new_tree(&mut TestRunner::new_with_rng(Config::default(), rng)).unwrap().current()
 }
 
 /// Streamed ranges, and changes of the whole ring.
-fn scaling(golden: &mut Golden) {
+fn scaling_messages(golden: &mut Golden) {
     let (request, round, token) = (RequestId::from_bits(1), CollectRound(2), Token::new);
-    let ask = ExchangeRequest::Ranges {
+    let body = ExchangeRequest::Ranges {
         ranges: vec![(token(1), token(2)), (token(5), token(5))],
         page_bytes: 300,
     };
@@ -263,10 +268,10 @@ fn scaling(golden: &mut Golden) {
         ring: RingVersion(3),
         partition: Partition::new(4),
         round,
-        body: ask,
+        body,
     };
-    golden.sample("exchange, ranges", ranges, encode_shard, decode_shard);
-    let answer = ExchangeResponse::Page {
+    golden.add_sample("exchange, ranges", ranges, encode_shard, decode_shard);
+    let response = ExchangeResponse::Page {
         states: vec![(key(), EncodedState::from_state(&ObjectState::default()))],
         next: Some(token(5)),
     };
@@ -274,9 +279,9 @@ fn scaling(golden: &mut Golden) {
         request,
         round,
         completeness: Completeness::Complete,
-        response: answer,
+        response,
     };
-    golden.sample("exchange, page", page, encode_shard, decode_shard);
+    golden.add_sample("exchange, page", page, encode_shard, decode_shard);
 
     let replica_history = Some(ReplicaHistory { initial: 3, lowest: 1 });
     let staged = |change: StagedChange| {
@@ -286,39 +291,39 @@ fn scaling(golden: &mut Golden) {
         )
     };
     let facts = Facts {
-        ring: Some(Ring { replica_history, ..first_of(clusters::ring()) }.into()),
-        nodes: [(NodeId::new(1), NodeFact { shards: 15, ..first_of(clusters::node_fact()) })]
+        ring: Some(Ring { replica_history, ..first_sample(clusters::ring()) }.into()),
+        nodes: [(NodeId::new(1), NodeFact { shards: 15, ..first_sample(clusters::node_fact()) })]
             .into(),
         staged: [StagedChange::Replicas(5), StagedChange::Rebalance(RingVersion(6))]
             .map(staged)
             .into(),
         buckets: [(
             key().bucket().clone(),
-            BucketFact { cluster_replicas: Some(4), ..first_of(clusters::bucket_fact()) },
+            BucketFact { cluster_replicas: Some(4), ..first_sample(clusters::bucket_fact()) },
         )]
         .into(),
         ..Facts::default()
     };
-    golden.sample("facts, replicas and rebalance", facts, encode_facts, decode_facts);
+    golden.add_sample("facts, replicas and rebalance", facts, encode_facts, decode_facts);
 }
 
 #[test]
-fn messages_have_the_recorded_bytes() {
+fn encodings_match_golden_file() {
     let mut golden = Golden::default();
     seeded_samples(&mut golden);
     greetings(&mut golden);
-    calls_and_answers(&mut golden);
-    answers_to_backups(&mut golden);
-    later_fields(&mut golden);
-    scaling(&mut golden);
+    calls_and_responses(&mut golden);
+    backup_responses(&mut golden);
+    newer_fields(&mut golden);
+    scaling_messages(&mut golden);
 
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/src/proto/tests/golden.txt");
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(file, &golden.0).expect("the file can be written");
     }
     let recorded = std::fs::read_to_string(file).expect("the file can be read");
-    for (now, recorded) in golden.0.lines().zip(recorded.lines()) {
-        assert_eq!(now, recorded, "the encoding or the samples have changed");
+    for (actual, expected) in golden.0.lines().zip(recorded.lines()) {
+        assert_eq!(actual, expected, "the encoding or the samples have changed");
     }
     assert_eq!(golden.0.lines().count(), recorded.lines().count());
 }

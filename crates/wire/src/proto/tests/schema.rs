@@ -1,13 +1,13 @@
-//! Generates the Rust for the `.proto` files, and compares it with what is checked in.
+//! Generates Rust code from the `.proto` files, and compares it with the checked-in code.
 
 use std::path::Path;
 
 use prost_build::{Config, Module};
 
-/// The files of the schema. Each has a package of its name.
+/// The schema files. Each declares a package of the same name.
 const PACKAGES: [&str; 3] = ["client", "common", "peer"];
 
-/// The Rust for one package.
+/// Generates the Rust code for one package.
 fn generate(schema: &Path, package: &str) -> String {
     let descriptors = protox::compile([format!("{package}.proto")], [schema])
         .unwrap_or_else(|error| panic!("{error:?}"));
@@ -26,7 +26,7 @@ fn generate(schema: &Path, package: &str) -> String {
 }
 
 #[test]
-fn the_generated_code_has_what_the_schema_says() {
+fn generated_code_matches_schema() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     for package in PACKAGES {
         let generated = generate(&root.join("schema"), package);

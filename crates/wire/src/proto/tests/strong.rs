@@ -28,11 +28,11 @@ fn id() -> impl Strategy<Value = WriteId> {
 
 fn state() -> BoxedStrategy<StrongState> {
     let write = (id(), any::<(bool, bool)>(), time(), any::<u64>(), option::of(any::<i64>()))
-        .prop_map(|(id, (is_named, is_refused), asked, version, sum)| WriteRecord {
+        .prop_map(|(id, (has_client_id, is_refused), requested_at, version, sum)| WriteRecord {
             id,
-            is_retryable: is_named,
+            is_retryable: has_client_id,
             is_refused,
-            requested_at: asked,
+            requested_at,
             version,
             sum,
         });
@@ -40,23 +40,25 @@ fn state() -> BoxedStrategy<StrongState> {
     let recent = vec(write, 0..=StrongState::MAX_RECENT_WRITES);
     let legacy = option::of(values::object_state());
     (numbers, values::content(), legacy, time(), recent, [time(), time()])
-        .prop_map(|((ballot, version, fence), content, legacy, written, recent, forgotten)| {
-            let state = StrongState {
-                ballot,
-                version,
-                content,
-                legacy: None,
-                fence,
-                written_at: written,
-                recent,
-                forgotten_until: forgotten,
-            };
-            legacy.into_iter().fold(state, StrongState::with_legacy)
-        })
+        .prop_map(
+            |((ballot, version, fence), content, legacy, written_at, recent, forgotten_until)| {
+                let state = StrongState {
+                    ballot,
+                    version,
+                    content,
+                    legacy: None,
+                    fence,
+                    written_at,
+                    recent,
+                    forgotten_until,
+                };
+                legacy.into_iter().fold(state, StrongState::with_legacy)
+            },
+        )
         .boxed()
 }
 
-fn question() -> BoxedStrategy<PaxosRequest> {
+fn acceptor_request() -> BoxedStrategy<PaxosRequest> {
     prop_oneof![
         Just(PaxosRequest::Read),
         Just(PaxosRequest::ReadBallot),
@@ -70,7 +72,7 @@ fn question() -> BoxedStrategy<PaxosRequest> {
     .boxed()
 }
 
-fn answer() -> BoxedStrategy<PaxosResponse> {
+fn acceptor_response() -> BoxedStrategy<PaxosResponse> {
     prop_oneof![
         (state(), any::<bool>())
             .prop_map(|(state, is_durable)| PaxosResponse::State { state, is_durable }),
@@ -105,25 +107,27 @@ fn write() -> BoxedStrategy<Write> {
             Content::Tombstone => Change::Delete,
         }),
         (any::<i64>(), option::of(time()))
-            .prop_map(|(number, expires_at)| Change::Add { delta: number, expires_at }),
+            .prop_map(|(delta, expires_at)| Change::Add { delta, expires_at }),
         values::bytes(20).prop_map(Change::Append),
         option::of(time()).prop_map(Change::Expire),
     ];
-    let known = (id(), any::<bool>(), time(), any::<bool>());
-    (known, condition, option::of(any::<u64>()), change)
-        .prop_map(|((id, is_named, asked, may_be_done), condition, fence, change)| Write {
-            id,
-            has_client_id: is_named,
-            requested_at: asked,
-            may_be_applied: may_be_done,
-            condition,
-            fence,
-            change,
-        })
+    let identity = (id(), any::<bool>(), time(), any::<bool>());
+    (identity, condition, option::of(any::<u64>()), change)
+        .prop_map(
+            |((id, has_client_id, requested_at, may_be_applied), condition, fence, change)| Write {
+                id,
+                has_client_id,
+                requested_at,
+                may_be_applied,
+                condition,
+                fence,
+                change,
+            },
+        )
         .boxed()
 }
 
-fn reply() -> BoxedStrategy<StrongOutcome> {
+fn strong_response() -> BoxedStrategy<StrongOutcome> {
     let refusal = prop_oneof![
         Just(Refusal::Condition),
         any::<u64>().prop_map(Refusal::Fence),
@@ -135,27 +139,28 @@ fn reply() -> BoxedStrategy<StrongOutcome> {
         state().prop_map(StrongOutcome::State),
         (any::<u64>(), option::of(any::<i64>()))
             .prop_map(|(version, sum)| StrongOutcome::Duplicate { version, sum }),
-        (refusal, state()).prop_map(|(why, state)| StrongOutcome::Refused(why, state)),
+        (refusal, state()).prop_map(|(reason, state)| StrongOutcome::Refused(reason, state)),
     ]
     .boxed()
 }
 
 pub(super) fn message() -> BoxedStrategy<ShardMessage> {
     let request = || any::<u64>().prop_map(RequestId::from_bits);
-    let heading = (request(), any::<u64>(), values::epoch(), any::<u64>());
-    let answered = prop_oneof![answer().prop_map(Ok), values::epoch().prop_map(Err)];
+    let header = (request(), any::<u64>(), values::epoch(), any::<u64>());
+    let acceptor_result =
+        prop_oneof![acceptor_response().prop_map(Ok), values::epoch().prop_map(Err)];
     let work = prop_oneof![Just(Work::Read), write().prop_map(Work::Write)];
-    let result = prop_oneof![reply().prop_map(Ok), values::request_error().prop_map(Err)];
+    let result = prop_oneof![strong_response().prop_map(Ok), values::request_error().prop_map(Err)];
     prop_oneof![
-        (heading, values::object_key(), question()).prop_map(
-            |((request, number, epoch, round), key, question)| {
+        (header, values::object_key(), acceptor_request()).prop_map(
+            |((request, number, epoch, round), key, body)| {
                 let round = CollectRound(round);
-                ShardMessage::Paxos { request, number, epoch, round, key, body: Box::new(question) }
+                ShardMessage::Paxos { request, number, epoch, round, key, body: Box::new(body) }
             }
         ),
-        (request(), any::<u64>(), answered, values::mark()).prop_map(
-            |(request, number, answer, mark)| {
-                ShardMessage::PaxosResponse { request, number, response: Box::new(answer), mark }
+        (request(), any::<u64>(), acceptor_result, values::mark()).prop_map(
+            |(request, number, response, mark)| {
+                ShardMessage::PaxosResponse { request, number, response: Box::new(response), mark }
             }
         ),
         (
@@ -167,11 +172,11 @@ pub(super) fn message() -> BoxedStrategy<ShardMessage> {
             proptest::option::of(values::process_time())
         )
             .prop_map(|(request, ring, key, work, remaining, expires)| {
-                let asked = StrongRequest { key, work, context: None };
+                let body = StrongRequest { key, work, context: None };
                 ShardMessage::ForwardStrong {
                     request,
                     ring,
-                    body: Box::new(asked),
+                    body: Box::new(body),
                     remaining,
                     expires,
                     keeps_value: false,

@@ -39,8 +39,8 @@ use stator_core::token::{Partition, PartitionCount, Token};
 use stator_core::types::{Change, Update};
 use stator_core::version::Dot;
 
-pub(super) fn bytes(most: usize) -> impl Strategy<Value = Bytes> {
-    vec(any::<u8>(), 0..=most).prop_map(Bytes::from)
+pub(super) fn bytes(max_len: usize) -> impl Strategy<Value = Bytes> {
+    vec(any::<u8>(), 0..=max_len).prop_map(Bytes::from)
 }
 
 pub(super) fn node() -> impl Strategy<Value = NodeId> {
@@ -115,7 +115,7 @@ pub(super) fn object_state() -> BoxedStrategy<ObjectState> {
         .boxed()
 }
 
-/// Counts of eight bits, and the named levels.
+/// Any `u8` count, or a named level.
 fn level() -> impl Strategy<Value = Level> {
     prop_oneof![
         any::<u8>().prop_map(Level::Count),
@@ -141,7 +141,7 @@ pub(super) fn quorum() -> BoxedStrategy<QuorumOptions> {
         .boxed()
 }
 
-pub(super) fn sealed() -> impl Strategy<Value = SealedContext> {
+pub(super) fn sealed_context() -> impl Strategy<Value = SealedContext> {
     bytes(60).prop_map(SealedContext::new)
 }
 
@@ -153,7 +153,7 @@ pub(super) fn put_request() -> impl Strategy<Value = PutRequest> {
         NewValue::Typed(Box::new(change))
     });
     let value = prop_oneof![content().prop_map(NewValue::from), typed];
-    (object_key(), option::of(sealed()), value, quorum(), precedence).prop_map(
+    (object_key(), option::of(sealed_context()), value, quorum(), precedence).prop_map(
         |(key, context, value, quorum, precedence)| PutRequest {
             key,
             context,
@@ -169,10 +169,8 @@ fn position() -> impl Strategy<Value = ListPosition> {
 }
 
 fn list_request() -> impl Strategy<Value = ListRequest> {
-    let members = option::of((object_key(), any::<u64>()).prop_map(|(of, round)| MemberListing {
-        key: of.key().clone(),
-        round: CollectRound(round),
-        query: None,
+    let members = option::of((object_key(), any::<u64>()).prop_map(|(object, round)| {
+        MemberListing { key: object.key().clone(), round: CollectRound(round), query: None }
     }));
     (bucket(), partition(), option::of(position()), 1..=u32::MAX, quorum(), members).prop_map(
         |(bucket, partition, after, limit, quorum, members)| ListRequest {
@@ -201,45 +199,37 @@ fn list_page() -> impl Strategy<Value = ListPage> {
     })
 }
 
-pub(super) fn put_reply() -> impl Strategy<Value = PutResponse> {
+pub(super) fn put_response() -> impl Strategy<Value = PutResponse> {
     let versions = (any::<u32>(), any::<u32>())
         .prop_map(|(values, deletions)| VersionCounts { values, deletions }.if_multiple());
-    (sealed(), answered(), versions, option::of(bytes(40))).prop_map(
-        |(context, answered, versions, row)| PutResponse {
-            context,
-            replicas: answered,
-            versions,
-            row,
-        },
+    (sealed_context(), replica_counts(), versions, option::of(bytes(40))).prop_map(
+        |(context, replicas, versions, row)| PutResponse { context, replicas, versions, row },
     )
 }
 
-pub(super) fn answered() -> impl Strategy<Value = ReplicaCounts> {
+pub(super) fn replica_counts() -> impl Strategy<Value = ReplicaCounts> {
     (0..100_u8, 0..100_u8, any::<u8>(), any::<u8>(), any::<u8>()).prop_map(
-        |(primaries, fallbacks, durable, wanted, existing)| ReplicaCounts {
+        |(primaries, fallbacks, durable, configured, existing)| ReplicaCounts {
             primaries,
             fallbacks,
             durable,
-            configured: wanted,
+            configured,
             existing,
         },
     )
 }
 
-fn impossible() -> impl Strategy<Value = ImpossibleQuorum> {
+fn impossible_quorum() -> impl Strategy<Value = ImpossibleQuorum> {
     let name = || proptest::sample::select(vec!["r", "pr", "w", "pw", "dw", "node_confirms"]);
     prop_oneof![
-        (name(), any::<u8>(), any::<u8>()).prop_map(|(name, asked, n)| {
-            ImpossibleQuorum::MoreThanReplicas { name, requested: asked, n }
+        (name(), any::<u8>(), any::<u8>()).prop_map(|(name, requested, n)| {
+            ImpossibleQuorum::MoreThanReplicas { name, requested, n }
         }),
-        (name(), any::<u8>(), name(), any::<u8>()).prop_map(|(name, asked, whole_name, whole)| {
-            ImpossibleQuorum::MoreThanTotal {
-                name,
-                requested: asked,
-                total_name: whole_name,
-                total: whole,
+        (name(), any::<u8>(), name(), any::<u8>()).prop_map(
+            |(name, requested, total_name, total)| {
+                ImpossibleQuorum::MoreThanTotal { name, requested, total_name, total }
             }
-        }),
+        ),
         name().prop_map(|name| ImpossibleQuorum::Zero { name }),
     ]
 }
@@ -254,7 +244,7 @@ pub(super) fn request_error() -> BoxedStrategy<RequestError> {
     let pair = || (any::<u8>(), any::<u8>());
     prop_oneof![
         context.prop_map(RequestError::Context),
-        impossible().prop_map(RequestError::Quorum),
+        impossible_quorum().prop_map(RequestError::Quorum),
         pair()
             .prop_map(|(needed, reachable)| RequestError::NotEnoughReplicas { needed, reachable }),
         (any::<u32>(), any::<u32>())
@@ -264,10 +254,7 @@ pub(super) fn request_error() -> BoxedStrategy<RequestError> {
         Just(RequestError::NotMember),
         Just(RequestError::Expired),
         pair().prop_map(|(needed, acked)| RequestError::Indeterminate { needed, acked }),
-        pair().prop_map(|(needed, answered)| RequestError::ReadTimeout {
-            needed,
-            received: answered
-        }),
+        pair().prop_map(|(needed, received)| RequestError::ReadTimeout { needed, received }),
         ".{0,20}".prop_map(RequestError::Damaged),
         Just(RequestError::DiskReserve),
         any::<u64>().prop_map(|version| RequestError::Changed { version }),
@@ -277,7 +264,7 @@ pub(super) fn request_error() -> BoxedStrategy<RequestError> {
     .boxed()
 }
 
-fn read_answer() -> impl Strategy<Value = ReadResponse> {
+fn read_response() -> impl Strategy<Value = ReadResponse> {
     let digest = any::<[u8; 16]>().prop_map(ObjectDigest::new);
     prop_oneof![
         option::of(object_state())
@@ -304,7 +291,7 @@ fn candidates() -> BoxedStrategy<Vec<Candidate>> {
     vec(candidate, 0..5).boxed()
 }
 
-fn collect_ask() -> BoxedStrategy<CollectRequest> {
+fn collect_request() -> BoxedStrategy<CollectRequest> {
     let live = btree_set(any::<u64>().prop_map(ActorId::new), 0..4);
     prop_oneof![
         Just(CollectRequest::Round),
@@ -316,17 +303,13 @@ fn collect_ask() -> BoxedStrategy<CollectRequest> {
     .boxed()
 }
 
-fn collect_answer() -> BoxedStrategy<CollectResponse> {
+fn collect_response() -> BoxedStrategy<CollectResponse> {
     let agreed = (vec(any::<bool>(), 0..5), option::of(any::<u64>()));
     prop_oneof![
         Just(CollectResponse::Declined),
         Just(CollectResponse::Round),
-        agreed.prop_map(|(same, live)| {
-            CollectResponse::Agreed {
-                matches: same,
-                live: live.map(ActorId::new),
-                pinned: [].into(),
-            }
+        agreed.prop_map(|(matches, live)| {
+            CollectResponse::Agreed { matches, live: live.map(ActorId::new), pinned: [].into() }
         }),
         Just(CollectResponse::Confirmed),
         Just(CollectResponse::Dropped),
@@ -334,7 +317,7 @@ fn collect_answer() -> BoxedStrategy<CollectResponse> {
     .boxed()
 }
 
-fn exchange_ask() -> impl Strategy<Value = ExchangeRequest> {
+fn exchange_request() -> impl Strategy<Value = ExchangeRequest> {
     let leaf = (0..LEAVES as u16).prop_map(|leaf| LeafIndex::new(leaf).expect("below the bound"));
     prop_oneof![
         sum().prop_map(ExchangeRequest::Root),
@@ -352,7 +335,7 @@ fn completeness() -> impl Strategy<Value = Completeness> {
     ]
 }
 
-fn exchange_answer() -> impl Strategy<Value = ExchangeResponse> {
+fn exchange_response() -> impl Strategy<Value = ExchangeResponse> {
     let item = (any::<u128>(), any::<u64>())
         .prop_map(|(token, sum)| LeafItem { token: Token::new(token), sum });
     let state = (object_key(), object_state().prop_map(|state| EncodedState::from_state(&state)));
@@ -362,10 +345,8 @@ fn exchange_answer() -> impl Strategy<Value = ExchangeResponse> {
         vec(sum(), 0..=FAN_OUT).prop_map(ExchangeResponse::Branches),
         vec(sum(), 0..3 * FAN_OUT).prop_map(ExchangeResponse::Leaves),
         vec(item, 0..40).prop_map(ExchangeResponse::Items),
-        (any::<u32>(), vec(state, 0..4)).prop_map(|(answered, states)| ExchangeResponse::States {
-            token_count: answered,
-            states
-        }),
+        (any::<u32>(), vec(state, 0..4))
+            .prop_map(|(token_count, states)| ExchangeResponse::States { token_count, states }),
     ]
 }
 
@@ -397,7 +378,7 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
         node().prop_map(|owner| Purpose::Hint { owner }),
         Just(Purpose::Repair),
     ];
-    let put_result = prop_oneof![put_reply().prop_map(Ok), request_error().prop_map(Err)];
+    let put_result = prop_oneof![put_response().prop_map(Ok), request_error().prop_map(Err)];
     prop_oneof![
         (request(), epoch(), round(), purpose, object_key(), object_state(), acks).prop_map(
             |(request, epoch, round, purpose, key, state, acks)| ShardMessage::Replicate {
@@ -411,12 +392,12 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
             }
         ),
         (request(), round(), option::of(node()), option::of(any::<u64>()), stage, mark()).prop_map(
-            |(request, round, kept_for, held, stage, mark)| ShardMessage::Replicated {
+            |(request, round, hint_owner, service_time, stage, mark)| ShardMessage::Replicated {
                 mark,
                 request,
                 round,
-                hint_owner: kept_for,
-                service_time: held.map(Duration::from_micros),
+                hint_owner,
+                service_time: service_time.map(Duration::from_micros),
                 stage,
             }
         ),
@@ -429,41 +410,41 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
                 kind,
             }
         ),
-        (request(), round(), read_answer()).prop_map(|(request, round, answer)| {
-            ShardMessage::ReadResponse { request, round, response: answer }
+        (request(), round(), read_response()).prop_map(|(request, round, response)| {
+            ShardMessage::ReadResponse { request, round, response }
         }),
-        (request(), ring(), partition(), round(), exchange_ask()).prop_map(
-            |(request, ring, partition, round, ask)| ShardMessage::Exchange {
+        (request(), ring(), partition(), round(), exchange_request()).prop_map(
+            |(request, ring, partition, round, body)| ShardMessage::Exchange {
                 request,
                 ring,
                 partition,
                 round,
-                body: ask,
+                body,
             }
         ),
-        (request(), round(), completeness(), exchange_answer()).prop_map(
-            |(request, round, has, answer)| ShardMessage::ExchangeResponse {
+        (request(), round(), completeness(), exchange_response()).prop_map(
+            |(request, round, completeness, response)| ShardMessage::ExchangeResponse {
                 request,
                 round,
-                completeness: has,
-                response: answer,
+                completeness,
+                response,
             }
         ),
-        (request(), ring(), partition(), round(), collect_ask()).prop_map(
-            |(request, ring, partition, round, ask)| ShardMessage::Collect {
+        (request(), ring(), partition(), round(), collect_request()).prop_map(
+            |(request, ring, partition, round, body)| ShardMessage::Collect {
                 request,
                 ring,
                 partition,
                 round,
-                body: ask,
+                body,
             }
         ),
-        (request(), partition(), round(), collect_answer()).prop_map(
-            |(request, partition, round, answer)| ShardMessage::CollectResponse {
+        (request(), partition(), round(), collect_response()).prop_map(
+            |(request, partition, round, response)| ShardMessage::CollectResponse {
                 request,
                 partition,
                 round,
-                response: answer,
+                response,
             }
         ),
         (request(), any::<u8>(), mark()).prop_map(|(request, shard, mark)| ShardMessage::Probe {
@@ -480,18 +461,18 @@ pub(super) fn shard_message() -> BoxedStrategy<ShardMessage> {
             }
         ),
         (request(), ring(), put_request(), duration(), option::of(process_time())).prop_map(
-            |(request, ring, asked, remaining, expires)| ShardMessage::ForwardPut {
+            |(request, ring, body, remaining, expires)| ShardMessage::ForwardPut {
                 expires,
                 request,
                 ring,
-                body: Box::new(asked),
+                body: Box::new(body),
                 remaining,
             }
         ),
         (request(), put_result)
             .prop_map(|(request, result)| ShardMessage::PutResponse { request, result }),
-        (request(), epoch(), list_request()).prop_map(|(request, epoch, asked)| {
-            ShardMessage::List { request, epoch, body: Box::new(asked) }
+        (request(), epoch(), list_request()).prop_map(|(request, epoch, body)| {
+            ShardMessage::List { request, epoch, body: Box::new(body) }
         }),
         (request(), option::of(list_page()))
             .prop_map(|(request, page)| ShardMessage::ListResponse { request, page }),
@@ -505,13 +486,13 @@ fn changes_message() -> BoxedStrategy<ShardMessage> {
     let request = || any::<u64>().prop_map(RequestId::from_bits);
     let offset = || any::<(u64, u64)>().prop_map(|(boot, micros)| Offset { boot, micros });
     let checkpoint = || {
-        let written = any::<u64>().prop_map(WallTime::from_millis);
+        let written_at = any::<u64>().prop_map(WallTime::from_millis);
         option::of(
-            (offset(), written)
-                .prop_map(|(offset, written)| Checkpoint { offset, written_at: written }),
+            (offset(), written_at)
+                .prop_map(|(offset, written_at)| Checkpoint { offset, written_at }),
         )
     };
-    let asked = (any::<(u64, u8, bool)>(), object_key(), option::of(offset()), checkpoint())
+    let body = (any::<(u64, u8, bool)>(), object_key(), option::of(offset()), checkpoint())
         .prop_map(|((node, shard, may_resume), key, after, checkpoint)| {
             let (bucket, prefix) = (key.bucket().clone(), key.key().as_bytes().clone());
             ChangesRequest {
@@ -541,22 +522,22 @@ fn changes_message() -> BoxedStrategy<ShardMessage> {
         checkpoint(),
         any::<[bool; 3]>(),
     )
-        .prop_map(|(shards, entries, partitions, reached, checkpoint, flags)| {
-            let [has_more, may_lack_deletions, is_rolled_back] = flags;
+        .prop_map(|(shards, entries, partitions, end_offset, checkpoint, flags)| {
+            let [has_more, may_miss_deletions, is_rolled_back] = flags;
             ChangesPage {
                 shards,
                 entries,
                 partitions,
-                end_offset: reached,
+                end_offset,
                 has_more,
-                may_miss_deletions: may_lack_deletions,
+                may_miss_deletions,
                 checkpoint,
                 is_rolled_back,
             }
         });
     prop_oneof![
-        (request(), asked)
-            .prop_map(|(request, asked)| ShardMessage::Changes { request, body: Box::new(asked) }),
+        (request(), body)
+            .prop_map(|(request, body)| ShardMessage::Changes { request, body: Box::new(body) }),
         (request(), option::of(page)).prop_map(|(request, page)| ShardMessage::ChangesResponse {
             request,
             page: page.map(Box::new)
@@ -566,14 +547,15 @@ fn changes_message() -> BoxedStrategy<ShardMessage> {
 }
 
 pub(super) fn mark() -> impl Strategy<Value = Mark> {
-    let some = any::<(u64, u64)>().prop_map(|(boot, syncs)| Mark { boot: BootNumber(boot), syncs });
-    prop_oneof![Just(Mark::default()), some]
+    let arbitrary =
+        any::<(u64, u64)>().prop_map(|(boot, syncs)| Mark { boot: BootNumber(boot), syncs });
+    prop_oneof![Just(Mark::default()), arbitrary]
 }
 
 pub(super) fn process_time() -> impl Strategy<Value = ProcessTime> {
-    let some = any::<(u64, u64)>().prop_map(|(boot, micros)| ProcessTime {
+    let arbitrary = any::<(u64, u64)>().prop_map(|(boot, micros)| ProcessTime {
         boot: BootNumber(boot),
         instant: Instant::from_micros(micros),
     });
-    prop_oneof![Just(ProcessTime::default()), some]
+    prop_oneof![Just(ProcessTime::default()), arbitrary]
 }

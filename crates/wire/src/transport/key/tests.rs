@@ -22,53 +22,54 @@ fn noise(cipher: Cipher) -> (HandshakeState, HandshakeState) {
     (dialler, accepter)
 }
 
-fn sealed(key: &mut Key, number: u64, plaintext: &[u8]) -> BytesMut {
+fn seal(key: &mut Key, number: u64, plaintext: &[u8]) -> BytesMut {
     let mut out = BytesMut::new();
     key.seal(number, plaintext, &mut out).expect("a number that is left");
     out
 }
 
 #[test]
-fn records_are_sealed_as_noise_would_and_aes_goes_on_to_the_next_key_as_noise_would() {
+fn sealing_and_rekeying_match_noise() {
     for cipher in [Cipher::ChaChaPoly, Cipher::AesGcm] {
         let (mut dialler, _) = noise(cipher);
-        let (says, _) = dialler.dangerously_get_raw_split();
+        let (send_key, _) = dialler.dangerously_get_raw_split();
         let mut noise = dialler.into_stateless_transport_mode().expect("finished");
-        let mut says = Key::new(cipher, &says);
-        let mut theirs = vec![0; 5 + TAG];
+        let mut send_key = Key::new(cipher, &send_key);
+        let mut expected = vec![0; 5 + TAG_LEN];
         for number in [0, 1, 0x0102_0304, RECORDS_PER_KEY - 1] {
-            noise.write_message(number, b"value", &mut theirs).expect("it fits");
-            assert_eq!(sealed(&mut says, number, b"value"), theirs, "{cipher:?} {number:#x}");
+            noise.write_message(number, b"value", &mut expected).expect("it fits");
+            assert_eq!(seal(&mut send_key, number, b"value"), expected, "{cipher:?} {number:#x}");
         }
         if cipher == Cipher::AesGcm {
             noise.rekey_outgoing();
         }
-        noise.write_message(RECORDS_PER_KEY, b"value", &mut theirs).expect("it fits");
-        assert_eq!(sealed(&mut says, RECORDS_PER_KEY, b"value"), theirs, "after the first key");
+        noise.write_message(RECORDS_PER_KEY, b"value", &mut expected).expect("it fits");
+        assert_eq!(seal(&mut send_key, RECORDS_PER_KEY, b"value"), expected, "after the first key");
     }
 }
 
 #[test]
-fn both_sides_change_keys_at_the_same_record() {
+fn both_sides_rekey_at_same_record() {
     let (mut dialler, accepter) = noise(Cipher::AesGcm);
-    let first = Key::new(Cipher::AesGcm, &dialler.dangerously_get_raw_split().0);
-    let (mut says, _) = Key::pair(dialler, Cipher::AesGcm).expect("finished");
-    let (_, mut hears) = Key::pair(accepter, Cipher::AesGcm).expect("finished");
+    let initial_key = Key::new(Cipher::AesGcm, &dialler.dangerously_get_raw_split().0);
+    let (mut send_key, _) = Key::pair(dialler, Cipher::AesGcm).expect("finished");
+    let (_, mut recv_key) = Key::pair(accepter, Cipher::AesGcm).expect("finished");
     for number in [RECORDS_PER_KEY - 1, RECORDS_PER_KEY, RECORDS_PER_KEY + 1, 2 * RECORDS_PER_KEY] {
-        let mut record = sealed(&mut says, number, b"value");
+        let mut record = seal(&mut send_key, number, b"value");
         let mut out = BytesMut::new();
-        hears.open(number, &record, &mut out).expect("genuine");
+        recv_key.open(number, &record, &mut out).expect("genuine");
         assert_eq!(&out[..], b"value");
-        // With a single key, the first of these numbers would be the last that can be decrypted.
-        let opened = first.key.open_in_place(first.nonce(number), Aad::empty(), &mut record);
-        assert_eq!(opened.is_ok(), number < RECORDS_PER_KEY, "{number}");
+        // The initial key must only decrypt records from before the first rekey.
+        let result =
+            initial_key.key.open_in_place(initial_key.nonce(number), Aad::empty(), &mut record);
+        assert_eq!(result.is_ok(), number < RECORDS_PER_KEY, "{number}");
     }
 }
 
 #[test]
-fn there_are_no_keys_before_the_handshake_has_ended() {
+fn keys_require_finished_handshake() {
     for cipher in [Cipher::ChaChaPoly, Cipher::AesGcm] {
-        let begun = builder(cipher).build_initiator().expect("keys");
-        assert!(Key::pair(begun, cipher).is_err());
+        let unfinished = builder(cipher).build_initiator().expect("keys");
+        assert!(Key::pair(unfinished, cipher).is_err());
     }
 }

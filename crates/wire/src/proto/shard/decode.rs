@@ -1,4 +1,4 @@
-//! Decodes messages between shards, which may contain anything that a peer sends.
+//! Decodes and validates untrusted messages between shards.
 //!
 //! Keys, states and values share the bytes of their frame.
 
@@ -13,23 +13,23 @@ use stator_core::protocol::message::{
 use stator_core::ring::RingVersion;
 use stator_core::ring::transfer::Epoch;
 
-use super::super::code::{BEHIND, Code, refusal};
-use super::super::field::{digest, known, object_key, required};
+use super::super::code::{BEHIND_CODE, Code, decode_refusal};
+use super::super::field::{digest, known_kind, object_key, required};
 use super::super::generated::peer::{
     ShardFrame, put_answered::Result as PutResult, read_answered::Answer,
     replicate::Purpose as PurposeKind, replicated::Stage, shard_frame::Kind as ShardKind,
 };
-use super::super::probe::mark;
+use super::super::probe::decode_mark;
 use crate::error::WireError;
 
 impl TryFrom<ShardFrame> for ShardMessage {
     type Error = WireError;
 
     fn try_from(frame: ShardFrame) -> Result<Self, WireError> {
-        Ok(match known("shard_message.kind", frame.kind)? {
+        Ok(match known_kind("shard_message.kind", frame.kind)? {
             ShardKind::Replicate(message) => Self::Replicate {
                 request: RequestId::from_bits(message.request),
-                epoch: epoch(message.ring, message.level)?,
+                epoch: decode_epoch(message.ring, message.level)?,
                 round: CollectRound(message.round),
                 purpose: match message.purpose {
                     None => Purpose::Write,
@@ -38,34 +38,34 @@ impl TryFrom<ShardFrame> for ShardMessage {
                 },
                 key: object_key("replicate.key", (message.bucket, message.key))?,
                 state: EncodedState::from_bytes(message.state),
-                acks: Code::of_code("replicate.acks", message.acks)?,
+                acks: Code::from_code("replicate.acks", message.acks)?,
             },
             ShardKind::Replicated(message) => Self::Replicated {
                 request: RequestId::from_bits(message.request),
                 round: CollectRound(message.round),
                 hint_owner: message.kept_for.map(NodeId::new),
                 service_time: message.held.map(Duration::from_micros),
-                mark: mark(message.mark),
-                stage: match known("replicated.stage", message.stage)? {
-                    Stage::Reached(code) => Ok(Code::of_code("replicated.stage", code)?),
-                    Stage::Refused(BEHIND) => {
+                mark: decode_mark(message.mark),
+                stage: match known_kind("replicated.stage", message.stage)? {
+                    Stage::Reached(code) => Ok(Code::from_code("replicated.stage", code)?),
+                    Stage::Refused(BEHIND_CODE) => {
                         let behind = required("replicated.behind", message.behind)?;
-                        Err(ReplicateRefusal::Behind(epoch(behind.ring, behind.level)?))
+                        Err(ReplicateRefusal::Behind(decode_epoch(behind.ring, behind.level)?))
                     }
-                    Stage::Refused(code) => Err(refusal(code)?),
+                    Stage::Refused(code) => Err(decode_refusal(code)?),
                 },
             },
             ShardKind::Read(message) => Self::Read {
                 request: RequestId::from_bits(message.request),
-                epoch: epoch(message.ring, message.level)?,
+                epoch: decode_epoch(message.ring, message.level)?,
                 round: CollectRound(message.round),
                 key: object_key("read.key", (message.bucket, message.key))?,
-                kind: Code::of_code("read.wish", message.kind)?,
+                kind: Code::from_code("read.wish", message.kind)?,
             },
             ShardKind::ReadAnswered(message) => Self::ReadResponse {
                 request: RequestId::from_bits(message.request),
                 round: CollectRound(message.round),
-                response: known("read_answered.answer", message.answer)?.try_into()?,
+                response: known_kind("read_answered.answer", message.answer)?.try_into()?,
             },
             ShardKind::ForwardPut(message) => Self::ForwardPut {
                 request: RequestId::from_bits(message.request),
@@ -77,14 +77,14 @@ impl TryFrom<ShardFrame> for ShardMessage {
             },
             ShardKind::PutAnswered(message) => Self::PutResponse {
                 request: RequestId::from_bits(message.request),
-                result: match known("put_answered.result", message.result)? {
-                    PutResult::Done(reply) => Ok(reply.try_into()?),
+                result: match known_kind("put_answered.result", message.result)? {
+                    PutResult::Done(response) => Ok(response.try_into()?),
                     PutResult::Failed(error) => Err(error.try_into()?),
                 },
             },
             ShardKind::List(message) => Self::List {
                 request: RequestId::from_bits(message.request),
-                epoch: epoch(message.ring, message.level)?,
+                epoch: decode_epoch(message.ring, message.level)?,
                 body: Box::new(required("list.asked", message.asked)?.try_into()?),
             },
             ShardKind::Listed(message) => Self::ListResponse {
@@ -109,21 +109,21 @@ impl TryFrom<ShardFrame> for ShardMessage {
     }
 }
 
-pub(super) fn epoch(ring: u64, level: u32) -> Result<Epoch, WireError> {
-    Ok(Epoch { ring: RingVersion(ring), level: Code::of_code("epoch.level", level)? })
+pub(super) fn decode_epoch(ring: u64, level: u32) -> Result<Epoch, WireError> {
+    Ok(Epoch { ring: RingVersion(ring), level: Code::from_code("epoch.level", level)? })
 }
 
 impl TryFrom<Answer> for ReadResponse {
     type Error = WireError;
 
-    fn try_from(answer: Answer) -> Result<Self, WireError> {
-        Ok(match answer {
+    fn try_from(response: Answer) -> Result<Self, WireError> {
+        Ok(match response {
             Answer::State(state) => Self::State(Some(EncodedState::from_bytes(state))),
             Answer::NoState(()) => Self::State(None),
             Answer::Digest(bytes) => Self::Digest(Some(digest("read_answered.digest", &bytes)?)),
             Answer::NoDigest(()) => Self::Digest(None),
             Answer::Unknown(()) => Self::Unknown,
-            Answer::Behind(behind) => Self::Behind(epoch(behind.ring, behind.level)?),
+            Answer::Behind(behind) => Self::Behind(decode_epoch(behind.ring, behind.level)?),
         })
     }
 }

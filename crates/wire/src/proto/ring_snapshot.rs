@@ -1,34 +1,34 @@
-//! The cluster as a node describes it to clients.
+//! The cluster snapshot that a node sends to clients.
 
 use stator_core::identity::NodeId;
 
 use super::field::{bucket, positive_byte};
 use super::generated::client::{NodeMessage, ReplicasMessage, RingPictureMessage};
 use super::generated::common::RingMessage;
-use crate::client::{NodeAddresses, RingPicture};
+use crate::client::{NodeAddresses, RingSnapshot};
 use crate::error::WireError;
 
-impl From<&RingPicture> for RingPictureMessage {
-    fn from(picture: &RingPicture) -> Self {
+impl From<&RingSnapshot> for RingPictureMessage {
+    fn from(snapshot: &RingSnapshot) -> Self {
         let node = |(node, addresses): (&NodeId, &NodeAddresses)| NodeMessage {
             node: node.get(),
             native: addresses.native.clone(),
             http: addresses.http.clone(),
         };
-        let replicas = picture
+        let replicas = snapshot
             .replicas
             .iter()
             .map(|(bucket, &n)| ReplicasMessage { bucket: bucket.as_bytes().clone(), n: n.into() });
         Self {
-            ring: picture.ring.as_ref().map(RingMessage::from),
-            nodes: picture.nodes.iter().map(node).collect(),
-            suspected: picture.suspected.iter().map(|node| node.get()).collect(),
+            ring: snapshot.ring.as_ref().map(RingMessage::from),
+            nodes: snapshot.nodes.iter().map(node).collect(),
+            suspected: snapshot.suspected.iter().map(|node| node.get()).collect(),
             replicas: replicas.collect(),
         }
     }
 }
 
-impl TryFrom<RingPictureMessage> for RingPicture {
+impl TryFrom<RingPictureMessage> for RingSnapshot {
     type Error = WireError;
 
     fn try_from(message: RingPictureMessage) -> Result<Self, WireError> {
