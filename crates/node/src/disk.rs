@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use stator_core::protocol::effect::DiskLevel;
 use stator_core::protocol::store::Store;
-use stator_store::file_system::{self, Space};
+use stator_store::file_system::{self, FsSpace};
 
 use crate::config::DiskReserve;
 use crate::stats::DiskSpace;
@@ -27,7 +27,7 @@ fn bytes_of(reserve: DiskReserve, total: u64) -> u64 {
 
 /// How much free space lets a node go on taking writes, with room to spare.
 pub(crate) fn comfortable_bytes(path: &Path, reserve: DiskReserve) -> u64 {
-    file_system::space(path).map_or(0, |disk| 2 * bytes_of(reserve, disk.total_bytes))
+    file_system::disk_space(path).map_or(0, |disk| 2 * bytes_of(reserve, disk.total_bytes))
 }
 
 #[derive(Debug)]
@@ -65,8 +65,8 @@ impl DiskGauge {
     /// store free what it can.
     pub(crate) fn look(&mut self, store: &dyn Store) -> Option<DiskLevel> {
         self.written = 0;
-        let changed = match file_system::space(&self.path) {
-            Ok(Space { free_bytes, total_bytes }) => {
+        let changed = match file_system::disk_space(&self.path) {
+            Ok(FsSpace { free_bytes, total_bytes }) => {
                 self.judge(free_bytes, total_bytes, store.stats().compaction_bytes)
             }
             Err(error) => {

@@ -29,7 +29,7 @@ use stator_core::membership::effect::Save;
 use stator_core::membership::facts::Facts;
 use stator_core::membership::register::Votes;
 use stator_core::ring::{Member, Ring};
-use stator_store::{file_system, once_free};
+use stator_store::{file_system, retry_while_busy};
 use stator_wire::proto;
 
 pub(crate) use last_backup::LastBackup;
@@ -66,7 +66,7 @@ impl DataDir {
             .write(true)
             .open(&path)
             .map_err(|error| StartError::unwritable(&path, error))?;
-        match once_free(
+        match retry_while_busy(
             || file_system::try_lock(&lock),
             |error| matches!(error, TryLockError::WouldBlock),
         ) {

@@ -13,7 +13,7 @@ use stator_core::protocol::store::{KeyRange, Keyspace, ScanItem, Store, StoreErr
 use stator_core::replica::{Rounds, StoreKey, decode_record};
 use stator_core::token::PartitionCount;
 use stator_core::types::Head;
-use stator_store::{DiskEngine, DiskSettings, Gap, Opened, open_on_disk};
+use stator_store::{DiskEngine, DiskSettings, Gap, OpenedStore, open_on_disk};
 
 use crate::error::StartError;
 use crate::identity::{DataDir, Identity};
@@ -69,7 +69,7 @@ impl Remains {
         };
         // A store of the old engine is not moved to the new one.
         let settings = DiskSettings { engine: DiskEngine::Fjall, ..DiskSettings::default() };
-        let Opened { store, gap, .. } = open_on_disk(&data.store(), &settings)?;
+        let OpenedStore { store, gap, .. } = open_on_disk(&data.store(), &settings)?;
         let mut rounds = Rounds::default();
         let failed = |source| StartError::Store { path: data.store(), source };
         rounds.load(|_| true, &*store).map_err(failed)?;

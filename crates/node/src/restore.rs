@@ -55,7 +55,7 @@ pub fn declare_restore(path: &Path, restore: Restore) -> Result<Restored, StartE
         return data.set_store_aside(identity.store_boot).map(Restored::SetAside);
     };
     let settings =
-        DiskSettings { engine: DiskEngine::of(&data.store()), ..DiskSettings::default() };
+        DiskSettings { engine: DiskEngine::detect(&data.store()), ..DiskSettings::default() };
     let opened = open_on_disk(&data.store(), &settings)?;
     let (store, _) = salvage(opened, Loss::NotAccepted, &settings, &data, &identity)?;
     // The identity comes first: a store that is newer than its identity is refused.

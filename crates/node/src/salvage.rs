@@ -27,7 +27,8 @@ use stator_core::replica::{
 };
 use stator_core::token::{Partition, Token};
 use stator_store::{
-    DiskSettings, Opened, acquit, copy_range, copy_readable, damage_in, is_readable, open_on_disk,
+    DiskSettings, OpenedStore, clear_suspect, copy_range, copy_readable, find_damage, is_readable,
+    open_on_disk,
 };
 
 pub use self::accept::{AcceptedLoss, accept_loss};
@@ -83,13 +84,13 @@ impl Findings {
 /// Returns a store that the node can start on: the opened one if nothing is damaged, otherwise a copy of the readable
 /// part or an empty store. Returns also where a damaged store was set aside.
 pub(crate) fn salvage(
-    opened: Opened,
+    opened: OpenedStore,
     loss: Loss,
     settings: &DiskSettings,
     data: &DataDir,
     identity: &Identity,
 ) -> Result<(Arc<dyn Store>, Option<PathBuf>), StartError> {
-    let Opened { store, gap, suspicion, .. } = opened;
+    let OpenedStore { store, gap, suspect_reason: suspicion, .. } = opened;
     let Some(why) = gap.map(|gap| gap.to_string()).or(suspicion) else { return Ok((store, None)) };
     let failed = |source| StartError::Salvage { store: data.store(), source };
     let refused = || StartError::DataLost { path: data.root().to_owned(), why: why.clone() };
@@ -115,7 +116,8 @@ pub(crate) fn salvage(
         look_through(&*store, ownership, least, &mut found).map_err(failed)?;
     }
     if found.is_whole() {
-        acquit(&data.store()).map_err(|error| failed(StoreError::Engine(error.to_string())))?;
+        clear_suspect(&data.store())
+            .map_err(|error| failed(StoreError::Engine(error.to_string())))?;
         tracing::info!("the whole store can be read: it is used as it is");
         return Ok((store, None));
     }
@@ -191,7 +193,7 @@ fn look_through(
         }
         let tokens = partitions.range_of(partition);
         let objects = StoreKey::range(tokens.0, tokens.1);
-        let damage = damage_in(store, Keyspace::Objects, &objects)?;
+        let damage = find_damage(store, Keyspace::Objects, &objects)?;
         let treatment = ownership.action(partition, damage.max(least));
         match treatment {
             SalvageAction::Keep => found.whole.push(objects),
@@ -199,7 +201,7 @@ fn look_through(
             SalvageAction::Quarantine => found.partial.push(objects),
             SalvageAction::AcceptLoss => {
                 let has_keys = |range: &KeyRange| {
-                    Ok(damage_in(store, Keyspace::Objects, range)? < Damage::Keys)
+                    Ok(find_damage(store, Keyspace::Objects, range)? < Damage::Keys)
                 };
                 find_usable(tokens, HALVINGS, &has_keys, &mut found.partial)?;
             }

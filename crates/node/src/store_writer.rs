@@ -140,7 +140,7 @@ impl Writer {
         self.mark.advance(&mut batches);
         let (count, began) = (batches.len(), Instant::now());
         self.write_when_there_is_room(&batches)?;
-        let (written, synced_for) = (Instant::now(), self.store.synced_for());
+        let (written, synced_for) = (Instant::now(), self.store.last_sync_duration());
         self.pulse.during(|| self.store.sync())?;
         let wrote_for = (written - began).saturating_sub(synced_for);
         self.counters.synced(count, wrote_for, written.elapsed() + synced_for);

@@ -1,4 +1,4 @@
-//! The directory of a store on disk, whichever engine it has.
+//! Store directory handling shared by both disk engines.
 
 mod open_error;
 pub(crate) mod suspect;
@@ -13,22 +13,22 @@ pub use self::open_error::OpenError;
 use crate::file_system;
 
 /// Both engines lock this file.
-pub(crate) const LOCK: &str = "lock";
+pub(crate) const LOCK_FILE: &str = "lock";
 
-/// For how long a lock may still be held by a process that has ended. After a kill, the system needs a moment for a
-/// process with much memory, and a child that is being started has the locks of its parent until it runs.
-const STILL_HELD: Duration = Duration::from_secs(2);
-const PAUSE: Duration = Duration::from_millis(20);
+/// How long a lock may outlive its process. The OS takes a moment to tear down a killed process with a lot of
+/// memory, and a forked child holds its parent's locks until it execs.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Takes something that only one process may have. If it is taken, tries again for a moment.
-pub fn once_free<T, E>(
-    mut take: impl FnMut() -> Result<T, E>,
-    is_taken: impl Fn(&E) -> bool,
+/// Acquires an exclusive resource, retrying briefly while another process holds it.
+pub fn retry_while_busy<T, E>(
+    mut acquire: impl FnMut() -> Result<T, E>,
+    is_busy: impl Fn(&E) -> bool,
 ) -> Result<T, E> {
-    let until = Instant::now() + STILL_HELD;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
-        match take() {
-            Err(error) if is_taken(&error) && Instant::now() < until => sleep(PAUSE),
+        match acquire() {
+            Err(error) if is_busy(&error) && Instant::now() < deadline => sleep(RETRY_INTERVAL),
             result => return result,
         }
     }
@@ -36,9 +36,10 @@ pub fn once_free<T, E>(
 
 /// Locks the directory until the file is closed.
 pub(crate) fn lock(dir: &Path) -> Result<File, OpenError> {
-    let opened = OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(LOCK));
-    let file = opened.map_err(|error| OpenError::from_io(dir, error))?;
-    match once_free(
+    let result =
+        OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(LOCK_FILE));
+    let file = result.map_err(|error| OpenError::from_io(dir, error))?;
+    match retry_while_busy(
         || file_system::try_lock(&file),
         |error| matches!(error, TryLockError::WouldBlock),
     ) {
@@ -61,12 +62,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lock_that_is_released_in_a_moment_is_waited_for() {
+    fn lock_waits_briefly_for_release() {
         let dir = tempfile::tempdir().expect("a directory");
-        let held = lock(dir.path()).expect("free");
+        let guard = lock(dir.path()).expect("free");
         let holder = std::thread::spawn(move || {
-            sleep(PAUSE * 5);
-            drop(held);
+            sleep(RETRY_INTERVAL * 5);
+            drop(guard);
         });
         lock(dir.path()).expect("it becomes free");
         holder.join().expect("it ends");

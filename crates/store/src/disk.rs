@@ -1,60 +1,60 @@
-//! A folder of files, as the log and the tables need it.
+//! The file operations that the log and the tables need.
 //!
-//! A trait, so that the engine runs unchanged on a disk that tears, loses and refuses writes
-//! (`disk/simulated.rs`).
+//! These are traits so that the engine runs unchanged on a simulated disk that tears, loses and rejects
+//! writes (`disk/simulated.rs`).
 
-mod folder;
+mod real;
 #[cfg(test)]
 mod simulated;
 
 use std::io;
 use std::sync::Arc;
 
-pub(crate) use self::folder::{Folder, synced_for};
+pub(crate) use self::real::{RealDisk, thread_sync_time};
 #[cfg(test)]
 pub(crate) use self::simulated::{Fault, SimulatedDisk};
 
-/// A folder. Its files don't share their unsynced writes.
+/// A flat directory of files. Syncing one file does not sync the others.
 pub(crate) trait Disk: Send + Sync {
     /// Creates an empty file, or empties an existing one.
     fn create(&self, name: &str) -> io::Result<Box<dyn WriteFile>>;
 
-    /// Opens a file to write over it.
+    /// Opens an existing file for writing, without truncating it.
     fn open(&self, name: &str) -> io::Result<Box<dyn WriteFile>>;
 
-    /// A file to read, which is opened when it is needed. After it was renamed or removed, reads may fail, and
-    /// no other file may have its name.
+    /// Returns a reader that opens the file lazily. Once the file is renamed or removed, reads may fail, and
+    /// its name must not be reused.
     fn reader(&self, name: &str) -> Arc<dyn ReadFile>;
 
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Renames a file. No other has the new name.
-    fn rename(&self, name: &str, new: &str) -> io::Result<()>;
+    /// Renames a file. `new_name` must not exist.
+    fn rename(&self, name: &str, new_name: &str) -> io::Result<()>;
 
-    fn names(&self) -> io::Result<Vec<String>>;
+    fn list(&self) -> io::Result<Vec<String>>;
 
     /// Makes the creation, renaming and removal of files durable.
-    fn sync_names(&self) -> io::Result<()>;
+    fn sync_dir(&self) -> io::Result<()>;
 }
 
 pub(crate) trait ReadFile: Send + Sync {
     fn length(&self) -> io::Result<u64>;
 
-    /// Fills the whole buffer. Fails with [`io::ErrorKind::InvalidData`] if the disk can't read a part of it, or
-    /// the file ends before.
-    fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<()>;
+    /// Fills the whole buffer. Fails with [`io::ErrorKind::InvalidData`] if part of the range is unreadable
+    /// or past the end of the file.
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
 
-    /// Begins to load bytes that will be read soon, without waiting for them. This is only advice.
-    fn prefetch(&self, _at: u64, _length: u32) {}
+    /// Hints that a range will be read soon, so that the OS can load it in the background.
+    fn prefetch(&self, _offset: u64, _length: u32) {}
 }
 
-/// An open file. It stays open, since the system may forget a failed write once a file is closed.
+/// A file open for writing. It is kept open because the OS may forget a write error once the file is closed.
 pub(crate) trait WriteFile: Send + Sync {
-    /// Writes all bytes. Behind the end, the file grows.
-    fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()>;
+    /// Writes all bytes, extending the file if necessary.
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Makes the file so long and reserves its blocks without writing them: they read as zeros. Returns whether the
-    /// file system can do that.
+    /// Preallocates the file to the given length without writing its blocks, which read as zeros. Returns
+    /// `false` if the file system doesn't support this.
     fn allocate(&self, _length: u64) -> io::Result<bool> {
         Ok(false)
     }
@@ -62,7 +62,7 @@ pub(crate) trait WriteFile: Send + Sync {
     /// Shortens the file.
     fn truncate(&self, length: u64) -> io::Result<()>;
 
-    /// Makes the file's contents and length durable. After an error, what was written since the last sync
-    /// may be lost, even if it can still be read and later syncs succeed.
+    /// Makes the file's contents and length durable. After an error, data written since the last sync may be
+    /// lost, even if it is still readable and later syncs succeed.
     fn sync(&self) -> io::Result<()>;
 }

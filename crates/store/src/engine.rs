@@ -8,15 +8,15 @@
 //!                             clean: segments of the log that are mostly dead are freed
 //! ```
 //!
-//! Readers never wait for a flush, a merge or the cleaner. Writers wait for one short step of the cleaner, and
-//! while the rest is far behind. The engine has no threads and no clock: [`LogStore`](crate::LogStore) gives it
-//! those, and the simulated disk shows that a crash between any two of its steps loses nothing.
+//! Readers never wait for a flush, a merge or the cleaner. Writers wait for at most one short cleaner step,
+//! unless maintenance is far behind. The engine has no threads and no clock; [`LogStore`](crate::LogStore)
+//! provides both. Tests on the simulated disk show that a crash between any two steps loses nothing.
 //!
-//! An entry is visible once it is durable, so that no table can have what the log may lose.
+//! An entry becomes visible only once it is durable, so a table never contains data that the log could lose.
 
-mod opening;
+mod maintenance;
+mod recovery;
 mod state;
-mod upkeep;
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,37 +28,37 @@ use stator_core::protocol::store::{
     Batch, KeyRange, Keyspace, ScanItem, SizedKey, StoreError, StoreStats, WriteOp,
 };
 
-use self::upkeep::Upkeep;
+use self::maintenance::Maintenance;
 use crate::disk::Disk;
-use crate::index::{Entries, Entry, Levels, Memtable, Merge, index_key, op_key};
-use crate::log::{Gap, Log, LogWriter, Place};
+use crate::index::{Entries, Entry, Levels, Memtable, MergeIter, index_key, op_key};
+use crate::log::{Gap, Location, Log, LogWriter};
 use crate::poison::Poison;
-use crate::salvage::just_after;
+use crate::salvage::next_key;
 use crate::{file_system, limits, range, record};
 
-/// How many memtables may be full: half a gigabyte of log with values of 1 KiB.
-const MOST_SEALED: usize = 8;
-/// How many tables may wait to be merged. Each takes its time at every look-up.
-const MOST_UNMERGED: usize = 24;
+/// Writes stall at this many sealed memtables, which is about 512 MiB of log with 1 KiB values.
+const MAX_SEALED_MEMTABLES: usize = 8;
+/// Writes stall at this many level 0 tables, since each one slows down every lookup.
+const MAX_L0_TABLES: usize = 24;
 
-/// How large the engine's parts are, in bytes.
+/// Size limits for the engine's components, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sizes {
     pub(crate) segment: u64,
-    /// When a memtable is full.
+    /// The size at which a memtable is sealed.
     pub(crate) memtable: u64,
-    /// How much of the log a memtable may take. This bounds the replay.
-    pub(crate) logged: u64,
+    /// The maximum amount of log that one memtable may cover. This bounds replay time.
+    pub(crate) log_per_memtable: u64,
     pub(crate) table: u64,
     pub(crate) first_level: u64,
 }
 
 impl Sizes {
     fn is_full(&self, memtable: &Memtable) -> bool {
-        memtable.bytes() >= self.memtable || memtable.logged() >= self.logged
+        memtable.bytes() >= self.memtable || memtable.log_bytes() >= self.log_per_memtable
     }
 
-    /// How much of the log's prepared space is left to later starts, each of which commits a small record.
+    /// Preallocated log space reserved for future restarts, each of which commits a small record.
     const fn headroom(&self) -> u64 {
         self.segment / 256
     }
@@ -70,51 +70,51 @@ pub(crate) struct Engine {
     log: Arc<Log>,
     writer: Result<Mutex<LogWriter>, Gap>,
     view: RwLock<Arc<View>>,
-    upkeep: Mutex<Upkeep>,
-    /// Whether deletions are kept for good, since they hide what an older store has.
+    maintenance: Mutex<Maintenance>,
+    /// Whether merges must keep deletions, because they shadow values in an older store.
     keeps_deletions: AtomicBool,
     /// False until the first commit, which may use the log's headroom.
     has_committed: AtomicBool,
     poison: Poison,
-    /// Called between pieces of background work.
-    rest: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    /// Called between chunks of background work to throttle it.
+    throttle: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
-/// What a store has of a key.
-pub(crate) enum Found {
+/// The result of looking up a key.
+pub(crate) enum Lookup {
     Value(Bytes),
     Deleted,
-    /// Not even a deletion, which an older store's value would need.
-    Nothing,
+    /// The key has no entry, not even a deletion, so a value in an older store still applies.
+    Absent,
 }
 
-impl Found {
-    fn value(self) -> Option<Bytes> {
+impl Lookup {
+    fn into_value(self) -> Option<Bytes> {
         match self {
             Self::Value(value) => Some(value),
-            Self::Deleted | Self::Nothing => None,
+            Self::Deleted | Self::Absent => None,
         }
     }
 }
 
-/// Where to look for entries at one moment. Readers take it and keep it for as long as they need it.
+/// A snapshot of the current set of memtables and tables. Readers may hold it as long as they need.
 struct View {
     active: Arc<Memtable>,
-    /// The newest first.
+    /// Newest first.
     sealed: Vec<Arc<Memtable>>,
     tables: Levels,
 }
 
 impl View {
     /// The newest entry of a key, if it is in memory.
-    fn in_memory(&self, key: &[u8]) -> Option<Entry> {
+    fn get_from_memtables(&self, key: &[u8]) -> Option<Entry> {
         self.memtables().find_map(|memtable| memtable.get(key))
     }
 
     fn get(&self, key: &[u8]) -> io::Result<Option<Entry>> {
-        match self.in_memory(key) {
+        match self.get_from_memtables(key) {
             None => self.tables.get(key),
-            found => Ok(found),
+            entry => Ok(entry),
         }
     }
 
@@ -126,7 +126,7 @@ impl View {
         std::iter::once(&self.active).chain(&self.sealed)
     }
 
-    /// The entries from `from` on, the newest sources first.
+    /// Returns one iterator per source, starting at `from`, newest source first.
     fn entries(&self, from: &Bytes) -> Vec<Entries> {
         let memtables = self.memtables().map(|memtable| memtable.entries(from.clone()));
         memtables.chain(self.tables.entries(from)).collect()
@@ -134,8 +134,8 @@ impl View {
 }
 
 impl Engine {
-    /// Makes changes durable and visible, together or not at all. Returns whether there was room for them. If
-    /// not, they may still take effect once there is, before any later change.
+    /// Atomically makes `batches` durable and visible. Returns `false` if the disk is full. In that case they
+    /// may still take effect once space is available, ahead of any later change.
     pub(crate) fn commit(&self, batches: &[Batch]) -> Result<bool, StoreError> {
         limits::check_batches(batches)?;
         let mut writer = self.writer()?;
@@ -151,7 +151,7 @@ impl Engine {
         Ok(is_written)
     }
 
-    /// Completes the frame that has run out of room, if there is one. Returns whether new ones can follow.
+    /// Retries the frame that ran out of space, if any. Returns whether new frames can be written.
     fn finish_pending(&self, writer: &mut LogWriter) -> Result<bool, StoreError> {
         self.poison.check()?;
         let Some(batches) = writer.pending().map(<[Batch]>::to_vec) else { return Ok(true) };
@@ -170,28 +170,28 @@ impl Engine {
         }
         match writer.reserve(batches, headroom) {
             Err(error) if is_full(&error) => return Ok(false),
-            reserved => reserved.map_err(|error| self.fail("the log", &error))?,
+            result => result.map_err(|error| self.handle_io_error("the log", &error))?,
         }
         self.append(writer, batches)
     }
 
-    /// Writes a frame whose place is reserved. A copy-on-write file system may have no room for it all the same.
+    /// Writes a frame into reserved space. A copy-on-write file system may still run out of space.
     fn append(&self, writer: &mut LogWriter, batches: &[Batch]) -> Result<bool, StoreError> {
-        let places = match writer.write(batches) {
+        let locations = match writer.write(batches) {
             Err(error) if is_full(&error) => return Ok(false),
-            written => written.map_err(|error| self.poison.set("a write to the log", error))?,
+            result => result.map_err(|error| self.poison.set("a write to the log", error))?,
         };
-        // The background work may have met an error that concerns what was just written.
+        // A background thread may have hit an error that affects this write.
         self.poison.check()?;
         let view = self.view();
-        view.active.enter(places.into_iter().zip(batches.iter().flat_map(Batch::ops)));
+        view.active.insert(locations.into_iter().zip(batches.iter().flat_map(Batch::ops)));
         if self.sizes.is_full(&view.active) {
             self.seal_active(writer);
         }
         Ok(true)
     }
 
-    /// Begins a new memtable, if the active one has anything.
+    /// Seals the active memtable unless it is empty.
     pub(crate) fn seal(&self) {
         let Ok(writer) = self.writer() else { return };
         if !self.view().active.is_empty() {
@@ -200,74 +200,86 @@ impl Engine {
     }
 
     fn seal_active(&self, writer: &LogWriter) {
-        self.change_view(|view| View {
+        self.update_view(|view| View {
             active: Memtable::new(view.active.number + 1, writer.segment()),
             sealed: view.memtables().cloned().collect(),
             tables: view.tables.clone(),
         });
     }
 
-    /// Writes values of whose keys the store knows nothing, not even a deletion. Returns whether there was room.
-    pub(crate) fn commit_unknown(&self, batch: &Batch) -> Result<bool, StoreError> {
-        // Tables stay as they are meanwhile, so that others can write while they are read.
-        let _unchanged = self.upkeep();
+    /// Writes only the values whose keys have no entry, not even a deletion. Returns `false` if the disk is
+    /// full.
+    pub(crate) fn commit_if_absent(&self, batch: &Batch) -> Result<bool, StoreError> {
+        // Freeze the tables, so that they can be searched without holding the writer lock.
+        let _guard = self.lock_maintenance();
         let view = self.view();
-        let mut unknown = Vec::new();
+        let mut absent_ops = Vec::new();
         for op in batch.ops() {
-            let known = view.get(&op_key(op)).map_err(|error| self.fail("a read", &error))?;
-            unknown.extend(known.is_none().then_some(op));
+            let existing =
+                view.get(&op_key(op)).map_err(|error| self.handle_io_error("a read", &error))?;
+            absent_ops.extend(existing.is_none().then_some(op));
         }
         let mut writer = self.writer()?;
         if !self.finish_pending(&mut writer)? {
             return Ok(false);
         }
         let view = self.view();
-        let unknown = unknown.into_iter().filter(|op| view.in_memory(&op_key(op)).is_none());
-        self.write(&mut writer, &[unknown.cloned().collect()], self.sizes.headroom())
+        let absent_ops =
+            absent_ops.into_iter().filter(|op| view.get_from_memtables(&op_key(op)).is_none());
+        self.write(&mut writer, &[absent_ops.cloned().collect()], self.sizes.headroom())
     }
 
     pub(crate) fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.find(keyspace, key).map(Found::value)
+        self.lookup(keyspace, key).map(Lookup::into_value)
     }
 
-    pub(crate) fn find(&self, keyspace: Keyspace, key: &[u8]) -> Result<Found, StoreError> {
+    pub(crate) fn lookup(&self, keyspace: Keyspace, key: &[u8]) -> Result<Lookup, StoreError> {
         limits::check_key(key)?;
         let index_key = index_key(keyspace, key);
-        let mut tried = None;
+        let mut last_location = None;
         loop {
-            let found =
-                self.view().get(&index_key).map_err(|error| read_failed(keyspace, key, &error))?;
-            let place = match found {
-                None => return Ok(Found::Nothing),
-                Some(Entry::Deleted) => return Ok(Found::Deleted),
-                // A copy, since the entry is a part of a whole block.
+            let entry =
+                self.view().get(&index_key).map_err(|error| read_error(keyspace, key, &error))?;
+            let location = match entry {
+                None => return Ok(Lookup::Absent),
+                Some(Entry::Deleted) => return Ok(Lookup::Deleted),
+                // Copy the value, so that it doesn't keep the whole block alive.
                 Some(Entry::Value(value)) => {
-                    return Ok(Found::Value(Bytes::copy_from_slice(&value)));
+                    return Ok(Lookup::Value(Bytes::copy_from_slice(&value)));
                 }
-                Some(Entry::Place(place)) => place,
+                Some(Entry::Location(location)) => location,
             };
-            let read = self.value_at(place, keyspace, key);
-            match read.map_err(|error| read_failed(keyspace, key, &error))? {
-                Some(value) => return Ok(Found::Value(value)),
-                // The cleaner may have moved the value since the index was asked. It never does so twice
-                // from one place.
-                None if tried == Some(place) => return Err(record::corrupt(keyspace, key)),
-                None => tried = Some(place),
+            let result = self.value_at(location, keyspace, key);
+            match result.map_err(|error| read_error(keyspace, key, &error))? {
+                Some(value) => return Ok(Lookup::Value(value)),
+                // The cleaner may have moved the value since the index lookup, so retry. A second miss at the
+                // same location means damage.
+                None if last_location == Some(location) => {
+                    return Err(record::corrupt(keyspace, key));
+                }
+                None => last_location = Some(location),
             }
         }
     }
 
-    /// The value at a place; none if it is damaged, or is no longer there.
-    fn value_at(&self, place: Place, keyspace: Keyspace, key: &[u8]) -> io::Result<Option<Bytes>> {
-        Ok(self.log.read(place)?.and_then(|found| match found {
-            WriteOp::Put { keyspace: its, key: name, value } if its == keyspace && name == key => {
+    /// Reads the value at `location`. Returns `None` if it is damaged or has been moved.
+    fn value_at(
+        &self,
+        location: Location,
+        keyspace: Keyspace,
+        key: &[u8],
+    ) -> io::Result<Option<Bytes>> {
+        Ok(self.log.read(location)?.and_then(|op| match op {
+            WriteOp::Put { keyspace: op_keyspace, key: op_key, value }
+                if op_keyspace == keyspace && op_key == key =>
+            {
                 Some(value)
             }
             _ => None,
         }))
     }
 
-    /// The entries of `range` in the order of their keys, at most `limit`.
+    /// Returns up to `limit` entries of `range` in key order.
     pub(crate) fn scan(
         &self,
         keyspace: Keyspace,
@@ -275,35 +287,38 @@ impl Engine {
         limit: usize,
     ) -> Result<Vec<ScanItem>, StoreError> {
         limits::check_range(range)?;
-        let (mut found, mut range) = (Vec::new(), range.clone());
+        let (mut results, mut range) = (Vec::new(), range.clone());
         loop {
-            let most = limit - found.len();
-            let entries = self.present(keyspace, &range, most);
-            let entries = entries.map_err(|error| self.fail("a scan", &error))?;
+            let remaining = limit - results.len();
+            let entries = self.live_entries(keyspace, &range, remaining);
+            let entries = entries.map_err(|error| self.handle_io_error("a scan", &error))?;
             let (count, last) = (entries.len(), entries.last().map(|(key, _)| key.slice(1..)));
-            // Neighbouring keys are scattered over the log. The disk reads the others while the first is awaited.
+            // Adjacent keys are scattered across the log, so prefetch the other values while reading the
+            // first.
             for (_, entry) in entries.iter().skip(1) {
-                if let Entry::Place(place) = entry {
-                    self.log.prefetch(*place);
+                if let Entry::Location(location) = entry {
+                    self.log.prefetch(*location);
                 }
             }
             let items = entries.into_iter();
-            found.extend(items.filter_map(|(key, entry)| self.item(keyspace, &key[1..], entry)));
-            // Of a full page, some may have been deleted meanwhile.
+            results.extend(
+                items.filter_map(|(key, entry)| self.read_item(keyspace, &key[1..], entry)),
+            );
+            // Concurrent deletes may have shortened a full page. If so, read more.
             match last {
-                Some(last) if count == most && found.len() < limit => {
-                    range.from = just_after(&last);
+                Some(last) if count == remaining && results.len() < limit => {
+                    range.from = next_key(&last);
                 }
-                _ => return Ok(found),
+                _ => return Ok(results),
             }
         }
     }
 
-    /// Reads an entry's value. None if it was deleted meanwhile.
-    fn item(&self, keyspace: Keyspace, key: &[u8], entry: Entry) -> Option<ScanItem> {
+    /// Reads an entry's value. Returns `None` if it was deleted concurrently.
+    fn read_item(&self, keyspace: Keyspace, key: &[u8], entry: Entry) -> Option<ScanItem> {
         let value = match entry {
             Entry::Value(value) => Ok(Some(Bytes::copy_from_slice(&value))),
-            Entry::Place(place) => match self.value_at(place, keyspace, key) {
+            Entry::Location(location) => match self.value_at(location, keyspace, key) {
                 Ok(Some(value)) => Ok(Some(value)),
                 _ => self.get(keyspace, key),
             },
@@ -313,7 +328,7 @@ impl Engine {
     }
 
     /// The first keys of a range and their newest entries, without deletions.
-    fn present(
+    fn live_entries(
         &self,
         keyspace: Keyspace,
         range: &KeyRange,
@@ -333,7 +348,7 @@ impl Engine {
         let range = KeyRange { from: from.clone(), to: index_key(keyspace, &range.to) };
         let is_empty = range::bounds(&range).is_none();
         let sources = if is_empty { Vec::new() } else { self.view().entries(&from) };
-        Ok(Merge::new(sources, drop)?.take_while(move |entry| match entry {
+        Ok(MergeIter::new(sources, drop)?.take_while(move |entry| match entry {
             Ok((key, _)) => range.contains(key),
             Err(_) => true,
         }))
@@ -347,21 +362,21 @@ impl Engine {
         limit: usize,
     ) -> Result<Vec<SizedKey>, StoreError> {
         limits::check_range(range)?;
-        let entries = self.present(keyspace, range, limit);
-        let entries = entries.map_err(|error| self.fail("a scan", &error))?;
-        let sized = |(key, entry): (Bytes, Entry)| {
+        let entries = self.live_entries(keyspace, range, limit);
+        let entries = entries.map_err(|error| self.handle_io_error("a scan", &error))?;
+        let to_sized_key = |(key, entry): (Bytes, Entry)| {
             let bytes = match entry {
                 Entry::Value(value) => (key.len() + value.len()) as u64,
-                Entry::Place(place) => place.length.into(),
+                Entry::Location(location) => location.length.into(),
                 Entry::Deleted => 0,
             };
             SizedKey { key: key.slice(1..), bytes }
         };
-        Ok(entries.into_iter().map(sized).collect())
+        Ok(entries.into_iter().map(to_sized_key).collect())
     }
 
-    /// The first keys of a range that the store knows, deleted ones included.
-    pub(crate) fn known(
+    /// Returns the first `limit` keys of `range`, including deleted ones.
+    pub(crate) fn keys_with_deleted(
         &self,
         keyspace: Keyspace,
         range: &KeyRange,
@@ -370,33 +385,34 @@ impl Engine {
         let entries = self.entries(keyspace, range).and_then(|entries| {
             entries.take(limit).map(|entry| Ok(entry?.0.slice(1..))).collect::<io::Result<_>>()
         });
-        entries.map_err(|error| self.fail("a scan", &error))
+        entries.map_err(|error| self.handle_io_error("a scan", &error))
     }
 
-    /// Keeps deletions until this is called again, or drops them once no table has an older entry.
-    pub(crate) fn keep_deletions(&self, keep: bool) {
+    /// Sets whether merges keep all deletions. By default, a deletion is dropped once no table has an older
+    /// entry.
+    pub(crate) fn set_keep_deletions(&self, keep: bool) {
         self.keeps_deletions.store(keep, Ordering::Release);
     }
 
     /// Whether the log's next segments should be prepared.
-    pub(crate) fn is_log_short(&self) -> bool {
-        self.log.is_short()
+    pub(crate) fn needs_spare_segments(&self) -> bool {
+        self.log.needs_spares()
     }
 
     /// Whether writers should wait, since the background work is far behind.
-    pub(crate) fn is_behind(&self) -> bool {
+    pub(crate) fn should_stall_writes(&self) -> bool {
         let view = self.view();
-        view.sealed.len() >= MOST_SEALED || view.tables.unmerged() >= MOST_UNMERGED
+        view.sealed.len() >= MAX_SEALED_MEMTABLES || view.tables.level0_count() >= MAX_L0_TABLES
     }
 
-    /// How many memtables wait to be written to tables.
-    pub(crate) fn sealed(&self) -> usize {
+    /// The number of memtables waiting to be flushed.
+    pub(crate) fn sealed_count(&self) -> usize {
         self.view().sealed.len()
     }
 
     /// Prepares the log's next segments.
-    pub(crate) fn prepare(&self) -> Result<(), StoreError> {
-        self.log.prepare().map_err(|error| self.fail("the log", &error))
+    pub(crate) fn prepare_segments(&self) -> Result<(), StoreError> {
+        self.log.prepare().map_err(|error| self.handle_io_error("the log", &error))
     }
 
     /// The size of all tables.
@@ -411,25 +427,26 @@ impl Engine {
             disk_bytes += table.bytes;
             objects += table.objects;
         }
-        objects += view.memtables().map(|memtable| memtable.objects()).sum::<u64>();
-        // A flush of all that is in memory, a merge, and what the cleaner writes before it frees anything.
-        let upkeep_bytes = view.memtables().count() as u64 * self.sizes.memtable
-            + view.tables.largest_merge(self.sizes.first_level)
+        objects += view.memtables().map(|memtable| memtable.object_count()).sum::<u64>();
+        // Space for flushing all memtables, for one merge, and for the values that the cleaner copies before
+        // it frees a segment.
+        let maintenance_bytes = view.memtables().count() as u64 * self.sizes.memtable
+            + view.tables.max_merge_bytes(self.sizes.first_level)
             + 2 * self.sizes.segment;
         StoreStats {
             disk_bytes,
             approximate_objects: objects,
-            compaction_bytes: upkeep_bytes,
+            compaction_bytes: maintenance_bytes,
             ..StoreStats::default()
         }
     }
 
-    /// Lets the background work rest between its pieces.
-    pub(crate) fn rest_by(&self, rest: impl Fn() + Send + Sync + 'static) {
-        self.rest.get_or_init(|| Box::new(rest));
+    /// Sets the callback that throttles background work.
+    pub(crate) fn set_throttle(&self, throttle: impl Fn() + Send + Sync + 'static) {
+        self.throttle.get_or_init(|| Box::new(throttle));
     }
 
-    /// The gap in the log, if it has one. The store can then only be read.
+    /// The gap in the log, if any. A store with a gap is read-only.
     pub(crate) fn gap(&self) -> Option<Gap> {
         self.writer.as_ref().err().copied()
     }
@@ -437,12 +454,14 @@ impl Engine {
     /// Records where the log ends, for a clean stop.
     pub(crate) fn mark_end(&self) -> Result<(), StoreError> {
         self.poison.check()?;
-        self.writer()?.mark_end().map_err(|error| self.fail("the log's end mark", &error))
+        self.writer()?
+            .mark_end()
+            .map_err(|error| self.handle_io_error("the log's end mark", &error))
     }
 
     /// Refuses all writes from now on.
-    pub(crate) fn stop(&self, why: &str) {
-        self.poison.because(why.to_owned());
+    pub(crate) fn stop(&self, reason: &str) {
+        self.poison.set_cause(reason.to_owned());
     }
 
     pub(crate) fn health(&self) -> Result<(), StoreError> {
@@ -453,9 +472,9 @@ impl Engine {
         Arc::clone(&self.view.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn change_view(&self, change: impl FnOnce(&View) -> View) {
+    fn update_view(&self, update: impl FnOnce(&View) -> View) {
         let mut view = self.view.write().unwrap_or_else(PoisonError::into_inner);
-        *view = Arc::new(change(&view));
+        *view = Arc::new(update(&view));
     }
 
     fn writer(&self) -> Result<MutexGuard<'_, LogWriter>, StoreError> {
@@ -463,29 +482,29 @@ impl Engine {
         Ok(writer.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// An error of the disk. Without room, nothing was changed and the step can be tried again. After any
-    /// other error the disk may have lost what was written before, and the store takes no more writes.
-    fn fail(&self, what: &str, error: &io::Error) -> StoreError {
+    /// Converts a disk error. Running out of space changes nothing, so the step can be retried. Any other
+    /// error poisons the store, since the disk may have lost earlier writes.
+    fn handle_io_error(&self, operation: &str, error: &io::Error) -> StoreError {
         match error.kind() {
             _ if is_full(error) => {
-                StoreError::Engine(format!("there is no room for {what}: {error}"))
+                StoreError::Engine(format!("there is no room for {operation}: {error}"))
             }
             io::ErrorKind::InvalidData => {
-                self.poison.because(format!("{what} failed: {error}"));
+                self.poison.set_cause(format!("{operation} failed: {error}"));
                 StoreError::Damaged(error.to_string())
             }
-            _ => self.poison.set(what, error),
+            _ => self.poison.set(operation, error),
         }
     }
 }
 
-/// Whether the disk, or the number of files that may be open, left no room. There may be some later.
+/// Whether `error` means that disk space or file descriptors ran out, which may be temporary.
 fn is_full(error: &io::Error) -> bool {
     file_system::is_full(error)
         || matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
-fn read_failed(keyspace: Keyspace, key: &[u8], error: &io::Error) -> StoreError {
+fn read_error(keyspace: Keyspace, key: &[u8], error: &io::Error) -> StoreError {
     match error.kind() {
         io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => record::corrupt(keyspace, key),
         _ => StoreError::Engine(error.to_string()),

@@ -6,7 +6,7 @@ use std::fs::{self, File, Metadata, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Repeats a call until it is not interrupted.
+/// Retries `call` on `EINTR`.
 pub fn retry<T, E: Into<io::Error>>(mut call: impl FnMut() -> Result<T, E>) -> io::Result<T> {
     loop {
         match call().map_err(Into::into) {
@@ -16,7 +16,7 @@ pub fn retry<T, E: Into<io::Error>>(mut call: impl FnMut() -> Result<T, E>) -> i
     }
 }
 
-/// Whether an error says that the disk or a quota is full.
+/// Whether `error` means that the disk is full or a quota is exceeded.
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
@@ -39,8 +39,8 @@ pub fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 pub fn create_dir_all(path: &Path) -> io::Result<()> {
-    // The library takes an interrupted look at an existing directory for a file of that name.
-    let is_dir = || metadata(path).is_ok_and(|found| found.is_dir());
+    // If its `stat` of an existing directory is interrupted, `std` mistakes the directory for a file.
+    let is_dir = || metadata(path).is_ok_and(|metadata| metadata.is_dir());
     retry(|| fs::create_dir_all(path)).or_else(|error| if is_dir() { Ok(()) } else { Err(error) })
 }
 
@@ -78,18 +78,18 @@ pub fn try_lock(file: &File) -> Result<(), TryLockError> {
 
 /// The size of a file system.
 #[derive(Clone, Copy, Debug)]
-pub struct Space {
-    /// Without the blocks that are reserved for root.
+pub struct FsSpace {
+    /// Excludes the blocks reserved for root.
     pub free_bytes: u64,
     pub total_bytes: u64,
 }
 
 /// Measures the file system of `path`.
-pub fn space(path: &Path) -> io::Result<Space> {
-    let disk = retry(|| rustix::fs::statvfs(path))?;
-    Ok(Space {
-        free_bytes: disk.f_bavail * disk.f_frsize,
-        total_bytes: disk.f_blocks * disk.f_frsize,
+pub fn disk_space(path: &Path) -> io::Result<FsSpace> {
+    let stats = retry(|| rustix::fs::statvfs(path))?;
+    Ok(FsSpace {
+        free_bytes: stats.f_bavail * stats.f_frsize,
+        total_bytes: stats.f_blocks * stats.f_frsize,
     })
 }
 

@@ -1,17 +1,17 @@
-//! The index: from each key to its value, if that is small, or to its place in the log.
+//! The index, which maps each key to its value if that is small, and otherwise to the value's location in the
+//! log.
 //!
 //! ```text
 //! newest   memtable           in memory; takes new entries
 //!          sealed memtables   in memory; wait to be written to tables
-//!          level 0            tables of what came last; each may have any key
-//!          level 1            tables in the order of their keys; no key is in two of them
-//! oldest   level 2 and below  the same, each level ten times as large as the one above
+//!          level 0            recently flushed tables, whose key ranges may overlap
+//!          level 1            tables sorted by key, without overlaps
+//! oldest   level 2 and below  like level 1, each ten times as large as the one above
 //! ```
 //!
-//! A look-up goes from the newest to the oldest and takes the first entry that it finds. Memtables become
-//! tables, and tables of one level are merged into the next: a log-structured merge tree (O'Neil et al.,
-//! 1996). Large values stay in the log, so that merges copy only keys and places (Lu et al., "WiscKey",
-//! FAST 2016).
+//! This is a log-structured merge tree (O'Neil et al., 1996): memtables are flushed to tables, and each level
+//! is merged into the next. A lookup searches from newest to oldest and returns the first entry it finds.
+//! Large values stay in the log, so merges copy only keys and locations (Lu et al., "WiscKey", FAST 2016).
 
 mod levels;
 mod memtable;
@@ -25,29 +25,29 @@ use stator_core::protocol::store::{Keyspace, WriteOp};
 
 pub(crate) use self::levels::Levels;
 pub(crate) use self::memtable::Memtable;
-pub(crate) use self::merge::Merge;
+pub(crate) use self::merge::MergeIter;
 pub(crate) use self::table::{Table, TableWriter, name as table_name, number as table_number};
-use crate::log::Place;
-use crate::spaces;
+use crate::keyspaces;
+use crate::log::Location;
 
-/// What the index knows of a key.
+/// The index entry for a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Entry {
     Value(Bytes),
-    Place(Place),
-    /// Hides older entries of the key, until no table has one.
+    Location(Location),
+    /// A tombstone, kept as long as any table has an older entry for the key.
     Deleted,
 }
 
-/// Entries in the order of their keys.
+/// An iterator over entries in key order.
 pub(crate) type Entries = Box<dyn Iterator<Item = io::Result<(Bytes, Entry)>> + Send>;
 
-/// The index's key: keyspaces follow one another.
+/// Prefixes `key` with its keyspace, so that each keyspace is contiguous in the index.
 pub(crate) fn index_key(keyspace: Keyspace, key: &[u8]) -> Bytes {
-    [&[spaces::number(keyspace)], key].concat().into()
+    [&[keyspaces::number(keyspace)], key].concat().into()
 }
 
-/// The index's key of a change.
+/// The index key that `op` modifies.
 pub(crate) fn op_key(op: &WriteOp) -> Bytes {
     match op {
         WriteOp::Put { keyspace, key, .. } | WriteOp::Delete { keyspace, key } => {
@@ -58,5 +58,5 @@ pub(crate) fn op_key(op: &WriteOp) -> Bytes {
 
 /// Whether an entry adds an object to the store.
 fn is_object(key: &[u8], entry: &Entry) -> bool {
-    key.first() == Some(&spaces::number(Keyspace::Objects)) && *entry != Entry::Deleted
+    key.first() == Some(&keyspaces::number(Keyspace::Objects)) && *entry != Entry::Deleted
 }

@@ -1,42 +1,45 @@
 //! Local persistence engines behind the core's [`Store`](stator_core::protocol::store::Store) trait (the
 //! paper, section 5: the engine is pluggable, so that it can suit the application's objects).
 //!
-//! Three engines keep one contract, which one conformance suite (`tests/conformance`) checks for all:
+//! Three engines implement the same contract, which a shared conformance suite (`tests/conformance`) checks:
 //!
-//! - [`LogStore`]: a log that keeps the values, and an index of sorted tables: what a node has on disk;
-//! - [`FjallStore`]: an LSM tree, for stores of earlier versions, which move to a [`LogStore`] while they are in use;
+//! - [`LogStore`]: the default disk engine, a value log with an index of sorted tables;
+//! - [`FjallStore`]: an LSM tree, for stores created by earlier versions, which migrate online to a
+//!   [`LogStore`];
 //! - [`MemoryStore`]: ordered maps in memory, for tests, caches and the simulator. Its [`MemoryDisk`]
 //!   outlives a simulated crash, and loses, keeps or damages data on request.
 //!
-//! To read [`LogStore`], begin with its `engine`, then follow a write into the `log` and the `index`. Below
-//! them is a `disk` that tests simulate down to its sectors.
+//! To understand [`LogStore`], start with `engine`, then follow a write into `log` and `index`. Both build on
+//! `disk`, which tests simulate at the sector level.
 //!
-//! The contract: synced data survives a crash, a batch is stored whole or not at all, and a value whose
-//! bytes changed on disk is an error that names its key, never data. An engine that failed to write or
-//! sync accepts no more writes, unless it only lacked room.
+//! The contract: synced data survives a crash, batches are atomic, and reading a corrupt value returns an
+//! error that names its key, never bad data. After a failed write or sync, an engine accepts no more writes,
+//! unless it merely ran out of space.
 
 mod directory;
 mod disk;
 mod engine;
 pub mod file_system;
 mod index;
+mod keyspaces;
 mod limits;
 mod log;
 mod log_store;
 mod lsm;
 mod memory;
-mod moving;
+mod migration;
 mod on_disk;
 mod poison;
 mod range;
 mod record;
 mod salvage;
-mod spaces;
 
-pub use directory::{OpenError, once_free};
+pub use directory::{OpenError, retry_while_busy};
 pub use log::Gap;
 pub use log_store::LogStore;
 pub use lsm::{FjallSettings, FjallStore, TornTail};
 pub use memory::{MemoryDisk, MemorySnapshot, MemoryStore};
-pub use on_disk::{DiskEngine, DiskSettings, Opened, acquit, open_on_disk, release_spare};
-pub use salvage::{copy_range, copy_readable, damage_in, is_readable};
+pub use on_disk::{
+    DiskEngine, DiskSettings, OpenedStore, clear_suspect, open_on_disk, release_spare,
+};
+pub use salvage::{copy_range, copy_readable, find_damage, is_readable};

@@ -7,11 +7,11 @@
 //!                                             the next frame
 //! ```
 //!
-//! A commit is one frame, so that its batches survive a crash together or not at all. It lies in one segment
-//! and is synced before the next one is written. Large values stay in the log, and are read from
-//! there by their [`Place`].
+//! Each commit is one frame, which makes its batches atomic across a crash. A frame never spans segments, and
+//! is synced before the next one is written. Large values stay in the log and are read by their [`Location`].
 //!
-//! The [`end_mark`] says how far the log must reach. A log that lacks synced frames has a [`Gap`], and can only be read.
+//! The [`end_mark`] records a lower bound for the end of the log. A log that is missing synced frames has a
+//! [`Gap`] and is read-only.
 //!
 //! One thread commits. Another one may prepare segments meanwhile, and any thread may read.
 
@@ -28,89 +28,90 @@ use stator_core::protocol::store::{Batch, Keyspace, WriteOp};
 
 #[cfg(test)]
 pub(crate) use self::end_mark::NAME as END_MARK;
-use self::end_mark::{EndMark, Mark};
-use self::format::{Frame, Home};
+use self::end_mark::{EndMark, EndMarkWriter};
+use self::format::{Frame, SegmentId};
 use self::replay::{Apply, Replay};
 pub(crate) use self::segments::name as segment_name;
 use self::segments::{Segment, Segments};
 use crate::disk::Disk;
 
-/// Where a record is in the log.
+/// The location of a record in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Location {
     pub(crate) segment: u64,
-    pub(crate) at: u64,
+    pub(crate) offset: u64,
     pub(crate) length: u32,
 }
 
-impl Place {
+impl Location {
     pub(crate) fn end(&self) -> u64 {
-        self.at + u64::from(self.length)
+        self.offset + u64::from(self.length)
     }
 }
 
-/// An offset in a segment. Positions are ordered like the frames that end there.
+/// An offset in a segment. Positions sort in log order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position {
     pub(crate) segment: u64,
-    pub(crate) at: u64,
+    pub(crate) offset: u64,
 }
 
-/// Synced writes are missing from the log, and nobody can tell which keys they had.
+/// Synced writes are missing from the log, and their keys are unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "synced writes are missing from the log: it can't be read beyond byte {} of {}",
-    .after.at,
+    .after.offset,
     segment_name(.after.segment)
 )]
 pub struct Gap {
     after: Position,
 }
 
-/// A log that was replayed.
+/// The result of opening and replaying a log.
 pub(crate) struct OpenedLog {
     pub(crate) log: Arc<Log>,
     /// A log with a gap gets no writer, so that the next start finds the gap too.
     pub(crate) writer: Result<LogWriter, Gap>,
-    /// How many bytes of a torn frame were left out.
-    pub(crate) torn: Option<u64>,
+    /// The size of the torn frame that was discarded, if any.
+    pub(crate) torn_bytes: Option<u64>,
 }
 
-/// A value that was whole once and can't be read.
+/// A value that was written completely but is now corrupt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DamagedValue {
     pub(crate) keyspace: Keyspace,
     pub(crate) key: Bytes,
 }
 
-/// The log's segments, for any thread.
+/// The log's segments, shared between threads.
 pub(crate) struct Log {
     id: u64,
     segment_bytes: u64,
     segments: Segments,
 }
 
-/// Writes frames, for one thread. After an error of [`Self::write`], the next write must repeat [`Self::pending`].
+/// The log's single writer. After [`Self::write`] fails, the next write must repeat [`Self::pending`].
 pub(crate) struct LogWriter {
     log: Arc<Log>,
     segment: Segment,
     /// Where the next frame begins.
-    at: u64,
+    offset: u64,
     /// The next frame's number.
-    number: u64,
-    /// The number of the first frame that this writer has put into the segment.
-    first: u64,
+    next_frame: u64,
+    /// The number of the first frame that this writer wrote to the current segment.
+    first_frame: u64,
     buffer: Vec<u8>,
     /// The changes of a frame whose write has failed.
     pending: Option<Vec<Batch>>,
-    end_mark: EndMark,
+    end_mark: EndMarkWriter,
 }
 
 impl Log {
-    /// Opens the log on a disk, and passes each change after `from` to `apply`,
-    /// oldest first. `id` must be the same at each opening, and that of no other log. Segments have
-    /// up to `segment_bytes`; a larger frame gets one of its own size. Those without a frame to replay are freed,
-    /// unless they are `in_use`. Of a log with a gap, nothing is changed.
+    /// Opens the log and passes each change after `from` to `apply`, oldest first. `id` must be stable and
+    /// unique to this log.
+    ///
+    /// Segments hold up to `segment_bytes`; a larger frame gets a segment of its own size. Segments with
+    /// nothing to replay are freed unless they are `in_use`. A log with a gap is left unmodified.
     pub(crate) fn open(
         disk: &Arc<dyn Disk>,
         (id, segment_bytes): (u64, u64),
@@ -121,51 +122,51 @@ impl Log {
         let segments = Segments::open(Arc::clone(disk), segment_bytes, from.segment)?;
         let log = Arc::new(Self { id, segment_bytes, segments });
         let segments = &log.segments;
-        let mark = Mark::read(&**disk, id)?;
-        let Replay { last, torn, gap, .. } = Replay::run(id, from, mark, segments, apply)?;
+        let mark = EndMark::read(&**disk, id)?;
+        let Replay { last, torn_bytes, gap, .. } = Replay::run(id, from, mark, segments, apply)?;
         if let Some(gap) = gap {
-            return Ok(OpenedLog { log, writer: Err(gap), torn: None });
+            return Ok(OpenedLog { log, writer: Err(gap), torn_bytes: None });
         }
-        let mut end_mark = EndMark::open(&**disk, id)?;
-        let (mut used, mut number, mut place) = (from.segment, 1, None);
+        let mut end_mark = EndMarkWriter::open(&**disk, id)?;
+        let (mut first_unused, mut next_frame, mut tail) = (from.segment, 1, None);
         if let Some(last) = last {
-            // After a failed sync, the system may show a frame that is not on the disk.
+            // After a failed sync, the frame may exist only in the page cache, so write it again.
             if last.end() > mark.end {
-                segments.write_over(last.segment, &last.bytes, last.at)?;
+                segments.overwrite(last.segment, &last.bytes, last.offset)?;
             }
             end_mark.advance(last.end())?;
-            (used, number) = (last.segment + 1, last.number + 1);
-            let end = last.end().at;
-            // Nothing is written over a torn frame, whose records could be taken for those of the new one.
-            if torn.is_none() {
+            (first_unused, next_frame) = (last.segment + 1, last.number + 1);
+            let end = last.end().offset;
+            // Never overwrite a torn frame, since its records could be mistaken for those of the new frame.
+            if torn_bytes.is_none() {
                 let segment = segments.reopen(last.segment)?;
-                place = (end < segment.bytes).then_some((segment, end));
+                tail = (end < segment.capacity).then_some((segment, end));
             }
         }
-        let unused = [segments.numbers(..from.segment), segments.numbers(used..)].concat();
+        let unused = [segments.numbers(..from.segment), segments.numbers(first_unused..)].concat();
         for segment in unused.into_iter().filter(|segment| !in_use(*segment)) {
-            // Their blocks are kept, so that a start needs no room.
+            // Freed segments are recycled, so that starting needs no free space.
             segments.free(segment)?;
         }
-        let (segment, at) = match place {
-            Some(place) => place,
+        let (segment, offset) = match tail {
+            Some(tail) => tail,
             None => (segments.take()?, 0),
         };
         let writer = LogWriter {
             log: Arc::clone(&log),
             segment,
-            at,
-            number,
-            first: number,
+            offset,
+            next_frame,
+            first_frame: next_frame,
             buffer: Vec::new(),
             pending: None,
             end_mark,
         };
-        Ok(OpenedLog { log, writer: Ok(writer), torn })
+        Ok(OpenedLog { log, writer: Ok(writer), torn_bytes })
     }
 
-    /// Gives back about `bytes` of the segments behind a closed log's last frame, unless they are `in_use`. Returns how much
-    /// that was. Writes no data.
+    /// Frees about `bytes` of the segments after a closed log's last frame, except those `in_use`. Returns
+    /// the number of bytes freed. Writes no data.
     pub(crate) fn release_spare(
         disk: &Arc<dyn Disk>,
         id: u64,
@@ -174,7 +175,7 @@ impl Log {
         bytes: u64,
     ) -> io::Result<u64> {
         let segments = Segments::open(Arc::clone(disk), 0, from.segment)?;
-        let (mark, mut skip) = (Mark::read(&**disk, id)?, |_, _| ());
+        let (mark, mut skip) = (EndMark::read(&**disk, id)?, |_, _| ());
         let Replay { last, gap: None, .. } = Replay::run(id, from, mark, &segments, &mut skip)?
         else {
             return Ok(0);
@@ -189,58 +190,59 @@ impl Log {
         Ok(released)
     }
 
-    /// The change at a place; none if it is damaged, or was freed.
-    pub(crate) fn read(&self, place: Place) -> io::Result<Option<WriteOp>> {
-        let Some(file) = self.segments.get(place.segment) else { return Ok(None) };
-        let mut bytes = vec![0; place.length as usize];
-        match file.read_at(&mut bytes, place.at) {
-            // It was freed a moment ago.
+    /// Reads the change at `location`. Returns `None` if it is damaged or its segment was freed.
+    pub(crate) fn read(&self, location: Location) -> io::Result<Option<WriteOp>> {
+        let Some(file) = self.segments.get(location.segment) else { return Ok(None) };
+        let mut bytes = vec![0; location.length as usize];
+        match file.read_at(&mut bytes, location.offset) {
+            // The segment was freed concurrently.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read?,
+            result => result?,
         }
-        let read = format::read_record(&bytes.into(), self.home(place.segment));
-        Ok(read.and_then(Result::ok))
+        let record = format::read_record(&bytes.into(), self.segment_id(location.segment));
+        Ok(record.and_then(Result::ok))
     }
 
-    pub(crate) fn prefetch(&self, place: Place) {
-        if let Some(file) = self.segments.get(place.segment) {
-            file.prefetch(place.at, place.length);
+    pub(crate) fn prefetch(&self, location: Location) {
+        if let Some(file) = self.segments.get(location.segment) {
+            file.prefetch(location.offset, location.length);
         }
     }
 
-    /// All changes in a segment whose last frame ends at `end`; none if a part of them is damaged.
+    /// Reads all changes in a segment whose last frame ends at `end`. Returns `None` if any is damaged.
     pub(crate) fn records(
         &self,
         segment: u64,
         end: u64,
-    ) -> io::Result<Option<Vec<(Place, WriteOp)>>> {
+    ) -> io::Result<Option<Vec<(Location, WriteOp)>>> {
         let Some(file) = self.segments.get(segment) else { return Ok(None) };
         let mut bytes = vec![0; end as usize];
         match file.read_at(&mut bytes, 0) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => return Ok(None),
-            read => read?,
+            result => result?,
         }
-        let (bytes, home) = (Bytes::from(bytes), self.home(segment));
-        let (mut found, mut at) = (Vec::new(), 0);
-        while at < bytes.len() {
-            let Some(frame) = Frame::read(&bytes[at..], home) else { return Ok(None) };
+        let (bytes, segment_id) = (Bytes::from(bytes), self.segment_id(segment));
+        let (mut records, mut offset) = (Vec::new(), 0);
+        while offset < bytes.len() {
+            let Some(frame) = Frame::read(&bytes[offset..], segment_id) else { return Ok(None) };
             for record in &frame.records {
-                let (start, length) = (at + record.start, record.len() as u32);
-                let read = format::read_record(&bytes.slice(start..at + record.end), home);
-                let Some(Ok(op)) = read else { return Ok(None) };
-                found.push((Place { segment, at: start as u64, length }, op));
+                let (start, length) = (offset + record.start, record.len() as u32);
+                let decoded =
+                    format::read_record(&bytes.slice(start..offset + record.end), segment_id);
+                let Some(Ok(op)) = decoded else { return Ok(None) };
+                records.push((Location { segment, offset: start as u64, length }, op));
             }
-            at += frame.length();
+            offset += frame.length();
         }
-        Ok(Some(found))
+        Ok(Some(records))
     }
 
     /// The numbers of all segments.
-    pub(crate) fn numbers(&self) -> Vec<u64> {
+    pub(crate) fn segment_numbers(&self) -> Vec<u64> {
         self.segments.numbers(..)
     }
 
-    /// Gives back the room of a segment that nothing refers to any more.
+    /// Frees a segment that is no longer referenced.
     pub(crate) fn free(&self, segment: u64) -> io::Result<()> {
         self.segments.free(segment)
     }
@@ -251,86 +253,87 @@ impl Log {
     }
 
     /// Whether [`Self::prepare`] has something to do.
-    pub(crate) fn is_short(&self) -> bool {
-        self.segments.are_short()
+    pub(crate) fn needs_spares(&self) -> bool {
+        self.segments.needs_spares()
     }
 
-    /// Prepares segments ahead of need. For a thread of its own.
+    /// Preallocates spare segments. Meant to run on a background thread.
     pub(crate) fn prepare(&self) -> io::Result<()> {
         self.segments.prepare()
     }
 
-    const fn home(&self, segment: u64) -> Home {
-        Home { log: self.id, segment }
+    const fn segment_id(&self, segment: u64) -> SegmentId {
+        SegmentId { log: self.id, segment }
     }
 }
 
 impl LogWriter {
-    /// Makes sure that there is room for the changes, and for `headroom` bytes after them. If there is none on the disk,
-    /// this can be tried again.
+    /// Reserves space for `batches` plus `headroom` bytes. Can be retried if the disk is full.
     pub(crate) fn reserve(&mut self, batches: &[Batch], headroom: u64) -> io::Result<()> {
         let length = format::frame_len(batches.iter().flat_map(Batch::ops)) as u64;
-        if self.at > 0 && self.at + length > self.segment.bytes {
-            self.log.segments.filled(self.number - self.first, self.at);
-            (self.segment, self.at, self.first) = (self.log.segments.take()?, 0, self.number);
+        if self.offset > 0 && self.offset + length > self.segment.capacity {
+            self.log.segments.on_segment_full(self.next_frame - self.first_frame, self.offset);
+            (self.segment, self.offset, self.first_frame) =
+                (self.log.segments.take()?, 0, self.next_frame);
         }
-        if length > self.segment.bytes {
+        if length > self.segment.capacity {
             self.log.segments.extend(&mut self.segment, length)?;
         }
-        if self.at + length + headroom > self.segment.bytes {
+        if self.offset + length + headroom > self.segment.capacity {
             self.log.segments.prepare_next()?;
         }
         Ok(())
     }
 
-    /// The changes of a failed write. Any part of their frame may be on the disk, and the end mark may cover it. So no
-    /// other frame may take its place, but the same bytes can be written again.
+    /// The batches of a failed write. Any part of their frame may be on disk, and the end mark may cover it,
+    /// so only the same bytes may be written at that position.
     pub(crate) fn pending(&self) -> Option<&[Batch]> {
         self.pending.as_deref()
     }
 
-    /// Makes all changes durable, together or not at all. Returns their places, in the same order.
-    pub(crate) fn write(&mut self, batches: &[Batch]) -> io::Result<Vec<Place>> {
-        let written = self.write_frame(batches);
-        self.pending = written.is_err().then(|| batches.to_vec());
-        written
+    /// Atomically makes all changes durable. Returns their locations, in the same order.
+    pub(crate) fn write(&mut self, batches: &[Batch]) -> io::Result<Vec<Location>> {
+        let result = self.write_frame(batches);
+        self.pending = result.is_err().then(|| batches.to_vec());
+        result
     }
 
-    fn write_frame(&mut self, batches: &[Batch]) -> io::Result<Vec<Place>> {
+    fn write_frame(&mut self, batches: &[Batch]) -> io::Result<Vec<Location>> {
         let ops = batches.iter().flat_map(Batch::ops);
-        let home = self.log.home(self.segment.number);
+        let segment_id = self.log.segment_id(self.segment.number);
         self.buffer.clear();
-        // After a frame that was larger than usual.
+        // Release the memory used by an earlier oversized frame.
         self.buffer.shrink_to(self.log.segment_bytes as usize);
-        let mut starts = format::write_frame(&mut self.buffer, home, self.number, ops);
-        if self.at == 0 {
-            // The end mark names the segment's length, which a failed sync before this start may have lost.
-            self.segment.file.write_at(&[0], self.segment.bytes.saturating_sub(1))?;
+        let mut offsets = format::write_frame(&mut self.buffer, segment_id, self.next_frame, ops);
+        if self.offset == 0 {
+            // The end mark records the segment's length, which a failed sync in an earlier run may have lost.
+            // Writing the last byte restores it.
+            self.segment.file.write_at(&[0], self.segment.capacity.saturating_sub(1))?;
         }
-        self.segment.file.write_at(&self.buffer, self.at)?;
+        self.segment.file.write_at(&self.buffer, self.offset)?;
         self.segment.file.sync()?;
-        if self.at == 0 {
-            let end = Position { segment: home.segment, at: self.buffer.len() as u64 };
-            self.end_mark.begin_segment(end, self.segment.bytes)?;
+        if self.offset == 0 {
+            let end = Position { segment: segment_id.segment, offset: self.buffer.len() as u64 };
+            self.end_mark.start_segment(end, self.segment.capacity)?;
         }
-        starts.push(self.buffer.len());
-        let places = starts.windows(2).map(|record| Place {
-            segment: home.segment,
-            at: self.at + record[0] as u64,
+        offsets.push(self.buffer.len());
+        let locations = offsets.windows(2).map(|record| Location {
+            segment: segment_id.segment,
+            offset: self.offset + record[0] as u64,
             length: (record[1] - record[0]) as u32,
         });
-        let places = places.collect();
-        self.at += self.buffer.len() as u64;
-        self.number += 1;
-        Ok(places)
+        let locations = locations.collect();
+        self.offset += self.buffer.len() as u64;
+        self.next_frame += 1;
+        Ok(locations)
     }
 
     /// Records where the log ends, so that the next start notices if any of it is missing.
     pub(crate) fn mark_end(&mut self) -> io::Result<()> {
-        self.end_mark.advance(Position { segment: self.segment.number, at: self.at })
+        self.end_mark.advance(Position { segment: self.segment.number, offset: self.offset })
     }
 
-    /// The segment that is written now.
+    /// The number of the active segment.
     pub(crate) const fn segment(&self) -> u64 {
         self.segment.number
     }

@@ -1,22 +1,21 @@
-//! The engine of stores from earlier versions: fjall, an LSM tree in safe Rust with a journal, bloom filters,
-//! compaction and a value log for large values.
+//! The legacy engine: fjall, an LSM tree in safe Rust with a journal, Bloom filters, compaction and a value
+//! log for large values.
 //!
-//! One database in one directory has one fjall keyspace for each [`Keyspace`]. Only one thread writes,
-//! the node's store writer; any thread may read. A read sees everything written before it began. A read
-//! that runs beside a write may see a part of its batch. (The core never does, since it looks at its own
-//! unsynced states first.)
+//! The store is one fjall database with a fjall keyspace for each [`Keyspace`]. Only the node's store writer
+//! writes, but any thread may read. A read sees all writes that finished before it started, and may see part
+//! of a concurrent batch. (The core never does, since it checks its own unsynced states first.)
 //!
-//! Durability: a write goes to the journal's buffer, and [`Store::sync`] is one `fdatasync` of the
-//! journal. After a failed write or sync nothing more is written, nor after a scan that met damage which
-//! it can't skip. Then the store is suspect ([`Opened::suspicion`](crate::Opened)), and stays so when it is
-//! opened again.
+//! Durability: a write goes to the journal's buffer, and [`Store::sync`] is one `fdatasync` of the journal.
+//! The store refuses writes after a failed write or sync, or after a scan hits damage that it can't skip.
+//! Damage also marks it as suspect ([`OpenedStore::suspect_reason`](crate::OpenedStore)), which persists
+//! across restarts.
 
+mod compaction;
 mod drop_range;
 mod journal;
 mod newest_journal;
-mod opening;
+mod recovery;
 mod settings;
-mod upkeep;
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -30,13 +29,13 @@ use stator_core::protocol::store::{
     Batch, KeyRange, Keyspace, ReadStore, ScanItem, Store, StoreError, StoreStats, WriteOp,
 };
 
+use self::compaction::Reclaimer;
 pub use self::journal::TornTail;
 use self::newest_journal::NewestJournal;
 pub use self::settings::FjallSettings;
-use self::upkeep::Reclaim;
 use crate::directory::{OpenError, suspect};
+use crate::keyspaces::PerKeyspace;
 use crate::poison::Poison;
-use crate::spaces::PerKeyspace;
 use crate::{limits, range, record};
 
 /// A store on disk.
@@ -48,67 +47,65 @@ pub struct FjallStore {
     journal: NewestJournal,
     torn_tail: Option<TornTail>,
     poison: Poison,
-    // After the database, whose end interrupts its work.
-    reclaim: Reclaim,
+    // Must be dropped after the database, since closing that interrupts a running reclaim.
+    reclaim: Reclaimer,
     /// Whether anything was written since the last sync.
     unsynced: AtomicBool,
     syncs: AtomicU64,
 }
 
 impl FjallStore {
-    /// Whether the store in `dir` is of this kind.
-    pub(crate) fn is_in(dir: &Path) -> bool {
-        opening::is_in(dir)
+    /// Whether `dir` contains a store of this engine.
+    pub(crate) fn exists_in(dir: &Path) -> bool {
+        recovery::exists_in(dir)
     }
 
     /// Whether the store in `dir` has the format that this version reads.
-    pub(crate) fn is_known(dir: &Path) -> bool {
-        opening::is_known(dir)
+    pub(crate) fn has_supported_format(dir: &Path) -> bool {
+        recovery::has_supported_format(dir)
     }
 
-    /// Opens the store in `dir`, which is created if missing. Reads and replays the journals, which
-    /// takes its time.
+    /// Opens the store in `dir`, creating it if needed. This replays the journals, which can be slow.
     pub fn open(dir: &Path, settings: &FjallSettings) -> Result<Self, OpenError> {
-        opening::open(dir, settings)
+        recovery::open(dir, settings)
     }
 
-    /// The torn end of the journal that opening had to cut off after a crash. Worth a line in the log:
-    /// it has no acknowledged write, unless the disk lied about a sync.
+    /// The torn journal tail that was truncated on open, if any. It is worth logging, but contains no
+    /// acknowledged write unless the disk lied about a sync.
     pub fn torn_tail(&self) -> Option<TornTail> {
         self.torn_tail
     }
 
-    /// Records a failed write or sync. An engine that had already given up does not say why: for want of
-    /// room on the disk, or because of damage that it met in the background.
-    fn write_failed(&self, what: &str, error: &fjall::Error) -> StoreError {
+    /// Records a failed write or sync. A poisoned fjall gives no cause, so this infers one: a full disk, or
+    /// damage found in the background.
+    fn handle_write_error(&self, operation: &str, error: &fjall::Error) -> StoreError {
         match error {
-            fjall::Error::Poisoned if self.is_short_of_room() => {
-                self.poison.set(what, "the disk is full")
+            fjall::Error::Poisoned if self.is_low_on_space() => {
+                self.poison.set(operation, "the disk is full")
             }
-            fjall::Error::Poisoned => self.damaged("the engine's background work failed"),
-            _ => self.poison.set(what, error),
+            fjall::Error::Poisoned => self.mark_damaged("the engine's background work failed"),
+            _ => self.poison.set(operation, error),
         }
     }
 
-    fn is_short_of_room(&self) -> bool {
+    fn is_low_on_space(&self) -> bool {
         let objects = self.keyspaces.get(Keyspace::Objects);
-        crate::file_system::space(&self.dir)
-            .is_ok_and(|disk| disk.free_bytes < upkeep::bytes(objects))
+        crate::file_system::disk_space(&self.dir)
+            .is_ok_and(|disk| disk.free_bytes < compaction::headroom_bytes(objects))
     }
 
-    /// Stops all writes and marks the store as suspect for its next opening.
-    fn damaged(&self, why: &str) -> StoreError {
-        // If the disk takes no mark, the next start meets the damage again.
-        let _ = suspect::set(&self.dir, why);
-        let damaged = StoreError::Damaged(why.to_owned());
-        self.poison.because(damaged.to_string());
-        damaged
+    /// Stops all writes and marks the store as suspect for the next start.
+    fn mark_damaged(&self, reason: &str) -> StoreError {
+        // If the marker can't be written, the next start detects the damage again.
+        let _ = suspect::set(&self.dir, reason);
+        let error = StoreError::Damaged(reason.to_owned());
+        self.poison.set_cause(error.to_string());
+        error
     }
 
-    /// Merges `batches` into one engine batch, which makes them atomic together: more than the contract
-    /// requires. Of several changes to one key only the last is kept. All of them would have the same
-    /// sequence number, so that the engine could not order them, and what is not written needs no
-    /// compaction.
+    /// Merges `batches` into one atomic fjall batch, which is more than the contract requires. Only the last
+    /// change to each key is kept: they would share a sequence number, so fjall could not order them. This
+    /// also saves compaction work.
     fn merge(&self, batches: &[Batch]) -> OwnedWriteBatch {
         let ops: Vec<&WriteOp> = batches.iter().flat_map(Batch::ops).collect();
         let mut merged = OwnedWriteBatch::with_capacity(self.database.clone(), ops.len());
@@ -137,27 +134,30 @@ impl FjallStore {
             self.persist()?;
         }
         self.unsynced.store(true, Ordering::Release);
-        self.reclaim.wrote(batch.len());
+        self.reclaim.record_writes(batch.len());
         let seal = || {
             Keyspace::ALL.into_iter().try_for_each(|keyspace| {
-                let (buffer, most) =
+                let (buffer, max_bytes) =
                     (self.keyspaces.get(keyspace), self.buffer_bytes.get(keyspace));
-                upkeep::seal_if_full(&self.database, buffer, *most)
+                compaction::seal_if_full(&self.database, buffer, *max_bytes)
             })
         };
-        batch.commit().and_then(|()| seal()).map_err(|error| self.write_failed("a write", &error))
+        batch
+            .commit()
+            .and_then(|()| seal())
+            .map_err(|error| self.handle_write_error("a write", &error))
     }
 
     fn persist(&self) -> Result<(), StoreError> {
-        let hand_over = || {
-            let handed_over = self.database.persist(PersistMode::Buffer);
-            handed_over.map_err(|error| self.write_failed("a sync", &error))
+        let flush_buffer = || {
+            let result = self.database.persist(PersistMode::Buffer);
+            result.map_err(|error| self.handle_write_error("a sync", &error))
         };
-        hand_over()?;
-        let is_another = self.journal.sync().map_err(|error| self.poison.set("a sync", error))?;
-        if is_another {
-            // The worker may have met an error in the new journal before that was open here.
-            hand_over()?;
+        flush_buffer()?;
+        let has_rotated = self.journal.sync().map_err(|error| self.poison.set("a sync", error))?;
+        if has_rotated {
+            // fjall's worker may have hit an error in the new journal before we opened it.
+            flush_buffer()?;
         }
         self.unsynced.store(false, Ordering::Release);
         self.syncs.fetch_add(1, Ordering::Relaxed);
@@ -168,8 +168,8 @@ impl FjallStore {
 impl ReadStore for FjallStore {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         limits::check_key(key)?;
-        let found = self.keyspaces.get(keyspace).get(key);
-        match found.map_err(|error| read_error(keyspace, key, &error))? {
+        let result = self.keyspaces.get(keyspace).get(key);
+        match result.map_err(|error| read_error(keyspace, key, &error))? {
             None => Ok(None),
             Some(stored) => record::open(keyspace, key, stored.into()).map(Some),
         }
@@ -185,10 +185,10 @@ impl ReadStore for FjallStore {
         let Some(bounds) = range::bounds(range) else {
             return Ok(Vec::new());
         };
-        let found = self.keyspaces.get(keyspace).range::<Bytes, _>(bounds);
+        let entries = self.keyspaces.get(keyspace).range::<Bytes, _>(bounds);
         let items: Result<_, fjall::Error> =
-            found.take(limit).map(|entry| scan_item(keyspace, entry)).collect();
-        items.map_err(|error| self.damaged(&format!("a scan failed: {error}")))
+            entries.take(limit).map(|entry| scan_item(keyspace, entry)).collect();
+        items.map_err(|error| self.mark_damaged(&format!("a scan failed: {error}")))
     }
 }
 
@@ -226,20 +226,20 @@ impl Store for FjallStore {
             disk_bytes: tables + journal::disk_bytes(&self.dir),
             approximate_objects: objects as u64,
             syncs: self.syncs.load(Ordering::Relaxed),
-            compaction_bytes: upkeep::bytes(self.keyspaces.get(Keyspace::Objects)),
+            compaction_bytes: compaction::headroom_bytes(self.keyspaces.get(Keyspace::Objects)),
             migrated_percent: None,
         }
     }
 
     fn reclaim(&self) {
-        self.reclaim.begin(&self.database, self.keyspaces.get(Keyspace::Objects));
+        self.reclaim.start(&self.database, self.keyspaces.get(Keyspace::Objects));
     }
 }
 
 impl fmt::Debug for FjallStore {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut form = formatter.debug_struct("FjallStore");
-        form.field("dir", &self.dir).field("poison", &self.poison).finish_non_exhaustive()
+        let mut debug = formatter.debug_struct("FjallStore");
+        debug.field("dir", &self.dir).field("poison", &self.poison).finish_non_exhaustive()
     }
 }
 
@@ -247,12 +247,12 @@ impl fmt::Debug for FjallStore {
 /// damaged table block hides its keys, so the whole scan fails.
 fn scan_item(keyspace: Keyspace, entry: Guard) -> Result<ScanItem, fjall::Error> {
     let key = RefCell::new(Bytes::new());
-    let loaded = entry.into_inner_if(|found| {
-        key.replace(found.clone().into());
+    let result = entry.into_inner_if(|entry_key| {
+        key.replace(entry_key.clone().into());
         true
     });
     let key = key.into_inner();
-    match loaded {
+    match result {
         Ok((_, stored)) => {
             let stored = stored.map(Bytes::from).unwrap_or_default();
             Ok(ScanItem { value: record::open(keyspace, &key, stored), key })
@@ -262,7 +262,7 @@ fn scan_item(keyspace: Keyspace, entry: Guard) -> Result<ScanItem, fjall::Error>
     }
 }
 
-/// Why `key` could not be read. If the engine's own checksums don't match, the requested key is damaged.
+/// Converts a read error. A fjall checksum mismatch is reported as damage to `key`.
 fn read_error(keyspace: Keyspace, key: &[u8], error: &fjall::Error) -> StoreError {
     match error {
         fjall::Error::Storage(fjall::LsmError::Io(_)) | fjall::Error::Io(_) => engine_error(error),

@@ -1,11 +1,10 @@
 //! The memory engine: an ordered map for each keyspace, behind one lock.
 //!
-//! It keeps the contract of the engine on disk, including the difference between written and synced
-//! data, so that the simulator can crash it. It stores the same checksummed records, so that damage is
-//! found in the same way. A node may also run on it (`engine = "memory"`), as a cache that is empty
-//! after a restart.
+//! It honours the same contract as the disk engines, including the difference between written and synced
+//! data, so that the simulator can crash it. It stores the same checksummed records, so damage is detected in
+//! the same way. A node may also use it (`engine = "memory"`) as a cache that is empty after a restart.
 //!
-//! It does nothing by itself: it has no thread, no clock and no randomness.
+//! The engine is deterministic: it has no threads, clock or randomness.
 
 mod contents;
 mod disk;
@@ -28,8 +27,8 @@ use crate::{limits, range, record};
 #[derive(Debug)]
 pub struct MemoryStore {
     contents: Arc<RwLock<Contents>>,
-    /// The number of the disk's opening that this store belongs to.
-    opening: u64,
+    /// The disk's generation when this store was opened.
+    generation: u64,
     poison: Poison,
     syncs: AtomicU64,
 }
@@ -40,20 +39,20 @@ impl MemoryStore {
         MemoryDisk::new().open()
     }
 
-    fn on(contents: Arc<RwLock<Contents>>, opening: u64) -> Self {
-        Self { contents, opening, poison: Poison::default(), syncs: AtomicU64::new(0) }
+    fn from_contents(contents: Arc<RwLock<Contents>>, generation: u64) -> Self {
+        Self { contents, generation, poison: Poison::default(), syncs: AtomicU64::new(0) }
     }
 
     fn read(&self) -> Result<RwLockReadGuard<'_, Contents>, StoreError> {
         let contents = self.contents.read().unwrap_or_else(PoisonError::into_inner);
-        contents.check_opening(self.opening)?;
+        contents.check_generation(self.generation)?;
         Ok(contents)
     }
 
-    fn write_access(&self) -> Result<RwLockWriteGuard<'_, Contents>, StoreError> {
+    fn write_lock(&self) -> Result<RwLockWriteGuard<'_, Contents>, StoreError> {
         self.poison.check()?;
         let contents = self.contents.write().unwrap_or_else(PoisonError::into_inner);
-        contents.check_opening(self.opening)?;
+        contents.check_generation(self.generation)?;
         Ok(contents)
     }
 }
@@ -84,8 +83,8 @@ impl ReadStore for MemoryStore {
         let Some(bounds) = range::bounds(range) else {
             return Ok(Vec::new());
         };
-        let found = contents.map(keyspace).range::<Bytes, _>(bounds).take(limit);
-        let items = found.map(|(key, stored)| ScanItem {
+        let records = contents.map(keyspace).range::<Bytes, _>(bounds).take(limit);
+        let items = records.map(|(key, stored)| ScanItem {
             key: key.clone(),
             value: record::open(keyspace, key, stored.clone()),
         });
@@ -95,7 +94,7 @@ impl ReadStore for MemoryStore {
 
 impl Store for MemoryStore {
     fn write(&self, batches: &[Batch]) -> Result<(), StoreError> {
-        let mut contents = self.write_access()?;
+        let mut contents = self.write_lock()?;
         limits::check_batches(batches)?;
         contents.check_space().map_err(|cause| self.poison.set("a write", cause))?;
         for batch in batches {
@@ -105,14 +104,14 @@ impl Store for MemoryStore {
     }
 
     fn sync(&self) -> Result<(), StoreError> {
-        let mut contents = self.write_access()?;
+        let mut contents = self.write_lock()?;
         contents.sync().map_err(|cause| self.poison.set("a sync", cause))?;
         self.syncs.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
     fn drop_range(&self, keyspace: Keyspace, range: &KeyRange) -> Result<(), StoreError> {
-        let mut contents = self.write_access()?;
+        let mut contents = self.write_lock()?;
         limits::check_range(range)?;
         contents.check_space().map_err(|cause| self.poison.set("a write", cause))?;
         if let Some(bounds) = range::bounds(range) {
@@ -122,7 +121,7 @@ impl Store for MemoryStore {
     }
 
     fn health(&self) -> Result<(), StoreError> {
-        self.write_access().map(drop)
+        self.write_lock().map(drop)
     }
 
     fn stats(&self) -> StoreStats {

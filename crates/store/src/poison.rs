@@ -15,7 +15,7 @@ pub(crate) struct Poison {
 }
 
 impl Poison {
-    /// Refuses if anything failed before.
+    /// Returns an error if the store is poisoned.
     pub(crate) fn check(&self) -> Result<(), StoreError> {
         match self.cause.get() {
             None => Ok(()),
@@ -24,15 +24,15 @@ impl Poison {
     }
 
     /// Records why no more writes are accepted.
-    pub(crate) fn because(&self, cause: String) {
+    pub(crate) fn set_cause(&self, cause: String) {
         self.cause.get_or_init(|| cause);
     }
 
-    /// Records that `what` failed, and returns the error.
-    pub(crate) fn set(&self, what: &str, cause: impl Display) -> StoreError {
-        let text = format!("{what} failed: {cause}");
+    /// Records that `operation` failed, and returns the error.
+    pub(crate) fn set(&self, operation: &str, cause: impl Display) -> StoreError {
+        let message = format!("{operation} failed: {cause}");
         // Only the first cause is kept, since later failures follow from it.
-        self.because(text.clone());
-        StoreError::Engine(text)
+        self.set_cause(message.clone());
+        StoreError::Engine(message)
     }
 }

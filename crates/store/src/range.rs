@@ -7,7 +7,7 @@ use stator_core::protocol::store::KeyRange;
 
 pub(crate) type Bounds = (Bound<Bytes>, Bound<Bytes>);
 
-/// The bounds of `range`; none if no key can be in it.
+/// Returns the bounds of `range`, or `None` if it is empty.
 pub(crate) fn bounds(range: &KeyRange) -> Option<Bounds> {
     let from = Bound::Included(range.from.clone());
     let Some(end) = successor(&range.to) else {
@@ -17,8 +17,8 @@ pub(crate) fn bounds(range: &KeyRange) -> Option<Bounds> {
     (range.from < end).then_some((from, Bound::Excluded(end)))
 }
 
-/// The first key after all keys that begin with `prefix`: its last byte that is not 0xFF is raised by
-/// one, and what follows is cut off. None if the prefix is empty or has only 0xFF bytes.
+/// Returns the first key after all keys that start with `prefix`, by incrementing its last non-0xFF byte and
+/// dropping the rest. Returns `None` if there is no such byte.
 fn successor(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|byte| *byte != 0xff)?;
     let mut next = prefix[..=last].to_vec();

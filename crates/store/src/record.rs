@@ -1,4 +1,4 @@
-//! The stored form of a value in the engines fjall and memory.
+//! The record format of the fjall and memory engines.
 //!
 //! ```text
 //!  4 bytes, little endian                                  the rest
@@ -18,24 +18,24 @@ use stator_core::protocol::store::{Keyspace, StoreError};
 pub(crate) const CHECKSUM_LEN: usize = 4;
 
 /// A key and its record, ready to be stored.
-pub(crate) struct Sealed {
+pub(crate) struct SealedRecord {
     pub(crate) key: Bytes,
     pub(crate) record: Bytes,
 }
 
 /// Copies a key and its value into a new buffer. The copy is deliberate: data that an engine keeps for
 /// long must not hold on to the much larger network buffer that it arrived in.
-pub(crate) fn seal(keyspace: Keyspace, key: &[u8], value: &[u8]) -> Sealed {
+pub(crate) fn seal(keyspace: Keyspace, key: &[u8], value: &[u8]) -> SealedRecord {
     let mut buffer = BytesMut::with_capacity(key.len() + CHECKSUM_LEN + value.len());
     buffer.put_slice(key);
     buffer.put_u32_le(checksum(keyspace, key, value));
     buffer.put_slice(value);
     let mut record = buffer.freeze();
     let key = record.split_to(key.len());
-    Sealed { key, record }
+    SealedRecord { key, record }
 }
 
-/// The value of a record, without a copy, if the checksum matches.
+/// Verifies a record's checksum and returns its value without copying.
 pub(crate) fn open(keyspace: Keyspace, key: &[u8], mut record: Bytes) -> Result<Bytes, StoreError> {
     if record.len() < CHECKSUM_LEN {
         return Err(corrupt(keyspace, key));
@@ -47,15 +47,15 @@ pub(crate) fn open(keyspace: Keyspace, key: &[u8], mut record: Bytes) -> Result<
     Ok(record)
 }
 
-/// The error that names a damaged key.
+/// Builds the error for a damaged value.
 pub(crate) fn corrupt(keyspace: Keyspace, key: &[u8]) -> StoreError {
     StoreError::Corrupt { keyspace, key: hex(key) }
 }
 
 fn checksum(keyspace: Keyspace, key: &[u8], value: &[u8]) -> u32 {
-    let name = crc32c::crc32c(keyspace.name().as_bytes());
-    let length = crc32c::crc32c_append(name, &(key.len() as u32).to_le_bytes());
-    crc32c::crc32c_append(crc32c::crc32c_append(length, key), value)
+    let crc = crc32c::crc32c(keyspace.name().as_bytes());
+    let crc = crc32c::crc32c_append(crc, &(key.len() as u32).to_le_bytes());
+    crc32c::crc32c_append(crc32c::crc32c_append(crc, key), value)
 }
 
 fn hex(bytes: &[u8]) -> String {

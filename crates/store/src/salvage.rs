@@ -1,8 +1,8 @@
 //! Finds and copies the readable parts of a damaged store.
 //!
-//! If a range can be read completely, its content is what was written: for that, the engine has read every
-//! block in every table that may have one of its keys. An unreadable range may lack a block with newer
-//! versions of what is readable, so none of it can be trusted.
+//! A range that is fully readable is also correct, because the engine has read every block, in every table,
+//! that could hold one of its keys. If part of a range is unreadable, none of it can be trusted: the missing
+//! block may hold newer versions of the readable keys.
 
 use bytes::Bytes;
 use stator_core::protocol::store::{
@@ -12,22 +12,22 @@ use stator_core::replica::salvage::Damage;
 
 use crate::record;
 
-/// How many entries are read at once.
-const AT_ONCE: usize = 64;
-/// Entries are written together up to this many bytes.
-const MOST_BYTES: usize = 4 << 20;
+/// The number of entries per scan.
+const PAGE_SIZE: usize = 64;
+/// A batch is written once it reaches this size.
+const MAX_BATCH_BYTES: usize = 4 << 20;
 
-/// Whether every entry of a range is readable and as written. Reads them all.
+/// Reads all of `range`, and returns whether every entry is intact.
 pub fn is_readable(
     store: &dyn ReadStore,
     keyspace: Keyspace,
     range: &KeyRange,
 ) -> Result<bool, StoreError> {
-    Ok(damage_in(store, keyspace, range)? == Damage::None)
+    Ok(find_damage(store, keyspace, range)? == Damage::None)
 }
 
-/// What can't be read of a range. Reads all its entries.
-pub fn damage_in(
+/// Reads all of `range`, and classifies any damage.
+pub fn find_damage(
     store: &dyn ReadStore,
     keyspace: Keyspace,
     range: &KeyRange,
@@ -51,8 +51,8 @@ pub fn copy_range(
     keyspace: Keyspace,
     range: &KeyRange,
 ) -> Result<(), StoreError> {
-    let damaged = copy_readable(from, to, keyspace, range)?;
-    damaged.first().map_or(Ok(()), |key| Err(record::corrupt(keyspace, key)))
+    let damaged_keys = copy_readable(from, to, keyspace, range)?;
+    damaged_keys.first().map_or(Ok(()), |key| Err(record::corrupt(keyspace, key)))
 }
 
 /// Like [`copy_range`], for a range that may have damaged values. Leaves them out, and returns their keys.
@@ -62,7 +62,7 @@ pub fn copy_readable(
     keyspace: Keyspace,
     range: &KeyRange,
 ) -> Result<Vec<Bytes>, StoreError> {
-    let (mut batch, mut bytes, mut damaged) = (Batch::new(), 0, Vec::new());
+    let (mut batch, mut bytes, mut damaged_keys) = (Batch::new(), 0, Vec::new());
     for page in pages(from, keyspace, range.clone()) {
         for ScanItem { key, value } in page? {
             match value {
@@ -70,17 +70,17 @@ pub fn copy_readable(
                     bytes += key.len() + value.len();
                     batch.put(keyspace, key, value);
                 }
-                Err(StoreError::Corrupt { .. }) => damaged.push(key),
+                Err(StoreError::Corrupt { .. }) => damaged_keys.push(key),
                 Err(error) => return Err(error),
             }
         }
-        if bytes >= MOST_BYTES {
+        if bytes >= MAX_BATCH_BYTES {
             to.write(&[std::mem::take(&mut batch)])?;
             bytes = 0;
         }
     }
     to.write(&[batch])?;
-    Ok(damaged)
+    Ok(damaged_keys)
 }
 
 /// The entries of a range, page by page.
@@ -89,21 +89,21 @@ fn pages(
     keyspace: Keyspace,
     range: KeyRange,
 ) -> impl Iterator<Item = Result<Vec<ScanItem>, StoreError>> {
-    let mut rest = Some(range);
+    let mut remaining = Some(range);
     std::iter::from_fn(move || {
-        let mut range = rest.take()?;
-        let page = store.scan(keyspace, &range, AT_ONCE);
+        let mut range = remaining.take()?;
+        let page = store.scan(keyspace, &range, PAGE_SIZE);
         if let Ok(items) = &page
             && let Some(last) = items.last()
         {
-            range.from = just_after(&last.key);
-            rest = Some(range);
+            range.from = next_key(&last.key);
+            remaining = Some(range);
         }
         Some(page)
     })
 }
 
 /// The first possible key after `key`.
-pub(crate) fn just_after(key: &[u8]) -> Bytes {
+pub(crate) fn next_key(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }

@@ -325,7 +325,7 @@ pub trait Store: ReadStore + Send + Sync {
 
     /// Time that the last [`Self::write`] spent syncing. Some engines sync there instead of in
     /// [`Self::sync`].
-    fn synced_for(&self) -> Duration {
+    fn last_sync_duration(&self) -> Duration {
         Duration::ZERO
     }
 

@@ -79,8 +79,8 @@ fn try_start(mut config: NodeConfig) -> Result<Node, StartError> {
     let clock = Clock::start();
     let data = DataDir::hold(&config.data_dir)?;
     if let Engine::Disk(settings) = &mut config.engine {
-        settings.fjall.open_files = open_files::tables(settings.fjall.open_files);
-        settings.spare_bytes = disk::comfortable_bytes(&config.data_dir, config.disk_reserve);
+        settings.fjall.max_open_files = open_files::tables(settings.fjall.max_open_files);
+        settings.min_free_bytes = disk::comfortable_bytes(&config.data_dir, config.disk_reserve);
     }
     let listener = listen(config.peer_listen)?;
     let mut random = random()?;
@@ -200,7 +200,7 @@ fn open_store(
         Engine::Disk(settings) => {
             data.resume_salvage()?;
             let opened = open_on_disk(&data.store(), settings)?;
-            if let Some(bytes) = opened.lacks_room {
+            if let Some(bytes) = opened.missing_bytes {
                 tracing::warn!(
                     "the store keeps its old engine, since the disk lacks {} MiB to move it to the new one: \
                      free some space, and the next start moves it",

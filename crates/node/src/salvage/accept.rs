@@ -35,7 +35,7 @@ pub fn accept_loss(path: &Path) -> Result<AcceptedLoss, StartError> {
         return Err(StartError::Config(format!("{} has no store", path.display())));
     }
     let settings =
-        DiskSettings { engine: DiskEngine::of(&data.store()), ..DiskSettings::default() };
+        DiskSettings { engine: DiskEngine::detect(&data.store()), ..DiskSettings::default() };
     let opened = open_on_disk(&data.store(), &settings)?;
     let (store, aside) = salvage(opened, Loss::Accepted, &settings, &data, &identity)?;
     let dropped = drop_lost(&*store, ownership);

@@ -47,7 +47,7 @@ impl Rig {
         rig
     }
 
-    fn open(&self) -> Opened {
+    fn open(&self) -> OpenedStore {
         open_on_disk(&self.data.store(), &settings()).expect("opens")
     }
 
@@ -110,7 +110,7 @@ impl Rig {
 
     fn salvage(&self) -> Arc<dyn Store> {
         let opened = self.open();
-        assert!(opened.suspicion.is_some(), "it is suspect");
+        assert!(opened.suspect_reason.is_some(), "it is suspect");
         let salvaged = salvage(opened, Loss::NotAccepted, &settings(), &self.data, &self.identity);
         salvaged.expect("salvaged").0
     }

@@ -1,11 +1,11 @@
-//! Why a store on disk did not open, and what the operator can do.
+//! Errors from opening a disk store, with advice for the operator.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
 
-/// Why a store on disk did not open. Nothing was written, unless the text says so.
+/// An error from opening a disk store. Nothing was written unless the message says so.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
@@ -25,10 +25,10 @@ pub enum OpenError {
     NotWritable {
         /// The store's directory.
         dir: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// There is no space for an open store.
+    /// There is not enough disk space to open the store.
     #[error(
         "there is no space for the store in {dir}: {source}; free some space on its file system \
          (an empty store needs about 70 MiB) and start again", dir = dir.display()
@@ -36,13 +36,13 @@ pub enum OpenError {
     DiskFull {
         /// The store's directory.
         dir: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// The path, or a part of it, is a file.
     #[error("{dir} is not a directory: choose a directory, or a path that does not exist yet", dir = dir.display())]
     NotADirectory {
-        /// The path given.
+        /// The configured path.
         dir: PathBuf,
     },
     /// The store was written by a version of the engine that this one can't read.
@@ -54,31 +54,31 @@ pub enum OpenError {
     Format {
         /// The store's directory.
         dir: PathBuf,
-        /// The format found.
+        /// The format version found on disk.
         found: String,
     },
-    /// The store's files contradict their checksums or each other.
+    /// The store's files fail their checksums or are inconsistent with each other.
     #[error(
         "the store in {dir} is damaged: {detail}; move the directory away (keep it until the node has recovered) and start again: the node refills from its peers. A single node has none: restore a backup", dir = dir.display()
     )]
     Damaged {
         /// The store's directory.
         dir: PathBuf,
-        /// What was found.
+        /// A description of the damage.
         detail: String,
     },
-    /// The system failed in another way.
+    /// Any other I/O error.
     #[error("the store in {dir} did not open: {source}", dir = dir.display())]
     Io {
         /// The store's directory.
         dir: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
 
 impl OpenError {
-    /// Translates an error of the system.
+    /// Classifies an I/O error.
     pub(crate) fn from_io(dir: &Path, source: io::Error) -> Self {
         let dir = dir.to_path_buf();
         match source.kind() {
@@ -95,7 +95,7 @@ impl OpenError {
         }
     }
 
-    /// Translates an error of the engine.
+    /// Classifies a fjall error.
     pub(crate) fn from_engine(dir: &Path, error: fjall::Error) -> Self {
         match error {
             fjall::Error::Locked => Self::InUse { dir: dir.to_path_buf() },
@@ -110,11 +110,12 @@ impl OpenError {
         }
     }
 
-    /// The error of a part of a store, as one of the whole, which is what an operator can move away.
-    pub(crate) fn of_whole(self, dir: &Path) -> Self {
+    /// Attributes damage in a subdirectory to the whole store in `dir`, since that is the directory an
+    /// operator must move away.
+    pub(crate) fn with_store_dir(self, dir: &Path) -> Self {
         match self {
-            Self::Damaged { dir: part, detail } => {
-                Self::damaged(dir, format!("in {}, {detail}", part.display()))
+            Self::Damaged { dir: subdir, detail } => {
+                Self::damaged(dir, format!("in {}, {detail}", subdir.display()))
             }
             error => error,
         }
@@ -124,7 +125,7 @@ impl OpenError {
         Self::Damaged { dir: dir.to_path_buf(), detail }
     }
 
-    /// The engine reads only its own files, so a missing or short one is damaged.
+    /// The engine reads only its own files, so a missing or truncated file means damage.
     pub(crate) fn from_engine_io(dir: &Path, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::NotFound

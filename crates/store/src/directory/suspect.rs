@@ -1,10 +1,9 @@
-//! The mark of a store that met damage on its disk: a file beside the engine's own that says why.
+//! The `suspect` marker file, which records that a store hit disk damage, and why.
 //!
-//! Small values share blocks, each under one checksum of the engine. For a damaged block, the engine
-//! can't tell which keys were in it, can't skip it, and fails for good once it has to compact it. Such a
-//! store accepts no more writes and is checked and repaired before it is used again (rule 19, lost data;
-//! the trap "damaged blocks"). The mark makes sure of that at the next start, however this process
-//! ends.
+//! Small values share a block with a single checksum. If a block is damaged, the engine can't tell which keys
+//! it held, can't skip it, and fails permanently when it has to compact it. Such a store accepts no more
+//! writes, and must be checked and repaired before further use (rule 19, lost data; the trap "damaged
+//! blocks"). The marker triggers that at the next start, even after a crash.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,33 +14,33 @@ use stator_core::protocol::store::StoreError;
 use super::write_durably;
 use crate::file_system;
 
-pub(crate) const MARK: &str = "suspect";
+pub(crate) const MARKER_FILE: &str = "suspect";
 
-/// Sets the mark durably.
-pub(crate) fn set(dir: &Path, why: &str) -> io::Result<()> {
-    write_durably(dir, MARK, why.as_bytes())
+/// Writes the marker durably.
+pub(crate) fn set(dir: &Path, reason: &str) -> io::Result<()> {
+    write_durably(dir, MARKER_FILE, reason.as_bytes())
 }
 
-/// Marks the store if an error says that a part of it is damaged.
-pub(crate) fn note(dir: &Path, error: &StoreError) {
-    if let StoreError::Damaged(why) = error {
-        // If the disk takes no mark, the next start meets the damage again.
-        let _ = set(dir, why);
+/// Writes the marker if `error` indicates damage.
+pub(crate) fn set_if_damaged(dir: &Path, error: &StoreError) {
+    if let StoreError::Damaged(reason) = error {
+        // If the marker can't be written, the next start detects the damage again.
+        let _ = set(dir, reason);
     }
 }
 
-/// Why the store is marked; none if it is not.
+/// Returns the reason stored in the marker, or `None` if there is no marker.
 pub(crate) fn get(dir: &Path) -> io::Result<Option<String>> {
-    match fs::read(dir.join(MARK)) {
-        Ok(why) => Ok(Some(String::from_utf8_lossy(&why).into_owned())),
+    match fs::read(dir.join(MARKER_FILE)) {
+        Ok(reason) => Ok(Some(String::from_utf8_lossy(&reason).into_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-/// Removes the mark durably.
+/// Removes the marker durably.
 pub(crate) fn clear(dir: &Path) -> io::Result<()> {
-    match file_system::remove_file(&dir.join(MARK)) {
+    match file_system::remove_file(&dir.join(MARKER_FILE)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => File::open(dir)?.sync_all(),
     }

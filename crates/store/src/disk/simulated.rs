@@ -1,8 +1,8 @@
-//! A disk in memory that behaves as badly as a real one may: a power failure tears and loses what was not
-//! synced, and any single call can fail.
+//! An in-memory disk with the failure modes of a real one: a power failure tears and loses unsynced writes,
+//! and any call can fail.
 //!
-//! What programs see and what is on the platter are stored apart. A failed sync loses the file's unsynced
-//! writes, while they can still be read and the next sync succeeds, as on Linux.
+//! Cached and durable contents are tracked separately. As on Linux, a failed sync drops the file's unsynced
+//! writes, although they remain readable and the next sync succeeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,21 +12,22 @@ use stator_core::random::Random;
 
 use super::{Disk, ReadFile, WriteFile};
 
-/// What a disk writes at once. A power failure leaves each sector old or new.
-const SECTOR: usize = 512;
+/// The unit of atomic writes. After a power failure, each sector is either old or new.
+const SECTOR_BYTES: usize = 512;
 
-/// What goes wrong at one call that changes the disk.
+/// A fault injected into a call that modifies the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// The call fails with an input/output error, and later calls work.
+    /// The call fails with an I/O error. Later calls succeed.
     Error,
-    /// The call finds no space, and later calls do.
+    /// The call fails with `ENOSPC`. Later calls succeed.
     FullOnce,
-    /// The call and all later ones find no space.
+    /// The call and all later ones fail with `ENOSPC`.
     Full,
-    /// The same, but what has its space can still be written, as on most real disks.
-    FullToNewData,
-    /// Every write needs space, as on btrfs and ZFS. There is only as much as was freed since.
+    /// Like [`Self::Full`], but allocated blocks can still be overwritten, as on most real disks.
+    FullExceptOverwrites,
+    /// Every write needs new space, as on btrfs and ZFS. Only space freed after the fault was set is
+    /// available.
     FullCopyOnWrite,
     /// The power fails: this call and all later ones fail, until [`SimulatedDisk::restart`].
     PowerFailure,
@@ -41,24 +42,24 @@ pub(crate) struct SimulatedDisk {
 #[derive(Debug, Default)]
 struct State {
     files: Vec<Contents>,
-    seen: BTreeMap<String, usize>,
+    visible: BTreeMap<String, usize>,
     durable: BTreeMap<String, usize>,
-    /// Calls that changed names since the last sync of the folder, oldest first.
+    /// Directory changes since the last directory sync, grouped by call, oldest first.
     unsynced: Vec<Vec<NameChange>>,
-    /// How many calls have changed the disk.
+    /// The number of modifying calls so far.
     calls: u64,
     fault: Option<(u64, Fault)>,
     /// The bytes that were freed and not written again since the fault was set.
-    freed: usize,
+    freed_bytes: usize,
     largest_sync: usize,
 }
 
-/// A name, and its new file. None removes the name.
+/// A name and the file it now refers to, or `None` to remove the name.
 type NameChange = (String, Option<usize>);
 
 #[derive(Debug, Default)]
 struct Contents {
-    seen: Vec<u8>,
+    visible: Vec<u8>,
     durable: Vec<u8>,
     unsynced: Vec<(usize, Vec<u8>)>,
     /// Sectors that can't be read until they are written again.
@@ -67,7 +68,7 @@ struct Contents {
 
 impl State {
     fn find(&self, name: &str) -> io::Result<usize> {
-        self.seen.get(name).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.visible.get(name).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 }
 
@@ -76,12 +77,12 @@ impl SimulatedDisk {
         Self::default()
     }
 
-    /// How many calls have changed the disk so far. Each can be made to fail.
+    /// The number of modifying calls so far. A fault can be injected into any of them.
     pub(crate) fn calls(&self) -> u64 {
         self.state().calls
     }
 
-    /// The most bytes that one sync has made durable.
+    /// The size of the largest sync so far, in bytes.
     pub(crate) fn largest_sync(&self) -> usize {
         self.state().largest_sync
     }
@@ -89,65 +90,69 @@ impl SimulatedDisk {
     /// Makes the call with this number fail.
     pub(crate) fn fail_at(&self, call: u64, fault: Fault) {
         let mut state = self.state();
-        (state.fault, state.freed) = (Some((call, fault)), 0);
+        (state.fault, state.freed_bytes) = (Some((call, fault)), 0);
     }
 
-    /// Switches the machine off and on again: of what was not synced, `random` sectors and changes to names
-    /// are on the disk.
+    /// Simulates a power cycle. A random subset of the unsynced sectors and directory changes survives.
     pub(crate) fn restart(&self, random: &mut Random) {
         let mut state = self.state();
-        let State { files, seen, durable, unsynced, fault, .. } = &mut *state;
+        let State { files, visible, durable, unsynced, fault, .. } = &mut *state;
         *fault = None;
-        let kept = unsynced.drain(..).filter(|_| random.below(2) == 0);
-        kept.flatten().for_each(|changed| change(durable, changed));
-        seen.clone_from(durable);
-        let named: BTreeSet<usize> = durable.values().copied().collect();
+        let surviving = unsynced.drain(..).filter(|_| random.below(2) == 0);
+        surviving.flatten().for_each(|change| apply_name_change(durable, change));
+        visible.clone_from(durable);
+        let linked_ids: BTreeSet<usize> = durable.values().copied().collect();
         for (id, file) in files.iter_mut().enumerate() {
-            if !named.contains(&id) {
-                // Nobody can open it any more.
+            if !linked_ids.contains(&id) {
+                // The file is unlinked, so free its memory.
                 *file = Contents::default();
             }
-            for (at, bytes) in std::mem::take(&mut file.unsynced) {
-                let mut done = 0;
-                while done < bytes.len() {
-                    let next = (SECTOR - (at + done) % SECTOR).min(bytes.len() - done);
+            for (offset, bytes) in std::mem::take(&mut file.unsynced) {
+                let mut position = 0;
+                while position < bytes.len() {
+                    let chunk_len = (SECTOR_BYTES - (offset + position) % SECTOR_BYTES)
+                        .min(bytes.len() - position);
                     if random.below(2) == 0 {
-                        put(&mut file.durable, at + done, &bytes[done..done + next]);
+                        write_bytes(
+                            &mut file.durable,
+                            offset + position,
+                            &bytes[position..position + chunk_len],
+                        );
                     }
-                    done += next;
+                    position += chunk_len;
                 }
             }
-            file.seen.clone_from(&file.durable);
+            file.visible.clone_from(&file.durable);
         }
     }
 
-    /// Changes one byte of a file for good, as a failing disk does.
-    pub(crate) fn flip(&self, name: &str, at: usize) {
+    /// Permanently flips a bit in a file, as a failing disk would.
+    pub(crate) fn flip_bit(&self, name: &str, offset: usize) {
         let mut state = self.state();
-        let file = state.seen[name];
+        let file = state.visible[name];
         let file = &mut state.files[file];
-        file.seen[at] ^= 0x10;
-        file.durable[at] ^= 0x10;
+        file.visible[offset] ^= 0x10;
+        file.durable[offset] ^= 0x10;
     }
 
     /// Makes a sector of a file unreadable, as a failing disk does.
-    pub(crate) fn spoil(&self, name: &str, at: usize) {
+    pub(crate) fn make_unreadable(&self, name: &str, offset: usize) {
         let mut state = self.state();
-        let file = state.seen[name];
-        state.files[file].unreadable.insert(at / SECTOR);
+        let file = state.visible[name];
+        state.files[file].unreadable.insert(offset / SECTOR_BYTES);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts a call that changes the disk. Fails if it is due to fail.
-    fn changing(&self) -> Result<MutexGuard<'_, State>, (MutexGuard<'_, State>, io::Error)> {
-        self.changing_with(0, |_| false)
+    /// Counts a modifying call, and returns the injected fault if one is due.
+    fn start_call(&self) -> Result<MutexGuard<'_, State>, (MutexGuard<'_, State>, io::Error)> {
+        self.start_write(0, |_| false)
     }
 
-    /// The same for a call that writes `bytes` and may need space.
-    fn changing_with(
+    /// Like [`Self::start_call`], for a call that writes `bytes` and may need new space.
+    fn start_write(
         &self,
         bytes: usize,
         needs_space: impl FnOnce(&State) -> bool,
@@ -156,56 +161,66 @@ impl SimulatedDisk {
         let call = state.calls;
         state.calls += 1;
         let error = match state.fault {
-            Some((at, Fault::Error)) if call == at => io::Error::other("input/output error"),
-            Some((at, Fault::FullOnce)) if call == at => io::ErrorKind::StorageFull.into(),
-            Some((at, Fault::Full)) if call >= at => io::ErrorKind::StorageFull.into(),
-            Some((at, Fault::FullToNewData)) if call >= at && needs_space(&state) => {
+            Some((fault_call, Fault::Error)) if call == fault_call => {
+                io::Error::other("input/output error")
+            }
+            Some((fault_call, Fault::FullOnce)) if call == fault_call => {
                 io::ErrorKind::StorageFull.into()
             }
-            Some((at, Fault::FullCopyOnWrite)) if call >= at => {
-                if let Some(left) = state.freed.checked_sub(bytes) {
-                    state.freed = left;
+            Some((fault_call, Fault::Full)) if call >= fault_call => {
+                io::ErrorKind::StorageFull.into()
+            }
+            Some((fault_call, Fault::FullExceptOverwrites))
+                if call >= fault_call && needs_space(&state) =>
+            {
+                io::ErrorKind::StorageFull.into()
+            }
+            Some((fault_call, Fault::FullCopyOnWrite)) if call >= fault_call => {
+                if let Some(remaining) = state.freed_bytes.checked_sub(bytes) {
+                    state.freed_bytes = remaining;
                     return Ok(state);
                 }
                 io::ErrorKind::StorageFull.into()
             }
-            Some((at, Fault::PowerFailure)) if call >= at => io::Error::other("no power"),
+            Some((fault_call, Fault::PowerFailure)) if call >= fault_call => {
+                io::Error::other("no power")
+            }
             _ => return Ok(state),
         };
         Err((state, error))
     }
 
-    fn change_names(
+    fn update_dir(
         &self,
-        is_new: bool,
+        creates_file: bool,
         changes: impl FnOnce(&mut State) -> io::Result<Vec<NameChange>>,
     ) -> io::Result<()> {
-        let mut state = self.changing_with(0, |_| is_new).map_err(|(_, error)| error)?;
+        let mut state = self.start_write(0, |_| creates_file).map_err(|(_, error)| error)?;
         let changes = changes(&mut state)?;
-        changes.iter().cloned().for_each(|changed| change(&mut state.seen, changed));
+        changes.iter().cloned().for_each(|change| apply_name_change(&mut state.visible, change));
         state.unsynced.push(changes);
         Ok(())
     }
 }
 
-fn change(names: &mut BTreeMap<String, usize>, (name, file): NameChange) {
+fn apply_name_change(names: &mut BTreeMap<String, usize>, (name, file): NameChange) {
     match file {
         Some(file) => names.insert(name, file),
         None => names.remove(&name),
     };
 }
 
-/// Writes into a file, which grows with zeros.
-fn put(file: &mut Vec<u8>, at: usize, bytes: &[u8]) {
-    if file.len() < at + bytes.len() {
-        file.resize(at + bytes.len(), 0);
+/// Writes into a file, zero-extending it if necessary.
+fn write_bytes(file: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
+    if file.len() < offset + bytes.len() {
+        file.resize(offset + bytes.len(), 0);
     }
-    file[at..at + bytes.len()].copy_from_slice(bytes);
+    file[offset..offset + bytes.len()].copy_from_slice(bytes);
 }
 
 impl Disk for SimulatedDisk {
     fn create(&self, name: &str) -> io::Result<Box<dyn WriteFile>> {
-        self.change_names(true, |state| {
+        self.update_dir(true, |state| {
             state.files.push(Contents::default());
             Ok(vec![(name.to_owned(), Some(state.files.len() - 1))])
         })?;
@@ -214,7 +229,7 @@ impl Disk for SimulatedDisk {
 
     fn open(&self, name: &str) -> io::Result<Box<dyn WriteFile>> {
         let id = self.state().find(name)?;
-        Ok(Box::new(Open { disk: self.clone(), id }))
+        Ok(Box::new(Writer { disk: self.clone(), id }))
     }
 
     fn reader(&self, name: &str) -> Arc<dyn ReadFile> {
@@ -222,32 +237,32 @@ impl Disk for SimulatedDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.change_names(false, |state| {
-            state.freed += state.files[state.find(name)?].durable.len();
+        self.update_dir(false, |state| {
+            state.freed_bytes += state.files[state.find(name)?].durable.len();
             Ok(vec![(name.to_owned(), None)])
         })
     }
 
-    fn rename(&self, name: &str, new: &str) -> io::Result<()> {
-        self.change_names(false, |state| {
+    fn rename(&self, name: &str, new_name: &str) -> io::Result<()> {
+        self.update_dir(false, |state| {
             let file = state.find(name)?;
-            Ok(vec![(name.to_owned(), None), (new.to_owned(), Some(file))])
+            Ok(vec![(name.to_owned(), None), (new_name.to_owned(), Some(file))])
         })
     }
 
-    fn names(&self) -> io::Result<Vec<String>> {
-        Ok(self.state().seen.keys().cloned().collect())
+    fn list(&self) -> io::Result<Vec<String>> {
+        Ok(self.state().visible.keys().cloned().collect())
     }
 
-    fn sync_names(&self) -> io::Result<()> {
-        let mut state = self.changing().map_err(|(_, error)| error)?;
+    fn sync_dir(&self) -> io::Result<()> {
+        let mut state = self.start_call().map_err(|(_, error)| error)?;
         state.unsynced.clear();
-        state.durable = state.seen.clone();
+        state.durable = state.visible.clone();
         Ok(())
     }
 }
 
-/// A file that is opened anew for each read.
+/// A reader that looks up its file by name on every read.
 struct Reader {
     disk: SimulatedDisk,
     name: String,
@@ -256,68 +271,71 @@ struct Reader {
 impl ReadFile for Reader {
     fn length(&self) -> io::Result<u64> {
         let state = self.disk.state();
-        Ok(state.files[state.find(&self.name)?].seen.len() as u64)
+        Ok(state.files[state.find(&self.name)?].visible.len() as u64)
     }
 
-    fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<()> {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let state = self.disk.state();
-        let at = at as usize;
+        let offset = offset as usize;
         let file = &state.files[state.find(&self.name)?];
-        let is_unreadable = file.unreadable.range(at / SECTOR..).next();
-        let found = file.seen.get(at..at + buffer.len());
-        let found = found
-            .filter(|_| is_unreadable.is_none_or(|sector| sector * SECTOR >= at + buffer.len()));
-        buffer.copy_from_slice(found.ok_or(io::ErrorKind::InvalidData)?);
+        let next_bad_sector = file.unreadable.range(offset / SECTOR_BYTES..).next();
+        let bytes = file.visible.get(offset..offset + buffer.len());
+        let bytes = bytes.filter(|_| {
+            next_bad_sector.is_none_or(|sector| sector * SECTOR_BYTES >= offset + buffer.len())
+        });
+        buffer.copy_from_slice(bytes.ok_or(io::ErrorKind::InvalidData)?);
         Ok(())
     }
 }
 
-struct Open {
+struct Writer {
     disk: SimulatedDisk,
     id: usize,
 }
 
-impl WriteFile for Open {
-    fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
-        // A failed write may have written a part.
-        let grows = |state: &State| state.files[self.id].seen.len() < at as usize + bytes.len();
-        let (mut state, outcome, written) = match self.disk.changing_with(bytes.len(), grows) {
+impl WriteFile for Writer {
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        // A failed write may be partially applied.
+        let grows =
+            |state: &State| state.files[self.id].visible.len() < offset as usize + bytes.len();
+        let (mut state, outcome, written) = match self.disk.start_write(bytes.len(), grows) {
             Ok(state) => (state, Ok(()), bytes),
             Err((state, error)) => (state, Err(error), &bytes[..bytes.len() / 2]),
         };
         let file = &mut state.files[self.id];
-        put(&mut file.seen, at as usize, written);
-        let sectors = at as usize / SECTOR..(at as usize + written.len()).div_ceil(SECTOR);
+        write_bytes(&mut file.visible, offset as usize, written);
+        let sectors = offset as usize / SECTOR_BYTES
+            ..(offset as usize + written.len()).div_ceil(SECTOR_BYTES);
         file.unreadable.retain(|sector| !sectors.contains(sector));
-        file.unsynced.push((at as usize, written.to_vec()));
+        file.unsynced.push((offset as usize, written.to_vec()));
         outcome
     }
 
     fn truncate(&self, length: u64) -> io::Result<()> {
-        let mut state = self.disk.changing().map_err(|(_, error)| error)?;
+        let mut state = self.disk.start_call().map_err(|(_, error)| error)?;
         let file = &mut state.files[self.id];
         let freed = file.durable.len().saturating_sub(length as usize);
-        file.seen.truncate(length as usize);
+        file.visible.truncate(length as usize);
         file.durable.truncate(length as usize);
-        state.freed += freed;
+        state.freed_bytes += freed;
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
-        match self.disk.changing() {
+        match self.disk.start_call() {
             Ok(mut state) => {
                 let file = &mut state.files[self.id];
                 let unsynced = std::mem::take(&mut file.unsynced);
-                for (at, bytes) in &unsynced {
-                    put(&mut file.durable, *at, bytes);
+                for (offset, bytes) in &unsynced {
+                    write_bytes(&mut file.durable, *offset, bytes);
                 }
                 let bytes = unsynced.iter().map(|(_, bytes)| bytes.len()).sum();
                 state.largest_sync = state.largest_sync.max(bytes);
                 Ok(())
             }
             Err((mut state, error)) => {
-                let is_off = matches!(state.fault, Some((_, Fault::PowerFailure)));
-                if !is_off {
+                let is_powered_off = matches!(state.fault, Some((_, Fault::PowerFailure)));
+                if !is_powered_off {
                     state.files[self.id].unsynced.clear();
                 }
                 Err(error)

@@ -1,4 +1,4 @@
-//! Entries in memory, which the log also has.
+//! The memtable: an in-memory index of recent log entries.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -10,62 +10,62 @@ use bytes::Bytes;
 use stator_core::protocol::store::{Keyspace, WriteOp};
 
 use super::{Entries, Entry, index_key, is_object};
-use crate::log::{DamagedValue, Place};
-use crate::spaces;
+use crate::keyspaces;
+use crate::log::{DamagedValue, Location};
 
 /// Values of at least this many bytes stay in the log. The index refers to them.
-const STAYS_IN_LOG: usize = 512;
-/// What an entry takes beside its key and its value, approximately.
-const OVERHEAD: usize = 100;
-/// How many entries are copied at once for a reader, who then holds up no writer.
-const CHUNK: usize = 64;
-const TREES: usize = Keyspace::ALL.len() << 8;
+const LARGE_VALUE_BYTES: usize = 512;
+/// The approximate memory overhead of an entry, excluding its key and value.
+const ENTRY_OVERHEAD: usize = 100;
+/// Iterators copy this many entries at a time, so that they block the writer only briefly.
+const ENTRIES_PER_CHUNK: usize = 64;
+const TREE_COUNT: usize = Keyspace::ALL.len() << 8;
 
-/// An ordered map that one thread writes and any may read.
+/// An ordered map with one writer and any number of readers.
 pub(crate) struct Memtable {
-    /// Counts the store's memtables since it was opened.
+    /// A sequence number, counted from when the store was opened.
     pub(crate) number: u64,
-    /// The first segment that may have one of its entries.
-    pub(crate) log_from: u64,
+    /// The first log segment that may contain entries of this memtable.
+    pub(crate) first_segment: u64,
     contents: RwLock<Contents>,
 }
 
 struct Contents {
-    /// By the first two bytes of their keys, which are the keyspace and, for objects, part of a hash. Small trees are
-    /// shallow, so a search misses the processor's cache less often.
+    /// Sharded by the first two key bytes: the keyspace and, for objects, part of a hash. Small trees are
+    /// shallow, so a search causes fewer CPU cache misses.
     entries: Box<[BTreeMap<Key, Entry>]>,
     bytes: usize,
     objects: usize,
-    logged: u64,
-    ends: BTreeMap<u64, u64>,
+    log_bytes: u64,
+    segment_ends: BTreeMap<u64, u64>,
 }
 
-/// A key with a copy of its first bytes, which decide most comparisons without a look at other memory. Its order is
-/// that of the bytes.
+/// A key with an inline copy of its prefix, which decides most comparisons without following a pointer. Sorts
+/// like the raw bytes.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
-    first: u64,
+    prefix: u64,
     bytes: Bytes,
 }
 
 impl Key {
-    fn of(bytes: Bytes) -> Self {
-        let padded = || std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0));
-        let first = bytes.first_chunk().copied().unwrap_or_else(padded);
-        Self { first: u64::from_be_bytes(first), bytes }
+    fn new(bytes: Bytes) -> Self {
+        let padded = || std::array::from_fn(|index| bytes.get(index).copied().unwrap_or(0));
+        let prefix = bytes.first_chunk().copied().unwrap_or_else(padded);
+        Self { prefix: u64::from_be_bytes(prefix), bytes }
     }
 }
 
 /// The tree in which a key belongs.
-fn tree_of(key: &[u8]) -> usize {
-    let byte = |at| key.get(at).copied().map_or(0, usize::from);
-    (byte(0) << 8 | byte(1)).min(TREES - 1)
+fn tree_index(key: &[u8]) -> usize {
+    let byte = |index| key.get(index).copied().map_or(0, usize::from);
+    (byte(0) << 8 | byte(1)).min(TREE_COUNT - 1)
 }
 
 impl Default for Contents {
     fn default() -> Self {
-        let entries = (0..TREES).map(|_| BTreeMap::new()).collect();
-        Self { entries, bytes: 0, objects: 0, logged: 0, ends: BTreeMap::new() }
+        let entries = (0..TREE_COUNT).map(|_| BTreeMap::new()).collect();
+        Self { entries, bytes: 0, objects: 0, log_bytes: 0, segment_ends: BTreeMap::new() }
     }
 }
 
@@ -76,74 +76,74 @@ impl Borrow<[u8]> for Key {
 }
 
 impl Contents {
-    fn enter(&mut self, place: Place, key: Bytes, entry: Entry) {
-        self.logged += u64::from(place.length);
-        self.bytes += size(&key, &entry);
+    fn insert(&mut self, location: Location, key: Bytes, entry: Entry) {
+        self.log_bytes += u64::from(location.length);
+        self.bytes += entry_size(&key, &entry);
         self.objects += usize::from(is_object(&key, &entry));
-        match self.entries[tree_of(&key)].entry(Key::of(key)) {
-            btree_map::Entry::Vacant(place) => drop(place.insert(entry)),
-            btree_map::Entry::Occupied(mut found) => {
-                let old = found.insert(entry);
-                self.bytes -= size(&found.key().bytes, &old);
-                self.objects -= usize::from(is_object(&found.key().bytes, &old));
+        match self.entries[tree_index(&key)].entry(Key::new(key)) {
+            btree_map::Entry::Vacant(slot) => drop(slot.insert(entry)),
+            btree_map::Entry::Occupied(mut slot) => {
+                let old = slot.insert(entry);
+                self.bytes -= entry_size(&slot.key().bytes, &old);
+                self.objects -= usize::from(is_object(&slot.key().bytes, &old));
             }
         }
     }
 }
 
 impl Memtable {
-    pub(crate) fn new(number: u64, log_from: u64) -> Arc<Self> {
-        Arc::new(Self { number, log_from, contents: RwLock::default() })
+    pub(crate) fn new(number: u64, first_segment: u64) -> Arc<Self> {
+        Arc::new(Self { number, first_segment, contents: RwLock::default() })
     }
 
-    /// Enters changes that are in the log, in the order of their frames.
-    pub(crate) fn enter<'a>(&self, changes: impl Iterator<Item = (Place, &'a WriteOp)>) {
+    /// Inserts changes that are already in the log. They must be in log order.
+    pub(crate) fn insert<'a>(&self, changes: impl Iterator<Item = (Location, &'a WriteOp)>) {
         let mut contents = self.contents.write().unwrap_or_else(PoisonError::into_inner);
         let mut changes = changes.peekable();
-        while let Some((place, op)) = changes.next() {
-            let (key, entry) = entry_of(place, op);
-            contents.enter(place, key, entry);
-            if changes.peek().is_none_or(|(next, _)| next.segment != place.segment) {
-                contents.ends.insert(place.segment, place.end());
+        while let Some((location, op)) = changes.next() {
+            let (key, entry) = to_entry(location, op);
+            contents.insert(location, key, entry);
+            if changes.peek().is_none_or(|(next, _)| next.segment != location.segment) {
+                contents.segment_ends.insert(location.segment, location.end());
             }
         }
     }
 
-    /// Enters the place of a damaged value, so that nobody takes an older one for the newest.
-    pub(crate) fn enter_damaged(&self, place: Place, value: &DamagedValue) {
+    /// Inserts the location of a damaged value, so that reads fail instead of returning an older value.
+    pub(crate) fn insert_damaged(&self, location: Location, value: &DamagedValue) {
         let mut contents = self.contents.write().unwrap_or_else(PoisonError::into_inner);
-        contents.enter(place, index_key(value.keyspace, &value.key), Entry::Place(place));
-        contents.ends.insert(place.segment, place.end());
+        contents.insert(location, index_key(value.keyspace, &value.key), Entry::Location(location));
+        contents.segment_ends.insert(location.segment, location.end());
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<Entry> {
-        self.read().entries[tree_of(key)].get(key).cloned()
+        self.read().entries[tree_index(key)].get(key).cloned()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.read().bytes == 0
     }
 
-    /// Bytes in memory, approximately.
+    /// The approximate memory usage in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.read().bytes as u64
     }
 
-    /// How many bytes of the log must be read to make it again.
-    pub(crate) fn logged(&self) -> u64 {
-        self.read().logged
+    /// The number of log bytes that a replay must read to rebuild this memtable.
+    pub(crate) fn log_bytes(&self) -> u64 {
+        self.read().log_bytes
     }
 
-    /// Where its last record ends, in each segment.
-    pub(crate) fn ends(&self) -> BTreeMap<u64, u64> {
-        self.read().ends.clone()
+    /// The end offset of this memtable's last record in each segment.
+    pub(crate) fn segment_ends(&self) -> BTreeMap<u64, u64> {
+        self.read().segment_ends.clone()
     }
 
-    pub(crate) fn objects(&self) -> u64 {
+    pub(crate) fn object_count(&self) -> u64 {
         self.read().objects as u64
     }
 
-    /// All entries from `from` on. Those written meanwhile may be among them.
+    /// Iterates over the entries starting at `from`. Concurrent writes may or may not be included.
     pub(crate) fn entries(self: &Arc<Self>, from: Bytes) -> Entries {
         let memtable = Arc::clone(self);
         let mut next = Some(Bound::Included(from));
@@ -157,13 +157,16 @@ impl Memtable {
 
     fn chunk(&self, from: Bound<Bytes>) -> Vec<(Bytes, Entry)> {
         let contents = self.read();
-        let first = match &from {
-            Bound::Included(key) | Bound::Excluded(key) => tree_of(key),
+        let first_tree = match &from {
+            Bound::Included(key) | Bound::Excluded(key) => tree_index(key),
             Bound::Unbounded => 0,
         };
-        let found = contents.entries[first].range((from.map(Key::of), Bound::Unbounded));
-        let found = found.chain(contents.entries[first + 1..].iter().flatten());
-        found.take(CHUNK).map(|(key, entry)| (key.bytes.clone(), entry.clone())).collect()
+        let entries = contents.entries[first_tree].range((from.map(Key::new), Bound::Unbounded));
+        let entries = entries.chain(contents.entries[first_tree + 1..].iter().flatten());
+        entries
+            .take(ENTRIES_PER_CHUNK)
+            .map(|(key, entry)| (key.bytes.clone(), entry.clone()))
+            .collect()
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Contents> {
@@ -171,28 +174,28 @@ impl Memtable {
     }
 }
 
-/// Copies what stays in memory, since the change may be a part of a much larger network buffer.
-fn entry_of(place: Place, op: &WriteOp) -> (Bytes, Entry) {
+/// Copies the key and any inline value, since `op` may point into a much larger network buffer.
+fn to_entry(location: Location, op: &WriteOp) -> (Bytes, Entry) {
     let (keyspace, key, value) = match op {
         WriteOp::Put { keyspace, key, value } => (keyspace, key, value),
         WriteOp::Delete { keyspace, key } => (keyspace, key, &Bytes::new()),
     };
-    let is_small = value.len() < STAYS_IN_LOG;
-    let copied = if is_small { &value[..] } else { &[] };
-    let mut buffer = Vec::with_capacity(1 + key.len() + copied.len());
-    buffer.push(spaces::number(*keyspace));
+    let is_small = value.len() < LARGE_VALUE_BYTES;
+    let inline_value = if is_small { &value[..] } else { &[] };
+    let mut buffer = Vec::with_capacity(1 + key.len() + inline_value.len());
+    buffer.push(keyspaces::number(*keyspace));
     buffer.extend_from_slice(key);
-    buffer.extend_from_slice(copied);
+    buffer.extend_from_slice(inline_value);
     let mut buffer = Bytes::from(buffer.into_boxed_slice());
     let entry = match op {
         WriteOp::Delete { .. } => Entry::Deleted,
         WriteOp::Put { .. } if is_small => Entry::Value(buffer.split_off(1 + key.len())),
-        WriteOp::Put { .. } => Entry::Place(place),
+        WriteOp::Put { .. } => Entry::Location(location),
     };
     (buffer, entry)
 }
 
-fn size(key: &Bytes, entry: &Entry) -> usize {
+fn entry_size(key: &Bytes, entry: &Entry) -> usize {
     let value = if let Entry::Value(value) = entry { value.len() } else { 0 };
-    key.len() + value + OVERHEAD
+    key.len() + value + ENTRY_OVERHEAD
 }

@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use super::{Entries, Entry};
 
-/// The entries of several sources in the order of their keys. Of each key, the newest source's entry is
-/// given, and the others are passed to `replaced`.
-pub(crate) struct Merge<F> {
-    /// The newest first.
+/// Iterates over several sources in key order. For each key, it yields the entry from the newest source and
+/// passes the others to `on_shadowed`.
+pub(crate) struct MergeIter<F> {
+    /// Newest first.
     sources: Vec<Source>,
-    replaced: F,
+    on_shadowed: F,
 }
 
 struct Source {
@@ -20,39 +20,39 @@ struct Source {
 }
 
 impl Source {
-    fn take(&mut self) -> io::Result<Option<(Bytes, Entry)>> {
+    fn advance(&mut self) -> io::Result<Option<(Bytes, Entry)>> {
         let next = self.rest.next().transpose()?;
         Ok(std::mem::replace(&mut self.next, next))
     }
 }
 
-impl<F: FnMut(Entry)> Merge<F> {
-    /// Merges `sources`, the newest first.
-    pub(crate) fn new(sources: Vec<Entries>, replaced: F) -> io::Result<Self> {
-        let opened = sources.into_iter().map(|rest| {
+impl<F: FnMut(Entry)> MergeIter<F> {
+    /// Merges `sources`, which must be ordered newest first.
+    pub(crate) fn new(sources: Vec<Entries>, on_shadowed: F) -> io::Result<Self> {
+        let sources = sources.into_iter().map(|rest| {
             let mut source = Source { next: None, rest };
-            source.take()?;
+            source.advance()?;
             Ok(source)
         });
-        Ok(Self { sources: opened.collect::<io::Result<_>>()?, replaced })
+        Ok(Self { sources: sources.collect::<io::Result<_>>()?, on_shadowed })
     }
 }
 
-impl<F: FnMut(Entry)> Iterator for Merge<F> {
+impl<F: FnMut(Entry)> Iterator for MergeIter<F> {
     type Item = io::Result<(Bytes, Entry)>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let heads = self.sources.iter().filter_map(|source| Some(&source.next.as_ref()?.0));
-        let first = heads.min()?.clone();
+        let min_key = heads.min()?.clone();
         let mut newest = None;
         for source in &mut self.sources {
-            if source.next.as_ref().is_none_or(|(key, _)| *key != first) {
+            if source.next.as_ref().is_none_or(|(key, _)| *key != min_key) {
                 continue;
             }
-            match source.take() {
+            match source.advance() {
                 Err(error) => return Some(Err(error)),
-                Ok(taken) if newest.is_none() => newest = taken,
-                Ok(taken) => taken.into_iter().for_each(|(_, entry)| (self.replaced)(entry)),
+                Ok(item) if newest.is_none() => newest = item,
+                Ok(item) => item.into_iter().for_each(|(_, entry)| (self.on_shadowed)(entry)),
             }
         }
         newest.map(Ok)

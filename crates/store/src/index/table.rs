@@ -1,4 +1,4 @@
-//! A table: sorted entries in a file that never changes.
+//! A table: an immutable file of sorted entries.
 //!
 //! ```text
 //! block, block, …    about 4 KiB each
@@ -6,8 +6,8 @@
 //! footer             start of the directory: u64, objects: u64, CRC-32C of all from there on: u32, "TBL1"
 //! ```
 //!
-//! The directory stays in memory, which takes a few bytes for each key. A look-up then reads one
-//! block, or none if the filter excludes the key. Blocks are cached by the system.
+//! The directory is kept in memory, at a cost of a few bytes per key. A lookup reads one block, or none if
+//! the filter excludes the key. Block caching is left to the OS.
 
 mod block;
 mod filter;
@@ -25,21 +25,21 @@ use super::{Entries, Entry};
 use crate::disk::{Disk, ReadFile};
 
 const MAGIC: &[u8; 4] = b"TBL1";
-const FOOTER: usize = 24;
+const FOOTER_BYTES: usize = 24;
 
 pub(crate) struct Table {
     pub(crate) number: u64,
-    /// The length of its file.
+    /// The file size.
     pub(crate) bytes: u64,
-    /// How many of its entries are objects.
+    /// The number of entries that are objects.
     pub(crate) objects: u64,
     pub(crate) first_key: Bytes,
-    blocks: Vec<BlockAt>,
+    blocks: Vec<BlockMeta>,
     filter: Filter,
     file: Arc<dyn ReadFile>,
 }
 
-struct BlockAt {
+struct BlockMeta {
     last_key: Bytes,
     end: u64,
 }
@@ -49,7 +49,7 @@ pub(crate) fn name(number: u64) -> String {
     format!("{number}.table")
 }
 
-/// The number of the table that a file has, if it has one.
+/// Parses the table number from a file name. Returns `None` for other files.
 pub(crate) fn number(name: &str) -> Option<u64> {
     name.strip_suffix(".table")?.parse().ok()
 }
@@ -58,20 +58,21 @@ impl Table {
     pub(crate) fn open(disk: &dyn Disk, number: u64) -> io::Result<Self> {
         let file = disk.reader(&name(number));
         let bytes = file.length()?;
-        let footer_at = bytes.checked_sub(FOOTER as u64).ok_or_else(|| damaged(number))?;
-        let mut footer = [0; FOOTER];
-        file.read_at(&mut footer, footer_at)?;
+        let footer_offset =
+            bytes.checked_sub(FOOTER_BYTES as u64).ok_or_else(|| damage_error(number))?;
+        let mut footer = [0; FOOTER_BYTES];
+        file.read_at(&mut footer, footer_offset)?;
         let mut fields = &footer[..];
-        let (at, objects, checksum) =
+        let (directory_offset, objects, checksum) =
             (fields.get_u64_le(), fields.get_u64_le(), fields.get_u32_le());
-        let length = footer_at.checked_sub(at).filter(|_| fields == MAGIC);
-        let mut directory = vec![0; length.ok_or_else(|| damaged(number))? as usize];
-        file.read_at(&mut directory, at)?;
+        let length = footer_offset.checked_sub(directory_offset).filter(|_| fields == MAGIC);
+        let mut directory = vec![0; length.ok_or_else(|| damage_error(number))? as usize];
+        file.read_at(&mut directory, directory_offset)?;
         if directory_checksum(number, &directory, &footer[..16]) != checksum {
-            return Err(damaged(number));
+            return Err(damage_error(number));
         }
-        let read = read_directory(directory.into()).ok_or_else(|| damaged(number))?;
-        let (first_key, blocks, filter) = read;
+        let parsed = read_directory(directory.into()).ok_or_else(|| damage_error(number))?;
+        let (first_key, blocks, filter) = parsed;
         Ok(Self { number, bytes, objects, first_key, blocks, filter, file })
     }
 
@@ -80,30 +81,34 @@ impl Table {
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> io::Result<Option<Entry>> {
-        if key < &self.first_key[..] || !self.filter.may_have(key) {
+        if key < &self.first_key[..] || !self.filter.may_contain(key) {
             return Ok(None);
         }
-        let block = self.block_of(key);
-        if block == self.blocks.len() {
+        let block_index = self.find_block(key);
+        if block_index == self.blocks.len() {
             return Ok(None);
         }
-        let block = self.block(block)?;
-        let at = block.first_from(key);
-        let found = (at < block.len()).then(|| block.entry(at).ok_or_else(|| damaged(self.number)));
-        Ok(found.transpose()?.and_then(|(found, entry)| (found == key).then_some(entry)))
+        let block = self.read_block(block_index)?;
+        let index = block.lower_bound(key);
+        let candidate = (index < block.len())
+            .then(|| block.entry(index).ok_or_else(|| damage_error(self.number)));
+        Ok(candidate
+            .transpose()?
+            .and_then(|(entry_key, entry)| (entry_key == key).then_some(entry)))
     }
 
-    /// The entries from `from` on.
+    /// Iterates over the entries starting at `from`.
     pub(crate) fn entries(self: &Arc<Self>, from: &[u8]) -> Entries {
         let table = Arc::clone(self);
-        let first = self.block_of(from);
+        let first = self.find_block(from);
         let from = Bytes::copy_from_slice(from);
         let blocks = (first..self.blocks.len()).map(move |number| {
-            let block = table.block(number)?;
-            let start = if number == first { block.first_from(&from) } else { 0 };
-            // One at a time, since a short scan takes few entries of each table.
-            let name = table.number;
-            Ok((start..block.len()).map(move |at| block.entry(at).ok_or_else(|| damaged(name))))
+            let block = table.read_block(number)?;
+            let start = if number == first { block.lower_bound(&from) } else { 0 };
+            // Decode lazily, since a short scan needs only a few entries from each table.
+            let table_number = table.number;
+            Ok((start..block.len())
+                .map(move |index| block.entry(index).ok_or_else(|| damage_error(table_number))))
         });
         Box::new(blocks.flat_map(|block: io::Result<_>| {
             let (entries, error) = block
@@ -112,37 +117,37 @@ impl Table {
         }))
     }
 
-    /// The first block that may have a key from `key` on.
-    fn block_of(&self, key: &[u8]) -> usize {
+    /// The index of the first block with a key at or after `key`.
+    fn find_block(&self, key: &[u8]) -> usize {
         self.blocks.partition_point(|block| &block.last_key[..] < key)
     }
 
-    fn block(&self, number: usize) -> io::Result<Block> {
-        let start = number.checked_sub(1).map_or(0, |before| self.blocks[before].end);
-        let mut bytes = vec![0; (self.blocks[number].end - start) as usize];
+    fn read_block(&self, index: usize) -> io::Result<Block> {
+        let start = index.checked_sub(1).map_or(0, |previous| self.blocks[previous].end);
+        let mut bytes = vec![0; (self.blocks[index].end - start) as usize];
         self.file.read_at(&mut bytes, start)?;
-        Block::read(bytes.into(), seed(self.number, start)).ok_or_else(|| damaged(self.number))
+        Block::decode(bytes.into(), checksum_seed(self.number, start))
+            .ok_or_else(|| damage_error(self.number))
     }
 }
 
-/// Checksums begin with this, so that no other table's block, nor one from elsewhere in the table, is taken
-/// for the right one.
-fn seed(table: u64, at: u64) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&table.to_le_bytes()), &at.to_le_bytes())
+/// The checksum seed for a block. It makes a block from another table or offset fail verification.
+fn checksum_seed(table: u64, offset: u64) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(&table.to_le_bytes()), &offset.to_le_bytes())
 }
 
 fn directory_checksum(table: u64, directory: &[u8], fields: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c_append(seed(table, u64::MAX), directory), fields)
+    crc32c::crc32c_append(crc32c::crc32c_append(checksum_seed(table, u64::MAX), directory), fields)
 }
 
-fn read_directory(mut directory: Bytes) -> Option<(Bytes, Vec<BlockAt>, Filter)> {
+fn read_directory(mut directory: Bytes) -> Option<(Bytes, Vec<BlockMeta>, Filter)> {
     let first_key = take_key(&mut directory)?;
     let count = directory.try_get_u32_le().ok()?;
     let blocks = (0..count).map(|_| {
         let last_key = take_key(&mut directory)?;
-        Some(BlockAt { last_key, end: directory.try_get_u64_le().ok()? })
+        Some(BlockMeta { last_key, end: directory.try_get_u64_le().ok()? })
     });
-    Some((first_key, blocks.collect::<Option<_>>()?, Filter::read(directory)))
+    Some((first_key, blocks.collect::<Option<_>>()?, Filter::from_bytes(directory)))
 }
 
 fn take_key(bytes: &mut Bytes) -> Option<Bytes> {
@@ -150,9 +155,9 @@ fn take_key(bytes: &mut Bytes) -> Option<Bytes> {
     (length <= bytes.len()).then(|| bytes.split_to(length))
 }
 
-fn damaged(table: u64) -> io::Error {
-    let text = format!("{} is damaged: a checksum does not match", name(table));
-    io::Error::new(io::ErrorKind::InvalidData, text)
+fn damage_error(table: u64) -> io::Error {
+    let message = format!("{} is damaged: a checksum does not match", name(table));
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 #[cfg(test)]

@@ -1,9 +1,12 @@
-//! Reads a log back after a start.
+//! Replays the log at startup.
 //!
-//! Frames are numbered without gaps, and at most one is unsynced at a time. So only the last frame can be torn
-//! by a crash: it is left out, unless the end mark covers it. Any other one was synced once, and what is wrong with it
-//! is damage. A damaged value is a matter of its key alone. If a frame is missing or its keys can't be read, nobody
-//! knows what was lost: the log has a gap. The frames after a gap are replayed too, so that they can be salvaged.
+//! Frames are numbered consecutively, and at most one is unsynced at a time. A crash can therefore tear only
+//! the last frame, which is discarded unless the end mark covers it. All other frames were synced, so an
+//! error in one of them is damage.
+//!
+//! A damaged value affects only its key. If a frame is missing or its keys are unreadable, the extent of the
+//! loss is unknown, and the log has a gap. Frames after a gap are still replayed, so that they can be
+//! salvaged.
 
 use std::io;
 use std::ops::Range;
@@ -11,87 +14,90 @@ use std::ops::Range;
 use bytes::Bytes;
 use stator_core::protocol::store::WriteOp;
 
-use super::end_mark::Mark;
-use super::format::{self, Frame, Home};
+use super::end_mark::EndMark;
+use super::format::{self, Frame, SegmentId};
 use super::segments::Segments;
-use super::{DamagedValue, Gap, Place, Position};
+use super::{DamagedValue, Gap, Location, Position};
 use crate::disk::ReadFile;
 
-/// Of a file that can't be read at once, as much as possible is read in pieces of this size.
-const PIECE: usize = 512;
+/// If reading a whole file fails, it is read in chunks of this size to recover as much as possible.
+const SECTOR_BYTES: usize = 512;
 
-/// Takes the changes of a log, oldest first.
-pub(super) type Apply<'a> = &'a mut dyn FnMut(Place, Result<WriteOp, DamagedValue>);
+/// A callback that receives the log's changes, oldest first.
+pub(super) type Apply<'a> = &'a mut dyn FnMut(Location, Result<WriteOp, DamagedValue>);
 
 /// Follows the frames from segment to segment.
 pub(super) struct Replay<'a> {
-    log: u64,
+    log_id: u64,
     /// Changes up to here are in tables.
     from: Position,
     apply: Apply<'a>,
-    /// The last frame that was taken.
-    pub(super) last: Option<Found>,
-    /// The frame behind it. It is taken if it is whole or another one follows.
-    next: Option<Found>,
-    /// How many bytes the torn frame at the end has.
-    pub(super) torn: Option<u64>,
-    /// Whether the disk can't read the place behind the last frame, where another one may be.
-    ends_unreadable: bool,
+    /// The last frame that was applied.
+    pub(super) last: Option<LoadedFrame>,
+    /// The frame after `last`. It is applied if it is intact or another frame follows it.
+    pending: Option<LoadedFrame>,
+    /// The size of the torn frame at the end of the log.
+    pub(super) torn_bytes: Option<u64>,
+    /// Whether the bytes after the last frame are unreadable, and so could hide another frame.
+    is_tail_unreadable: bool,
     /// The first gap.
     pub(super) gap: Option<Gap>,
 }
 
-/// A frame and where it is.
-pub(super) struct Found {
+/// A frame and its position in the log.
+pub(super) struct LoadedFrame {
     pub(super) number: u64,
     pub(super) segment: u64,
-    pub(super) at: u64,
+    pub(super) offset: u64,
     pub(super) bytes: Bytes,
-    changes: Vec<(Place, Result<WriteOp, DamagedValue>)>,
+    changes: Vec<(Location, Result<WriteOp, DamagedValue>)>,
 }
 
-impl Found {
-    fn new(frame: &Frame, bytes: &Bytes, at: usize, home: Home) -> Self {
+impl LoadedFrame {
+    fn new(frame: &Frame, bytes: &Bytes, offset: usize, segment_id: SegmentId) -> Self {
         let changes = frame.records.iter().filter_map(|record| {
-            let read = format::read_record(&bytes.slice(at + record.start..at + record.end), home)?;
-            let (at, length) = ((at + record.start) as u64, record.len() as u32);
-            Some((Place { segment: home.segment, at, length }, read))
+            let change = format::read_record(
+                &bytes.slice(offset + record.start..offset + record.end),
+                segment_id,
+            )?;
+            let (offset, length) = ((offset + record.start) as u64, record.len() as u32);
+            Some((Location { segment: segment_id.segment, offset, length }, change))
         });
         Self {
             number: frame.number,
-            segment: home.segment,
-            at: at as u64,
+            segment: segment_id.segment,
+            offset: offset as u64,
             changes: changes.collect(),
-            bytes: bytes.slice(at..at + frame.length()),
+            bytes: bytes.slice(offset..offset + frame.length()),
         }
     }
 
     pub(super) fn end(&self) -> Position {
-        Position { segment: self.segment, at: self.at + self.bytes.len() as u64 }
+        Position { segment: self.segment, offset: self.offset + self.bytes.len() as u64 }
     }
 
-    fn is_whole(&self) -> bool {
+    fn is_intact(&self) -> bool {
         self.changes.iter().all(|(_, change)| change.is_ok())
     }
 }
 
 impl<'a> Replay<'a> {
-    /// Replays all segments from `from` on.
+    /// Replays all segments starting at `from`.
     pub(super) fn run(
-        log: u64,
+        log_id: u64,
         from: Position,
-        mark: Mark,
+        mark: EndMark,
         segments: &Segments,
         apply: Apply<'a>,
     ) -> io::Result<Self> {
         let mut replay = Self {
-            log,
+            log_id,
             from,
             apply,
             last: None,
-            next: None,
-            torn: None,
-            ends_unreadable: false,
+            pending: None,
+            torn_bytes: None,
+            is_tail_unreadable: false,
             gap: None,
         };
         for segment in segments.numbers(from.segment..) {
@@ -105,106 +111,120 @@ impl<'a> Replay<'a> {
     fn segment(&mut self, segment: u64, segments: &Segments) -> io::Result<()> {
         let Some(file) = segments.get(segment) else { return Ok(()) };
         let (bytes, unreadable) = read_all(&*file)?;
-        let (bytes, home) = (Bytes::from(bytes), Home { log: self.log, segment });
-        let mut at = 0;
-        while let Some((start, frame)) = self.find(&bytes, at, home) {
-            if !self.follows(&frame, segment, start) {
-                self.note_gap();
+        let (bytes, segment_id) = (Bytes::from(bytes), SegmentId { log: self.log_id, segment });
+        let mut offset = 0;
+        while let Some((start, frame)) = self.find_frame(&bytes, offset, segment_id) {
+            if !self.is_contiguous(&frame, segment, start) {
+                self.record_gap();
             }
-            if self.next.as_ref().is_some_and(|next| next.number < frame.number) {
-                self.take();
+            if self.pending.as_ref().is_some_and(|pending| pending.number < frame.number) {
+                self.apply_pending();
             }
-            self.next = Some(Found::new(&frame, &bytes, start, home));
-            (self.torn, self.ends_unreadable) = (None, false);
-            at = start + frame.length();
+            self.pending = Some(LoadedFrame::new(&frame, &bytes, start, segment_id));
+            (self.torn_bytes, self.is_tail_unreadable) = (None, false);
+            offset = start + frame.length();
         }
-        if let Some(begun) = format::begun_frame(&bytes.slice(at..), home) {
-            self.torn = Some(begun);
+        if let Some(length) = format::torn_frame_len(&bytes.slice(offset..), segment_id) {
+            self.torn_bytes = Some(length);
         }
-        self.ends_unreadable |= unreadable.iter().any(|piece| piece.contains(&at));
+        self.is_tail_unreadable |= unreadable.iter().any(|range| range.contains(&offset));
         Ok(())
     }
 
-    /// The next frame from `at` on, and where it begins. Older ones are copies within values, or what remains
-    /// of a torn frame.
-    fn find(&self, bytes: &Bytes, at: usize, home: Home) -> Option<(usize, Frame)> {
-        let oldest = self.next.as_ref().map_or(0, |next| next.number + u64::from(next.is_whole()));
-        let read = |at: usize| {
-            let frame = Frame::read(&bytes[at..], home)?;
-            (frame.number >= oldest).then_some((at, frame))
+    /// Finds the next frame at or after `offset`, and returns it with its start. Skips frames with older
+    /// numbers, which are copies inside values or remnants of a torn frame.
+    fn find_frame(
+        &self,
+        bytes: &Bytes,
+        offset: usize,
+        segment_id: SegmentId,
+    ) -> Option<(usize, Frame)> {
+        let min_number = self
+            .pending
+            .as_ref()
+            .map_or(0, |pending| pending.number + u64::from(pending.is_intact()));
+        let read = |offset: usize| {
+            let frame = Frame::read(&bytes[offset..], segment_id)?;
+            (frame.number >= min_number).then_some((offset, frame))
         };
-        let behind = || {
-            let places = memchr::memmem::find_iter(&bytes[at..], format::MAGIC);
-            places.map(|found| at + found).find_map(read)
+        let search_forward = || {
+            let candidates = memchr::memmem::find_iter(&bytes[offset..], format::MAGIC);
+            candidates.map(|distance| offset + distance).find_map(read)
         };
-        read(at).or_else(behind)
+        read(offset).or_else(search_forward)
     }
 
     /// Whether no frame is missing before this one.
-    fn follows(&self, frame: &Frame, segment: u64, at: usize) -> bool {
-        match &self.next {
-            // A log that was empty after a start begins anew, in a later segment.
-            None => frame.number == 1 || (segment, at) == (self.from.segment, 0),
-            // A torn frame was left out by an earlier start, and its number given to this one.
-            Some(next) => frame.number <= next.number + 1,
+    fn is_contiguous(&self, frame: &Frame, segment: u64, offset: usize) -> bool {
+        match &self.pending {
+            // A log that was empty at startup restarts at frame 1, in a later segment.
+            None => frame.number == 1 || (segment, offset) == (self.from.segment, 0),
+            // A number repeats if an earlier recovery discarded a torn frame.
+            Some(pending) => frame.number <= pending.number + 1,
         }
     }
 
-    fn take(&mut self) {
-        let Some(mut frame) = self.next.take() else { return };
-        for (place, change) in frame.changes.drain(..) {
-            // Before a gap, an old change would hide a newer one that a table has.
-            if (Position { segment: place.segment, at: place.end() }) > self.from {
-                (self.apply)(place, change);
+    fn apply_pending(&mut self) {
+        let Some(mut frame) = self.pending.take() else { return };
+        for (location, change) in frame.changes.drain(..) {
+            // Skip changes that are already flushed. If the log has a gap, they could shadow newer entries in
+            // the tables.
+            if (Position { segment: location.segment, offset: location.end() }) > self.from {
+                (self.apply)(location, change);
             }
         }
         self.last = Some(frame);
     }
 
-    /// Ends the replay, with or without the last frame.
-    fn finish(&mut self, mark: Mark, segments: &Segments) -> io::Result<()> {
-        let synced = mark.end.max(self.from);
-        if self.next.as_ref().is_some_and(|next| next.is_whole() || next.end() <= synced) {
-            self.take();
-        } else if let Some(torn) = self.next.take() {
-            self.torn = Some(torn.bytes.len() as u64);
+    /// Finishes the replay, and decides whether to keep the last frame.
+    fn finish(&mut self, mark: EndMark, segments: &Segments) -> io::Result<()> {
+        let synced_end = mark.end.max(self.from);
+        if self
+            .pending
+            .as_ref()
+            .is_some_and(|pending| pending.is_intact() || pending.end() <= synced_end)
+        {
+            self.apply_pending();
+        } else if let Some(torn_frame) = self.pending.take() {
+            self.torn_bytes = Some(torn_frame.bytes.len() as u64);
         }
-        // In an earlier segment, tables know the keys of what is missing.
-        let marked =
+        // Truncation of an earlier segment is not a gap, since the tables have the affected keys.
+        let marked_segment =
             segments.get(mark.end.segment).filter(|_| mark.end.segment >= self.from.segment);
-        let length = marked.map(|file| file.length()).transpose()?;
+        let length = marked_segment.map(|file| file.length()).transpose()?;
         let is_truncated = length.is_some_and(|length| length < mark.segment_bytes);
-        if self.ends_unreadable || is_truncated || self.reached() < synced {
-            self.note_gap();
+        if self.is_tail_unreadable || is_truncated || self.end_position() < synced_end {
+            self.record_gap();
         }
         Ok(())
     }
 
     /// The end of the last frame that was found.
-    fn reached(&self) -> Position {
-        let last = self.next.as_ref().or(self.last.as_ref());
-        last.map_or(Position { at: 0, ..self.from }, Found::end)
+    fn end_position(&self) -> Position {
+        let last = self.pending.as_ref().or(self.last.as_ref());
+        last.map_or(Position { offset: 0, ..self.from }, LoadedFrame::end)
     }
 
-    fn note_gap(&mut self) {
-        self.gap = self.gap.or(Some(Gap { after: self.reached() }));
+    fn record_gap(&mut self) {
+        self.gap = self.gap.or(Some(Gap { after: self.end_position() }));
     }
 }
 
-/// All bytes of a file, and which of them the disk can't read. Those are zeros here, which no checksum matches.
+/// Returns a file's contents and its unreadable ranges. Those ranges are zero-filled, so they match no
+/// checksum.
 fn read_all(file: &dyn ReadFile) -> io::Result<(Vec<u8>, Vec<Range<usize>>)> {
     let mut bytes = vec![0; file.length()? as usize];
-    let is_read = |read: io::Result<()>| match read {
+    let is_readable = |result: io::Result<()>| match result {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(false),
-        read => read.map(|()| true),
+        result => result.map(|()| true),
     };
     let mut unreadable = Vec::new();
-    if !is_read(file.read_at(&mut bytes, 0))? {
-        for (number, piece) in bytes.chunks_mut(PIECE).enumerate() {
-            let at = number * PIECE;
-            if !is_read(file.read_at(piece, at as u64))? {
-                piece.fill(0);
-                unreadable.push(at..at + piece.len());
+    if !is_readable(file.read_at(&mut bytes, 0))? {
+        for (number, chunk) in bytes.chunks_mut(SECTOR_BYTES).enumerate() {
+            let offset = number * SECTOR_BYTES;
+            if !is_readable(file.read_at(chunk, offset as u64))? {
+                chunk.fill(0);
+                unreadable.push(offset..offset + chunk.len());
             }
         }
     }

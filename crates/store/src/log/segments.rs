@@ -1,6 +1,6 @@
-//! The log's files. New ones are prepared ahead of need: filled with zeros and synced, so that a commit writes
-//! over blocks that exist already, and its sync changes nothing but data. While commits are large, the zeros would cost
-//! more than that saves, so the blocks are only reserved.
+//! The log's segment files. New segments are zero-filled and synced in advance, so that a commit overwrites
+//! existing blocks and its sync needs no metadata update. With large commits, zero-filling costs more than it
+//! saves, so the blocks are only allocated.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -10,143 +10,152 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
 use crate::disk::{Disk, ReadFile, WriteFile};
 
-/// How many segments are ready ahead of need.
-const AHEAD: usize = 2;
-/// How many freed ones are kept at most. The others are removed.
-const MOST_READY: usize = 4;
-/// A store has about so many segments before they grow, up to the usual size. So a small one takes little room, and a
-/// new one is there at once.
-const PARTS: u64 = 8;
-/// The first segments have such a part of the usual size.
-const SMALLEST: u64 = 16;
-/// Zeros are written and synced in steps, so that they hold up nobody else's sync.
-const STEP: usize = 256 * 1024;
-/// Frames of this size on average are large.
-const LARGE: u64 = 256 * 1024;
+/// The number of spare segments to prepare in advance.
+const MIN_SPARES: usize = 2;
+/// Freed segments are recycled until there are this many spares. The rest are removed.
+const MAX_SPARES: usize = 4;
+/// A new segment's size is about the log's size divided by this, up to the maximum. A small store thus uses
+/// little space, and a new one opens quickly.
+const GROWTH_DIVISOR: u64 = 8;
+/// The smallest segment size is the maximum divided by this.
+const MIN_SIZE_DIVISOR: u64 = 16;
+/// Zeros are written and synced in chunks, to avoid delaying other syncs.
+const FILL_CHUNK_BYTES: usize = 256 * 1024;
+/// The average frame size at which new segments are no longer zero-filled.
+const LARGE_FRAME_BYTES: u64 = 256 * 1024;
 
-/// A segment for new frames.
+/// A segment that is open for writing.
 pub(super) struct Segment {
     pub(super) number: u64,
-    /// How many bytes are there to be written over.
-    pub(super) bytes: u64,
+    /// The preallocated size in bytes.
+    pub(super) capacity: u64,
     pub(super) file: Box<dyn WriteFile>,
 }
 
 pub(super) struct Segments {
     disk: Arc<dyn Disk>,
-    /// The usual size of a segment.
-    bytes: u64,
+    /// The maximum size of a regular segment.
+    max_bytes: u64,
     readers: RwLock<BTreeMap<u64, Arc<dyn ReadFile>>>,
     spares: Mutex<Spares>,
-    /// How many bytes all files have.
-    total: AtomicU64,
+    /// The combined size of all segment files.
+    total_bytes: AtomicU64,
     has_large_frames: AtomicBool,
-    /// Held while a segment is prepared, which takes its time.
-    preparing: Mutex<()>,
+    /// Held while preparing a segment, which is slow.
+    prepare_lock: Mutex<()>,
 }
 
 struct Spares {
     ready: VecDeque<Segment>,
-    /// The number of the next segment. None is used twice.
-    next: u64,
+    /// The next segment's number. Numbers are never reused.
+    next_number: u64,
 }
 
 impl Segments {
-    /// Opens all segments. New ones get numbers above `used` and those that exist.
-    pub(super) fn open(disk: Arc<dyn Disk>, bytes: u64, used: u64) -> io::Result<Self> {
-        let numbers = disk.names()?.into_iter().filter_map(|name| number(&name));
+    /// Opens all segments. New segments are numbered above both `last_used` and the existing ones.
+    pub(super) fn open(disk: Arc<dyn Disk>, max_bytes: u64, last_used: u64) -> io::Result<Self> {
+        let numbers = disk.list()?.into_iter().filter_map(|name| parse_name(&name));
         let readers: BTreeMap<u64, _> =
             numbers.map(|number| (number, disk.reader(&name(number)))).collect();
-        let next = readers.keys().next_back().copied().unwrap_or(0).max(used) + 1;
+        let next_number = readers.keys().next_back().copied().unwrap_or(0).max(last_used) + 1;
         let lengths = readers.values().map(|file| file.length());
-        let total = lengths.sum::<io::Result<u64>>()?.into();
-        let spares = Mutex::new(Spares { ready: VecDeque::new(), next });
-        let (readers, preparing) = (RwLock::new(readers), Mutex::new(()));
-        Ok(Self { disk, bytes, readers, spares, total, has_large_frames: false.into(), preparing })
+        let total_bytes = lengths.sum::<io::Result<u64>>()?.into();
+        let spares = Mutex::new(Spares { ready: VecDeque::new(), next_number });
+        let (readers, prepare_lock) = (RwLock::new(readers), Mutex::new(()));
+        Ok(Self {
+            disk,
+            max_bytes,
+            readers,
+            spares,
+            total_bytes,
+            has_large_frames: false.into(),
+            prepare_lock,
+        })
     }
 
-    /// A segment to read; none if it was freed.
+    /// Returns a reader for a segment, or `None` if it was freed.
     pub(super) fn get(&self, number: u64) -> Option<Arc<dyn ReadFile>> {
         self.readers.read().unwrap_or_else(PoisonError::into_inner).get(&number).cloned()
     }
 
-    /// The numbers of the segments in a range, in their order.
+    /// The segment numbers in `range`, in ascending order.
     pub(super) fn numbers(&self, range: impl RangeBounds<u64>) -> Vec<u64> {
         let readers = self.readers.read().unwrap_or_else(PoisonError::into_inner);
         readers.range(range).map(|(number, _)| *number).collect()
     }
 
-    /// Writes over a part of a segment.
-    pub(super) fn write_over(&self, number: u64, bytes: &[u8], at: u64) -> io::Result<()> {
+    /// Overwrites part of a segment and syncs it.
+    pub(super) fn overwrite(&self, number: u64, bytes: &[u8], offset: u64) -> io::Result<()> {
         let file = self.disk.open(&name(number))?;
-        file.write_at(bytes, at)?;
+        file.write_at(bytes, offset)?;
         file.sync()
     }
 
-    /// How many bytes of the disk the log uses, without what is ready for new frames.
+    /// The log's disk usage, excluding spare segments.
     pub(super) fn used_bytes(&self) -> u64 {
-        let ready = self.spares().ready.iter().map(|segment| segment.bytes).sum();
-        self.total.load(Ordering::Relaxed).saturating_sub(ready)
+        let spare_bytes = self.spares().ready.iter().map(|segment| segment.capacity).sum();
+        self.total_bytes.load(Ordering::Relaxed).saturating_sub(spare_bytes)
     }
 
     #[cfg(test)]
-    pub(super) fn total(&self) -> u64 {
-        self.total.load(Ordering::Relaxed)
+    pub(super) fn total_bytes(&self) -> u64 {
+        self.total_bytes.load(Ordering::Relaxed)
     }
 
     /// Whether segments should be prepared.
-    pub(super) fn are_short(&self) -> bool {
-        self.spares().ready.len() < AHEAD
+    pub(super) fn needs_spares(&self) -> bool {
+        self.spares().ready.len() < MIN_SPARES
     }
 
-    /// Makes a segment that nothing refers to ready for new frames, unless enough are ready. Its old frames
-    /// can't be taken for new ones, since their checksums cover its old number.
+    /// Recycles an unreferenced segment as a spare, or removes it if there are enough spares. Its stale
+    /// frames can't be mistaken for new ones, since their checksums cover the old segment number.
     pub(super) fn free(&self, number: u64) -> io::Result<()> {
-        let _alone = self.preparing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.prepare_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(old) = self.get(number) else { return Ok(()) };
         let bytes = old.length()?;
-        // Smaller ones are kept only where one would have to be created, since a start needs no room.
-        let most = if bytes < self.next_bytes() { AHEAD } else { MOST_READY };
-        if self.spares().ready.len() >= most || bytes > self.bytes {
+        // Keep an undersized segment only if one would otherwise have to be created, since starting must not
+        // need free space.
+        let max_spares = if bytes < self.next_size() { MIN_SPARES } else { MAX_SPARES };
+        if self.spares().ready.len() >= max_spares || bytes > self.max_bytes {
             self.disk.remove(&name(number))?;
-            self.changing().remove(&number);
-            self.total.fetch_sub(bytes, Ordering::Relaxed);
+            self.readers_mut().remove(&number);
+            self.total_bytes.fetch_sub(bytes, Ordering::Relaxed);
             return Ok(());
         }
-        let next = self.next_number();
-        self.disk.rename(&name(number), &name(next))?;
-        self.changing().remove(&number);
-        self.total.fetch_sub(bytes, Ordering::Relaxed);
-        let file = self.disk.sync_names().and_then(|()| self.disk.open(&name(next)));
-        self.add(next, bytes, file)
+        let new_number = self.next_number();
+        self.disk.rename(&name(number), &name(new_number))?;
+        self.readers_mut().remove(&number);
+        self.total_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        let file = self.disk.sync_dir().and_then(|()| self.disk.open(&name(new_number)));
+        self.add_spare(new_number, bytes, file)
     }
 
     /// The size of the next segment.
-    fn next_bytes(&self) -> u64 {
-        let part = self.total.load(Ordering::Relaxed) / PARTS;
-        part.next_power_of_two().clamp(self.bytes / SMALLEST, self.bytes)
+    fn next_size(&self) -> u64 {
+        let target = self.total_bytes.load(Ordering::Relaxed) / GROWTH_DIVISOR;
+        target.next_power_of_two().clamp(self.max_bytes / MIN_SIZE_DIVISOR, self.max_bytes)
     }
 
-    /// A segment with frames, to go on behind the last one.
+    /// Reopens a partly filled segment for appending.
     pub(super) fn reopen(&self, number: u64) -> io::Result<Segment> {
         let file = self.disk.open(&name(number))?;
-        Ok(Segment { number, bytes: self.disk.reader(&name(number)).length()?, file })
+        Ok(Segment { number, capacity: self.disk.reader(&name(number)).length()?, file })
     }
 
-    /// Makes room in a segment for a frame that is larger. What fails for want of room can be tried again.
-    pub(super) fn extend(&self, segment: &mut Segment, to: u64) -> io::Result<()> {
+    /// Grows a segment to fit an oversized frame. Can be retried if the disk is full.
+    pub(super) fn extend(&self, segment: &mut Segment, new_len: u64) -> io::Result<()> {
         let Some(file) = self.get(segment.number) else { return Ok(()) };
-        let before = file.length()?;
-        let filled = fill(&*segment.file, before, to);
-        self.total.fetch_add(file.length()?.saturating_sub(before), Ordering::Relaxed);
-        filled?;
-        segment.bytes = to;
+        let old_len = file.length()?;
+        let result = zero_fill(&*segment.file, old_len, new_len);
+        self.total_bytes.fetch_add(file.length()?.saturating_sub(old_len), Ordering::Relaxed);
+        result?;
+        segment.capacity = new_len;
         Ok(())
     }
 
-    /// Notes that a segment is full with so many frames and bytes.
-    pub(super) fn filled(&self, frames: u64, bytes: u64) {
-        self.has_large_frames.store(bytes >= frames * LARGE, Ordering::Relaxed);
+    /// Records the frame count and size of a full segment, which decide how the next ones are preallocated.
+    pub(super) fn on_segment_full(&self, frames: u64, bytes: u64) {
+        self.has_large_frames.store(bytes >= frames * LARGE_FRAME_BYTES, Ordering::Relaxed);
     }
 
     /// The next segment to write. Waits only if none is ready.
@@ -164,38 +173,43 @@ impl Segments {
         if self.spares().ready.is_empty() { self.prepare_one(1) } else { Ok(()) }
     }
 
-    /// Prepares segments until enough are ready. What fails for want of room can be tried again.
+    /// Prepares segments until there are enough spares. Can be retried if the disk is full.
     pub(super) fn prepare(&self) -> io::Result<()> {
-        while self.spares().ready.len() < AHEAD {
-            self.prepare_one(AHEAD)?;
+        while self.spares().ready.len() < MIN_SPARES {
+            self.prepare_one(MIN_SPARES)?;
         }
         Ok(())
     }
 
-    fn prepare_one(&self, most: usize) -> io::Result<()> {
-        let _alone = self.preparing.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.spares().ready.len() >= most {
+    fn prepare_one(&self, target_spares: usize) -> io::Result<()> {
+        let _guard = self.prepare_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.spares().ready.len() >= target_spares {
             return Ok(());
         }
-        let (number, bytes) = (self.next_number(), self.next_bytes());
-        self.add(number, bytes, self.create(number, bytes))
+        let (number, bytes) = (self.next_number(), self.next_size());
+        self.add_spare(number, bytes, self.create(number, bytes))
     }
 
     fn next_number(&self) -> u64 {
         let mut spares = self.spares();
-        spares.next += 1;
-        spares.next - 1
+        spares.next_number += 1;
+        spares.next_number - 1
     }
 
-    /// Keeps a segment that is ready. One that is not takes room and is of no use.
-    fn add(&self, number: u64, bytes: u64, file: io::Result<Box<dyn WriteFile>>) -> io::Result<()> {
+    /// Adds a prepared segment to the spares. If preparing it failed, removes the file to free its space.
+    fn add_spare(
+        &self,
+        number: u64,
+        capacity: u64,
+        file: io::Result<Box<dyn WriteFile>>,
+    ) -> io::Result<()> {
         let file = file.inspect_err(|_| {
-            // If it can't be removed, the next start does so.
+            // If this fails, the next start removes the file.
             let _ = self.disk.remove(&name(number));
         })?;
-        self.total.fetch_add(bytes, Ordering::Relaxed);
-        self.changing().insert(number, self.disk.reader(&name(number)));
-        self.spares().ready.push_back(Segment { number, bytes, file });
+        self.total_bytes.fetch_add(capacity, Ordering::Relaxed);
+        self.readers_mut().insert(number, self.disk.reader(&name(number)));
+        self.spares().ready.push_back(Segment { number, capacity, file });
         Ok(())
     }
 
@@ -205,13 +219,13 @@ impl Segments {
         if self.has_large_frames.load(Ordering::Relaxed) && file.allocate(bytes)? {
             file.sync()?;
         } else {
-            fill(&*file, 0, bytes)?;
+            zero_fill(&*file, 0, bytes)?;
         }
-        self.disk.sync_names()?;
+        self.disk.sync_dir()?;
         Ok(file)
     }
 
-    fn changing(&self) -> RwLockWriteGuard<'_, BTreeMap<u64, Arc<dyn ReadFile>>> {
+    fn readers_mut(&self) -> RwLockWriteGuard<'_, BTreeMap<u64, Arc<dyn ReadFile>>> {
         self.readers.write().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -220,12 +234,13 @@ impl Segments {
     }
 }
 
-/// Shortens a segment without frames by `bytes`, or removes it if it has no more. Returns how much was freed.
+/// Truncates an unused segment by `bytes`, or removes it if nothing would remain. Returns the number of bytes
+/// freed.
 pub(super) fn shrink(disk: &dyn Disk, number: u64, bytes: u64) -> io::Result<u64> {
     let length = disk.reader(&name(number)).length()?;
     if length <= bytes {
         disk.remove(&name(number))?;
-        disk.sync_names()?;
+        disk.sync_dir()?;
         return Ok(length);
     }
     let file = disk.open(&name(number))?;
@@ -235,14 +250,14 @@ pub(super) fn shrink(disk: &dyn Disk, number: u64, bytes: u64) -> io::Result<u64
 }
 
 /// Fills a part of a file with zeros, and syncs it.
-fn fill(file: &dyn WriteFile, from: u64, to: u64) -> io::Result<()> {
-    let zeros = vec![0; STEP.min(to.saturating_sub(from) as usize)];
-    let mut done = from;
-    while done < to {
-        let step = (to - done).min(zeros.len() as u64);
-        file.write_at(&zeros[..step as usize], done)?;
+fn zero_fill(file: &dyn WriteFile, from: u64, to: u64) -> io::Result<()> {
+    let zeros = vec![0; FILL_CHUNK_BYTES.min(to.saturating_sub(from) as usize)];
+    let mut offset = from;
+    while offset < to {
+        let chunk_len = (to - offset).min(zeros.len() as u64);
+        file.write_at(&zeros[..chunk_len as usize], offset)?;
         file.sync()?;
-        done += step;
+        offset += chunk_len;
     }
     Ok(())
 }
@@ -251,6 +266,6 @@ pub(crate) fn name(number: u64) -> String {
     format!("{number}.log")
 }
 
-fn number(name: &str) -> Option<u64> {
+fn parse_name(name: &str) -> Option<u64> {
     name.strip_suffix(".log")?.parse().ok()
 }

@@ -6,17 +6,17 @@ use super::*;
 use crate::disk::{Fault, SimulatedDisk};
 use crate::index::{Table, table_name, table_number};
 
-const SMALL: Sizes = Sizes {
+const SMALL_SIZES: Sizes = Sizes {
     segment: 64 << 10,
     memtable: 8 << 10,
-    logged: 1 << 20,
+    log_per_memtable: 1 << 20,
     table: 8 << 10,
     first_level: 32 << 10,
 };
 const OBJECTS: u16 = 3_000;
 
 fn open(dir: &Path) -> LogStore {
-    LogStore::open_with(dir, SMALL, false).expect("opens")
+    LogStore::open_with(dir, SMALL_SIZES, false).expect("opens")
 }
 
 fn value(number: u16) -> Bytes {
@@ -32,24 +32,25 @@ fn fill(store: &LogStore) {
         }
         store.write(&[batch]).expect("written");
     }
-    while store.engine.sealed() > 0 || store.engine.merge(false).expect("merged") {
+    while store.engine.sealed_count() > 0 || store.engine.merge(false).expect("merged") {
         thread::sleep(Duration::from_millis(5));
     }
 }
 
-fn everything() -> KeyRange {
+fn full_range() -> KeyRange {
     KeyRange { from: Bytes::new(), to: Bytes::new() }
 }
 
-/// Damages the table with the first keys. The newest ones may be hidden, since a start reads the log's end again.
-fn damage_a_table(dir: &Path) {
+/// Damages the table with the first keys. Damage to the newest keys could go unnoticed, since a start replays
+/// the log's tail.
+fn damage_first_table(dir: &Path) {
     let data = dir.join("data");
-    let folder = Folder::open(data.clone(), OPEN_FILES).expect("opens");
+    let disk = RealDisk::open(data.clone(), MAX_OPEN_FILES).expect("opens");
     let names =
         fs::read_dir(&data).expect("readable").map(|entry| entry.expect("readable").file_name());
     let numbers = names.filter_map(|name| table_number(&name.to_string_lossy()));
-    let tables = numbers.map(|number| Table::open(&folder, number).expect("whole"));
-    // Of a table and the one that it was merged into, the latter counts.
+    let tables = numbers.map(|number| Table::open(&disk, number).expect("whole"));
+    // If both a merge's input and its output exist, choose the output.
     let first = tables.min_by_key(|table| (table.first_key.clone(), Reverse(table.number)));
     let path = data.join(table_name(first.expect("a table").number));
     let mut content = fs::read(&path).expect("readable");
@@ -58,31 +59,37 @@ fn damage_a_table(dir: &Path) {
 }
 
 #[test]
-fn a_damaged_table_stops_the_store_and_marks_it_for_its_next_opening() {
+fn damaged_table_poisons_store_and_marks_it_suspect() {
     let dir = tempfile::tempdir().expect("a directory");
     fill(&open(dir.path()));
-    damage_a_table(dir.path());
+    damage_first_table(dir.path());
 
     let store = open(dir.path());
     let outcomes = (0..OBJECTS).map(|number| {
-        let found = store.get(Keyspace::Objects, &number.to_be_bytes());
-        assert!(found.clone().is_err() || found == Ok(Some(value(number))), "{number}: {found:?}");
-        found.is_ok()
+        let result = store.get(Keyspace::Objects, &number.to_be_bytes());
+        assert!(
+            result.clone().is_err() || result == Ok(Some(value(number))),
+            "{number}: {result:?}"
+        );
+        result.is_ok()
     });
-    let damaged = outcomes.filter(|is_whole| !is_whole).count();
-    assert!((1..100).contains(&damaged), "a block has a few dozen entries, not {damaged}");
-    let error = store.scan(Keyspace::Objects, &everything(), usize::MAX).expect_err("damaged");
+    let damaged_count = outcomes.filter(|is_intact| !is_intact).count();
+    assert!(
+        (1..100).contains(&damaged_count),
+        "a block has a few dozen entries, not {damaged_count}"
+    );
+    let error = store.scan(Keyspace::Objects, &full_range(), usize::MAX).expect_err("damaged");
     assert!(matches!(error, StoreError::Damaged(_)), "{error}");
     assert!(matches!(store.write(&[Batch::new()]), Err(StoreError::Poisoned(_))));
-    let why = suspect::get(dir.path()).expect("readable").expect("marked");
-    assert!(why.contains(".table is damaged"), "{why}");
+    let reason = suspect::get(dir.path()).expect("readable").expect("marked");
+    assert!(reason.contains(".table is damaged"), "{reason}");
 }
 
 #[test]
-fn damage_that_a_merge_meets_marks_the_store_too() {
+fn damage_found_by_merge_marks_store_suspect() {
     let dir = tempfile::tempdir().expect("a directory");
     fill(&open(dir.path()));
-    damage_a_table(dir.path());
+    damage_first_table(dir.path());
     let store = open(dir.path());
     let write = |number: u32| {
         let mut batch = Batch::new();
@@ -96,24 +103,24 @@ fn damage_that_a_merge_meets_marks_the_store_too() {
 }
 
 #[test]
-fn a_writer_that_finds_no_room_is_told_so_and_can_go_on_later() {
+fn write_fails_on_full_disk_and_succeeds_later() {
     let dir = tempfile::tempdir().expect("a directory");
     let disk = SimulatedDisk::new();
-    let (engine, _) = Engine::open(Arc::new(disk.clone()), SMALL, 7).expect("opens");
+    let (engine, _) = Engine::open(Arc::new(disk.clone()), SMALL_SIZES, 7).expect("opens");
     let engine = Arc::new(engine);
     let threads = Threads::start(&engine, dir.path()).expect("started");
     let write = |number: u16| {
         let mut batch = Batch::new();
         batch.put(Keyspace::Objects, number.to_be_bytes().to_vec().into(), vec![1; 9_000].into());
-        threads.wait_for_room(&engine, || engine.commit(std::slice::from_ref(&batch)))
+        threads.wait_for_space(&engine, || engine.commit(std::slice::from_ref(&batch)))
     };
     write(0).expect("written");
-    disk.fail_at(disk.calls() + 50, Fault::FullToNewData);
+    disk.fail_at(disk.calls() + 50, Fault::FullExceptOverwrites);
     let (number, error) =
         (1..).find_map(|number| Some((number, write(number).err()?))).expect("full");
     assert!(matches!(error, StoreError::Full(_)), "{error}");
     engine.health().expect("it waits for room");
-    disk.fail_at(u64::MAX, Fault::FullToNewData);
+    disk.fail_at(u64::MAX, Fault::FullExceptOverwrites);
     write(number).expect("there is room again");
     for number in 0..=number {
         assert!(engine.get(Keyspace::Objects, &number.to_be_bytes()).expect("read").is_some());
@@ -121,28 +128,29 @@ fn a_writer_that_finds_no_room_is_told_so_and_can_go_on_later() {
 }
 
 #[test]
-fn the_threads_of_an_idle_store_sleep() {
+fn idle_threads_sleep() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
     fill(&store);
     thread::sleep(Duration::from_millis(100));
-    let before = store.threads.changes();
+    let before = store.threads.generation();
     thread::sleep(Duration::from_millis(100));
-    let steps = store.threads.changes() - before;
-    assert!(steps < 20, "they woke each other {steps} times");
+    let wakeups = store.threads.generation() - before;
+    assert!(wakeups < 20, "they woke each other {wakeups} times");
 }
 
 #[test]
-fn the_space_of_deleted_objects_comes_back() {
+fn deleted_objects_are_reclaimed() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
     fill(&store);
-    let full = store.stats();
+    let full_stats = store.stats();
     // Values that the cleaner has moved count twice until their tables are merged.
-    assert!(full.approximate_objects >= OBJECTS.into(), "{full:?}");
-    store.drop_range(Keyspace::Objects, &everything()).expect("dropped");
-    let is_empty =
-        |now: StoreStats| now.disk_bytes <= full.disk_bytes / 4 && now.approximate_objects == 0;
+    assert!(full_stats.approximate_objects >= OBJECTS.into(), "{full_stats:?}");
+    store.drop_range(Keyspace::Objects, &full_range()).expect("dropped");
+    let is_empty = |stats: StoreStats| {
+        stats.disk_bytes <= full_stats.disk_bytes / 4 && stats.approximate_objects == 0
+    };
     while !is_empty(store.stats()) {
         store.reclaim();
         thread::sleep(Duration::from_millis(5));
@@ -150,18 +158,18 @@ fn the_space_of_deleted_objects_comes_back() {
 }
 
 #[test]
-fn a_retry_does_not_write_old_values_over_newer_ones() {
+fn retry_skips_committed_groups() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = LogStore::open(dir.path()).expect("opens");
-    // Each is a group of its own.
+    // Each batch is large enough to form its own group.
     let batches = [1, 2, 3].map(|byte| {
         let mut batch = Batch::new();
-        batch.put(Keyspace::Objects, vec![1].into(), vec![byte; MOST_AT_ONCE / 2 + 1].into());
+        batch.put(Keyspace::Objects, vec![1].into(), vec![byte; MAX_COMMIT_BYTES / 2 + 1].into());
         batch
     });
-    // As after a write that found no room for its third group.
+    // Simulate a write that ran out of space at its third group.
     store.write(&batches[..2]).expect("written");
-    *store.committed.lock().expect("not poisoned") = batches[..2].to_vec();
+    *store.committed_prefix.lock().expect("not poisoned") = batches[..2].to_vec();
     store.write(&batches).expect("written");
     assert_eq!(store.stats().syncs, 3);
     store.write(&batches).expect("written");
@@ -169,8 +177,8 @@ fn a_retry_does_not_write_old_values_over_newer_ones() {
 }
 
 #[test]
-fn a_commit_without_room_ends_although_the_threads_need_none() {
+fn commit_on_full_disk_times_out_with_idle_threads() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = LogStore::open(dir.path()).expect("opens");
-    assert!(matches!(store.write_by(|_| Ok(false)), Err(StoreError::Full(_))));
+    assert!(matches!(store.write_with(|_| Ok(false)), Err(StoreError::Full(_))));
 }

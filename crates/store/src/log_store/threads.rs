@@ -1,4 +1,4 @@
-//! The threads that work for the engine in the background.
+//! The engine's background threads.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,22 +12,24 @@ use stator_core::protocol::store::{Batch, StoreError};
 use crate::directory::suspect;
 use crate::engine::Engine;
 
-/// How often a thread without work looks for some.
-const IDLE: Duration = Duration::from_secs(1);
-/// After this time, a step that found no room on the disk is tried again.
-const AGAIN: Duration = Duration::from_millis(200);
-/// Between its pieces of work, the index rests for so many times as long, unless it is late. Otherwise it would keep
-/// processors busy for up to a second at a time, and requests waiting.
-const REST: u32 = 4;
-/// How long a writer waits for room.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// Between two reclaims. One that takes long is followed by a pause that is nine times as long.
-const RECLAIM_EVERY: Duration = Duration::from_secs(10);
+/// How often an idle thread polls for work.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay before retrying a step that ran out of disk space.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// After each chunk of work, the index thread sleeps this many times as long as the chunk took, unless it has
+/// a backlog. Otherwise it would hog a CPU for up to a second at a time and delay requests.
+const THROTTLE_FACTOR: u32 = 4;
+/// How long a writer waits for disk space.
+const DISK_FULL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The minimum delay between reclaims. After a slow reclaim, the delay is nine times its duration.
+const MIN_RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Freed bytes are worth a reclaim once they are so many, and half as many as the index has, which a reclaim rewrites.
+/// A reclaim starts once the freed bytes reach both this and half the size of the index, which it has to
+/// rewrite.
 const MIN_FREED_BYTES: u64 = 32 << 20;
 
-/// A reclaim ends once so much was written beside it. It would never catch up, and merges free the rest by themselves.
+/// A reclaim stops after this many bytes of concurrent writes. It would never catch up, and regular merges
+/// free the rest.
 const MAX_WRITTEN_BYTES: u64 = 256 << 20;
 
 pub(super) struct Threads {
@@ -41,68 +43,73 @@ struct Shared {
     state: Mutex<State>,
     changed: Condvar,
     /// How many bytes batches have freed and written since the last reclaim began.
-    freed: AtomicU64,
-    written: AtomicU64,
+    freed_bytes: AtomicU64,
+    written_bytes: AtomicU64,
 }
 
 #[derive(Default)]
 struct State {
-    ends: bool,
-    /// Counts what a waiting thread may have to look at.
-    changes: u64,
-    /// What the last step found no room for, until a step succeeds.
-    obstacle: Option<String>,
-    /// Since when all space that can be freed is being freed.
-    reclaims: Option<Instant>,
-    /// Whether the reclaim has yet to begin.
-    is_reclaim_new: bool,
+    is_stopping: bool,
+    /// Incremented on every change that a waiting thread may need to see.
+    generation: u64,
+    /// The most recent out-of-space error. Cleared when a step succeeds.
+    space_error: Option<String>,
+    /// When the current reclaim started, if one is in progress.
+    reclaim_started_at: Option<Instant>,
+    /// Whether the index thread has yet to pick up the current reclaim.
+    is_reclaim_pending: bool,
     next_reclaim: Option<Instant>,
-    /// Since when the index works without a rest; none if it should take none.
-    works: Option<Instant>,
+    /// When the index thread last resumed work, or `None` if it should not be throttled.
+    busy_since: Option<Instant>,
 }
 
 impl Threads {
     pub(super) fn start(engine: &Arc<Engine>, dir: &Path) -> io::Result<Self> {
         let mut threads = Self { dir: dir.to_owned(), shared: Arc::default(), handles: Vec::new() };
         let shared = Arc::clone(&threads.shared);
-        engine.rest_by(move || shared.rest());
+        engine.set_throttle(move || shared.throttle());
         threads.spawn("stator-log", engine, |engine, _| {
-            if engine.is_log_short() { engine.prepare().map(|()| true) } else { Ok(false) }
+            if engine.needs_spare_segments() {
+                engine.prepare_segments().map(|()| true)
+            } else {
+                Ok(false)
+            }
         })?;
         threads.spawn("stator-index", engine, |engine, shared| {
-            let freed = shared.freed.load(Ordering::Relaxed);
+            let freed = shared.freed_bytes.load(Ordering::Relaxed);
             if freed >= MIN_FREED_BYTES && freed >= engine.index_bytes() / 2 {
-                shared.lock().begin_reclaim();
+                shared.lock().start_reclaim();
             }
-            let (reclaims, is_new) = shared.reclaims();
+            let (is_reclaiming, is_new) = shared.poll_reclaim();
             if is_new {
-                shared.freed.store(0, Ordering::Relaxed);
-                shared.written.store(0, Ordering::Relaxed);
-                // Deletions free what they hide once they are in a table.
+                shared.freed_bytes.store(0, Ordering::Relaxed);
+                shared.written_bytes.store(0, Ordering::Relaxed);
+                // Deletions free the data that they shadow only after they are flushed.
                 engine.seal();
             }
-            shared.begin_step(engine.is_late() || reclaims);
-            let did_something = engine.work(reclaims)?;
-            if reclaims
-                && (!did_something || shared.written.load(Ordering::Relaxed) > MAX_WRITTEN_BYTES)
+            shared.start_step(engine.has_backlog() || is_reclaiming);
+            let made_progress = engine.maintain(is_reclaiming)?;
+            if is_reclaiming
+                && (!made_progress
+                    || shared.written_bytes.load(Ordering::Relaxed) > MAX_WRITTEN_BYTES)
             {
-                shared.end_reclaim();
+                shared.finish_reclaim();
             }
-            Ok(did_something)
+            Ok(made_progress)
         })?;
         Ok(threads)
     }
 
-    /// Ends the threads, and waits for them.
+    /// Stops and joins the threads.
     pub(super) fn stop(&mut self) {
-        self.shared.change(|state| state.ends = true);
+        self.shared.update(|state| state.is_stopping = true);
         for handle in self.handles.drain(..) {
-            // A thread that panicked has said so.
+            // The panic hook has already reported any panic.
             let _ = handle.join();
         }
     }
 
-    /// Runs a thread that takes steps for as long as there are any, then waits.
+    /// Spawns a thread that runs `step` while there is work, and sleeps otherwise.
     fn spawn(
         &mut self,
         name: &str,
@@ -112,20 +119,21 @@ impl Threads {
         let (engine, shared) = (Arc::clone(engine), Arc::clone(&self.shared));
         let dir = self.dir.clone();
         let run = move || {
-            let _stops = StopsIfPanicking(&engine);
+            let _guard = PanicGuard(&engine);
             loop {
-                let seen = shared.lock().changes;
-                if shared.lock().ends || engine.health().is_err() {
-                    return shared.change(|_| ());
+                let generation = shared.lock().generation;
+                if shared.lock().is_stopping || engine.health().is_err() {
+                    return shared.update(|_| ());
                 }
                 match step(&engine, &shared) {
-                    Ok(true) => shared.change(|state| state.obstacle = None),
-                    Ok(false) => shared.wait(IDLE, seen),
+                    Ok(true) => shared.update(|state| state.space_error = None),
+                    Ok(false) => shared.wait(POLL_INTERVAL, generation),
                     Err(error) => {
-                        // Closing the store waits for this thread, so that the next start finds the mark.
-                        suspect::note(&dir, &error);
-                        shared.lock().obstacle = Some(error.to_string());
-                        shared.pause();
+                        // Closing the store joins this thread, so the marker is written before the next
+                        // start.
+                        suspect::set_if_damaged(&dir, &error);
+                        shared.lock().space_error = Some(error.to_string());
+                        shared.back_off();
                     }
                 }
             }
@@ -134,78 +142,79 @@ impl Threads {
         Ok(())
     }
 
-    /// Waits while the background work is far behind. It is an error if the threads find no room for it.
-    pub(super) fn catch_up(&self, engine: &Engine) -> Result<(), StoreError> {
-        self.wait_until(engine, None, || Ok(!engine.is_behind()))
+    /// Blocks while maintenance is far behind. Fails if maintenance is out of disk space.
+    pub(super) fn wait_for_maintenance(&self, engine: &Engine) -> Result<(), StoreError> {
+        self.wait_until(engine, None, || Ok(!engine.should_stall_writes()))
     }
 
-    /// Repeats `commit` for a moment while it finds no room, since the threads may free some.
-    pub(super) fn wait_for_room(
+    /// Retries `commit` briefly while the disk is full, since maintenance may free some space.
+    pub(super) fn wait_for_space(
         &self,
         engine: &Engine,
         commit: impl Fn() -> Result<bool, StoreError>,
     ) -> Result<(), StoreError> {
-        // On a copy-on-write file system, a commit can lack room while the threads need none.
+        // On a copy-on-write file system, a commit can run out of space even though the threads report no
+        // error.
         self.wait_until(engine, Some("there is no room for a write to the log"), commit)
     }
 
-    /// Waits until `is_done`. Gives up if the threads or the caller have an obstacle.
+    /// Waits until `is_done`. Times out only if the threads or the caller are out of disk space.
     fn wait_until(
         &self,
         engine: &Engine,
-        own_obstacle: Option<&str>,
+        caller_error: Option<&str>,
         is_done: impl Fn() -> Result<bool, StoreError>,
     ) -> Result<(), StoreError> {
-        let began = Instant::now();
+        let start = Instant::now();
         loop {
-            let seen = self.shared.lock().changes;
+            let generation = self.shared.lock().generation;
             if is_done()? {
                 return Ok(());
             }
             engine.health()?;
-            let obstacle = self.shared.lock().obstacle.clone();
-            let obstacle = obstacle.or_else(|| own_obstacle.map(str::to_owned));
-            if let Some(why) = obstacle.filter(|_| began.elapsed() > PATIENCE) {
-                return Err(StoreError::Full(why));
+            let space_error = self.shared.lock().space_error.clone();
+            let space_error = space_error.or_else(|| caller_error.map(str::to_owned));
+            if let Some(reason) = space_error.filter(|_| start.elapsed() > DISK_FULL_TIMEOUT) {
+                return Err(StoreError::Full(reason));
             }
-            self.shared.wait(AGAIN, seen);
+            self.shared.wait(RETRY_INTERVAL, generation);
         }
     }
 
     /// Wakes the threads if a write has left them something to do.
     pub(super) fn wake(&self, engine: &Engine) {
-        if engine.sealed() > 0 || engine.is_log_short() {
-            self.shared.change(|_| ());
+        if engine.sealed_count() > 0 || engine.needs_spare_segments() {
+            self.shared.update(|_| ());
         }
     }
 
-    /// How often a thread was woken.
+    /// The number of wakeups so far.
     #[cfg(test)]
-    pub(super) fn changes(&self) -> u64 {
-        self.shared.lock().changes
+    pub(super) fn generation(&self) -> u64 {
+        self.shared.lock().generation
     }
 
-    /// Begins to free all space that can be freed, unless that was done a moment ago.
+    /// Starts freeing all reclaimable space, unless a reclaim ran recently.
     pub(super) fn reclaim(&self) {
-        self.shared.change(State::begin_reclaim);
+        self.shared.update(State::start_reclaim);
     }
 
     /// Counts committed batches towards the next reclaim.
-    pub(super) fn count(&self, batches: &[Batch]) {
+    pub(super) fn record_batches(&self, batches: &[Batch]) {
         self.shared
-            .freed
+            .freed_bytes
             .fetch_add(batches.iter().map(|batch| batch.freed_bytes).sum(), Ordering::Relaxed);
         self.shared
-            .written
+            .written_bytes
             .fetch_add(batches.iter().map(Batch::bytes).sum::<usize>() as u64, Ordering::Relaxed);
     }
 }
 
 impl State {
-    fn begin_reclaim(&mut self) {
+    fn start_reclaim(&mut self) {
         let now = Instant::now();
-        if self.reclaims.is_none() && self.next_reclaim.is_none_or(|next| next <= now) {
-            (self.reclaims, self.is_reclaim_new) = (Some(now), true);
+        if self.reclaim_started_at.is_none() && self.next_reclaim.is_none_or(|next| next <= now) {
+            (self.reclaim_started_at, self.is_reclaim_pending) = (Some(now), true);
         }
     }
 }
@@ -215,50 +224,56 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes the state, and wakes whoever waits.
-    fn change(&self, change: impl FnOnce(&mut State)) {
+    /// Updates the state and wakes all waiters.
+    fn update(&self, update: impl FnOnce(&mut State)) {
         let mut state = self.lock();
-        change(&mut state);
-        state.changes += 1;
+        update(&mut state);
+        state.generation += 1;
         drop(state);
         self.changed.notify_all();
     }
 
-    /// Waits until something has changed since `seen`, for `most` of the time.
-    fn wait(&self, most: Duration, seen: u64) {
-        let is_same = |state: &mut State| !state.ends && state.changes == seen;
-        drop(self.changed.wait_timeout_while(self.lock(), most, is_same));
+    /// Waits up to `timeout` for the state to advance past `generation`.
+    fn wait(&self, timeout: Duration, generation: u64) {
+        let is_unchanged = |state: &mut State| !state.is_stopping && state.generation == generation;
+        drop(self.changed.wait_timeout_while(self.lock(), timeout, is_unchanged));
     }
 
     /// Waits before a step is tried again.
-    fn pause(&self) {
-        drop(self.changed.wait_timeout_while(self.lock(), AGAIN, |state| !state.ends));
+    fn back_off(&self) {
+        drop(
+            self.changed
+                .wait_timeout_while(self.lock(), RETRY_INTERVAL, |state| !state.is_stopping),
+        );
     }
 
-    fn begin_step(&self, is_urgent: bool) {
-        self.lock().works = (!is_urgent).then(Instant::now);
+    fn start_step(&self, is_urgent: bool) {
+        self.lock().busy_since = (!is_urgent).then(Instant::now);
     }
 
-    /// Rests after a piece of work, unless the step is urgent.
-    fn rest(&self) {
+    /// Sleeps after a chunk of work, unless the step is urgent.
+    fn throttle(&self) {
         let state = self.lock();
-        let Some(since) = state.works else { return };
-        let may_rest = |state: &mut State| !state.ends && state.reclaims.is_none();
-        let rested = self.changed.wait_timeout_while(state, since.elapsed() * REST, may_rest);
-        drop(rested);
-        self.lock().works = Some(Instant::now());
+        let Some(since) = state.busy_since else { return };
+        let should_sleep =
+            |state: &mut State| !state.is_stopping && state.reclaim_started_at.is_none();
+        let guard =
+            self.changed.wait_timeout_while(state, since.elapsed() * THROTTLE_FACTOR, should_sleep);
+        drop(guard);
+        self.lock().busy_since = Some(Instant::now());
     }
 
-    /// Whether all space that can be freed should be, and whether that has just begun.
-    fn reclaims(&self) -> (bool, bool) {
+    /// Returns whether a reclaim is in progress, and whether it started since the last call.
+    fn poll_reclaim(&self) -> (bool, bool) {
         let mut state = self.lock();
-        (state.reclaims.is_some(), std::mem::take(&mut state.is_reclaim_new))
+        (state.reclaim_started_at.is_some(), std::mem::take(&mut state.is_reclaim_pending))
     }
 
-    fn end_reclaim(&self) {
+    fn finish_reclaim(&self) {
         let mut state = self.lock();
-        let took = state.reclaims.take().map_or(Duration::ZERO, |began| began.elapsed());
-        state.next_reclaim = Some(Instant::now() + RECLAIM_EVERY.max(9 * took));
+        let elapsed =
+            state.reclaim_started_at.take().map_or(Duration::ZERO, |start| start.elapsed());
+        state.next_reclaim = Some(Instant::now() + MIN_RECLAIM_INTERVAL.max(9 * elapsed));
     }
 }
 
@@ -268,10 +283,10 @@ impl Drop for Threads {
     }
 }
 
-/// Without this, writers would wait for ever for a thread that has panicked.
-struct StopsIfPanicking<'a>(&'a Engine);
+/// Poisons the store if its thread panics, so that writers don't wait forever.
+struct PanicGuard<'a>(&'a Engine);
 
-impl Drop for StopsIfPanicking<'_> {
+impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {
         if thread::panicking() {
             self.0.stop("a thread of the store panicked");

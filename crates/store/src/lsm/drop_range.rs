@@ -10,25 +10,25 @@ use stator_core::protocol::store::{KeyRange, Keyspace, StoreError};
 
 use super::{FjallStore, engine_error};
 use crate::range;
-use crate::salvage::just_after;
+use crate::salvage::next_key;
 
 /// Removals per engine batch. This bounds memory (keys have at most 2 KiB) and how long other writes
 /// wait, and is large enough that the sync between batches hardly matters.
 const KEYS_PER_BATCH: usize = 1024;
 
-/// Removes every key of `range`. A crash on the way leaves some of them.
+/// Removes every key in `range`. Not atomic: a crash may leave some keys behind.
 pub(super) fn drop_range(
     store: &FjallStore,
     keyspace: Keyspace,
     range: &KeyRange,
 ) -> Result<(), StoreError> {
-    let mut rest = range.clone();
+    let mut remaining = range.clone();
     loop {
-        let keys = some_keys(store, keyspace, &rest)?;
+        let keys = first_keys(store, keyspace, &remaining)?;
         let Some(last) = keys.last() else {
             return Ok(());
         };
-        rest.from = just_after(last);
+        remaining.from = next_key(last);
         let mut batch = OwnedWriteBatch::with_capacity(store.database.clone(), keys.len());
         for key in keys {
             batch.remove(store.keyspaces.get(keyspace), key);
@@ -38,7 +38,7 @@ pub(super) fn drop_range(
 }
 
 /// The first keys of `range`. Values are not read, so damaged ones can be removed too.
-fn some_keys(
+fn first_keys(
     store: &FjallStore,
     keyspace: Keyspace,
     range: &KeyRange,
@@ -46,7 +46,7 @@ fn some_keys(
     let Some(bounds) = range::bounds(range) else {
         return Ok(Vec::new());
     };
-    let found = store.keyspaces.get(keyspace).range::<Bytes, _>(bounds);
-    let keys = found.take(KEYS_PER_BATCH).map(|entry| entry.key().map(Bytes::from));
+    let entries = store.keyspaces.get(keyspace).range::<Bytes, _>(bounds);
+    let keys = entries.take(KEYS_PER_BATCH).map(|entry| entry.key().map(Bytes::from));
     keys.collect::<Result<_, _>>().map_err(|error| engine_error(&error))
 }

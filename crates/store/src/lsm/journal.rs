@@ -39,7 +39,7 @@ pub struct TornTail {
     pub bytes: u64,
 }
 
-/// What is wrong with the journals.
+/// An error from checking the journals.
 #[derive(Debug)]
 pub(super) enum JournalError {
     Io(io::Error),
@@ -53,7 +53,7 @@ impl From<io::Error> for JournalError {
     }
 }
 
-/// Checks all journals in `dir` and cuts off a torn end. Nobody else may have the journals open.
+/// Checks all journals in `dir` and truncates a torn tail. Requires exclusive access to the journals.
 pub(super) fn repair(dir: &Path) -> Result<Option<TornTail>, JournalError> {
     let mut journals = list(dir)?;
     let Some((_, newest)) = journals.pop() else {
@@ -62,27 +62,27 @@ pub(super) fn repair(dir: &Path) -> Result<Option<TornTail>, JournalError> {
     for (_, path) in &journals {
         // A journal is synced completely before the next one begins, so only the newest can have a torn
         // end.
-        if let Some(broken) = first_broken(path)? {
-            return Err(damaged(path, broken.at));
+        if let Some(broken_batch) = find_broken_batch(path)? {
+            return Err(damage_error(path, broken_batch.offset));
         }
     }
-    let Some(broken) = first_broken(&newest)? else {
+    let Some(broken_batch) = find_broken_batch(&newest)? else {
         return Ok(None);
     };
-    if broken.is_followed_by_whole_batch()? {
-        return Err(damaged(&newest, broken.at));
+    if broken_batch.is_followed_by_valid_batch()? {
+        return Err(damage_error(&newest, broken_batch.offset));
     }
     let file = OpenOptions::new().write(true).open(&newest)?;
-    file.set_len(broken.at)?;
+    file.set_len(broken_batch.offset)?;
     file.sync_all()?;
-    Ok(Some(TornTail { bytes: broken.rest.len() as u64 }))
+    Ok(Some(TornTail { bytes: broken_batch.rest.len() as u64 }))
 }
 
 /// The journals in `dir`, oldest first.
 pub(super) fn list(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut journals = Vec::new();
     for path in crate::file_system::entries(dir)? {
-        if let Some(number) = number(&path) {
+        if let Some(number) = parse_number(&path) {
             journals.push((number, path));
         }
     }
@@ -95,29 +95,29 @@ pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number}.jnl"))
 }
 
-fn number(path: &Path) -> Option<u64> {
+fn parse_number(path: &Path) -> Option<u64> {
     path.file_name()?.to_str()?.strip_suffix(".jnl")?.parse().ok()
 }
 
-fn damaged(path: &Path, at: u64) -> JournalError {
+fn damage_error(path: &Path, offset: u64) -> JournalError {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    JournalError::Damaged(format!("journal {name} is damaged at byte {at}, before its end"))
+    JournalError::Damaged(format!("journal {name} is damaged at byte {offset}, before its end"))
 }
 
 /// The first incomplete batch of a journal.
-struct Broken {
+struct BrokenBatch {
     /// The offset of the batch in bytes.
-    at: u64,
-    /// Everything from there on, without the preallocated zeros at the end.
+    offset: u64,
+    /// The rest of the file from `offset`, excluding the preallocated zeros at the end.
     rest: Vec<u8>,
 }
 
-impl Broken {
+impl BrokenBatch {
     /// Whether a complete batch follows this one. It may begin at any byte, since the lengths before it
     /// can't be trusted. Its checksum rules out a chance match.
-    fn is_followed_by_whole_batch(&self) -> io::Result<bool> {
-        for place in 1..self.rest.len() {
-            let mut candidate = &self.rest[place..];
+    fn is_followed_by_valid_batch(&self) -> io::Result<bool> {
+        for offset in 1..self.rest.len() {
+            let mut candidate = &self.rest[offset..];
             if looks_like_batch(candidate) && read_batch(&mut candidate)?.is_some() {
                 return Ok(true);
             }
@@ -126,28 +126,28 @@ impl Broken {
     }
 }
 
-/// Whether a batch start followed by an item is here. This spares the checksum for most positions.
+/// Whether `bytes` starts with a batch header and an item. This avoids computing a checksum at most offsets.
 fn looks_like_batch(bytes: &[u8]) -> bool {
     bytes[0] == START && matches!(bytes.get(START_LEN), Some(&(ITEM | CLEAR)))
 }
 
-/// Reads a journal up to its first incomplete batch; none if all batches are complete up to the
-/// preallocated zeros at the end.
-fn first_broken(path: &Path) -> io::Result<Option<Broken>> {
+/// Finds a journal's first incomplete batch. Returns `None` if only preallocated zeros follow the last
+/// complete one.
+fn find_broken_batch(path: &Path) -> io::Result<Option<BrokenBatch>> {
     let mut reader = BufReader::with_capacity(256 * 1024, File::open(path)?);
-    let mut at = 0;
+    let mut offset = 0;
     while let Some(length) = read_batch(&mut reader)? {
-        at += length;
+        offset += length;
     }
-    reader.seek(SeekFrom::Start(at))?;
+    reader.seek(SeekFrom::Start(offset))?;
     let rest = read_without_trailing_zeros(&mut reader)?;
-    Ok((!rest.is_empty()).then_some(Broken { at, rest }))
+    Ok((!rest.is_empty()).then_some(BrokenBatch { offset, rest }))
 }
 
 /// Reads to the end. Allocates memory only for the bytes before the trailing zeros.
 fn read_without_trailing_zeros(reader: &mut impl Read) -> io::Result<Vec<u8>> {
-    const CHUNK: usize = 64 * 1024;
-    let (mut chunk, zero_chunk) = (vec![0; CHUNK], vec![0; CHUNK]);
+    const CHUNK_BYTES: usize = 64 * 1024;
+    let (mut chunk, zero_chunk) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
     let mut rest = Vec::new();
     let mut zeros = 0;
     loop {
@@ -167,7 +167,7 @@ fn read_without_trailing_zeros(reader: &mut impl Read) -> io::Result<Vec<u8>> {
     }
 }
 
-/// The length of the complete batch at the start of `reader`; none if there is none.
+/// Returns the length of the batch at the start of `reader`, or `None` if it is incomplete.
 fn read_batch(reader: &mut impl Read) -> io::Result<Option<u64>> {
     match parse_batch(reader) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
@@ -176,14 +176,14 @@ fn read_batch(reader: &mut impl Read) -> io::Result<Option<u64>> {
 }
 
 fn parse_batch(reader: &mut impl Read) -> io::Result<Option<u64>> {
-    let mut input = Input { reader, length: 0, checksum: Xxh3::new() };
+    let mut input = ChecksumReader { reader, length: 0, checksum: Xxh3::new() };
     let [START, ..] = input.take::<1>()? else {
         return Ok(None);
     };
-    let items = u32::from_le_bytes(input.take()?);
+    let item_count = u32::from_le_bytes(input.take()?);
     let _sequence_number = u64::from_le_bytes(input.take()?);
     input.checksum.reset();
-    for _ in 0..items {
+    for _ in 0..item_count {
         if input.skip_item()?.is_none() {
             return Ok(None);
         }
@@ -192,19 +192,19 @@ fn parse_batch(reader: &mut impl Read) -> io::Result<Option<u64>> {
     let [END, ..] = input.take::<1>()? else {
         return Ok(None);
     };
-    let stored = u64::from_le_bytes(input.take()?);
-    let whole = stored == checksum && &input.take::<4>()? == TRAILER;
-    Ok(whole.then_some(input.length))
+    let stored_checksum = u64::from_le_bytes(input.take()?);
+    let is_valid = stored_checksum == checksum && &input.take::<4>()? == TRAILER;
+    Ok(is_valid.then_some(input.length))
 }
 
 /// Counts and checksums the bytes that are read.
-struct Input<'a, R> {
+struct ChecksumReader<'a, R> {
     reader: &'a mut R,
     length: u64,
     checksum: Xxh3,
 }
 
-impl<R: Read> Input<'_, R> {
+impl<R: Read> ChecksumReader<'_, R> {
     fn take<const N: usize>(&mut self) -> io::Result<[u8; N]> {
         let mut bytes = [0; N];
         self.reader.read_exact(&mut bytes)?;
@@ -213,15 +213,15 @@ impl<R: Read> Input<'_, R> {
         Ok(bytes)
     }
 
-    /// Skips one item; none if there is no item here.
+    /// Skips one item. Returns `None` if the input doesn't start with one.
     fn skip_item(&mut self) -> io::Result<Option<()>> {
         match self.take::<1>()? {
             [ITEM] => {
                 let _type_compression_keyspace = self.take::<10>()?;
-                let key = u16::from_le_bytes(self.take()?);
-                let _value = u32::from_le_bytes(self.take()?);
-                let stored = u32::from_le_bytes(self.take()?);
-                self.skip(u64::from(key) + u64::from(stored))?;
+                let key_len = u16::from_le_bytes(self.take()?);
+                let _value_len = u32::from_le_bytes(self.take()?);
+                let stored_len = u32::from_le_bytes(self.take()?);
+                self.skip(u64::from(key_len) + u64::from(stored_len))?;
             }
             [CLEAR] => {
                 let _keyspace = self.take::<8>()?;
@@ -231,15 +231,15 @@ impl<R: Read> Input<'_, R> {
         Ok(Some(()))
     }
 
-    /// Skips bytes in small pieces, since a length from a torn batch is not worth an allocation.
+    /// Skips bytes in small chunks, since a length from a torn batch can't be trusted for an allocation.
     fn skip(&mut self, mut length: u64) -> io::Result<()> {
-        let mut piece = [0; 4096];
+        let mut chunk = [0; 4096];
         while length > 0 {
-            let next = piece.len().min(length as usize);
-            self.reader.read_exact(&mut piece[..next])?;
-            self.checksum.update(&piece[..next]);
-            self.length += next as u64;
-            length -= next as u64;
+            let chunk_len = chunk.len().min(length as usize);
+            self.reader.read_exact(&mut chunk[..chunk_len])?;
+            self.checksum.update(&chunk[..chunk_len]);
+            self.length += chunk_len as u64;
+            length -= chunk_len as u64;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The memory, disk space and threads that the engine on disk may use.
+//! Memory, disk space and thread limits for fjall.
 
 use stator_core::protocol::store::Keyspace;
 
@@ -7,7 +7,7 @@ const MIB: u64 = 1024 * 1024;
 /// Settings of a [`FjallStore`](super::FjallStore). The defaults suit a node that uses at most 64 MiB of
 /// memory when idle.
 ///
-/// `write_buffer_bytes` and `separate_values_from` are fixed when a store is created: an existing store
+/// `write_buffer_bytes` and `separation_threshold` are fixed when a store is created: an existing store
 /// keeps its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FjallSettings {
@@ -17,16 +17,16 @@ pub struct FjallSettings {
     /// journals alive. More space makes a start after a crash slower. At least
     /// [`Self::MIN_JOURNAL_BYTES`] is used.
     pub max_journal_bytes: u64,
-    /// Memory that gathers writes to objects before they are written out as a table, in bytes. Hints and
-    /// the node's own records take up to a quarter of this each.
+    /// The size of the objects' write buffer, in bytes. Hints and the node's own records each use up to a
+    /// quarter of this in addition.
     pub write_buffer_bytes: u64,
     /// Values of at least this many bytes, including their checksum, are written once to a value log,
     /// and not rewritten by each compaction.
-    pub separate_values_from: u32,
+    pub separation_threshold: u32,
     /// Threads that write tables and compact them, at least one.
     pub workers: usize,
-    /// How many tables and files of large values stay open after they were read.
-    pub open_files: usize,
+    /// The maximum number of table and value log files kept open.
+    pub max_open_files: usize,
 }
 
 impl FjallSettings {
@@ -48,14 +48,14 @@ impl Default for FjallSettings {
         Self {
             cache_bytes: 32 * MIB,
             max_journal_bytes: 128 * MIB,
-            // See `GATHERED_TABLES`. Twice as much would save little more.
+            // See `L0_THRESHOLD`. Doubling this would gain little.
             write_buffer_bytes: 32 * MIB,
             // Measured with 219,000 puts of 1 KiB: 2.4 KB are written for each, against 3.9 KB (growing
             // with the store) if values go through compaction. A get takes 1 to 2 us more CPU. Smaller
             // values gain little over the pointer that replaces them.
-            separate_values_from: 1024,
+            separation_threshold: 1024,
             workers: 1,
-            open_files: 900,
+            max_open_files: 900,
         }
     }
 }

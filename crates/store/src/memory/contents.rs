@@ -8,20 +8,20 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use stator_core::protocol::store::{Batch, Keyspace, StoreError, WriteOp};
 
+use crate::keyspaces::PerKeyspace;
 use crate::range::Bounds;
 use crate::record;
-use crate::spaces::PerKeyspace;
 
 /// Records in key order.
 pub(super) type Map = BTreeMap<Bytes, Bytes>;
 
-/// How many removals of a dropped range form one batch. The engine on disk also drops a range in bounded
-/// batches, so a crash may leave it half dropped. A small bound lets the simulator meet that case.
-const DROP_BATCH: usize = 16;
+/// The number of deletes per batch when dropping a range. The disk engines also use batches, so a crash may
+/// leave a range half dropped. A small size lets the simulator hit that case.
+const DROP_BATCH_KEYS: usize = 16;
 
 /// The previous record of a key with an unsynced change.
 #[derive(Debug)]
-struct Before {
+struct UndoEntry {
     keyspace: Keyspace,
     key: Bytes,
     record: Option<Bytes>,
@@ -30,14 +30,14 @@ struct Before {
 #[derive(Debug, Default)]
 pub(super) struct Contents {
     maps: PerKeyspace<Map>,
-    /// For each batch since the last sync, in order, what its changes replaced.
-    unsynced: Vec<Vec<Before>>,
+    /// The undo entries of each unsynced batch, oldest first.
+    unsynced: Vec<Vec<UndoEntry>>,
     /// The size of all keys and records.
     bytes: u64,
-    /// The number of openings. Stores of earlier openings are closed.
-    opening: u64,
+    /// Incremented on each open, which closes the stores of earlier generations.
+    generation: u64,
     sync_fault: Option<String>,
-    full: Option<String>,
+    full_error: Option<String>,
 }
 
 impl Contents {
@@ -49,29 +49,29 @@ impl Contents {
         self.bytes
     }
 
-    pub(super) const fn unsynced(&self) -> usize {
+    pub(super) const fn unsynced_batches(&self) -> usize {
         self.unsynced.len()
     }
 
-    /// Closes the store of the previous opening and starts the next.
-    pub(super) fn next_opening(&mut self) -> u64 {
-        self.opening += 1;
-        self.opening
+    /// Starts a new generation, closing any open store.
+    pub(super) fn next_generation(&mut self) -> u64 {
+        self.generation += 1;
+        self.generation
     }
 
-    pub(super) fn check_opening(&self, opening: u64) -> Result<(), StoreError> {
-        if self.opening == opening {
+    pub(super) fn check_generation(&self, generation: u64) -> Result<(), StoreError> {
+        if self.generation == generation {
             return Ok(());
         }
         Err(StoreError::Engine("this store was closed by a crash or opened again".into()))
     }
 
     pub(super) fn check_space(&self) -> Result<(), String> {
-        self.full.clone().map_or(Ok(()), Err)
+        self.full_error.clone().map_or(Ok(()), Err)
     }
 
     pub(super) fn set_full(&mut self, cause: Option<String>) {
-        self.full = cause;
+        self.full_error = cause;
     }
 
     pub(super) fn set_sync_fault(&mut self, cause: String) {
@@ -81,24 +81,24 @@ impl Contents {
     /// Applies one batch. It is visible at once, but not synced.
     pub(super) fn apply(&mut self, batch: Batch) {
         let ops = batch.into_ops();
-        let before = ops.into_iter().map(|op| self.change(op)).collect();
-        self.unsynced.push(before);
+        let undo = ops.into_iter().map(|op| self.apply_op(op)).collect();
+        self.unsynced.push(undo);
     }
 
     /// Removes every key within `bounds`, in bounded batches.
     pub(super) fn drop_range(&mut self, keyspace: Keyspace, bounds: Bounds) {
-        let found = self.map(keyspace).range::<Bytes, _>(bounds);
-        let keys: Vec<Bytes> = found.map(|(key, _)| key.clone()).collect();
-        for some in keys.chunks(DROP_BATCH) {
+        let records = self.map(keyspace).range::<Bytes, _>(bounds);
+        let keys: Vec<Bytes> = records.map(|(key, _)| key.clone()).collect();
+        for chunk in keys.chunks(DROP_BATCH_KEYS) {
             let mut batch = Batch::new();
-            for key in some {
+            for key in chunk {
                 batch.delete(keyspace, key.clone());
             }
             self.apply(batch);
         }
     }
 
-    /// Makes everything written so far survive a crash, unless a fault was planted.
+    /// Makes all writes durable, unless a fault was injected.
     pub(super) fn sync(&mut self) -> Result<(), String> {
         if let Some(cause) = self.sync_fault.take() {
             return Err(cause);
@@ -107,25 +107,25 @@ impl Contents {
         Ok(())
     }
 
-    /// Undoes unsynced batches, newest first, until `kept` are left. Those are on the disk from now on.
-    pub(super) fn lose_unsynced(&mut self, kept: usize) {
-        while self.unsynced.len() > kept {
+    /// Rolls back all but the first `keep_count` unsynced batches, which become durable.
+    pub(super) fn lose_unsynced(&mut self, keep_count: usize) {
+        while self.unsynced.len() > keep_count {
             let batch = self.unsynced.pop().unwrap_or_default();
-            for before in batch.into_iter().rev() {
-                self.set(before.keyspace, before.key, before.record);
+            for undo in batch.into_iter().rev() {
+                self.set(undo.keyspace, undo.key, undo.record);
             }
         }
         self.unsynced.clear();
     }
 
-    /// A copy of what a crash would leave if it kept nothing unsynced.
+    /// Returns a copy of the synced data only.
     pub(super) fn synced_maps(&self) -> PerKeyspace<Map> {
         let mut maps = self.maps.clone();
-        for before in self.unsynced.iter().rev().flat_map(|batch| batch.iter().rev()) {
-            let map = maps.get_mut(before.keyspace);
-            match before.record.clone() {
-                Some(record) => map.insert(before.key.clone(), record),
-                None => map.remove(&before.key),
+        for undo in self.unsynced.iter().rev().flat_map(|batch| batch.iter().rev()) {
+            let map = maps.get_mut(undo.keyspace);
+            match undo.record.clone() {
+                Some(record) => map.insert(undo.key.clone(), record),
+                None => map.remove(&undo.key),
             };
         }
         maps
@@ -148,7 +148,7 @@ impl Contents {
         Some(())
     }
 
-    fn change(&mut self, op: WriteOp) -> Before {
+    fn apply_op(&mut self, op: WriteOp) -> UndoEntry {
         let (keyspace, key, record) = match op {
             WriteOp::Put { keyspace, key, value } => {
                 let sealed = record::seal(keyspace, &key, &value);
@@ -157,7 +157,7 @@ impl Contents {
             WriteOp::Delete { keyspace, key } => (keyspace, key, None),
         };
         let replaced = self.set(keyspace, key.clone(), record);
-        Before { keyspace, key, record: replaced }
+        UndoEntry { keyspace, key, record: replaced }
     }
 
     /// Sets or removes one key and returns its previous record.

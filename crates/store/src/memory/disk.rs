@@ -1,7 +1,6 @@
-//! The memory disk: what remains of a memory store when its process has died, and the faults that it can
-//! suffer.
+//! The memory disk, which outlives a memory store's simulated process and supports fault injection.
 //!
-//! Every fault is determined by its arguments. The simulator draws them from its seed.
+//! Faults are deterministic. The simulator derives their arguments from its seed.
 
 use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 
@@ -9,7 +8,7 @@ use stator_core::protocol::store::Keyspace;
 
 use super::MemoryStore;
 use super::contents::{Contents, Map};
-use crate::spaces::PerKeyspace;
+use crate::keyspaces::PerKeyspace;
 
 /// A disk in memory. Clones are cheap handles to the same disk, which lives as long as any of them or a
 /// store opened on it.
@@ -18,8 +17,7 @@ pub struct MemoryDisk {
     contents: Arc<RwLock<Contents>>,
 }
 
-/// A backup: what a disk would have held if it had crashed at that moment. Cheap to make, since keys and
-/// values are shared, not copied.
+/// A backup of a disk's synced data. Cheap to create, since keys and values are shared, not copied.
 #[derive(Clone, Debug)]
 pub struct MemorySnapshot {
     maps: PerKeyspace<Map>,
@@ -34,26 +32,25 @@ impl MemoryDisk {
     /// Opens the disk, as a starting process does. An earlier store on it is closed without losing
     /// anything; crash the disk first to lose unsynced data.
     pub fn open(&self) -> MemoryStore {
-        let opening = self.contents().next_opening();
-        MemoryStore::on(Arc::clone(&self.contents), opening)
+        let generation = self.contents().next_generation();
+        MemoryStore::from_contents(Arc::clone(&self.contents), generation)
     }
 
     /// How many batches were written since the last sync.
     pub fn unsynced_batches(&self) -> usize {
-        self.contents().unsynced()
+        self.contents().unsynced_batches()
     }
 
-    /// Simulates a power failure. The first `unsynced_batches_kept` unsynced batches reached the disk,
-    /// and all later ones are lost, as a journal with a torn end keeps complete batches up to the tear.
-    /// The open store is closed.
+    /// Simulates a power failure and closes the open store. As with a torn journal, the first
+    /// `unsynced_batches_kept` unsynced batches survive and the rest are lost.
     pub fn crash_keeping(&self, unsynced_batches_kept: usize) {
         let mut contents = self.contents();
         contents.lose_unsynced(unsynced_batches_kept);
-        contents.next_opening();
+        contents.next_generation();
     }
 
-    /// Damages a stored record, so that each read of it is an error until the key is written again. None
-    /// if there is no such key.
+    /// Damages a stored record, so that reads fail until the key is overwritten. Returns `None` if the key
+    /// doesn't exist.
     pub fn corrupt(&self, keyspace: Keyspace, key: &[u8]) -> Option<()> {
         self.contents().corrupt(keyspace, key)
     }
@@ -67,30 +64,29 @@ impl MemoryDisk {
     pub fn restore(&self, snapshot: &MemorySnapshot) {
         let mut contents = self.contents();
         contents.replace(snapshot.maps.clone());
-        contents.next_opening();
+        contents.next_generation();
     }
 
     /// Loses everything, as if the disk was replaced by an empty one. The open store is closed.
     pub fn wipe(&self) {
         let mut contents = self.contents();
         contents.replace(PerKeyspace::default());
-        contents.next_opening();
+        contents.next_generation();
     }
 
-    /// Makes the next sync fail. The next [`Self::crash_keeping`] decides what of the unsynced data is
-    /// lost.
+    /// Makes the next sync fail. The next [`Self::crash_keeping`] decides how much unsynced data is lost.
     pub fn fail_next_sync(&self) {
         self.contents().set_sync_fault("input/output error".into());
     }
 
-    /// Fills the disk: writes fail until [`Self::set_free`].
+    /// Fills the disk: writes fail until [`Self::clear_full`].
     pub fn set_full(&self) {
         self.contents().set_full(Some("no space left on device".into()));
     }
 
     /// Frees space. A store that failed to write in the meantime stays poisoned and must be opened
     /// again.
-    pub fn set_free(&self) {
+    pub fn clear_full(&self) {
         self.contents().set_full(None);
     }
 

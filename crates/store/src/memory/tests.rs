@@ -1,15 +1,15 @@
 use super::*;
 
-const SPACE: Keyspace = Keyspace::Objects;
+const KEYSPACE: Keyspace = Keyspace::Objects;
 
 fn put(key: &'static str, value: &'static str) -> Batch {
     let mut batch = Batch::new();
-    batch.put(SPACE, key.into(), value.into());
+    batch.put(KEYSPACE, key.into(), value.into());
     batch
 }
 
 fn get(store: &MemoryStore, key: &str) -> Option<String> {
-    let value = store.get(SPACE, key.as_bytes()).expect("readable");
+    let value = store.get(KEYSPACE, key.as_bytes()).expect("readable");
     value.map(|value| String::from_utf8(value.to_vec()).expect("text"))
 }
 
@@ -20,14 +20,14 @@ fn disk_with_unsynced_tail() -> MemoryDisk {
     store.write(&[put("a", "0")]).expect("written");
     store.sync().expect("synced");
     let mut third = put("c", "3");
-    third.delete(SPACE, "b".into());
+    third.delete(KEYSPACE, "b".into());
     store.write(&[put("a", "1"), put("b", "2")]).expect("written");
     store.write(&[third]).expect("written");
     disk
 }
 
 #[test]
-fn unsynced_batches_are_visible_at_once() {
+fn unsynced_batches_are_visible() {
     let disk = MemoryDisk::new();
     let store = disk.open();
     store.write(&[put("a", "0")]).expect("written");
@@ -36,27 +36,27 @@ fn unsynced_batches_are_visible_at_once() {
 }
 
 #[test]
-fn a_crash_keeps_the_batches_it_is_told_to_keep_and_no_part_of_another() {
-    let after = [
+fn crash_keeps_exactly_requested_batches() {
+    let cases = [
         (0, [Some("0"), None, None]),
         (1, [Some("1"), None, None]),
         (2, [Some("1"), Some("2"), None]),
         (3, [Some("1"), None, Some("3")]),
         (9, [Some("1"), None, Some("3")]),
     ];
-    for (kept, expected) in after {
+    for (keep_count, expected) in cases {
         let disk = disk_with_unsynced_tail();
         assert_eq!(disk.unsynced_batches(), 3);
-        disk.crash_keeping(kept);
+        disk.crash_keeping(keep_count);
         let store = disk.open();
-        let found = ["a", "b", "c"].map(|key| get(&store, key));
-        assert_eq!(found, expected.map(|value| value.map(str::to_owned)), "kept {kept}");
+        let actual = ["a", "b", "c"].map(|key| get(&store, key));
+        assert_eq!(actual, expected.map(|value| value.map(str::to_owned)), "kept {keep_count}");
         assert_eq!(disk.unsynced_batches(), 0);
     }
 }
 
 #[test]
-fn a_second_crash_does_not_take_what_the_first_one_kept() {
+fn batches_kept_by_crash_are_durable() {
     let disk = disk_with_unsynced_tail();
     disk.crash_keeping(2);
     disk.crash_keeping(0);
@@ -64,14 +64,14 @@ fn a_second_crash_does_not_take_what_the_first_one_kept() {
 }
 
 #[test]
-fn a_batch_that_changes_a_key_twice_is_undone_whole() {
+fn batch_with_repeated_key_is_fully_undone() {
     let disk = MemoryDisk::new();
     let store = disk.open();
     store.write(&[put("a", "0")]).expect("written");
     store.sync().expect("synced");
-    let mut twice = put("a", "1");
-    twice.append(put("a", "2"));
-    store.write(&[twice]).expect("written");
+    let mut batch = put("a", "1");
+    batch.append(put("a", "2"));
+    store.write(&[batch]).expect("written");
     let backup = disk.snapshot();
     disk.crash_keeping(0);
     assert_eq!(get(&disk.open(), "a").as_deref(), Some("0"));
@@ -80,18 +80,18 @@ fn a_batch_that_changes_a_key_twice_is_undone_whole() {
 }
 
 #[test]
-fn a_crashed_store_answers_no_call() {
+fn crashed_store_fails_all_calls() {
     let disk = MemoryDisk::new();
     let store = disk.open();
     disk.crash_keeping(0);
-    assert!(store.get(SPACE, b"a").is_err());
+    assert!(store.get(KEYSPACE, b"a").is_err());
     assert!(store.write(&[put("a", "1")]).is_err());
     assert!(store.sync().is_err());
     assert_eq!(get(&disk.open(), "a"), None);
 }
 
 #[test]
-fn a_backup_holds_what_was_synced_and_comes_back_whole() {
+fn snapshot_restores_only_synced_data() {
     let disk = disk_with_unsynced_tail();
     let backup = disk.snapshot();
     disk.restore(&backup);
@@ -107,7 +107,7 @@ fn a_backup_holds_what_was_synced_and_comes_back_whole() {
 }
 
 #[test]
-fn a_wiped_disk_is_empty() {
+fn wiped_disk_is_empty() {
     let disk = disk_with_unsynced_tail();
     disk.wipe();
     let store = disk.open();
@@ -116,16 +116,16 @@ fn a_wiped_disk_is_empty() {
 }
 
 #[test]
-fn a_damaged_record_is_an_error_until_it_is_written_again() {
+fn damaged_record_fails_until_overwritten() {
     let disk = MemoryDisk::new();
     let store = disk.open();
     store.write(&[put("a", ""), put("b", "1")]).expect("written");
-    assert_eq!(disk.corrupt(SPACE, b"none"), None);
-    assert_eq!(disk.corrupt(SPACE, b"a"), Some(()));
-    let error = store.get(SPACE, b"a").expect_err("damaged");
-    assert_eq!(error, StoreError::Corrupt { keyspace: SPACE, key: "61".into() });
+    assert_eq!(disk.corrupt(KEYSPACE, b"none"), None);
+    assert_eq!(disk.corrupt(KEYSPACE, b"a"), Some(()));
+    let error = store.get(KEYSPACE, b"a").expect_err("damaged");
+    assert_eq!(error, StoreError::Corrupt { keyspace: KEYSPACE, key: "61".into() });
     let range = KeyRange { from: "".into(), to: "".into() };
-    let items = store.scan(SPACE, &range, 10).expect("scanned");
+    let items = store.scan(KEYSPACE, &range, 10).expect("scanned");
     assert!(items[0].value.is_err());
     assert!(items[1].value.is_ok());
     store.write(&[put("a", "2")]).expect("written");
@@ -141,8 +141,8 @@ fn fsync_errors_are_not_retried() {
     assert!(matches!(store.sync(), Err(StoreError::Engine(_))));
     assert!(matches!(store.sync(), Err(StoreError::Poisoned(_))));
     assert!(matches!(store.write(&[put("b", "1")]), Err(StoreError::Poisoned(_))));
-    let all = KeyRange { from: "".into(), to: "".into() };
-    assert!(matches!(store.drop_range(SPACE, &all), Err(StoreError::Poisoned(_))));
+    let full_range = KeyRange { from: "".into(), to: "".into() };
+    assert!(matches!(store.drop_range(KEYSPACE, &full_range), Err(StoreError::Poisoned(_))));
     assert_eq!(get(&store, "a").as_deref(), Some("1"));
     disk.crash_keeping(0);
     let store = disk.open();
@@ -151,12 +151,12 @@ fn fsync_errors_are_not_retried() {
 }
 
 #[test]
-fn a_full_disk_poisons_the_store_that_wrote_and_writes_nothing() {
+fn write_to_full_disk_poisons_store() {
     let disk = MemoryDisk::new();
     let store = disk.open();
     disk.set_full();
     assert!(matches!(store.write(&[put("a", "1")]), Err(StoreError::Engine(_))));
-    disk.set_free();
+    disk.clear_full();
     assert!(matches!(store.write(&[put("a", "1")]), Err(StoreError::Poisoned(_))));
     let store = disk.open();
     assert_eq!(get(&store, "a"), None);
@@ -164,24 +164,24 @@ fn a_full_disk_poisons_the_store_that_wrote_and_writes_nothing() {
 }
 
 #[test]
-fn a_dropped_range_may_be_half_dropped_after_a_crash() {
+fn crash_may_leave_range_half_dropped() {
     let disk = MemoryDisk::new();
     let store = disk.open();
     let mut batch = Batch::new();
     for number in 0..40_u8 {
-        batch.put(SPACE, vec![number].into(), Bytes::new());
+        batch.put(KEYSPACE, vec![number].into(), Bytes::new());
     }
     store.write(&[batch]).expect("written");
     store.sync().expect("synced");
-    let all = KeyRange { from: Bytes::new(), to: Bytes::new() };
-    store.drop_range(SPACE, &all).expect("dropped");
+    let full_range = KeyRange { from: Bytes::new(), to: Bytes::new() };
+    store.drop_range(KEYSPACE, &full_range).expect("dropped");
     assert_eq!(disk.unsynced_batches(), 3);
     disk.crash_keeping(1);
-    assert_eq!(disk.open().scan(SPACE, &all, 100).expect("scanned").len(), 24);
+    assert_eq!(disk.open().scan(KEYSPACE, &full_range, 100).expect("scanned").len(), 24);
 }
 
 #[test]
-fn the_byte_count_follows_changes_and_their_undoing() {
+fn byte_count_tracks_writes_and_rollback() {
     let disk = disk_with_unsynced_tail();
     let store = disk.open();
     assert_eq!(store.stats().disk_bytes, 2 * (1 + 4 + 1));

@@ -7,7 +7,7 @@ use proptest::{prop_assert_eq, prop_oneof, strategy::Just, strategy::Strategy};
 use super::*;
 
 #[test]
-fn the_successor_of_a_prefix() {
+fn successor_increments_last_non_ff_byte() {
     assert_eq!(successor(b"a").as_deref(), Some(&b"b"[..]));
     assert_eq!(successor(b"a\xff\xff").as_deref(), Some(&b"b"[..]));
     assert_eq!(successor(b"a\xff\x00").as_deref(), Some(&b"a\xff\x01"[..]));
@@ -16,7 +16,7 @@ fn the_successor_of_a_prefix() {
 }
 
 #[test]
-fn a_range_that_ends_before_it_begins_is_empty() {
+fn inverted_range_is_empty() {
     let range = KeyRange { from: Bytes::from_static(b"c"), to: Bytes::from_static(b"a") };
     assert_eq!(bounds(&range), None);
 }
@@ -29,10 +29,10 @@ fn key() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn bounds_hold_exactly_what_the_range_contains(from in key(), to in key(), probe in key()) {
+    fn bounds_agree_with_contains(from in key(), to in key(), probe in key()) {
         let range = KeyRange { from: from.into(), to: to.into() };
         let probe = Bytes::from(probe);
-        let held = bounds(&range).is_some_and(|bounds| bounds.contains(&probe));
-        prop_assert_eq!(held, range.contains(&probe));
+        let in_bounds = bounds(&range).is_some_and(|bounds| bounds.contains(&probe));
+        prop_assert_eq!(in_bounds, range.contains(&probe));
     }
 }

@@ -1,25 +1,25 @@
-//! Batches: their order, and when they are visible.
+//! The ordering and visibility of batches.
 
 use bytes::Bytes;
 use stator_core::protocol::store::{Batch, Keyspace};
 
-use crate::engines::{bytes, everything, get, keys, on_each, puts};
+use crate::engines::{bytes, for_each_engine, full_range, get, keys, put_batch};
 
 #[test]
-fn an_empty_store_has_nothing() {
-    on_each(|engine| {
+fn new_store_is_empty() {
+    for_each_engine(|engine| {
         let store = engine.open();
         assert_eq!(get(&*store, "a"), None);
-        assert!(keys(&*store, &everything(), 10).is_empty());
+        assert!(keys(&*store, &full_range(), 10).is_empty());
         assert_eq!(store.stats().approximate_objects, 0);
     });
 }
 
 #[test]
-fn a_write_is_visible_before_its_sync() {
-    on_each(|engine| {
+fn write_is_visible_before_sync() {
+    for_each_engine(|engine| {
         let store = engine.open();
-        store.write(&[puts(&[("a", "1")])]).expect("written");
+        store.write(&[put_batch(&[("a", "1")])]).expect("written");
         assert_eq!(get(&*store, "a").as_deref(), Some("1"));
         store.sync().expect("synced");
         assert_eq!(get(&*store, "a").as_deref(), Some("1"));
@@ -28,13 +28,13 @@ fn a_write_is_visible_before_its_sync() {
 }
 
 #[test]
-fn changes_within_a_batch_apply_in_their_order() {
-    on_each(|engine| {
+fn ops_in_batch_apply_in_order() {
+    for_each_engine(|engine| {
         let store = engine.open();
-        let mut batch = puts(&[("a", "1"), ("a", "2"), ("gone", "1")]);
+        let mut batch = put_batch(&[("a", "1"), ("a", "2"), ("gone", "1")]);
         batch.delete(Keyspace::Objects, bytes("gone"));
         batch.delete(Keyspace::Objects, bytes("back"));
-        batch.append(puts(&[("back", "1")]));
+        batch.append(put_batch(&[("back", "1")]));
         store.write(&[batch]).expect("written");
         assert_eq!(get(&*store, "a").as_deref(), Some("2"));
         assert_eq!(get(&*store, "gone"), None);
@@ -43,16 +43,16 @@ fn changes_within_a_batch_apply_in_their_order() {
 }
 
 #[test]
-fn batches_of_one_write_apply_in_their_order() {
-    on_each(|engine| {
+fn batches_in_write_apply_in_order() {
+    for_each_engine(|engine| {
         let store = engine.open();
         let mut removal = Batch::new();
         removal.delete(Keyspace::Objects, bytes("gone"));
         let batches = vec![
-            puts(&[("a", "1"), ("gone", "1")]),
-            puts(&[("a", "2")]),
+            put_batch(&[("a", "1"), ("gone", "1")]),
+            put_batch(&[("a", "2")]),
             removal,
-            puts(&[("a", "3")]),
+            put_batch(&[("a", "3")]),
         ];
         store.write(&batches).expect("written");
         assert_eq!(get(&*store, "a").as_deref(), Some("3"));
@@ -61,19 +61,19 @@ fn batches_of_one_write_apply_in_their_order() {
 }
 
 #[test]
-fn writes_apply_in_their_order() {
-    on_each(|engine| {
+fn writes_apply_in_order() {
+    for_each_engine(|engine| {
         let store = engine.open();
         for value in ["1", "2", "3"] {
-            store.write(&[puts(&[("a", value)])]).expect("written");
+            store.write(&[put_batch(&[("a", value)])]).expect("written");
         }
         assert_eq!(get(&*store, "a").as_deref(), Some("3"));
     });
 }
 
 #[test]
-fn keyspaces_do_not_mix() {
-    on_each(|engine| {
+fn keyspaces_are_isolated() {
+    for_each_engine(|engine| {
         let store = engine.open();
         let mut batch = Batch::new();
         for keyspace in Keyspace::ALL {
@@ -86,29 +86,29 @@ fn keyspaces_do_not_mix() {
             (Keyspace::Hints, None),
             (Keyspace::Meta, Some("meta")),
         ] {
-            let found = store.get(keyspace, b"key").expect("readable");
-            assert_eq!(found, expected.map(bytes));
-            let scanned = store.scan(keyspace, &everything(), 10).expect("scanned");
-            assert_eq!(scanned.len(), usize::from(expected.is_some()));
+            let actual = store.get(keyspace, b"key").expect("readable");
+            assert_eq!(actual, expected.map(bytes));
+            let items = store.scan(keyspace, &full_range(), 10).expect("scanned");
+            assert_eq!(items.len(), usize::from(expected.is_some()));
         }
     });
 }
 
 #[test]
-fn deleting_what_is_not_there_changes_nothing() {
-    on_each(|engine| {
+fn deleting_absent_key_is_noop() {
+    for_each_engine(|engine| {
         let store = engine.open();
         let mut batch = Batch::new();
         batch.delete(Keyspace::Objects, bytes("none"));
         store.write(&[batch, Batch::new()]).expect("written");
         store.write(&[]).expect("nothing to write");
-        assert!(keys(&*store, &everything(), 10).is_empty());
+        assert!(keys(&*store, &full_range(), 10).is_empty());
     });
 }
 
 #[test]
-fn a_stored_value_does_not_hold_on_to_the_buffer_it_came_in() {
-    on_each(|engine| {
+fn stored_value_does_not_pin_input_buffer() {
+    for_each_engine(|engine| {
         let store = engine.open();
         let frame = Bytes::from(vec![7; 1 << 16]);
         let mut batch = Batch::new();

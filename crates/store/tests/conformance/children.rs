@@ -1,13 +1,13 @@
-//! Child processes: the test binary runs one of its own ignored tests, which speaks to its parent
-//! in words on its standard output.
+//! Child processes. The test binary runs one of its own ignored tests, which sends messages to the parent on
+//! stdout.
 
 use std::io::{BufRead, BufReader, Lines};
 use std::path::{Path, PathBuf};
 use std::process::{self, ChildStdout, Command, Stdio};
 use std::{env, io};
 
-const DIR: &str = "STATOR_STORE_TEST_DIR";
-const WORD: &str = "word: ";
+const DIR_ENV_VAR: &str = "STATOR_STORE_TEST_DIR";
+const MESSAGE_PREFIX: &str = "word: ";
 
 pub(crate) struct Child {
     process: process::Child,
@@ -20,9 +20,9 @@ impl Child {
         Self::start(&mut Command::new(Self::executable()), name, dir)
     }
 
-    /// The same behind a shell that has run `preparation`.
-    pub(crate) fn run_in_shell(preparation: &str, name: &str, dir: &Path) -> Self {
-        let script = format!("{preparation}; exec \"$0\" \"$@\"");
+    /// Like [`Self::run`], but runs the shell commands in `setup` first.
+    pub(crate) fn run_in_shell(setup: &str, name: &str, dir: &Path) -> Self {
+        let script = format!("{setup}; exec \"$0\" \"$@\"");
         let mut shell = Command::new("sh");
         shell.arg("-c").arg(script).arg(Self::executable());
         Self::start(&mut shell, name, dir)
@@ -33,26 +33,27 @@ impl Child {
     }
 
     fn start(command: &mut Command, name: &str, dir: &Path) -> Self {
-        let command = command.args(["--exact", name, "--ignored", "--nocapture"]).env(DIR, dir);
+        let command =
+            command.args(["--exact", name, "--ignored", "--nocapture"]).env(DIR_ENV_VAR, dir);
         let command = command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.spawn().expect("starts");
         let output = process.stdout.take().expect("it was asked for");
         Self { process, output: BufReader::new(output).lines() }
     }
 
-    /// What the child says next; nothing when it has ended.
-    pub(crate) fn next_word(&mut self) -> Option<String> {
+    /// Returns the child's next message, or `None` once it has exited.
+    pub(crate) fn next_message(&mut self) -> Option<String> {
         let mut lines = self.output.by_ref().map_while(Result::ok);
-        lines.find_map(|line| line.strip_prefix(WORD).map(str::to_owned))
+        lines.find_map(|line| line.strip_prefix(MESSAGE_PREFIX).map(str::to_owned))
     }
 
-    /// Kills the child at once, as `kill -9`.
+    /// Kills the child with `SIGKILL`.
     pub(crate) fn kill(&mut self) {
         self.process.kill().expect("it is our child");
         self.process.wait().expect("it is our child");
     }
 
-    /// Lets the child end and sees that its test has passed.
+    /// Lets the child exit, and asserts that its test passed.
     pub(crate) fn finish(mut self) {
         drop(self.process.stdin.take());
         while let Some(line) = self.output.next().and_then(Result::ok) {
@@ -61,26 +62,27 @@ impl Child {
         assert!(self.process.wait().expect("it is our child").success());
     }
 
-    /// In the child: where its store is. Nothing if no parent runs it.
+    /// In the child: returns the store directory, or `None` if the test was not started by a parent.
     pub(crate) fn dir() -> Option<PathBuf> {
-        env::var_os(DIR).map(PathBuf::from)
+        env::var_os(DIR_ENV_VAR).map(PathBuf::from)
     }
 
-    /// In the child: says a word to the parent. The line before it may be one of the test runner.
-    pub(crate) fn say(word: &str) {
-        println!("\n{WORD}{word}");
+    /// In the child: sends a message to the parent. Starts a new line first, in case the test runner left one
+    /// unfinished.
+    pub(crate) fn send(message: &str) {
+        println!("\n{MESSAGE_PREFIX}{message}");
     }
 
-    /// In the child: waits until the parent has nothing more to say.
+    /// In the child: waits until the parent closes stdin.
     pub(crate) fn wait_for_parent() {
-        let mut rest = String::new();
-        io::stdin().read_line(&mut rest).expect("readable");
+        let mut line = String::new();
+        io::stdin().read_line(&mut line).expect("readable");
     }
 }
 
 impl Drop for Child {
     fn drop(&mut self) {
-        // Fails if it has ended already, which is as good.
+        // Fails harmlessly if the child has already exited.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

@@ -1,4 +1,4 @@
-//! The engines under test, and short words to speak to them.
+//! The engines under test, and shared helpers.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,17 +10,17 @@ use stator_store::{
 };
 use tempfile::TempDir;
 
-/// A place where a store lives. Dropping what `open` gave closes it cleanly.
+/// Backing storage on which a store can be opened repeatedly. Dropping the store closes it cleanly.
 pub(crate) trait Engine {
     fn name(&self) -> &'static str;
     fn open(&self) -> Box<dyn Store>;
 }
 
-struct InLog {
+struct LogEngine {
     dir: TempDir,
 }
 
-impl Engine for InLog {
+impl Engine for LogEngine {
     fn name(&self) -> &'static str {
         "log"
     }
@@ -30,11 +30,11 @@ impl Engine for InLog {
     }
 }
 
-struct InFjall {
+struct FjallEngine {
     dir: TempDir,
 }
 
-impl Engine for InFjall {
+impl Engine for FjallEngine {
     fn name(&self) -> &'static str {
         "fjall"
     }
@@ -44,11 +44,11 @@ impl Engine for InFjall {
     }
 }
 
-struct InMemory {
+struct MemoryEngine {
     disk: MemoryDisk,
 }
 
-impl Engine for InMemory {
+impl Engine for MemoryEngine {
     fn name(&self) -> &'static str {
         "memory"
     }
@@ -58,19 +58,19 @@ impl Engine for InMemory {
     }
 }
 
-/// Runs a test on each engine, every time on an empty one.
-pub(crate) fn on_each(test: impl Fn(&dyn Engine)) {
-    let log = InLog { dir: tempfile::tempdir().expect("a directory") };
-    let fjall = InFjall { dir: tempfile::tempdir().expect("a directory") };
-    let memory = InMemory { disk: MemoryDisk::new() };
+/// Runs `test` on an empty instance of each engine.
+pub(crate) fn for_each_engine(test: impl Fn(&dyn Engine)) {
+    let log = LogEngine { dir: tempfile::tempdir().expect("a directory") };
+    let fjall = FjallEngine { dir: tempfile::tempdir().expect("a directory") };
+    let memory = MemoryEngine { disk: MemoryDisk::new() };
     for engine in [&log as &dyn Engine, &fjall, &memory] {
         println!("engine: {}", engine.name());
         test(engine);
     }
 }
 
-/// Runs a test on a directory of each engine that stores on disk.
-pub(crate) fn on_each_disk(test: impl Fn(&Path)) {
+/// Runs `test` on a new store directory for each disk engine.
+pub(crate) fn for_each_disk_engine(test: impl Fn(&Path)) {
     for create in [|dir: &Path| drop(open_log(dir)), |dir: &Path| drop(open_fjall(dir))] {
         let dir = tempfile::tempdir().expect("a directory");
         create(dir.path());
@@ -78,7 +78,7 @@ pub(crate) fn on_each_disk(test: impl Fn(&Path)) {
     }
 }
 
-/// Opens a store with the engine that made it.
+/// Opens a store with the engine that created it.
 pub(crate) fn open_existing(dir: &Path) -> Arc<dyn Store> {
     let settings = DiskSettings { engine: DiskEngine::Fjall, ..DiskSettings::default() };
     open_on_disk(dir, &settings).expect("opens").store
@@ -96,8 +96,8 @@ pub(crate) fn bytes(text: &'static str) -> Bytes {
     Bytes::from_static(text.as_bytes())
 }
 
-/// A batch that sets text keys of the objects.
-pub(crate) fn puts(pairs: &[(&'static str, &'static str)]) -> Batch {
+/// Builds a batch that puts `pairs` into the objects keyspace.
+pub(crate) fn put_batch(pairs: &[(&'static str, &'static str)]) -> Batch {
     let mut batch = Batch::new();
     for (key, value) in pairs {
         batch.put(Keyspace::Objects, bytes(key), bytes(value));
@@ -109,7 +109,7 @@ pub(crate) fn range(from: &[u8], to: &[u8]) -> KeyRange {
     KeyRange { from: Bytes::copy_from_slice(from), to: Bytes::copy_from_slice(to) }
 }
 
-pub(crate) fn everything() -> KeyRange {
+pub(crate) fn full_range() -> KeyRange {
     range(b"", b"")
 }
 
@@ -120,7 +120,7 @@ pub(crate) fn get(store: &(impl ReadStore + ?Sized), key: &str) -> Option<String
 }
 
 /// Key and value of an intact entry.
-pub(crate) fn pair(item: ScanItem) -> (Bytes, Bytes) {
+pub(crate) fn key_value(item: ScanItem) -> (Bytes, Bytes) {
     (item.key, item.value.expect("intact"))
 }
 
@@ -131,5 +131,5 @@ pub(crate) fn keys(
     limit: usize,
 ) -> Vec<String> {
     let items = store.scan(Keyspace::Objects, range, limit).expect("scanned");
-    items.into_iter().map(|item| String::from_utf8_lossy(&pair(item).0).into_owned()).collect()
+    items.into_iter().map(|item| String::from_utf8_lossy(&key_value(item).0).into_owned()).collect()
 }

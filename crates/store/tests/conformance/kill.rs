@@ -1,4 +1,4 @@
-//! `kill -9` at any moment: what was acknowledged is there, and no batch is half there.
+//! After `kill -9` at any moment, all acknowledged writes are present and no batch is partial.
 
 use std::path::Path;
 
@@ -6,32 +6,35 @@ use bytes::Bytes;
 use stator_core::protocol::store::{Batch, Keyspace, Store};
 
 use crate::children::Child;
-use crate::engines::{on_each_disk, open_existing};
+use crate::engines::{for_each_disk_engine, open_existing};
 
-/// Batches in one write.
+/// Batches per write.
 const BATCHES: u64 = 3;
 /// How many acknowledgements the parent waits for before it kills the child, round by round.
 const ACKS_BEFORE_KILL: [usize; 4] = [1, 12, 60, 200];
 
 #[test]
-fn what_was_acknowledged_before_a_kill_is_there_and_no_batch_is_half_there() {
-    on_each_disk(write_and_kill);
+fn kill_preserves_acknowledged_writes_and_atomicity() {
+    for_each_disk_engine(write_and_kill);
 }
 
 fn write_and_kill(dir: &Path) {
-    let mut acknowledged = None;
+    let mut last_acked = None;
     for acks in ACKS_BEFORE_KILL {
         let mut writer = Child::run("kill::child_writes_until_killed", dir);
         for _ in 0..acks {
-            acknowledged = Some(number(&writer.next_word().expect("it writes on and on")));
+            last_acked = Some(parse_number(&writer.next_message().expect("it writes on and on")));
         }
         writer.kill();
-        // What the child still said before it died was promised as well.
-        while let Some(word) = writer.next_word() {
-            acknowledged = Some(number(&word));
+        // Acknowledgements that the child sent just before it died also count.
+        while let Some(message) = writer.next_message() {
+            last_acked = Some(parse_number(&message));
         }
-        let next = check_whole_prefix(&*open_existing(dir));
-        assert!(Some(next) > acknowledged, "{acknowledged:?} was acknowledged, {next} is missing");
+        let first_missing = check_prefix(&*open_existing(dir));
+        assert!(
+            Some(first_missing) > last_acked,
+            "{last_acked:?} was acknowledged, {first_missing} is missing"
+        );
     }
 }
 
@@ -40,16 +43,16 @@ fn write_and_kill(dir: &Path) {
 fn child_writes_until_killed() {
     let Some(dir) = Child::dir() else { return };
     let store = open_existing(&dir);
-    for number in check_whole_prefix(&*store).. {
-        let batches: Vec<_> = (0..BATCHES).map(|place| batch(number * BATCHES + place)).collect();
+    for number in check_prefix(&*store).. {
+        let batches: Vec<_> = (0..BATCHES).map(|index| batch(number * BATCHES + index)).collect();
         store.write(&batches).expect("written");
         store.sync().expect("synced");
-        Child::say(&number.to_string());
+        Child::send(&number.to_string());
     }
 }
 
-fn number(word: &str) -> u64 {
-    word.parse().expect("the child says numbers")
+fn parse_number(message: &str) -> u64 {
+    message.parse().expect("the child says numbers")
 }
 
 /// A batch that touches every keyspace, with values of very different sizes.
@@ -70,31 +73,31 @@ fn value(number: u64, keyspace: Keyspace) -> Bytes {
     vec![number as u8; length as usize].into()
 }
 
-/// Checks that batches from the first one on are there whole, and none behind the first that is
-/// missing. Gives the number of the first write that is missing.
-fn check_whole_prefix(store: &dyn Store) -> u64 {
+/// Checks that the stored batches are complete and form a contiguous prefix. Returns the number of the first
+/// missing write.
+fn check_prefix(store: &dyn Store) -> u64 {
     let mut batches = 0;
-    while check_whole(store, batches) == Presence::Whole {
+    while check_batch(store, batches) == Presence::Complete {
         batches += 1;
     }
-    for later in batches..batches + 2 * BATCHES {
-        assert_eq!(check_whole(store, later), Presence::Missing, "behind a gap");
+    for number in batches..batches + 2 * BATCHES {
+        assert_eq!(check_batch(store, number), Presence::Missing, "behind a gap");
     }
     batches / BATCHES
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Presence {
-    Whole,
+    Complete,
     Missing,
 }
 
-fn check_whole(store: &dyn Store, number: u64) -> Presence {
-    let found = Keyspace::ALL.map(|keyspace| store.get(keyspace, &key(number)).expect("intact"));
-    if found.iter().all(Option::is_none) {
+fn check_batch(store: &dyn Store, number: u64) -> Presence {
+    let actual = Keyspace::ALL.map(|keyspace| store.get(keyspace, &key(number)).expect("intact"));
+    if actual.iter().all(Option::is_none) {
         return Presence::Missing;
     }
     let expected = Keyspace::ALL.map(|keyspace| Some(value(number, keyspace)));
-    assert!(found == expected, "batch {number} is not whole");
-    Presence::Whole
+    assert!(actual == expected, "batch {number} is not whole");
+    Presence::Complete
 }

@@ -1,12 +1,13 @@
-//! One suite for all engines: what the core and the shell rely on holds for each of them.
+//! Checks that every engine provides the guarantees that the core and the node rely on.
 //!
-//! Tests of faults that only one engine can meet (a killed process, flipped bytes in a file, a
-//! failing disk) stand beside the common ones.
+//! The suite also covers engine-specific faults: a killed process, flipped bytes in a file, and a failing
+//! disk.
 
 mod batches;
 mod children;
+mod compaction;
 mod damage;
-mod drops;
+mod drop_range;
 mod engines;
 mod kill;
 mod log_damage;
@@ -15,4 +16,3 @@ mod poison;
 mod reopen;
 mod scans;
 mod sizes;
-mod upkeep;

@@ -1,4 +1,4 @@
-//! Random operations on every engine at once, beside a plain ordered map.
+//! Runs random operations on every engine, and compares the results with a plain ordered map.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use proptest::prelude::{Just, ProptestConfig, Strategy, any, proptest};
 use proptest::{prop_oneof, sample};
 use stator_core::protocol::store::{Batch, KeyRange, Keyspace, Store, WriteOp};
 
-use crate::engines::{on_each, pair};
+use crate::engines::{for_each_engine, key_value};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -22,7 +22,7 @@ enum Step {
 
 type Model = BTreeMap<(Keyspace, Bytes), Bytes>;
 
-/// Few, short keys, so that operations meet.
+/// Draws from a small set of short keys, so that operations collide.
 fn key() -> impl Strategy<Value = Bytes> {
     let byte = sample::select(vec![0x00_u8, 0x01, 0x61, 0xfe, 0xff]);
     vec(byte, 1..4).prop_map(Bytes::from)
@@ -32,7 +32,7 @@ fn keyspace() -> impl Strategy<Value = Keyspace> {
     sample::select(Keyspace::ALL.to_vec())
 }
 
-/// Values on both sides of the size from which they go to the value log.
+/// Generates values on both sides of the value log threshold.
 fn value() -> impl Strategy<Value = Bytes> {
     let length = prop_oneof![0..40_usize, 1000..1100_usize];
     (any::<u8>(), length).prop_map(|(byte, length)| Bytes::from(vec![byte; length]))
@@ -67,8 +67,8 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn engines_behave_as_an_ordered_map(steps in vec(step(), 1..60)) {
-        on_each(|engine| {
+    fn engines_match_ordered_map(steps in vec(step(), 1..60)) {
+        for_each_engine(|engine| {
             let mut model = Model::new();
             let mut store = Some(engine.open());
             for step in &steps {
@@ -77,14 +77,14 @@ proptest! {
                     store = Some(engine.open());
                 }
                 let store = store.as_deref().expect("opened again");
-                follow(step, store, &mut model);
+                run_step(step, store, &mut model);
             }
         });
     }
 }
 
-/// Does one step on the store and on the model and compares what they say.
-fn follow(step: &Step, store: &dyn Store, model: &mut Model) {
+/// Applies `step` to both the store and the model, and compares the results.
+fn run_step(step: &Step, store: &dyn Store, model: &mut Model) {
     match step {
         Step::Write(batches) => {
             batches.iter().flatten().for_each(|op| apply(op, model));
@@ -93,18 +93,20 @@ fn follow(step: &Step, store: &dyn Store, model: &mut Model) {
         }
         Step::Sync => store.sync().expect("synced"),
         Step::Drop(keyspace, range) => {
-            model.retain(|(space, key), _| space != keyspace || !range.contains(key));
+            model.retain(|(entry_keyspace, key), _| {
+                entry_keyspace != keyspace || !range.contains(key)
+            });
             store.drop_range(*keyspace, range).expect("dropped");
         }
         Step::Get(keyspace, key) => {
-            let found = store.get(*keyspace, key).expect("readable");
-            assert_eq!(found.as_ref(), model.get(&(*keyspace, key.clone())));
+            let actual = store.get(*keyspace, key).expect("readable");
+            assert_eq!(actual.as_ref(), model.get(&(*keyspace, key.clone())));
         }
         Step::Scan(keyspace, range, limit) => check_scan(store, model, *keyspace, range, *limit),
         Step::Reopen => {
-            let all = KeyRange { from: Bytes::new(), to: Bytes::new() };
+            let full_range = KeyRange { from: Bytes::new(), to: Bytes::new() };
             for keyspace in Keyspace::ALL {
-                check_scan(store, model, keyspace, &all, usize::MAX);
+                check_scan(store, model, keyspace, &full_range, usize::MAX);
             }
         }
     }
@@ -135,19 +137,24 @@ fn check_scan(
     range: &KeyRange,
     limit: usize,
 ) {
-    let found = store.scan(keyspace, range, limit).expect("scanned");
-    let found: Vec<_> = found.into_iter().map(pair).collect();
-    let held = model.iter().filter(|((space, key), _)| *space == keyspace && range.contains(key));
+    let actual = store.scan(keyspace, range, limit).expect("scanned");
+    let actual: Vec<_> = actual.into_iter().map(key_value).collect();
+    let model_entries = model
+        .iter()
+        .filter(|((entry_keyspace, key), _)| *entry_keyspace == keyspace && range.contains(key));
     let expected: Vec<_> =
-        held.take(limit).map(|((_, key), value)| (key.clone(), value.clone())).collect();
-    assert_eq!(found, expected);
+        model_entries.take(limit).map(|((_, key), value)| (key.clone(), value.clone())).collect();
+    assert_eq!(actual, expected);
     if limit > 0 {
         let (keys, has_more) = store.scan_keys(keyspace, range, limit).expect("scanned");
         assert!(keys.len() == expected.len() || has_more && keys.len() < expected.len());
         assert!(has_more || keys.len() < limit);
-        for (sized, (key, value)) in keys.iter().zip(&expected) {
-            assert_eq!(sized.key, key);
-            assert!(sized.bytes.abs_diff((key.len() + value.len()) as u64) < 64, "{sized:?}");
+        for (sized_key, (key, value)) in keys.iter().zip(&expected) {
+            assert_eq!(sized_key.key, key);
+            assert!(
+                sized_key.bytes.abs_diff((key.len() + value.len()) as u64) < 64,
+                "{sized_key:?}"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Closing cleanly and opening again.
+//! Closing and reopening a store.
 
 use std::fs;
 
@@ -6,16 +6,16 @@ use stator_core::protocol::store::Keyspace;
 use stator_store::{FjallSettings, FjallStore, OpenError};
 
 use crate::children::Child;
-use crate::engines::{everything, get, keys, on_each, open_fjall, puts};
+use crate::engines::{for_each_engine, full_range, get, keys, open_fjall, put_batch};
 
 #[test]
-fn everything_is_there_after_a_clean_close() {
-    on_each(|engine| {
+fn data_survives_clean_close() {
+    for_each_engine(|engine| {
         for round in 0..5 {
             let store = engine.open();
-            assert_eq!(keys(&*store, &everything(), 10).len(), round);
-            let all = [("a", "0"), ("b", "1"), ("c", "2"), ("d", "3"), ("e", "4")];
-            store.write(&[puts(&all[round..=round])]).expect("written");
+            assert_eq!(keys(&*store, &full_range(), 10).len(), round);
+            let pairs = [("a", "0"), ("b", "1"), ("c", "2"), ("d", "3"), ("e", "4")];
+            store.write(&[put_batch(&pairs[round..=round])]).expect("written");
             store.sync().expect("synced");
         }
         let store = engine.open();
@@ -24,14 +24,14 @@ fn everything_is_there_after_a_clean_close() {
 }
 
 #[test]
-fn a_delete_survives_reopening() {
-    on_each(|engine| {
+fn delete_survives_reopen() {
+    for_each_engine(|engine| {
         let store = engine.open();
-        store.write(&[puts(&[("a", "1"), ("b", "1")])]).expect("written");
+        store.write(&[put_batch(&[("a", "1"), ("b", "1")])]).expect("written");
         store.sync().expect("synced");
         drop(store);
         let store = engine.open();
-        let mut batch = puts(&[("b", "2")]);
+        let mut batch = put_batch(&[("b", "2")]);
         batch.delete(Keyspace::Objects, "a".into());
         store.write(&[batch]).expect("written");
         store.sync().expect("synced");
@@ -43,7 +43,7 @@ fn a_delete_survives_reopening() {
 }
 
 #[test]
-fn missing_directories_are_made() {
+fn open_creates_missing_directories() {
     let root = tempfile::tempdir().expect("a directory");
     let dir = root.path().join("data").join("store");
     drop(open_fjall(&dir));
@@ -51,7 +51,7 @@ fn missing_directories_are_made() {
 }
 
 #[test]
-fn a_file_in_the_place_of_the_directory_is_named() {
+fn open_rejects_file_as_directory() {
     let root = tempfile::tempdir().expect("a directory");
     let file = root.path().join("file");
     fs::write(&file, "not a store").expect("written");
@@ -64,10 +64,10 @@ fn a_file_in_the_place_of_the_directory_is_named() {
 }
 
 #[test]
-fn a_store_in_use_by_another_process_is_refused_until_that_one_ends() {
+fn open_fails_while_other_process_holds_store() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut holder = Child::run("reopen::child_holds_the_store", dir.path());
-    assert_eq!(holder.next_word().as_deref(), Some("opened"));
+    assert_eq!(holder.next_message().as_deref(), Some("opened"));
     let error = FjallStore::open(dir.path(), &FjallSettings::default()).expect_err("in use");
     assert!(matches!(error, OpenError::InUse { .. }), "{error:?}");
     let name = dir.path().display().to_string();
@@ -79,17 +79,17 @@ fn a_store_in_use_by_another_process_is_refused_until_that_one_ends() {
 
 #[test]
 #[ignore = "a child process of another test"]
-fn child_holds_the_store() {
+fn child_holds_store() {
     let Some(dir) = Child::dir() else { return };
     let _store = open_fjall(&dir);
-    Child::say("opened");
+    Child::send("opened");
     Child::wait_for_parent();
 }
 
 #[test]
-fn a_store_open_in_this_process_is_refused_as_well() {
+fn second_open_in_same_process_fails() {
     let dir = tempfile::tempdir().expect("a directory");
-    let _open = open_fjall(dir.path());
+    let _store = open_fjall(dir.path());
     let error = FjallStore::open(dir.path(), &FjallSettings::default()).expect_err("in use");
     assert!(matches!(error, OpenError::InUse { .. }), "{error:?}");
 }

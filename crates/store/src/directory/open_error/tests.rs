@@ -1,11 +1,11 @@
 use super::*;
 
-fn of(kind: io::ErrorKind) -> OpenError {
+fn open_error(kind: io::ErrorKind) -> OpenError {
     OpenError::from_engine(Path::new("/data/store"), fjall::Error::Io(kind.into()))
 }
 
 #[test]
-fn each_failure_of_the_system_is_named_with_its_remedy() {
+fn io_errors_include_path_and_remedy() {
     let cases = [
         (io::ErrorKind::PermissionDenied, "check the owner and the permissions"),
         (io::ErrorKind::ReadOnlyFilesystem, "not mounted read-only"),
@@ -17,19 +17,19 @@ fn each_failure_of_the_system_is_named_with_its_remedy() {
         (io::ErrorKind::TimedOut, "did not open"),
     ];
     for (kind, remedy) in cases {
-        let text = of(kind).to_string();
+        let text = open_error(kind).to_string();
         assert!(text.contains(remedy), "{kind:?}: {text}");
         assert!(text.contains("/data/store"), "{kind:?}: {text}");
     }
 }
 
 #[test]
-fn failures_of_the_engine_are_told_apart() {
+fn engine_errors_are_classified() {
     let dir = Path::new("/data/store");
-    let of = |error| OpenError::from_engine(dir, error);
-    assert!(matches!(of(fjall::Error::Locked), OpenError::InUse { .. }));
-    assert!(matches!(of(fjall::Error::InvalidVersion(None)), OpenError::Format { .. }));
-    assert!(matches!(of(fjall::Error::Unrecoverable), OpenError::Damaged { .. }));
-    let full = fjall::LsmError::Io(io::ErrorKind::StorageFull.into());
-    assert!(matches!(of(fjall::Error::Storage(full)), OpenError::DiskFull { .. }));
+    let classify = |error| OpenError::from_engine(dir, error);
+    assert!(matches!(classify(fjall::Error::Locked), OpenError::InUse { .. }));
+    assert!(matches!(classify(fjall::Error::InvalidVersion(None)), OpenError::Format { .. }));
+    assert!(matches!(classify(fjall::Error::Unrecoverable), OpenError::Damaged { .. }));
+    let disk_full = fjall::LsmError::Io(io::ErrorKind::StorageFull.into());
+    assert!(matches!(classify(fjall::Error::Storage(disk_full)), OpenError::DiskFull { .. }));
 }

@@ -1,4 +1,4 @@
-//! Each call that changes the disk fails once: with an input/output error, and for want of room.
+//! Injects an I/O error, and separately `ENOSPC`, into each call that modifies the disk.
 
 use super::super::state::State;
 use super::*;
@@ -12,36 +12,36 @@ struct Run {
     fault: Option<(u64, Fault)>,
     engine: Engine,
     acknowledged: Model,
-    /// With the commit that is under way.
-    next: Model,
+    /// `acknowledged` plus the commit in flight.
+    in_flight: Model,
     random: Random,
-    stops: u32,
+    poison_count: u32,
 }
 
 impl Run {
-    fn play(fault: Option<(u64, Fault)>) -> Self {
+    fn execute(fault: Option<(u64, Fault)>) -> Self {
         let disk = SimulatedDisk::new();
         if let Some((call, fault)) = fault {
             disk.fail_at(call, fault);
         }
         let mut run = Self {
-            engine: start(&disk, fault),
+            engine: open_with_retry(&disk, fault),
             disk,
             fault,
             acknowledged: Model::new(),
-            next: Model::new(),
+            in_flight: Model::new(),
             random: Random::from_seed([6; 32]),
-            stops: 0,
+            poison_count: 0,
         };
         for round in 0..ROUNDS {
             (0..5).for_each(|write| run.commit(&[batch(5 * round + write)]));
-            run.step(Engine::prepare);
+            run.step(Engine::prepare_segments);
             run.engine.seal();
             run.step(|engine| engine.flush().map(drop));
             run.step(|engine| engine.merge(round % 3 == 2).map(drop));
             run.step(|engine| engine.clean(true).map(drop));
             if round == ROUNDS / 2 {
-                run.open_again();
+                run.reopen();
             }
         }
         run.step(|engine| engine.merge(false).map(drop));
@@ -49,53 +49,56 @@ impl Run {
     }
 
     fn commit(&mut self, batches: &[Batch]) {
-        batches.iter().flat_map(Batch::ops).for_each(|op| change(&mut self.next, op));
+        batches.iter().flat_map(Batch::ops).for_each(|op| apply(&mut self.in_flight, op));
         self.step(|engine| {
-            let has_room = engine.commit(batches)?;
-            has_room
+            let is_written = engine.commit(batches)?;
+            is_written
                 .then_some(())
                 .ok_or_else(|| StoreError::Engine("there is no room for it".into()))
         });
-        self.acknowledged.clone_from(&self.next);
+        self.acknowledged.clone_from(&self.in_flight);
     }
 
-    /// Takes a step. If it fails, takes it again: at once if there was no room, else after a start.
-    fn step(&mut self, act: impl Fn(&Engine) -> Result<(), StoreError>) {
-        let before = self.disk.calls();
-        let outcome = act(&self.engine);
-        let struck = self.fault.filter(|(call, _)| (before..self.disk.calls()).contains(call));
-        let Some((call, fault)) = struck else { return outcome.expect("no call failed") };
+    /// Runs a step and retries it on failure: immediately after `ENOSPC`, otherwise after reopening the
+    /// store.
+    fn step(&mut self, action: impl Fn(&Engine) -> Result<(), StoreError>) {
+        let calls_before = self.disk.calls();
+        let outcome = action(&self.engine);
+        let triggered_fault =
+            self.fault.filter(|(call, _)| (calls_before..self.disk.calls()).contains(call));
+        let Some((call, fault)) = triggered_fault else { return outcome.expect("no call failed") };
         let error = outcome.expect_err("a call failed").to_string();
         assert!(contents(&self.engine) == self.acknowledged, "{fault:?} at call {call}: {error}");
         if self.engine.health().is_err() {
-            // What the log may have lost can't be written again.
+            // The log may have lost data, so the store must refuse further writes.
             assert_eq!(fault, Fault::Error, "{error}");
-            let refused = self.engine.commit(&[batch(0)]).expect_err("nothing more is written");
-            assert!(matches!(refused, StoreError::Poisoned(_)), "{refused}");
-            self.stops += 1;
-            self.open_again();
+            let commit_error =
+                self.engine.commit(&[batch(0)]).expect_err("nothing more is written");
+            assert!(matches!(commit_error, StoreError::Poisoned(_)), "{commit_error}");
+            self.poison_count += 1;
+            self.reopen();
         } else {
             assert_eq!(fault, Fault::FullOnce, "call {call}: {error}");
             assert!(error.contains("there is no room for"), "{error}");
         }
-        act(&self.engine).unwrap_or_else(|error| panic!("{fault:?} at call {call}: {error}"));
+        action(&self.engine).unwrap_or_else(|error| panic!("{fault:?} at call {call}: {error}"));
     }
 
-    /// Starts the process again, or the machine if the fault is over.
-    fn open_again(&mut self) {
-        let is_over = self.fault.is_none_or(|(call, _)| self.disk.calls() > call);
-        if is_over && self.random.below(2) == 0 {
+    /// Reopens the store. Once the fault has fired, this may also power-cycle the disk.
+    fn reopen(&mut self) {
+        let fault_has_fired = self.fault.is_none_or(|(call, _)| self.disk.calls() > call);
+        if fault_has_fired && self.random.below(2) == 0 {
             self.disk.restart(&mut self.random);
         }
-        self.engine = start(&self.disk, self.fault);
-        let found = contents(&self.engine);
-        assert!(found == self.acknowledged || found == self.next, "{:?}", self.fault);
+        self.engine = open_with_retry(&self.disk, self.fault);
+        let actual = contents(&self.engine);
+        assert!(actual == self.acknowledged || actual == self.in_flight, "{:?}", self.fault);
     }
 
-    /// Checks that every file is of use.
-    fn assert_tidy(&self) {
-        let (newest, state) = State::newest(&self.disk).expect("read").expect("there is one");
-        let names = self.disk.names().expect("listed");
+    /// Checks that no unused file is left on disk.
+    fn assert_no_leaked_files(&self) {
+        let (newest, state) = State::recover(&self.disk).expect("read").expect("there is one");
+        let names = self.disk.list().expect("listed");
         for name in names.iter().filter(|name| *name != crate::log::END_MARK) {
             let (number, kind) = name.split_once('.').expect("N.kind");
             let number: u64 = number.parse().expect("a number");
@@ -109,14 +112,14 @@ impl Run {
     }
 }
 
-/// Opens the store, again if a call fails meanwhile.
-fn start(disk: &SimulatedDisk, fault: Option<(u64, Fault)>) -> Engine {
-    let before = disk.calls();
-    let opened = open(disk);
-    let is_struck = fault.is_some_and(|(call, _)| (before..disk.calls()).contains(&call));
-    assert_eq!(opened.is_err(), is_struck, "{fault:?}");
-    let (engine, flaws) = opened.or_else(|_| open(disk)).expect("the fault is over");
-    assert_eq!(flaws.damaged, [], "{fault:?}");
+/// Opens the store, retrying once if the fault fires during the open.
+fn open_with_retry(disk: &SimulatedDisk, fault: Option<(u64, Fault)>) -> Engine {
+    let calls_before = disk.calls();
+    let result = open(disk);
+    let hit_fault = fault.is_some_and(|(call, _)| (calls_before..disk.calls()).contains(&call));
+    assert_eq!(result.is_err(), hit_fault, "{fault:?}");
+    let (engine, recovery) = result.or_else(|_| open(disk)).expect("the fault is over");
+    assert_eq!(recovery.damaged, [], "{fault:?}");
     engine
 }
 
@@ -134,16 +137,16 @@ fn batch(number: u8) -> Batch {
 }
 
 #[test]
-fn any_call_may_fail_and_nothing_acknowledged_is_lost() {
-    let calls = Run::play(None).disk.calls();
-    let mut stops = 0;
+fn fault_at_any_call_keeps_acknowledged_writes() {
+    let calls = Run::execute(None).disk.calls();
+    let mut poison_count = 0;
     for call in 0..calls {
         for fault in [Fault::Error, Fault::FullOnce] {
-            let mut run = Run::play(Some((call, fault)));
-            run.assert_tidy();
-            run.open_again();
-            stops += run.stops;
+            let mut run = Run::execute(Some((call, fault)));
+            run.assert_no_leaked_files();
+            run.reopen();
+            poison_count += run.poison_count;
         }
     }
-    assert!(stops > 100, "{stops} stops in {calls} calls");
+    assert!(poison_count > 100, "{poison_count} stops in {calls} calls");
 }

@@ -1,4 +1,4 @@
-//! A block: entries in the order of their keys, and where each begins, for a binary search.
+//! A block: entries in key order, followed by their offsets for binary search.
 //!
 //! ```text
 //! entry   key length: u16, kind: u8, key, payload
@@ -8,50 +8,50 @@
 use bytes::{Buf, BufMut, Bytes};
 
 use super::super::Entry;
-use crate::log::Place;
+use crate::log::Location;
 
-const ENTRY_HEAD: usize = 3;
+const ENTRY_HEADER_BYTES: usize = 3;
 const VALUE: u8 = 1;
-const PLACE: u8 = 2;
+const LOCATION: u8 = 2;
 const DELETED: u8 = 3;
 
 #[derive(Default)]
 pub(super) struct BlockWriter {
     bytes: Vec<u8>,
-    starts: Vec<u16>,
+    offsets: Vec<u16>,
 }
 
 impl BlockWriter {
     pub(super) fn push(&mut self, key: &[u8], entry: &Entry) {
-        self.starts.push(self.bytes.len() as u16);
+        self.offsets.push(self.bytes.len() as u16);
         self.bytes.put_u16_le(key.len() as u16);
         let kind = match entry {
             Entry::Value(_) => VALUE,
-            Entry::Place(_) => PLACE,
+            Entry::Location(_) => LOCATION,
             Entry::Deleted => DELETED,
         };
         self.bytes.put_u8(kind);
         self.bytes.put_slice(key);
         match entry {
             Entry::Value(value) => self.bytes.put_slice(value),
-            Entry::Place(place) => {
-                self.bytes.put_u64_le(place.segment);
-                self.bytes.put_u64_le(place.at);
-                self.bytes.put_u32_le(place.length);
+            Entry::Location(location) => {
+                self.bytes.put_u64_le(location.segment);
+                self.bytes.put_u64_le(location.offset);
+                self.bytes.put_u32_le(location.length);
             }
             Entry::Deleted => {}
         }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.bytes.len() + 2 * self.starts.len()
+        self.bytes.len() + 2 * self.offsets.len()
     }
 
-    /// Ends the block, and begins the next one.
+    /// Returns the encoded block and resets the writer.
     pub(super) fn finish(&mut self, seed: u32) -> Vec<u8> {
         let mut bytes = std::mem::take(&mut self.bytes);
-        let count = self.starts.len() as u16;
-        self.starts.drain(..).for_each(|start| bytes.put_u16_le(start));
+        let count = self.offsets.len() as u16;
+        self.offsets.drain(..).for_each(|start| bytes.put_u16_le(start));
         bytes.put_u16_le(count);
         let checksum = crc32c::crc32c_append(seed, &bytes);
         bytes.put_u32_le(checksum);
@@ -61,63 +61,63 @@ impl BlockWriter {
 
 pub(super) struct Block {
     entries: Bytes,
-    starts: Bytes,
+    offsets: Bytes,
 }
 
 impl Block {
-    /// None if the block is damaged.
-    pub(super) fn read(mut bytes: Bytes, seed: u32) -> Option<Self> {
-        let checked = bytes.len().checked_sub(4)?;
-        let checksum = bytes.split_off(checked).get_u32_le();
+    /// Returns `None` if the block is damaged.
+    pub(super) fn decode(mut bytes: Bytes, seed: u32) -> Option<Self> {
+        let body_len = bytes.len().checked_sub(4)?;
+        let checksum = bytes.split_off(body_len).get_u32_le();
         if crc32c::crc32c_append(seed, &bytes) != checksum {
             return None;
         }
-        let count = bytes.split_off(checked.checked_sub(2)?).get_u16_le();
-        let starts = bytes.split_off(bytes.len().checked_sub(2 * usize::from(count))?);
-        Some(Self { entries: bytes, starts })
+        let count = bytes.split_off(body_len.checked_sub(2)?).get_u16_le();
+        let offsets = bytes.split_off(bytes.len().checked_sub(2 * usize::from(count))?);
+        Some(Self { entries: bytes, offsets })
     }
 
     pub(super) fn len(&self) -> usize {
-        self.starts.len() / 2
+        self.offsets.len() / 2
     }
 
-    /// The first entry whose key is not before `key`.
-    pub(super) fn first_from(&self, key: &[u8]) -> usize {
-        let (mut from, mut to) = (0, self.len());
-        while from < to {
-            let middle = from + (to - from) / 2;
-            if self.key(middle).is_some_and(|found| found < key) {
-                from = middle + 1;
+    /// The index of the first entry with a key at or after `key`.
+    pub(super) fn lower_bound(&self, key: &[u8]) -> usize {
+        let (mut low, mut high) = (0, self.len());
+        while low < high {
+            let middle = low + (high - low) / 2;
+            if self.key(middle).is_some_and(|middle_key| middle_key < key) {
+                low = middle + 1;
             } else {
-                to = middle;
+                high = middle;
             }
         }
-        from
+        low
     }
 
-    fn bounds(&self, number: usize) -> (usize, usize) {
-        let start = |number: usize| (&self.starts[2 * number..]).get_u16_le().into();
-        let end = if number + 1 < self.len() { start(number + 1) } else { self.entries.len() };
-        (start(number), end)
+    fn bounds(&self, index: usize) -> (usize, usize) {
+        let start = |index: usize| (&self.offsets[2 * index..]).get_u16_le().into();
+        let end = if index + 1 < self.len() { start(index + 1) } else { self.entries.len() };
+        (start(index), end)
     }
 
-    fn key(&self, number: usize) -> Option<&[u8]> {
-        let (start, end) = self.bounds(number);
+    fn key(&self, index: usize) -> Option<&[u8]> {
+        let (start, end) = self.bounds(index);
         let entry = self.entries.get(start..end)?;
         let length = usize::from(entry.get(..2)?.get_u16_le());
-        entry.get(ENTRY_HEAD..ENTRY_HEAD + length)
+        entry.get(ENTRY_HEADER_BYTES..ENTRY_HEADER_BYTES + length)
     }
 
-    /// None if the entry makes no sense.
-    pub(super) fn entry(&self, number: usize) -> Option<(Bytes, Entry)> {
-        let key = self.entries.slice_ref(self.key(number)?);
-        let (start, end) = self.bounds(number);
-        let mut payload = self.entries.slice(start + ENTRY_HEAD + key.len()..end);
+    /// Returns `None` if the entry is malformed.
+    pub(super) fn entry(&self, index: usize) -> Option<(Bytes, Entry)> {
+        let key = self.entries.slice_ref(self.key(index)?);
+        let (start, end) = self.bounds(index);
+        let mut payload = self.entries.slice(start + ENTRY_HEADER_BYTES + key.len()..end);
         let entry = match self.entries[start + 2] {
             VALUE => Entry::Value(payload),
-            PLACE => Entry::Place(Place {
+            LOCATION => Entry::Location(Location {
                 segment: payload.try_get_u64_le().ok()?,
-                at: payload.try_get_u64_le().ok()?,
+                offset: payload.try_get_u64_le().ok()?,
                 length: payload.try_get_u32_le().ok()?,
             }),
             DELETED => Entry::Deleted,

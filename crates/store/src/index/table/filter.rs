@@ -1,20 +1,20 @@
-//! A Bloom filter: says of a key that it is not in a table, or that it may be (Bloom, 1970).
+//! A Bloom filter over a table's keys (Bloom, 1970).
 //!
-//! Each key sets a few bits, chosen by its hash. If one of them is not set, the key is not there. With ten
-//! bits for each key, one look-up in a hundred reads a block in vain.
+//! Each key sets a few bits, chosen by its hash. If any of them is unset, the key is absent. Ten bits per key
+//! give a false positive rate of about 1%.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 const BITS_PER_KEY: u64 = 10;
-/// 0.7 times the bits of a key is the best.
+/// The optimal probe count is about 0.7 times the bits per key.
 const PROBES: u64 = 7;
 
 pub(super) struct Filter {
     bits: Bytes,
 }
 
-/// Where a key's bits are. One hash gives them all (Kirsch and Mitzenmacher, 2006).
+/// Derives all of a key's bit positions from one hash (Kirsch and Mitzenmacher, 2006).
 fn probes(hash: u64, bits: u64) -> impl Iterator<Item = (usize, u8)> {
     let step = hash.rotate_left(32) | 1;
     (0..PROBES).map(move |probe| {
@@ -37,11 +37,11 @@ impl Filter {
         bits
     }
 
-    pub(super) const fn read(bits: Bytes) -> Self {
+    pub(super) const fn from_bytes(bits: Bytes) -> Self {
         Self { bits }
     }
 
-    pub(super) fn may_have(&self, key: &[u8]) -> bool {
+    pub(super) fn may_contain(&self, key: &[u8]) -> bool {
         let bits = 8 * self.bits.len() as u64;
         bits == 0 || probes(hash(key), bits).all(|(byte, bit)| self.bits[byte] & bit != 0)
     }

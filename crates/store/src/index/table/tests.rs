@@ -3,7 +3,7 @@ use stator_core::protocol::store::Keyspace;
 use super::*;
 use crate::disk::SimulatedDisk;
 use crate::index::index_key;
-use crate::log::Place;
+use crate::log::Location;
 
 const ENTRIES: u32 = 5_000;
 
@@ -14,7 +14,7 @@ fn key(number: u32) -> Bytes {
 fn entry(number: u32) -> Entry {
     match number % 3 {
         0 => Entry::Value(vec![number as u8; number as usize % 500].into()),
-        1 => Entry::Place(Place { segment: number.into(), at: 1 << 40, length: number }),
+        1 => Entry::Location(Location { segment: number.into(), offset: 1 << 40, length: number }),
         _ => Entry::Deleted,
     }
 }
@@ -29,44 +29,44 @@ fn table(disk: &SimulatedDisk) -> Arc<Table> {
 }
 
 #[test]
-fn a_table_has_what_was_written_and_nothing_else() {
+fn table_returns_exactly_written_entries() {
     let table = table(&SimulatedDisk::new());
     for number in 0..2 * ENTRIES + 2 {
         let expected = (number % 2 == 0 && number < 2 * ENTRIES).then(|| entry(number));
         assert_eq!(table.get(&key(number)).expect("read"), expected, "{number}");
     }
     for from in [0, 1, 4_999, 5_000, 2 * ENTRIES - 1] {
-        let found: io::Result<Vec<_>> = table.entries(&key(from)).collect();
+        let actual: io::Result<Vec<_>> = table.entries(&key(from)).collect();
         let expected = (from..2 * ENTRIES).filter(|number| number % 2 == 0);
         let expected: Vec<_> = expected.map(|number| (key(number), entry(number))).collect();
-        assert_eq!(found.expect("read"), expected);
+        assert_eq!(actual.expect("read"), expected);
     }
     let objects = (0..ENTRIES).filter(|number| entry(2 * number) != Entry::Deleted).count();
     assert_eq!(table.objects, objects as u64);
 }
 
 #[test]
-fn the_filter_excludes_most_of_what_is_not_there() {
+fn filter_has_few_false_positives() {
     let table = table(&SimulatedDisk::new());
     let missing = (0..ENTRIES).map(|number| 2 * number + 1);
-    let passed = missing.filter(|number| table.filter.may_have(&key(*number))).count();
-    assert!(passed < ENTRIES as usize / 50, "{passed} of {ENTRIES}");
+    let false_positives = missing.filter(|number| table.filter.may_contain(&key(*number))).count();
+    assert!(false_positives < ENTRIES as usize / 50, "{false_positives} of {ENTRIES}");
 }
 
 #[test]
-fn every_changed_byte_is_noticed() {
+fn corrupt_bytes_are_detected() {
     let disk = SimulatedDisk::new();
     let bytes = table(&disk).bytes as usize;
     let expected: Vec<_> =
         (0..ENTRIES).map(|number| (key(2 * number), entry(2 * number))).collect();
-    for at in (0..bytes).step_by(997).chain(bytes - FOOTER..bytes) {
-        disk.flip("1.table", at);
-        let read = Table::open(&disk, 1)
+    for offset in (0..bytes).step_by(997).chain(bytes - FOOTER_BYTES..bytes) {
+        disk.flip_bit("1.table", offset);
+        let result = Table::open(&disk, 1)
             .and_then(|table| Arc::new(table).entries(&[]).collect::<io::Result<Vec<_>>>());
-        let error = read.expect_err("damaged");
-        assert!(matches!(error.kind(), io::ErrorKind::InvalidData), "{at}: {error:?}");
-        disk.flip("1.table", at);
+        let error = result.expect_err("damaged");
+        assert!(matches!(error.kind(), io::ErrorKind::InvalidData), "{offset}: {error:?}");
+        disk.flip_bit("1.table", offset);
     }
-    let whole = Arc::new(Table::open(&disk, 1).expect("whole")).entries(&[]);
-    assert_eq!(whole.collect::<io::Result<Vec<_>>>().expect("whole"), expected);
+    let entries = Arc::new(Table::open(&disk, 1).expect("whole")).entries(&[]);
+    assert_eq!(entries.collect::<io::Result<Vec<_>>>().expect("whole"), expected);
 }

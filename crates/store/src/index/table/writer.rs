@@ -6,26 +6,26 @@ use bytes::{BufMut, Bytes};
 
 use super::block::BlockWriter;
 use super::filter::{self, Filter};
-use super::{MAGIC, Table, directory_checksum, name, seed};
+use super::{MAGIC, Table, checksum_seed, directory_checksum, name};
 use crate::disk::{Disk, WriteFile};
 use crate::index::{Entry, is_object};
 
-const BLOCK: usize = 4096;
+const BLOCK_BYTES: usize = 4096;
 /// Blocks are written this many bytes at a time.
-const STEP: usize = 256 * 1024;
+const WRITE_BUFFER_BYTES: usize = 256 * 1024;
 
 pub(crate) struct TableWriter<'a> {
     disk: &'a dyn Disk,
     number: u64,
     file: Box<dyn WriteFile>,
     block: BlockWriter,
-    /// Whole blocks that are not written yet.
+    /// Finished blocks that have not been written yet.
     buffer: Vec<u8>,
     written: u64,
     is_synced: bool,
     /// The last key and the end of each block.
-    blocks: Vec<u8>,
-    count: u32,
+    block_index: Vec<u8>,
+    block_count: u32,
     hashes: Vec<u64>,
     objects: u64,
     first_key: Option<Bytes>,
@@ -42,8 +42,8 @@ impl<'a> TableWriter<'a> {
             buffer: Vec::new(),
             written: 0,
             is_synced: true,
-            blocks: Vec::new(),
-            count: 0,
+            block_index: Vec::new(),
+            block_count: 0,
             hashes: Vec::new(),
             objects: 0,
             first_key: None,
@@ -51,34 +51,34 @@ impl<'a> TableWriter<'a> {
         })
     }
 
-    /// Adds an entry, whose key is behind those of all before it.
+    /// Appends an entry. Keys must be pushed in ascending order.
     pub(crate) fn push(&mut self, key: Bytes, entry: &Entry) -> io::Result<()> {
         self.block.push(&key, entry);
         self.hashes.push(filter::hash(&key));
         self.objects += u64::from(is_object(&key, entry));
         self.first_key.get_or_insert_with(|| key.clone());
         self.last_key = key;
-        if self.block.len() >= BLOCK {
-            self.end_block();
+        if self.block.len() >= BLOCK_BYTES {
+            self.finish_block();
         }
-        if self.buffer.len() >= STEP { self.write() } else { Ok(()) }
+        if self.buffer.len() >= WRITE_BUFFER_BYTES { self.flush_buffer() } else { Ok(()) }
     }
 
-    /// The length so far.
+    /// The table's size so far.
     pub(crate) fn bytes(&self) -> u64 {
         self.written + self.buffer.len() as u64
     }
 
-    fn end_block(&mut self) {
-        let block = self.block.finish(seed(self.number, self.bytes()));
+    fn finish_block(&mut self) {
+        let block = self.block.finish(checksum_seed(self.number, self.bytes()));
         self.buffer.extend_from_slice(&block);
-        put_key(&mut self.blocks, &self.last_key);
+        put_key(&mut self.block_index, &self.last_key);
         let end = self.bytes();
-        self.blocks.put_u64_le(end);
-        self.count += 1;
+        self.block_index.put_u64_le(end);
+        self.block_count += 1;
     }
 
-    fn write(&mut self) -> io::Result<()> {
+    fn flush_buffer(&mut self) -> io::Result<()> {
         self.file.write_at(&self.buffer, self.written)?;
         self.written += self.buffer.len() as u64;
         self.buffer.clear();
@@ -86,7 +86,7 @@ impl<'a> TableWriter<'a> {
         Ok(())
     }
 
-    /// Syncs what was written so far. A whole table at once would hold up everybody else's syncs.
+    /// Syncs the data written so far. Syncing a whole table at once would delay all other syncs on the disk.
     pub(crate) fn sync_written(&mut self) -> io::Result<()> {
         if !std::mem::replace(&mut self.is_synced, true) {
             self.file.sync()?;
@@ -94,23 +94,23 @@ impl<'a> TableWriter<'a> {
         Ok(())
     }
 
-    /// Makes the table durable, except for its name.
+    /// Makes the table's contents durable. The caller must sync the directory.
     pub(crate) fn finish(mut self) -> io::Result<Table> {
         if self.block.len() > 0 {
-            self.end_block();
+            self.finish_block();
         }
-        let directory_at = self.bytes();
+        let directory_offset = self.bytes();
         let mut directory = Vec::new();
         put_key(&mut directory, self.first_key.as_deref().unwrap_or_default());
-        directory.put_u32_le(self.count);
-        directory.put_slice(&self.blocks);
+        directory.put_u32_le(self.block_count);
+        directory.put_slice(&self.block_index);
         directory.put_slice(&Filter::build(&self.hashes));
-        let fields = [directory_at.to_le_bytes(), self.objects.to_le_bytes()].concat();
+        let fields = [directory_offset.to_le_bytes(), self.objects.to_le_bytes()].concat();
         let checksum = directory_checksum(self.number, &directory, &fields);
         for part in [&directory[..], &fields, &checksum.to_le_bytes(), MAGIC] {
             self.buffer.extend_from_slice(part);
         }
-        self.write()?;
+        self.flush_buffer()?;
         self.file.sync()?;
         Table::open(self.disk, self.number)
     }

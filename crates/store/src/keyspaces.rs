@@ -30,7 +30,7 @@ impl<T> PerKeyspace<T> {
     }
 }
 
-/// The index in [`Keyspace::ALL`], which also stands for the keyspace on disk.
+/// The keyspace's index in [`Keyspace::ALL`], which is also its on-disk id.
 pub(crate) const fn number(keyspace: Keyspace) -> u8 {
     match keyspace {
         Keyspace::Objects => 0,
@@ -44,9 +44,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_keyspace_has_the_number_of_its_place() {
-        for (place, keyspace) in Keyspace::ALL.into_iter().enumerate() {
-            assert_eq!(usize::from(number(keyspace)), place);
+    fn keyspace_number_matches_index() {
+        for (index, keyspace) in Keyspace::ALL.into_iter().enumerate() {
+            assert_eq!(usize::from(number(keyspace)), index);
         }
     }
 }

@@ -3,40 +3,41 @@
 use bytes::Bytes;
 use stator_core::protocol::store::{Batch, Keyspace, Store};
 
-use crate::engines::{everything, keys, on_each, puts, range};
+use crate::engines::{for_each_engine, full_range, keys, put_batch, range};
 
 #[test]
-fn a_dropped_range_is_gone_and_its_neighbours_stay() {
-    on_each(|engine| {
+fn drop_range_keeps_adjacent_keys() {
+    for_each_engine(|engine| {
         let store = engine.open();
-        let before = puts(&[("a", "1"), ("b", "1"), ("b\u{7f}", "1"), ("bz", "1"), ("c", "1")]);
-        store.write(&[before]).expect("written");
+        let batch = put_batch(&[("a", "1"), ("b", "1"), ("b\u{7f}", "1"), ("bz", "1"), ("c", "1")]);
+        store.write(&[batch]).expect("written");
         store.drop_range(Keyspace::Objects, &range(b"b", b"b")).expect("dropped");
-        assert_eq!(keys(&*store, &everything(), 10), ["a", "c"]);
+        assert_eq!(keys(&*store, &full_range(), 10), ["a", "c"]);
         store.drop_range(Keyspace::Objects, &range(b"z", b"a")).expect("an empty range");
-        assert_eq!(keys(&*store, &everything(), 10), ["a", "c"]);
+        assert_eq!(keys(&*store, &full_range(), 10), ["a", "c"]);
     });
 }
 
 #[test]
 fn dropping_leaves_other_keyspaces_alone() {
-    on_each(|engine| {
+    for_each_engine(|engine| {
         let store = engine.open();
         let mut batch = Batch::new();
         for keyspace in Keyspace::ALL {
             batch.put(keyspace, "key".into(), "value".into());
         }
         store.write(&[batch]).expect("written");
-        store.drop_range(Keyspace::Hints, &everything()).expect("dropped");
-        let left = Keyspace::ALL.map(|space| store.get(space, b"key").expect("readable").is_some());
-        assert_eq!(left, [true, false, true]);
+        store.drop_range(Keyspace::Hints, &full_range()).expect("dropped");
+        let remaining =
+            Keyspace::ALL.map(|keyspace| store.get(keyspace, b"key").expect("readable").is_some());
+        assert_eq!(remaining, [true, false, true]);
     });
 }
 
 #[test]
-fn a_range_of_many_keys_is_dropped_whole_and_stays_dropped() {
+fn dropping_large_range_survives_reopen() {
     const KEYS: u32 = 5000;
-    on_each(|engine| {
+    for_each_engine(|engine| {
         let store = engine.open();
         fill(&*store, KEYS);
         let (from, to) = (10_u32.to_be_bytes(), (KEYS - 11).to_be_bytes());
@@ -62,5 +63,5 @@ fn fill(store: &dyn Store, keys: u32) {
 }
 
 fn count(store: &dyn Store) -> usize {
-    store.scan(Keyspace::Objects, &everything(), usize::MAX).expect("scanned").len()
+    store.scan(Keyspace::Objects, &full_range(), usize::MAX).expect("scanned").len()
 }

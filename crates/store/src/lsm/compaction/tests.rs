@@ -13,22 +13,22 @@ fn put(store: &FjallStore, key: u8, length: usize) {
 }
 
 fn reclaim(store: &FjallStore) {
-    *store.reclaim.last.lock().expect("nobody panicked") = None;
+    *store.reclaim.last_run.lock().expect("nobody panicked") = None;
     store.reclaim();
-    let begun = Instant::now();
-    let has_ended = || {
-        let last = store.reclaim.last.lock().expect("nobody panicked");
-        last.as_ref().is_some_and(|last| last.took.get().is_some())
+    let start = Instant::now();
+    let is_finished = || {
+        let last = store.reclaim.last_run.lock().expect("nobody panicked");
+        last.as_ref().is_some_and(|last| last.duration.get().is_some())
     };
-    while !has_ended() {
-        assert!(begun.elapsed() < Duration::from_mins(1), "it goes on for ever");
+    while !is_finished() {
+        assert!(start.elapsed() < Duration::from_mins(1), "it goes on for ever");
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
-/// A file of large values is only written again once a larger part of it is unused.
+/// fjall rewrites a value log file only once a large part of it is garbage.
 #[test]
-fn freeing_space_ends_while_a_little_is_used_in_vain() {
+fn reclaim_finishes_despite_remaining_garbage() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = FjallStore::open(dir.path(), &FjallSettings::default()).expect("opens");
     (0..OBJECTS).for_each(|key| put(&store, key, 256 * 1024));

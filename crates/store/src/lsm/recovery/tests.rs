@@ -1,7 +1,7 @@
 use stator_core::protocol::store::{Batch, ReadStore, Store};
 
 use super::*;
-use crate::directory::LOCK;
+use crate::directory::LOCK_FILE;
 
 fn open_default(dir: &Path) -> Result<FjallStore, OpenError> {
     FjallStore::open(dir, &FjallSettings::default())
@@ -16,12 +16,12 @@ fn assert_usable(store: &FjallStore) {
 }
 
 #[test]
-fn a_first_opening_that_a_crash_cut_short_is_begun_anew() {
+fn interrupted_creation_is_redone() {
     for marker in [None, Some("")] {
         let root = tempfile::tempdir().expect("a directory");
         let dir = root.path();
-        fs::write(dir.join(LOCK), "").expect("written");
-        fs::create_dir(dir.join(TABLES)).expect("made");
+        fs::write(dir.join(LOCK_FILE), "").expect("written");
+        fs::create_dir(dir.join(TABLES_DIR)).expect("made");
         fs::write(dir.join(FIRST_JOURNAL), [0; 4096]).expect("written");
         if let Some(content) = marker {
             fs::write(dir.join(MARKER), content).expect("written");
@@ -32,7 +32,7 @@ fn a_first_opening_that_a_crash_cut_short_is_begun_anew() {
 }
 
 #[test]
-fn data_without_its_marker_is_not_touched() {
+fn data_without_marker_is_preserved() {
     let dir = tempfile::tempdir().expect("a directory");
     assert_usable(&open_default(dir.path()).expect("opens"));
     fs::remove_file(dir.path().join(MARKER)).expect("removed");
@@ -43,7 +43,7 @@ fn data_without_its_marker_is_not_touched() {
 }
 
 #[test]
-fn another_format_is_named_and_left_alone() {
+fn unknown_format_is_rejected() {
     let dir = tempfile::tempdir().expect("a directory");
     assert_usable(&open_default(dir.path()).expect("opens"));
     for marker in [&b"FJL\x02"[..], b"something else"] {

@@ -1,4 +1,4 @@
-//! Opens a store on disk: first the directory, then what a crash may have left in it, then the engine.
+//! Opens a fjall store: creates the directory, cleans up after any crash, then starts the engine.
 
 use std::fs;
 use std::path::Path;
@@ -10,31 +10,31 @@ use fjall::config::{PartitioningPolicy, PinningPolicy};
 use fjall::{Database, KeyspaceCreateOptions, KvSeparationOptions};
 use stator_core::protocol::store::Keyspace;
 
+use super::compaction::Reclaimer;
 use super::journal::{self, JournalError, TornTail};
 use super::newest_journal::NewestJournal;
-use super::upkeep::Reclaim;
 use super::{FjallSettings, FjallStore};
-use crate::directory::{OpenError, lock, once_free};
+use crate::directory::{OpenError, lock, retry_while_busy};
 use crate::file_system;
+use crate::keyspaces::PerKeyspace;
 use crate::poison::Poison;
-use crate::spaces::PerKeyspace;
 
 /// The engine writes this marker once a new directory is complete.
 const MARKER: &str = "version";
-/// The engine accepts no smaller number of open files.
-const LEAST_OPEN_FILES: usize = 10;
+/// fjall rejects a lower limit on open files.
+const MIN_OPEN_FILES: usize = 10;
 const FIRST_JOURNAL: &str = "0.jnl";
-const TABLES: &str = "keyspaces";
+const TABLES_DIR: &str = "keyspaces";
 /// The only format whose journals [`journal`] can read.
 const MARKER_CONTENT: &[u8] = b"FJL\x03";
 
 /// Whether a directory has a store of this engine.
-pub(super) fn is_in(dir: &Path) -> bool {
+pub(super) fn exists_in(dir: &Path) -> bool {
     fs::read(dir.join(MARKER)).is_ok_and(|marker| marker.starts_with(&MARKER_CONTENT[..3]))
-        || file_system::exists(&dir.join(TABLES))
+        || file_system::exists(&dir.join(TABLES_DIR))
 }
 
-pub(super) fn is_known(dir: &Path) -> bool {
+pub(super) fn has_supported_format(dir: &Path) -> bool {
     fs::read(dir.join(MARKER)).is_ok_and(|marker| marker == MARKER_CONTENT)
 }
 
@@ -46,10 +46,10 @@ pub(super) fn open(dir: &Path, settings: &FjallSettings) -> Result<FjallStore, O
             .cache_size(settings.cache_bytes)
             .max_journaling_size(settings.max_journal_bytes.max(FjallSettings::MIN_JOURNAL_BYTES))
             .worker_threads(settings.workers.max(1))
-            .max_cached_files(Some(settings.open_files.max(LEAST_OPEN_FILES)))
+            .max_cached_files(Some(settings.max_open_files.max(MIN_OPEN_FILES)))
             .open()
     };
-    let database = once_free(open, |error| matches!(error, fjall::Error::Locked))
+    let database = retry_while_busy(open, |error| matches!(error, fjall::Error::Locked))
         .map_err(|error| OpenError::from_engine(dir, error))?;
     let keyspaces = PerKeyspace::try_make(|keyspace| {
         database.keyspace(keyspace.name(), || options(keyspace, settings))
@@ -64,17 +64,17 @@ pub(super) fn open(dir: &Path, settings: &FjallSettings) -> Result<FjallStore, O
         journal,
         torn_tail,
         poison: Poison::default(),
-        reclaim: Reclaim::default(),
+        reclaim: Reclaimer::default(),
         unsynced: AtomicBool::new(false),
         syncs: AtomicU64::new(0),
     })
 }
 
-/// Repairs what a crash may have left, while nobody else can have the store open. Then releases the lock
-/// for the engine; another process that takes it in between finds the store in order.
+/// Cleans up after a crash while holding the directory lock, then releases the lock for fjall. If another
+/// process takes it in between, that process finds a consistent store.
 fn recover(dir: &Path) -> Result<Option<TornTail>, OpenError> {
-    let _locked = lock(dir)?;
-    let io = |error| OpenError::from_io(dir, error);
+    let _lock = lock(dir)?;
+    let io_error = |error| OpenError::from_io(dir, error);
     match fs::read(dir.join(MARKER)) {
         Ok(marker) if marker == MARKER_CONTENT => {
             journal::repair(dir).map_err(|error| match error {
@@ -82,21 +82,22 @@ fn recover(dir: &Path) -> Result<Option<TornTail>, OpenError> {
                 JournalError::Damaged(detail) => OpenError::damaged(dir, detail),
             })
         }
-        // Another format: the engine reports which.
+        // Leave it to fjall to report the unsupported format.
         Ok(marker) if !marker.is_empty() => Ok(None),
         Ok(_) => remove_unfinished(dir).map(|()| None),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             remove_unfinished(dir).map(|()| None)
         }
-        Err(error) => Err(io(error)),
+        Err(error) => Err(io_error(error)),
     }
 }
 
-/// Removes what a crash during the very first opening left, on which the engine would fail. The marker
-/// is written last, so without it there is at most an empty journal. Anything more is data that has lost
-/// its marker, and is left alone.
+/// Removes the leftovers of a crash during store creation, which would make fjall fail. The marker is written
+/// last, so such a crash leaves at most an empty journal. Anything more is real data that has lost its
+/// marker, and is left alone.
 fn remove_unfinished(dir: &Path) -> Result<(), OpenError> {
-    let has_tables = file_system::entries(&dir.join(TABLES)).is_ok_and(|tables| !tables.is_empty());
+    let has_tables =
+        file_system::entries(&dir.join(TABLES_DIR)).is_ok_and(|tables| !tables.is_empty());
     if has_tables {
         let detail = format!("its file {MARKER:?} is missing or empty, but it has data");
         return Err(OpenError::damaged(dir, detail));
@@ -112,10 +113,10 @@ fn remove_unfinished(dir: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// How many tables of objects gather before they are merged into the first level, which is as large as
-/// this many full tables. With ten million objects of 100 bytes and a write buffer of 32 MiB, this
-/// writes two fifths less than 4 tables and 16 MiB, and needs at least a fifth less CPU (decision 15).
-const GATHERED_TABLES: u8 = 8;
+/// The number of level 0 object tables that triggers a compaction. It is also the size of level 1, in tables.
+/// With ten million 100-byte objects and a 32 MiB write buffer, this writes 40% less and uses at least 20%
+/// less CPU than 4 tables and 16 MiB (decision 15).
+const L0_THRESHOLD: u8 = 8;
 
 /// The options of a new keyspace.
 fn options(keyspace: Keyspace, settings: &FjallSettings) -> KeyspaceCreateOptions {
@@ -131,15 +132,15 @@ fn options(keyspace: Keyspace, settings: &FjallSettings) -> KeyspaceCreateOption
             .index_block_partitioning_policy(PartitioningPolicy::all(false))
             .filter_block_pinning_policy(PinningPolicy::all(true))
             .filter_block_partitioning_policy(PartitioningPolicy::all(false))
-            .compaction_strategy(Arc::new(Leveled::default().with_l0_threshold(GATHERED_TABLES)))
-            .with_kv_separation(Some(separation(settings))),
-        // Small and short-lived: neither needs a value log.
+            .compaction_strategy(Arc::new(Leveled::default().with_l0_threshold(L0_THRESHOLD)))
+            .with_kv_separation(Some(kv_separation(settings))),
+        // These keyspaces hold small or short-lived data, and need no value log.
         Keyspace::Hints | Keyspace::Meta => options,
     }
 }
 
-fn separation(settings: &FjallSettings) -> KvSeparationOptions {
-    KvSeparationOptions::default().separation_threshold(settings.separate_values_from)
+fn kv_separation(settings: &FjallSettings) -> KvSeparationOptions {
+    KvSeparationOptions::default().separation_threshold(settings.separation_threshold)
 }
 
 #[cfg(test)]

@@ -18,11 +18,11 @@ fn settings() -> DiskSettings {
     DiskSettings { engine: DiskEngine::Log, ..DiskSettings::default() }
 }
 
-fn everything() -> KeyRange {
+fn full_range() -> KeyRange {
     KeyRange { from: Bytes::new(), to: Bytes::new() }
 }
 
-fn old_store(dir: &Path) -> Model {
+fn create_old_store(dir: &Path) -> Model {
     let store = FjallStore::open(dir, &FjallSettings::default()).expect("opens");
     let (mut batch, mut model) = (Batch::new(), Model::new());
     for number in 0..OBJECTS {
@@ -37,15 +37,15 @@ fn old_store(dir: &Path) -> Model {
     model
 }
 
-fn open(dir: &Path) -> MovingStore {
-    MovingStore::open(dir, &settings()).expect("opens").0
+fn open(dir: &Path) -> MigratingStore {
+    MigratingStore::open(dir, &settings()).expect("opens").0
 }
 
-fn check(store: &MovingStore, model: &Model, random: &mut Random) {
-    let items = store.scan(Keyspace::Objects, &everything(), usize::MAX).expect("scanned");
-    let found: Model =
+fn check(store: &MigratingStore, model: &Model, random: &mut Random) {
+    let items = store.scan(Keyspace::Objects, &full_range(), usize::MAX).expect("scanned");
+    let actual: Model =
         items.into_iter().map(|item| (item.key, item.value.expect("whole"))).collect();
-    assert!(found == *model, "{} and {} objects", found.len(), model.len());
+    assert!(actual == *model, "{} and {} objects", actual.len(), model.len());
     let from = key(random.below(OBJECTS));
     let range = KeyRange { from: from.clone(), to: Bytes::new() };
     let page = store.scan(Keyspace::Objects, &range, 10).expect("scanned");
@@ -54,13 +54,13 @@ fn check(store: &MovingStore, model: &Model, random: &mut Random) {
 }
 
 #[test]
-fn a_store_moves_while_it_is_written_and_closed_now_and_then() {
+fn migration_survives_writes_and_restarts() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut model = old_store(dir.path());
+    let mut model = create_old_store(dir.path());
     let mut random = Random::from_seed([5; 32]);
-    let mut openings = 0;
-    while Layers::of(dir.path(), &settings()).expect("looked") == Layers::Both {
-        openings += 1;
+    let mut open_count = 0;
+    while Layers::detect(dir.path(), &settings()).expect("looked") == Layers::Both {
+        open_count += 1;
         let store = open(dir.path());
         for _ in 0..10 {
             let mut batch = Batch::new();
@@ -79,28 +79,28 @@ fn a_store_moves_while_it_is_written_and_closed_now_and_then() {
             store.write(&[batch]).expect("written");
         }
         // Deletions must hide old objects, however often tables are merged.
-        store.layers.new.engine.seal();
-        store.layers.new.engine.flush().expect("flushed");
-        while store.layers.new.engine.merge(true).expect("merged") {}
+        store.stores.new.engine.seal();
+        store.stores.new.engine.flush().expect("flushed");
+        while store.stores.new.engine.merge(true).expect("merged") {}
         check(&store, &model, &mut random);
-        thread::sleep(Duration::from_millis(20 * openings));
+        thread::sleep(Duration::from_millis(20 * open_count));
     }
-    assert!(openings > 2, "it was never interrupted");
+    assert!(open_count > 2, "it was never interrupted");
     let store = LogStore::open(dir.path()).expect("opens");
     for keyspace in Keyspace::ALL {
-        let items = store.scan(keyspace, &everything(), usize::MAX).expect("scanned");
+        let items = store.scan(keyspace, &full_range(), usize::MAX).expect("scanned");
         let expected = if keyspace == Keyspace::Objects { model.len() } else { OBJECTS as usize };
         assert_eq!(items.len(), expected, "{}", keyspace.name());
     }
 }
 
 #[test]
-fn a_spoiled_record_of_progress_skips_nothing() {
+fn corrupt_progress_file_skips_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
-    let model = old_store(dir.path());
+    let model = create_old_store(dir.path());
     drop(open(dir.path()));
-    // It seems to say that all objects were copied.
-    fs::write(dir.path().join(copy::PROGRESS), [2, 0, 0, 0, 0, 0]).expect("written");
+    // Write garbage that must not be taken to mean that all objects were copied.
+    fs::write(dir.path().join(copy::PROGRESS_FILE), [2, 0, 0, 0, 0, 0]).expect("written");
     let store = open(dir.path());
     check(&store, &model, &mut Random::from_seed([7; 32]));
     while store.stats().migrated_percent.is_some() {
@@ -108,31 +108,31 @@ fn a_spoiled_record_of_progress_skips_nothing() {
     }
     drop(store);
     let store = LogStore::open(dir.path()).expect("opens");
-    let items = store.scan(Keyspace::Objects, &everything(), usize::MAX).expect("scanned");
+    let items = store.scan(Keyspace::Objects, &full_range(), usize::MAX).expect("scanned");
     assert_eq!(items.len(), model.len());
 }
 
-/// Otherwise the new store would look complete.
+/// If the open succeeded, the partial copy would look complete.
 #[test]
-fn a_store_whose_older_part_was_removed_does_not_open() {
+fn open_fails_if_old_store_is_missing() {
     let dir = tempfile::tempdir().expect("a directory");
-    old_store(dir.path());
+    create_old_store(dir.path());
     drop(open(dir.path()));
     fs::remove_dir_all(dir.path().join("fjall")).expect("removed");
-    let error = MovingStore::open(dir.path(), &settings()).expect_err("a part is missing");
+    let error = MigratingStore::open(dir.path(), &settings()).expect_err("a part is missing");
     assert!(error.to_string().contains("only a part was copied"), "{error}");
 }
 
 #[test]
-fn a_store_stays_as_it_is_without_room_for_a_second_copy() {
+fn migration_waits_for_disk_space() {
     let dir = tempfile::tempdir().expect("a directory");
-    old_store(dir.path());
-    let settings = DiskSettings { spare_bytes: 1 << 60, ..settings() };
+    create_old_store(dir.path());
+    let settings = DiskSettings { min_free_bytes: 1 << 60, ..settings() };
     for _ in 0..2 {
         let opened = open_on_disk(dir.path(), &settings).expect("opens");
-        assert!(opened.lacks_room.is_some_and(|bytes| bytes > 1 << 59));
-        let found = opened.store.get(Keyspace::Objects, &key(1)).expect("read");
-        assert!(found.is_some());
+        assert!(opened.missing_bytes.is_some_and(|bytes| bytes > 1 << 59));
+        let value = opened.store.get(Keyspace::Objects, &key(1)).expect("read");
+        assert!(value.is_some());
     }
-    assert!(FjallStore::is_in(dir.path()));
+    assert!(FjallStore::exists_in(dir.path()));
 }

@@ -3,7 +3,7 @@ use std::thread;
 use super::*;
 
 const FILES: usize = 20;
-const MOST_OPEN: usize = 3;
+const MAX_OPEN: usize = 3;
 
 fn read(file: &dyn ReadFile) -> io::Result<u8> {
     let mut byte = [0];
@@ -11,33 +11,33 @@ fn read(file: &dyn ReadFile) -> io::Result<u8> {
 }
 
 #[test]
-fn any_number_of_files_is_read_and_few_are_open() {
+fn reads_many_files_within_open_limit() {
     let dir = tempfile::tempdir().expect("a directory");
-    let folder = Folder::open(dir.path().join("data"), MOST_OPEN).expect("a folder");
+    let disk = RealDisk::open(dir.path().join("data"), MAX_OPEN).expect("a folder");
     let create = |name: &str, content: u8| {
-        let file = folder.create(name).expect("created");
+        let file = disk.create(name).expect("created");
         file.write_at(&[content], 0).expect("written");
-        folder.reader(name)
+        disk.reader(name)
     };
     let files: Vec<_> =
         (0..FILES).map(|number| create(&number.to_string(), number as u8)).collect();
-    thread::scope(|threads| {
+    thread::scope(|scope| {
         for first in 0..4 {
-            let (files, folder) = (&files, &folder);
-            threads.spawn(move || {
+            let (files, disk) = (&files, &disk);
+            scope.spawn(move || {
                 for number in (0..200).map(|step| (first + step * 7) % FILES) {
                     assert_eq!(read(&*files[number]).expect("read"), number as u8);
-                    assert!(folder.open_to_read() <= MOST_OPEN);
+                    assert!(disk.open_reader_count() <= MAX_OPEN);
                 }
             });
         }
     });
 
-    // A new file has the name of one that was read before.
-    folder.remove("0").expect("removed");
+    // Reuse the name of a file that was read earlier.
+    disk.remove("0").expect("removed");
     assert_eq!(read(&*create("0", 100)).expect("read"), 100);
     drop(files);
-    assert_eq!(folder.open_to_read(), 0);
+    assert_eq!(disk.open_reader_count(), 0);
 }
 
 #[cfg(target_os = "linux")]
@@ -52,6 +52,10 @@ fn fallocate_is_retried_if_interrupted_and_skipped_if_unsupported() {
         (Err(Errno::NOSPC), None),
     ] {
         let mut results = [Err(Errno::INTR), result].into_iter();
-        assert_eq!(allocate_by(|| results.next().expect("two calls")).ok(), expected, "{result:?}");
+        assert_eq!(
+            try_allocate(|| results.next().expect("two calls")).ok(),
+            expected,
+            "{result:?}"
+        );
     }
 }

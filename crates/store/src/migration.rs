@@ -1,0 +1,243 @@
+//! Online migration of a store from fjall to Stator's own engine.
+//!
+//! ```text
+//! store/version, store/data/   the new store
+//! store/fjall/                 the old one, which gets no more writes
+//! store/moved                  the progress of the copy
+//! ```
+//!
+//! Writes go to the new store. Reads try it first, and fall back to the old store only if the new one has no
+//! entry for the key, not even a deletion. A thread copies each old object under the same condition, so the
+//! copy can be interrupted and resumed at any point.
+
+mod copy;
+mod directory;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use bytes::Bytes;
+use stator_core::protocol::store::{
+    Batch, KeyRange, Keyspace, ReadStore, ScanItem, Store, StoreError, StoreStats,
+};
+
+pub(crate) use self::directory::Layers;
+use crate::directory::suspect;
+use crate::engine::Lookup;
+use crate::log::Gap;
+use crate::salvage::next_key;
+use crate::{DiskSettings, FjallStore, LogStore, OpenError, TornTail};
+
+/// The maximum number of keys that a scan reads from each store at a time.
+const MAX_PAGE_KEYS: usize = 256;
+
+/// A store that has two layers until the older one is copied.
+pub(crate) struct MigratingStore {
+    stores: Arc<Stores>,
+    copy_thread: Option<JoinHandle<()>>,
+}
+
+struct Stores {
+    dir: PathBuf,
+    new: LogStore,
+    /// `None` once the copy is complete.
+    old: RwLock<Option<Arc<FjallStore>>>,
+    /// The disk space that the copy must leave free.
+    min_free_bytes: u64,
+    /// How much was copied, in percent.
+    percent_copied: AtomicU8,
+    is_stopping: AtomicBool,
+}
+
+impl MigratingStore {
+    /// Opens both layers and resumes the copy.
+    pub(crate) fn open(
+        dir: &Path,
+        settings: &DiskSettings,
+    ) -> Result<(Self, Option<TornTail>), OpenError> {
+        let io_error = |error| OpenError::from_io(dir, error);
+        directory::move_fjall_files(dir)?;
+        let is_copied = copy::is_complete(dir);
+        let old = if is_copied {
+            None
+        } else {
+            let old_dir = directory::old_dir(dir);
+            if !FjallStore::exists_in(&old_dir) {
+                let detail = "its folder \"fjall\" is missing, of which only a part was copied";
+                return Err(OpenError::damaged(dir, detail.to_owned()));
+            }
+            let result = FjallStore::open(&old_dir, &settings.fjall);
+            Some(Arc::new(result.map_err(|error| error.with_store_dir(dir))?))
+        };
+        let torn_tail = old.as_ref().and_then(|old| old.torn_tail());
+        let new = if is_copied { LogStore::open(dir) } else { LogStore::open_overlay(dir) }?;
+        let torn_tail = torn_tail.or(new.torn_tail());
+        let stores = Arc::new(Stores {
+            dir: dir.to_owned(),
+            new,
+            old: RwLock::new(old),
+            min_free_bytes: settings.min_free_bytes,
+            percent_copied: AtomicU8::new(0),
+            is_stopping: AtomicBool::new(false),
+        });
+        let thread_stores = Arc::clone(&stores);
+        let builder = thread::Builder::new().name("stator-move".to_owned());
+        let copy_thread = builder.spawn(move || copy::run(&thread_stores)).map_err(io_error)?;
+        Ok((Self { stores, copy_thread: Some(copy_thread) }, torn_tail))
+    }
+
+    pub(crate) fn gap(&self) -> Option<Gap> {
+        self.stores.new.engine.gap()
+    }
+}
+
+impl Stores {
+    /// The old store, until the copy is complete. Call this before reading the new store, in case the copy
+    /// finishes in between.
+    fn old(&self) -> Option<Arc<FjallStore>> {
+        self.old.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns an error if either store has failed.
+    fn health(&self) -> Result<(), StoreError> {
+        self.old().map_or(Ok(()), |old| old.health())?;
+        self.new.health()
+    }
+
+    /// Returns up to `page_size` live entries from both layers, and the key after which to resume.
+    fn scan_page(
+        &self,
+        old: &FjallStore,
+        keyspace: Keyspace,
+        range: &KeyRange,
+        page_size: usize,
+    ) -> Result<(Vec<ScanItem>, Option<Bytes>), StoreError> {
+        let new_keys = self.new.engine.keys_with_deleted(keyspace, range, MAX_PAGE_KEYS)?;
+        let old_items = old.scan(keyspace, range, page_size)?;
+        // A full page may be followed by more keys, so the merge is valid only up to its last key.
+        let ends = [
+            new_keys.last().filter(|_| new_keys.len() == MAX_PAGE_KEYS),
+            old_items.last().map(|item| &item.key).filter(|_| old_items.len() == page_size),
+        ];
+        let end = ends.into_iter().flatten().min().cloned();
+        let mut entries: BTreeMap<Bytes, Option<ScanItem>> =
+            old_items.into_iter().map(|item| (item.key.clone(), Some(item))).collect();
+        entries.extend(new_keys.into_iter().map(|key| (key, None)));
+        let merged =
+            entries.into_iter().filter(|(key, _)| end.as_ref().is_none_or(|end| key <= end));
+        let items = merged.filter_map(|(key, old_item)| {
+            old_item.or_else(|| {
+                let value = self.new.get(keyspace, &key).transpose()?;
+                Some(ScanItem { key, value })
+            })
+        });
+        Ok((items.take(page_size).collect(), end))
+    }
+}
+
+impl ReadStore for MigratingStore {
+    fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        let old = self.stores.old();
+        match (self.stores.new.engine.lookup(keyspace, key)?, old) {
+            (Lookup::Value(value), _) => Ok(Some(value)),
+            (Lookup::Absent, Some(old)) => old.get(keyspace, key),
+            _ => Ok(None),
+        }
+    }
+
+    fn scan(
+        &self,
+        keyspace: Keyspace,
+        range: &KeyRange,
+        limit: usize,
+    ) -> Result<Vec<ScanItem>, StoreError> {
+        let Some(old) = self.stores.old() else {
+            return self.stores.new.scan(keyspace, range, limit);
+        };
+        let (mut results, mut range) = (Vec::new(), range.clone());
+        while results.len() < limit {
+            let page_size = MAX_PAGE_KEYS.min(limit - results.len());
+            let page = self.stores.scan_page(&old, keyspace, &range, page_size);
+            let (items, end) =
+                page.inspect_err(|error| suspect::set_if_damaged(&self.stores.dir, error))?;
+            results.extend(items);
+            let Some(end) = end else { break };
+            range.from = next_key(&end);
+        }
+        Ok(results)
+    }
+}
+
+impl Store for MigratingStore {
+    fn write(&self, batches: &[Batch]) -> Result<(), StoreError> {
+        self.stores.health()?;
+        self.stores.new.write(batches)
+    }
+
+    fn sync(&self) -> Result<(), StoreError> {
+        self.stores.health()
+    }
+
+    fn drop_range(&self, keyspace: Keyspace, range: &KeyRange) -> Result<(), StoreError> {
+        let mut range = range.clone();
+        loop {
+            let items = self.scan(keyspace, &range, MAX_PAGE_KEYS)?;
+            let Some(last) = items.last() else { return Ok(()) };
+            range.from = next_key(&last.key);
+            let mut batch = Batch::new();
+            for item in items {
+                batch.delete(keyspace, item.key);
+            }
+            self.write(&[batch])?;
+        }
+    }
+
+    fn health(&self) -> Result<(), StoreError> {
+        self.stores.health()
+    }
+
+    fn stats(&self) -> StoreStats {
+        let new = self.stores.new.stats();
+        let Some(old) = self.stores.old().map(|old| old.stats()) else { return new };
+        StoreStats {
+            disk_bytes: new.disk_bytes + old.disk_bytes,
+            // Most objects in the new store are copies, so a sum would count them twice.
+            approximate_objects: new.approximate_objects.max(old.approximate_objects),
+            migrated_percent: Some(self.stores.percent_copied.load(Ordering::Relaxed)),
+            ..new
+        }
+    }
+
+    fn last_sync_duration(&self) -> Duration {
+        self.stores.new.last_sync_duration()
+    }
+
+    fn reclaim(&self) {
+        self.stores.new.reclaim();
+    }
+}
+
+impl fmt::Debug for MigratingStore {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("MovingStore").field("dir", &self.stores.dir).finish_non_exhaustive()
+    }
+}
+
+impl Drop for MigratingStore {
+    fn drop(&mut self) {
+        self.stores.is_stopping.store(true, Ordering::Release);
+        if let Some(copy_thread) = self.copy_thread.take() {
+            copy_thread.thread().unpark();
+            // The panic hook has already reported any panic.
+            let _ = copy_thread.join();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
